@@ -42,6 +42,8 @@ pub enum MetadataKey {
     Settings,
     Users,
     Functions,
+    /// Requires semantics version 9.
+    Indexes,
 }
 
 /// A change of the topology.

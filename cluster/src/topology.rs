@@ -77,6 +77,8 @@ const SCHEMA: u16 = 1;
 const SCHEMA_WITH_SPLITS: u16 = 2;
 /// That schema, followed by [`Sharing`].
 const SCHEMA_WITH_SHARING: u16 = 3;
+/// The schema with splits, followed by an optional [`Sharing`] and the search indexes.
+const SCHEMA_WITH_INDEXES: u16 = 4;
 
 /// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -111,6 +113,8 @@ pub struct Topology {
     pub settings: MetadataMap,
     pub users: MetadataMap,
     pub functions: MetadataMap,
+    /// The definitions of search indexes.
+    pub indexes: MetadataMap,
     /// The completed splits of shards, in order.
     pub splits: Vec<Split>,
     /// The split that is under way, of a shard that has its own group. Its child gets the next id.
@@ -182,6 +186,7 @@ impl Topology {
     /// Never, for a state within the limits of this module.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let schema = match () {
+            () if !self.indexes.is_empty() => SCHEMA_WITH_INDEXES,
             () if self.sharing.is_some() => SCHEMA_WITH_SHARING,
             () if !self.splits.is_empty() || self.splitting.is_some() => SCHEMA_WITH_SPLITS,
             () => SCHEMA,
@@ -194,7 +199,9 @@ impl Topology {
         if schema != SCHEMA {
             codec::encode_into(&(&self.splits, self.splitting), &mut bytes)?;
         }
-        if let Some(sharing) = &self.sharing {
+        if schema == SCHEMA_WITH_INDEXES {
+            codec::encode_into(&(&self.sharing, &self.indexes), &mut bytes)?;
+        } else if let Some(sharing) = &self.sharing {
             codec::encode_into(sharing, &mut bytes)?;
         }
         Ok(bytes)
@@ -207,16 +214,23 @@ impl Topology {
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         let bytes = &bytes[length..];
+        let mut indexes = MetadataMap::new();
         let ((cluster, placement, metadata), (splits, splitting), sharing) = match schema {
             SCHEMA => (codec::decode(bytes)?, (Vec::new(), None), None),
             SCHEMA_WITH_SPLITS => {
                 let (first, length) = codec::decode_prefix(bytes)?;
                 (first, codec::decode(&bytes[length..])?, None)
             }
-            SCHEMA_WITH_SHARING => {
+            SCHEMA_WITH_SHARING | SCHEMA_WITH_INDEXES => {
                 let (first, length) = codec::decode_prefix(bytes)?;
                 let (second, more) = codec::decode_prefix(&bytes[length..])?;
-                (first, second, Some(codec::decode(&bytes[length + more..])?))
+                let rest = &bytes[length + more..];
+                let sharing;
+                match schema {
+                    SCHEMA_WITH_SHARING => sharing = Some(codec::decode(rest)?),
+                    _ => (sharing, indexes) = codec::decode(rest)?,
+                }
+                (first, second, sharing)
             }
             _ => return Err(TopologyError::Schema(schema)),
         };
@@ -235,6 +249,7 @@ impl Topology {
             settings,
             users,
             functions,
+            indexes,
             splits,
             splitting,
             sharing,

@@ -69,6 +69,8 @@ async function busy(nodes) {
   await sleep(300);
   clients[0].ask("ECHO", NASTY);
   clients[0].ask("CONFIG", "SET", "slowlog-log-slower-than", "-1");
+  clients[0].ask("FT.CREATE", "<i>products</i>", "PREFIX", "1", "product:", "SCHEMA", "price", "NUMERIC");
+  clients[0].ask("HSET", "product:1", "price", "5");
   let number = 0;
   const timer = setInterval(() => {
     for (const client of clients) {
@@ -90,6 +92,7 @@ async function firstGlance(browser, nodes) {
   await until("all is well", async () => (await headline(page)) === "Healthy");
   await page.locator("#prefixes code", { hasText: "page:" }).waitFor();
   await page.locator("#biggest a").first().waitFor();
+  await page.locator("#indexes tr", { hasText: /<i>products<\/i>HASH product:\*1\d.*100 %/ }).waitFor();
   await page.locator("#databases button", { hasText: "db 0" }).waitFor();
   assert.match(await page.locator(".figure").first().textContent(), /^Hit ratio0\.0 %.*50 %100 %.*\d\d:\d\d/);
   const shares = await page.locator("#busy-keys td.share").allTextContents();

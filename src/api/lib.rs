@@ -9,6 +9,7 @@ mod cache;
 mod config;
 mod dashboard;
 mod health;
+mod indexes;
 mod key_survey;
 mod packed;
 mod queue;
@@ -22,6 +23,7 @@ pub use cache::{CacheFigures, CacheView, DatabaseFigures, Latency, HISTORY_INTER
 pub use config::{ConfigView, NodeName, NodeSetting, SettingSource, SettingView, ValueInUse};
 pub use dashboard::{BusyKey, BusyKeyView, DashboardView, NodeActivity, ShardBrief, SlowCommand};
 pub use health::{HealthReport, NodeProblem, Severity};
+pub use indexes::IndexView;
 pub use key_survey::{BigKey, KeySample, KeySurveyView, SurveyedKey, BIGGEST_KEYS_MAX};
 pub use packed::{shown, Packed};
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingAdminRequest};

@@ -98,6 +98,9 @@ pub enum OperatorRequest {
     /// The arguments of a client's FUNCTION LOAD, DELETE, FLUSH or RESTORE; a no-op if empty.
     /// Answered by [`OperatorAnswer::Changed`].
     Functions { command: Vec<Packed> },
+    /// A change of the search indexes: the number of a database, then a client's FT.CREATE, FT.DROPINDEX, FLUSHDB or
+    /// FLUSHALL. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 9.
+    Indexes { command: Vec<Packed> },
     /// The arguments of a client's ACL SETUSER or DELUSER, with passwords replaced by digests.
     /// Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
     Users { command: Vec<Packed> },
@@ -182,6 +185,7 @@ impl OperatorRequest {
             | Self::Remove { .. }
             | Self::Rebalance
             | Self::Functions { .. }
+            | Self::Indexes { .. }
             | Self::Users { .. }
             | Self::FlushScripts
             | Self::SwitchMaster

@@ -21,6 +21,7 @@ use ringfort_node::changefeed::saved_config::SavedConfig;
 use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
+use ringfort_node::search::{stored_definitions, StoredDefinition};
 use ringfort_store::rdb::RdbWriter;
 use ringfort_store::{KeyMarks, ValueRef};
 
@@ -361,6 +362,17 @@ impl PointInTime<'_> {
             return Ok(Vec::new());
         }
         Ok(codes_in(self.topology()?))
+    }
+
+    /// The search indexes that the cluster had.
+    ///
+    /// # Errors
+    /// When the backup is damaged.
+    pub fn indexes(&self) -> Result<Vec<StoredDefinition>, BackupError> {
+        if self.only.is_some() {
+            return Ok(Vec::new());
+        }
+        Ok(stored_definitions(&self.topology()?.indexes).collect())
     }
 
     /// The users that the cluster had, and its cluster values of settings.

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use crate::operator::text::clean;
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 use ringfort_backup::{
     restore, timestamp_text, BackupError, BackupStore, PointInTime, RestorePoint, SavedConfig,
@@ -223,6 +224,7 @@ fn to_cluster(
     drop(connect()?);
     let keys = point_in_time.check().map_err(|error| refused(&error))?;
     let functions = point_in_time.functions().map_err(|error| refused(&error))?;
+    let indexes = point_in_time.indexes().map_err(|error| refused(&error))?;
     let at = timestamp_text(point_in_time.at_ms);
     if keys == 0 && order.key.is_some() {
         return Err(refused(&format!(
@@ -246,6 +248,9 @@ fn to_cluster(
         functions
             .iter()
             .try_for_each(|code| restored.library(code))?;
+        for (database, arguments) in &indexes {
+            restored.index(*database, arguments)?;
+        }
         let (mut sent, mut failure) = (0, None);
         let shown = point_in_time.for_each_key(|database, key, marks, value| {
             sent += 1;
@@ -282,6 +287,12 @@ fn write_whole(point_in_time: &PointInTime, path: &Path) -> Result<u64, String> 
     })?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(path).map_err(|error| failed(error.error))?;
+    for (database, arguments) in point_in_time.indexes().map_err(|error| error.to_string())? {
+        let name = clean(&String::from_utf8_lossy(
+            arguments.first().map_or(&[], |it| it),
+        ));
+        complain(format_args!("ringfort: the search index '{name}' of database {database} was left out; only a restore to a cluster creates it"));
+    }
     Ok(keys)
 }
 

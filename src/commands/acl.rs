@@ -22,5 +22,5 @@ pub use http_right::HttpRight;
 pub use key_rights::KeyRights;
 pub use rule_error::RuleError;
 pub(super) use selector::access_of;
-pub use user::User;
+pub use user::{FoundKeyRights, User};
 pub use users::{Users, UsersChange, DEFAULT_USER};

@@ -49,6 +49,7 @@ impl BlockingType {
             | CommandFamily::Array
             | CommandFamily::Geo
             | CommandFamily::Json
+            | CommandFamily::Search
             | CommandFamily::Bloom
             | CommandFamily::VectorSet => None,
         }

@@ -11,6 +11,15 @@ use crate::framework::spec::{
 };
 use crate::internal::propagation::parts::PLACED;
 
+/// The great-circle distance in metres between two pairs of longitude and latitude.
+pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {
+    let [a, b] = [a, b].map(|(longitude, latitude)| position::GeoPosition {
+        longitude,
+        latitude,
+    });
+    a.distance_m(b)
+}
+
 const BASE: Command = Command {
     since: "3.2.0",
     family: CommandFamily::Geo,

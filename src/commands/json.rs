@@ -2,6 +2,7 @@
 //! applies a list of changes that cannot fail.
 
 mod arithmetic;
+mod owned_path;
 mod path;
 mod read;
 mod select;
@@ -16,6 +17,7 @@ use ringfort_store::json::{FloatType, Json, Parsed};
 
 use crate::large_work::expect_encoded;
 use crate::{Call, CommandError};
+pub use owned_path::JsonPath;
 use path::Path;
 pub use table::COMMANDS;
 

@@ -34,6 +34,7 @@ mod random;
 pub mod report;
 pub mod scan;
 pub mod scripting;
+pub mod search;
 mod server;
 mod sets;
 mod several;
@@ -68,7 +69,9 @@ pub use framework::spec::{
     KeySpec, KeysWithin, Merge, MoreKeys, Run, Spread,
 };
 pub use generic::{sort_as_read, sort_as_sent, MigrateOrder, SORT_AS_READ_SINCE};
+pub use geo::distance_m;
 pub use internal::{evict_args, limits_args, put_args, wall_args, FIELDS_SWEPT, PUT};
+pub use json::JsonPath;
 pub use server::{
     new_password, set_here, FollowedLink, FollowedServer, PsyncRequest, ReplconfOptions,
 };
@@ -98,6 +101,7 @@ static FAMILIES: &[&[Command]] = &[
     pubsub::COMMANDS,
     scripting::COMMANDS,
     scripting::FUNCTIONS,
+    search::COMMANDS,
     server::BY_HAND,
     server::COMMANDS,
     server::REPLICATION_COMMANDS,

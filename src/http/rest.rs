@@ -57,6 +57,7 @@ type Node = Arc<dyn NodeHandle>;
 pub(super) const INDEX: &str = "/v1/cluster                 cluster health, nodes and replica moves
 /v1/dashboard               the same, plus shards, hot keys and slow commands
 /v1/cache                   hit ratio, evictions, keys, memory, errors and latency; ?since=0 adds their history
+/v1/cache/indexes           the search indexes
 /v1/cache/keys              memory and hit ratio by key prefix, and the biggest keys
 /v1/nodes                   all nodes; /v1/nodes/{node} for one
 /v1/nodes/{node}/drain      POST: move all replicas off the node; .../undrain cancels
@@ -84,6 +85,7 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(nodes::cluster))
         .routes(routes!(dashboard::dashboard))
         .routes(routes!(cache::cache))
+        .routes(routes!(cache::indexes))
         .routes(routes!(cache::keys))
         .routes(routes!(nodes::nodes))
         .routes(routes!(nodes::node, nodes::remove))

@@ -14,6 +14,9 @@ use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
 use shape::{OpenValue, ValueBytes, ValueRead};
 
+/// The module type under which Redis stores the definitions of search indexes.
+const SEARCH_MODULE: &str = "ft_index0";
+
 /// Opcodes that appear before and between the keys, in place of a value's type byte.
 mod mark {
     /// Valkey only: slots that were being imported.
@@ -83,6 +86,8 @@ pub enum RdbItem<'a> {
     Field(&'a [u8], &'a [u8]),
     /// A module's auxiliary data, which is skipped.
     ModuleData(&'a str),
+    /// The number of the search module's indexes, which are skipped, and their names.
+    SearchIndexes(u64, &'a [String]),
     /// Slots that were being imported when the file was written. Some of their keys may be missing.
     SlotsComing(u64, u64),
 }
@@ -230,6 +235,7 @@ impl<R: Read> RdbReader<R> {
             Found::Library => RdbItem::Library(&self.key),
             Found::Field => RdbItem::Field(&self.key, &self.field),
             Found::ModuleData(name) => RdbItem::ModuleData(name),
+            Found::SearchIndexes(count, names) => RdbItem::SearchIndexes(*count, names),
             Found::SlotsComing(first, last) => RdbItem::SlotsComing(*first, *last),
         }
     }
@@ -350,9 +356,54 @@ impl<R: Read> RdbReader<R> {
 
     fn module_data(&mut self) -> Result<Found, RdbProblem> {
         let id = self.length()?;
+        if ModuleId(id).name() == SEARCH_MODULE {
+            return self.search_indexes();
+        }
         self.scratch.clear();
         shape::module_parts(&mut self.source, &mut self.scratch)?;
         Ok(Found::ModuleData(ModuleId(id).name()))
+    }
+
+    /// The layout of an index differs between versions, but in all it starts with its name, its flags, the number of its
+    /// fields and the first field's name, and later has its key type. That is enough to find the names.
+    fn search_indexes(&mut self) -> Result<Found, RdbProblem> {
+        const NAMES_MAX: usize = 100;
+        let (mut count, mut names, mut expects_name) = (0, Vec::new(), true);
+        // The last string, and the numbers since.
+        let (mut text, mut numbers) = (None::<String>, Vec::new());
+        loop {
+            match self.length()? {
+                0 => return Ok(Found::SearchIndexes(count, names)),
+                1 | 2 => {
+                    let number = self.length()?;
+                    count = if text.is_none() && numbers.len() == 1 {
+                        number
+                    } else {
+                        count
+                    };
+                    numbers.extend((numbers.len() < 3).then_some(number));
+                }
+                kind @ (3 | 4) => {
+                    self.source.skip(4 * (kind - 2))?;
+                    numbers = vec![0; 3];
+                }
+                5 => {
+                    self.name()?;
+                    let next = shown(self.key.strip_suffix(&[0]).unwrap_or(&self.key));
+                    if expects_name && numbers.len() == 2 && !numbers.contains(&0) && text.is_some()
+                    {
+                        names.extend(
+                            text.filter(|_| names.len() < NAMES_MAX)
+                                .map(|it| format!("'{it}'")),
+                        );
+                        expects_name = false;
+                    }
+                    expects_name |= next == "HASH" || next == "JSON";
+                    (text, numbers) = (Some(next), Vec::new());
+                }
+                _ => return Err(RdbProblem::Module),
+            }
+        }
     }
 
     /// Skips a key's module metadata. Each entry starts with a four-byte name.
@@ -398,6 +449,7 @@ enum Found {
     Library,
     Field,
     ModuleData(String),
+    SearchIndexes(u64, Vec<String>),
     SlotsComing(u64, u64),
 }
 

@@ -7,7 +7,7 @@ use ringfort_store::{KeyMarks, Timestamp, ValueRef};
 use crate::rdb::{RdbError, RdbItem, RdbKey, RdbReader, RdbValue, PART_BYTES};
 use crate::{Import, ImportError};
 
-/// Sends restored function libraries, and then keys, to an import.
+/// Sends restored function libraries and search indexes, and then keys, to an import.
 pub struct RestoredKeys<'i> {
     import: &'i mut Import,
     /// The encoding of the last value.
@@ -28,6 +28,14 @@ impl<'i> RestoredKeys<'i> {
     /// If the connection is lost.
     pub fn library(&mut self, code: &[u8]) -> Result<(), ImportError> {
         self.import.take_item(RdbItem::Library(code))
+    }
+
+    /// Creates a search index from the arguments of FT.CREATE.
+    ///
+    /// # Errors
+    /// If the connection is lost.
+    pub fn index(&mut self, database: u16, arguments: &[Vec<u8>]) -> Result<(), ImportError> {
+        self.import.take_index(database.into(), arguments)
     }
 
     /// Sends a key, whose expiry is a wall-clock time. It is fastest if the keys of a database are sent consecutively.

@@ -6,6 +6,7 @@ mod tests;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::tally::shown;
 use ringfort_store::rdb::{seal_value, string_in};
 
 use crate::commands::CommandReader;
@@ -261,6 +262,15 @@ impl Import {
                     .remark(format!("the data of the module '{name}' was left out"));
                 Ok(())
             }
+            RdbItem::SearchIndexes(count, names) => {
+                if count > 0 {
+                    self.sender.tally().remark(format!(
+                        "search indexes were left out ({count}): {}; create them with FT.CREATE",
+                        names.join(", ")
+                    ));
+                }
+                Ok(())
+            }
             RdbItem::SlotsComing(first, last) => {
                 self.sender.tally().remark(format!(
                     "slots from {first} to {last} were migrating to the server when it wrote the file; some of their keys may be missing"
@@ -432,6 +442,40 @@ impl Import {
                 self.sender.tally().refuse(&error, name, 1);
             }
             _ => self.sender.tally().libraries += 1,
+        }
+        Ok(())
+    }
+
+    /// An index that exists keeps its definition, unless the import replaces.
+    pub(crate) fn take_index(
+        &mut self,
+        database: u64,
+        arguments: &[Vec<u8>],
+    ) -> Result<(), ImportError> {
+        let Some(name) = arguments.first().filter(|_| self.is_wanted(database)) else {
+            return Ok(());
+        };
+        self.select(database)?;
+        if let Some((_, error)) = self.refused_database.clone() {
+            return self.refuse(&error, name);
+        }
+        self.sender.settle()?;
+        if self.options.replaces {
+            self.sender.link().ask(&[b"FT.DROPINDEX", name])?;
+        }
+        let words: Vec<&[u8]> = std::iter::once(&b"FT.CREATE"[..])
+            .chain(arguments.iter().map(|it| &it[..]))
+            .collect();
+        match self.sender.link().ask(&words)? {
+            Answer::Error(error) if error.ends_with("already exists") => {
+                let remark = format!(
+                    "the search index '{}' already exists, and keeps its definition",
+                    shown(name)
+                );
+                self.sender.tally().remark(remark);
+            }
+            Answer::Error(error) => self.sender.tally().refuse(&error, name, 1),
+            _ => self.sender.tally().indexes += 1,
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ pub struct RefusedKeys {
 pub struct ImportTally {
     pub keys: u64,
     pub libraries: u64,
+    pub indexes: u64,
     pub commands: u64,
     /// Keys that already existed and were left unchanged.
     pub existing: u64,
@@ -45,6 +46,7 @@ impl ImportTally {
         let refused: u64 = self.refused.values().map(|of| of.count).sum();
         self.keys
             + self.libraries
+            + self.indexes
             + self.commands
             + self.existing
             + self.existing_libraries

@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod reply;
 pub mod request;
 pub mod scripting;
+pub mod search;
 pub mod shard;
 mod shared;
 pub mod snapshot;
@@ -82,8 +83,8 @@ pub use ringfort_api as api;
 pub use ringfort_commands::items;
 pub use ringfort_commands::transactions::{Queue, WatchedKeys};
 pub use ringfort_commands::{
-    login_in, registry, Acknowledged, ClusterClientCall, MigrateOrder, Pending, PsyncRequest,
-    Session, Shutdown,
+    login_in, registry, Acknowledged, ClusterClientCall, CommandError, MigrateOrder, Pending,
+    PsyncRequest, Session, Shutdown,
 };
 pub use ringfort_store::rdb::for_older_redis;
 

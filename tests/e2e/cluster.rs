@@ -14,6 +14,7 @@ mod nodes_down;
 mod one_group;
 mod operator_commands;
 mod rolling_restart;
+mod search;
 mod sentinel;
 mod split_workers;
 mod wall_clock;

@@ -59,6 +59,12 @@ bugs! {
     /// A leader changes a shard's clock, and goes on renewing the standing read leases.
     StandingLeaseIgnoresSlew,
 
+    // Search.
+    /// A replica answers a search without asking the leader how far the log has come.
+    SearchWithoutPosition,
+    /// A search does not apply the changes that are queued for its index.
+    SearchOfStaleIndex,
+
     // Forwarding.
     /// A forwarded write is sent again although its shard has recorded it.
     UnknownRepeated,
@@ -412,6 +418,11 @@ impl Bug {
             ReadLeaseNeverEnds | UnappliedWriteIgnored | CommitIgnoresReadLeases => {
                 (plan.clients, plan.keys, plan.think_us) = (6, 1, 30 * MILLISECOND);
                 plan.calm_at = 6 * SECOND;
+                vec![Partition]
+            }
+            SearchWithoutPosition | SearchOfStaleIndex => {
+                (plan.clients, plan.searchers, plan.think_us) = (0, 6, 30 * MILLISECOND);
+                plan.calm_at = 4 * SECOND;
                 vec![Partition]
             }
             RenewalNotRecorded => {

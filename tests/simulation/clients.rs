@@ -13,6 +13,7 @@ mod pipelines;
 mod queues;
 mod registers;
 mod replies;
+mod searches;
 mod short_lived;
 mod swarm;
 mod twins;
@@ -36,6 +37,7 @@ use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
 pub use replies::{encode, Outcome, Reply};
+use searches::{SearchCall, Searches};
 use short_lived::{ShortLived, ShortLivedCall};
 use swarm::SwarmStep;
 pub use swarm::{contents, Swarm};
@@ -75,6 +77,7 @@ enum Call {
     /// With the number of the client among those of the swarm.
     Swarm(usize, Vec<SwarmStep>),
     Rescue,
+    Search(SearchCall),
     ShortLived(ShortLivedCall),
     Counter {
         is_increment: bool,
@@ -132,6 +135,8 @@ enum Role {
     Pipeliner,
     /// Reads what the pipeliners increment.
     MonotonicReader,
+    /// Writes documents and searches them.
+    Searcher,
     /// Sends drawn commands on its own keys. With its number among these clients.
     Swarm(usize),
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
@@ -172,6 +177,7 @@ pub struct Clients {
     queues: Queues,
     jobs: Jobs,
     short_lived: ShortLived,
+    searches: Searches,
     pub swarm: Swarm,
     /// The hash tag of each shard.
     tags: Vec<String>,
@@ -192,6 +198,7 @@ impl Clients {
             queues: Queues::new(&plan),
             jobs: Jobs::new(&plan),
             short_lived: ShortLived::default(),
+            searches: Searches::default(),
             swarm: Swarm::new(plan.swarm_clients, &mut SimRng::new(plan.seed ^ 0x5AA8)),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
@@ -223,7 +230,8 @@ impl Clients {
             .chain((0..2).map(Role::JobTaker).filter(|_| plan.pipeliners > 0))
             .chain(plan.cache_policy.map(|_| Role::Cache))
             .chain(plan.has_monotonic_reader.then_some(Role::MonotonicReader))
-            .chain((0..plan.swarm_clients).map(Role::Swarm));
+            .chain((0..plan.swarm_clients).map(Role::Swarm))
+            .chain(std::iter::repeat_n(Role::Searcher, plan.searchers));
         roles
             .filter(|_| !plan.is_scripted)
             .for_each(|role| clients.add(role, context));
@@ -435,6 +443,11 @@ impl Clients {
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::MonotonicReader, _) => monotonic::next(tags, rng),
             (Role::Swarm(client), _) => self.swarm.next(client, rng),
+            // A change of the definitions fails while the meta group has no leader.
+            (Role::Searcher, _) => {
+                self.searches
+                    .next(number, tags, unique, !context.plan.has_single_failures, rng)
+            }
             (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),
             (Role::FinalLedger(part), ledger) => ledger
@@ -602,6 +615,10 @@ impl Clients {
             Call::Monotonic(reads) => monotonic::record(reads, &replies, context),
             Call::Swarm(client, steps) => self.swarm.record(*client, steps, &replies, context),
             Call::ShortLived(call) => self.short_lived.record(*call, &outcome, context),
+            Call::Search(call) => {
+                self.searches
+                    .record(call, request.commands.len(), &replies, context)
+            }
             Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {
                 connection.record_counter(*is_increment, &outcome, context)

@@ -194,6 +194,8 @@ pub struct Plan {
     pub pipeliners: usize,
     /// A client checks that its pipelined reads of the pipeliners' keys never go back.
     pub has_monotonic_reader: bool,
+    /// Clients that write documents and search them.
+    pub searchers: usize,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
     /// Clients that send commands drawn from the command table.
@@ -296,6 +298,7 @@ impl Plan {
             first_fault: None,
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
+            searchers: 0,
             sharing: Sharing::Never,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
@@ -324,6 +327,9 @@ impl Plan {
         match bug.filter(|it| !it.is_found_by_ordinary_plans()) {
             Some(bug) => bug.provoke(&mut plan),
             None => plan.draw_deployment(&mut rng),
+        }
+        if bug.is_none() && !plan.loses_quorums && SimRng::new(seed ^ 0x5EA2).one_in(3) {
+            plan.searchers = 3;
         }
         plan
     }

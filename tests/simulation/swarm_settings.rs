@@ -76,7 +76,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "it refuses or disconnects clients at a limit, which the workloads do not expect",
         "maxclients timeout proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit \
-         metrics-auth admin-scope",
+         metrics-auth admin-scope search-timeout",
     ),
     (
         "it needs the allocator of the real program",

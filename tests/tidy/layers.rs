@@ -6,7 +6,7 @@ use super::source::{SourceFile, SourceTree};
 const NODE: &str =
     "os tls peer metrics clients membership auth request reply shard state health context \
     recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
-    blocking shared host dispatch worker handle";
+    blocking search shared host dispatch worker handle";
 const SERVER: &str =
     "tasks local arrival accept peer lifecycle deferred control_plane connection sentinel \
     event_loop";

@@ -24,6 +24,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("api", &["settings"]),
     ("commands", &["protocol", "settings", "store"]),
+    ("search", &["commands", "protocol", "settings", "store"]),
     ("durability", &["cluster", "settings"]),
     (
         "node",
@@ -33,6 +34,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "durability",
             "api",
             "protocol",
+            "search",
             "settings",
             "store",
         ],
@@ -45,7 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "server",
-        &["cluster", "psync", "node", "protocol", "settings"],
+        &["cluster", "psync", "node", "protocol", "search", "settings"],
     ),
     ("http", &["node", "protocol", "settings"]),
     ("backup", &["cluster", "durability", "node", "api", "store"]),

@@ -247,6 +247,7 @@ impl Topology {
             MetadataKey::Settings => &mut self.settings,
             MetadataKey::Users => &mut self.users,
             MetadataKey::Functions => &mut self.functions,
+            MetadataKey::Indexes => &mut self.indexes,
         };
         let mut next = map.clone();
         for (name, value) in items {

@@ -82,10 +82,10 @@ impl Topology {
                 "node is both a member and removed",
             ),
             (
-                [&self.settings, &self.users, &self.functions]
+                [&self.settings, &self.users, &self.functions, &self.indexes]
                     .into_iter()
                     .all(metadata_fits),
-                "settings, users or functions",
+                "settings, users, functions or indexes",
             ),
         ];
         if let Some((_, what)) = facts.into_iter().find(|(holds, _)| !holds) {

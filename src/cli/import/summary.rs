@@ -20,6 +20,7 @@ pub(super) fn text(tally: &ImportTally, elapsed: Duration) -> String {
             "libraries",
             "of functions imported",
         ),
+        (tally.indexes, "search index", "search indexes", "created"),
         (tally.commands, "command", "commands", "executed"),
         (
             tally.existing,

@@ -64,6 +64,13 @@ enum Shape {
     Glob,
 }
 
+impl KeyRule {
+    /// Whether it matches every key that starts with `prefix`.
+    pub fn covers_prefix(&self, prefix: &[u8]) -> bool {
+        matches!(self.shape, Shape::Prefix { len, .. } if self.text.len() > len && prefix.starts_with(&self.text[..len]))
+    }
+}
+
 impl Shape {
     fn of(text: &[u8]) -> Self {
         let is_special = |byte: &u8| b"*?[\\".contains(byte);

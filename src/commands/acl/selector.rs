@@ -341,6 +341,17 @@ impl Selector {
         self.has_all_keys || self.keys.iter().any(is_all)
     }
 
+    /// Whether it allows reading the keys that start with `prefix`, and with `writes` also writing them.
+    pub fn covers_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        let covers =
+            |rule: &KeyRule| rule.reads && (rule.writes || !writes) && rule.covers_prefix(prefix);
+        self.has_all_keys || self.keys.iter().any(covers)
+    }
+
+    pub fn reads_key(&self, key: &[u8]) -> bool {
+        self.has_all_keys || self.allows_key(key, READS)
+    }
+
     fn check_channels(&self, call: WantedCall) -> Result<(), Denied> {
         let (used, args) = (call.command.command.channels, call.args);
         let count = match used {

@@ -39,6 +39,22 @@ pub struct User {
     rights: Option<Box<[u8]>>,
 }
 
+/// The selectors that allow a call; see [`User::found_keys`].
+pub struct FoundKeyRights(Vec<Selector>);
+
+impl FoundKeyRights {
+    pub fn reads(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|it| it.reads_key(key))
+    }
+
+    /// Whether it may read all keys with one of these prefixes, and with `writes` also write them.
+    pub fn covers(&self, prefixes: &[Vec<u8>], writes: bool) -> bool {
+        prefixes
+            .iter()
+            .all(|prefix| self.0.iter().any(|it| it.covers_prefix(prefix, writes)))
+    }
+}
+
 impl User {
     /// A user without any permissions.
     pub fn new(name: &[u8]) -> Self {
@@ -327,6 +343,22 @@ impl User {
         };
         let may = |selector: &Selector| selector.reads_all_keys() && selector.check(call).is_ok();
         self.selectors.iter().any(may)
+    }
+
+    /// Its key permissions in a call that finds its keys while it runs.
+    pub fn found_keys(
+        &self,
+        command: &'static Registered,
+        args: &Args,
+        database: u16,
+    ) -> FoundKeyRights {
+        let call = WantedCall {
+            command,
+            args,
+            database,
+        };
+        let allowing = self.selectors.iter().filter(|it| it.check(call).is_ok());
+        FoundKeyRights(allowing.cloned().collect())
     }
 
     /// Whether it may stay subscribed to a channel, or to a pattern.

@@ -250,6 +250,10 @@ pub enum Pending {
     UnknownFunction(OwnedArgs),
     /// EVALSHA of a script that this node does not have: requests it from the other nodes, then runs the command.
     UnknownScript(OwnedArgs),
+    /// An FT.* command, with its database.
+    Search(u16, OwnedArgs),
+    /// FLUSHALL or FLUSHDB of a database that has search indexes: drops them, then runs the command.
+    FlushWithIndexes(u16, OwnedArgs),
     /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
     Scripts(crate::scripting::ScriptTask),
 }

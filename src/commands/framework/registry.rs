@@ -427,7 +427,7 @@ fn unknown_command(args: &Args) -> String {
 /// The feature of Redis 8 that an unknown command belongs to.
 fn missing_module(command: &str) -> Option<&'static str> {
     Some(match &command.split_once('.')?.0.to_ascii_uppercase()[..] {
-        "FT" => "search (FT.*)",
+        "FT" => "this search command",
         "TS" => "time series (TS.*)",
         "CF" => "cuckoo filters (CF.*)",
         "CMS" => "count-min sketches (CMS.*)",

@@ -300,6 +300,7 @@ pub enum CommandFamily {
     VectorSet,
     Bloom,
     Json,
+    Search,
 }
 
 impl CommandFamily {
@@ -322,7 +323,10 @@ impl CommandFamily {
             CommandFamily::Scripting => "scripting",
             CommandFamily::Stream => "stream",
             CommandFamily::Geo => "geo",
-            CommandFamily::VectorSet | CommandFamily::Bloom | CommandFamily::Json => "module",
+            CommandFamily::VectorSet
+            | CommandFamily::Bloom
+            | CommandFamily::Json
+            | CommandFamily::Search => "module",
         }
     }
 }
@@ -449,6 +453,7 @@ bit_set! {
     SCRIPTING = 20, "scripting";
     BLOOM = 25, "bloom";
     JSON = 26, "json";
+    SEARCH = 27, "search";
     /// Ours: permission to view the cluster's state over HTTP. Contains no commands.
     STATUS = 21, "status";
     /// Ours: permission to operate the cluster over HTTP. Contains no commands.

@@ -49,11 +49,15 @@ pub struct Selector<'d, 'r> {
 
 impl<'d, 'r> Selector<'d, 'r> {
     pub fn new(document: &'d Json, call: &Call, reply: &'r Reply<'r>) -> Self {
+        Self::with_semantics(document, call.has_semantics_9(), reply)
+    }
+
+    pub fn with_semantics(document: &'d Json, has_semantics_9: bool, reply: &'r Reply<'r>) -> Self {
         let root = document.root();
         Self {
             root,
             reply,
-            has_semantics_9: call.has_semantics_9(),
+            has_semantics_9,
             steps: 0,
             steps_max: STEPS_MAX.min(STEPS_BASE + STEPS_PER_BYTE * root.text_len()),
             location: Location::default(),

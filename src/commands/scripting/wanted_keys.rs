@@ -33,7 +33,11 @@ impl WantedKeys {
             rest = behind;
             match u32::from_le_bytes(*len) {
                 WITHOUT_VALUES => keys = &mut wanted.without_values,
-                len => keys.push(rest.split_off(..len as usize)?.to_vec()),
+                len => {
+                    let (key, after) = rest.split_at_checked(len as usize)?;
+                    keys.push(key.to_vec());
+                    rest = after;
+                }
             }
         }
         Some(wanted)

@@ -129,7 +129,12 @@ fn list_modules(_: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
 }
 
 /// The Redis modules whose commands are built in, with their versions. Clients look for them.
-pub(super) const MODULES: &[(&str, i64)] = &[("vectorset", 1), ("bf", 80_200), ("ReJSON", 80_200)];
+pub(super) const MODULES: &[(&str, i64)] = &[
+    ("vectorset", 1),
+    ("bf", 80_200),
+    ("ReJSON", 80_200),
+    ("search", 80_200),
+];
 
 pub fn put_modules(reply: &mut Reply) {
     reply.array(MODULES.len());

@@ -467,7 +467,7 @@ fn there_is_one_user() {
     assert_eq!(connection.run("ACL USERS"), "*1 $7 default");
     assert!(connection
         .run("ACL CAT")
-        .starts_with("*27 $8 keyspace $4 read "));
+        .starts_with("*28 $8 keyspace $4 read "));
     assert!(connection
         .run("ACL CAT Connection")
         .contains("$11 client|list"));

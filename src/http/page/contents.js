@@ -1,4 +1,4 @@
-// What the cache contains: memory and hit ratio by key prefix, and the biggest keys.
+// What the cache contains: memory and hit ratio by key prefix, the biggest keys, and the search indexes.
 
 import { keyLink } from "./activity.js";
 import { ask, Refused } from "./api.js";
@@ -37,4 +37,29 @@ export async function showContents(database, isWanted) {
   show(byId("prefixes"), table([["Prefix", "long"], ["Memory", "number share"], ["Keys", "number"], ["Reads/s", "number extra"], ["Hit ratio", "number"]], prefixes, "No keys."));
   show(byId("biggest"), table([["Key", "long"], ["Type", "number"], ["Memory", "number"]], biggest, "No keys."));
   show(byId("progress"), report.progress < 1 && `${Math.floor(report.progress * 100)} % of the keys scanned so far`);
+}
+
+/**
+ * Fetches and shows the search indexes. The section is hidden if the user sees none.
+ * @param {number | null} database
+ * @param {() => boolean} isWanted whether the response still applies
+ */
+export async function showIndexes(database, isWanted) {
+  /** @type {import("./types.js").IndexView[]} */
+  let indexes = [];
+  try {
+    indexes = await ask(`/v1/cache/indexes${database === null ? "" : `?database=${database}`}`);
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error;
+  }
+  if (!isWanted()) return;
+  const rows = indexes.map((it) => [
+    el("span", {}, el("code", { title: it.fields.join(", ") }, it.name), !!it.database && el("span", { class: "quiet" }, ` db ${it.database}`)),
+    `${it.key_type} ${it.prefixes.map((prefix) => `${prefix}*`).join(" ")}`,
+    `${count(it.documents)}${it.failures ? ` (${count(it.failures)} invalid)` : ""}`,
+    bytes(it.memory_bytes),
+    `${Math.floor(it.progress * 100)} %`,
+  ]);
+  byId("indexes-section").hidden = rows.length === 0;
+  show(byId("indexes"), table([["Index", "long"], ["Keys", "long extra"], ["Documents", "number"], ["Memory", "number"], ["Built", "number"]], rows, "No indexes."));
 }

@@ -4,7 +4,7 @@ import { confirm, note, orderOf } from "./actions.js";
 import { showKeys, showSlow } from "./activity.js";
 import { ask, isLoggedIn, logIn, logOut, Refused } from "./api.js";
 import { openKey, resetBrowser, searchKeys } from "./browser.js";
-import { showContents } from "./contents.js";
+import { showContents, showIndexes } from "./contents.js";
 import { byId, el, show } from "./dom.js";
 import { loadFigures, showFigures } from "./figures.js";
 import { short } from "./format.js";
@@ -50,7 +50,7 @@ async function refresh() {
     if (cache) showChoices(cache.databases.map((it) => it.database));
     draw();
     // The nodes sample their keys only while a page asks for them.
-    if (tab() === "cache" && !document.hidden) void showContents(database, () => mine === question);
+    if (tab() === "cache" && !document.hidden) for (const part of [showContents, showIndexes]) void part(database, () => mine === question);
     if (tab() === "keys") void searchKeys(database ?? 0, false);
     setFreshness("");
   } catch (error) {

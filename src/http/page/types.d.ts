@@ -157,6 +157,18 @@ export interface KeysReport {
   progress: number;
 }
 
+export interface IndexView {
+  name: string;
+  database: number;
+  key_type: string;
+  prefixes: string[];
+  fields: string[];
+  documents: number;
+  failures: number;
+  memory_bytes: number;
+  progress: number;
+}
+
 /** Text, or binary data. */
 export type Data = string | { base64: string };
 

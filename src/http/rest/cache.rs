@@ -11,7 +11,8 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use ringfort_node::api::{
-    shown, CacheView, OperatorAnswer, OperatorRequest, Packed, SurveyedKey, BIGGEST_KEYS_MAX,
+    shown, CacheView, IndexView, OperatorAnswer, OperatorRequest, Packed, SurveyedKey,
+    BIGGEST_KEYS_MAX,
 };
 use ringfort_node::auth::http_login::HttpRight;
 
@@ -141,6 +142,25 @@ pub(super) async fn keys(
         progress: survey.progress,
         missing: survey.missing.clone(),
     }))
+}
+
+/// Lists the search indexes over keys that the user may read, with their size on this node.
+#[utoipa::path(get, path = "/v1/cache/indexes", tag = "keys",
+    params(("database" = Option<u16>, Query, description = "Only this database; by default all")),
+    responses((status = 200, description = "The indexes", body = Vec<IndexView>), HttpRefusal))]
+pub(super) async fn indexes(
+    context: RequestContext,
+    query: Query,
+) -> Result<Json<Vec<IndexView>>, HttpRefusal> {
+    query.only(&["database"])?;
+    let (chosen, user) = (chosen_database(&context, &query)?, &context.user);
+    if !user.may_by_http(HttpRight::Browse) {
+        return Err(forbidden(user, "list indexes", HttpRight::Browse.name()));
+    }
+    let is_shown = |prefix: &[u8], database| {
+        chosen.is_none_or(|it| it == database) && user.may_browse(prefix, database)
+    };
+    Ok(Json(context.node.indexes(&is_shown)))
 }
 
 fn chosen_database(context: &RequestContext, query: &Query) -> Result<Option<u16>, HttpRefusal> {

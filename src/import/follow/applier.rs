@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::tally::shown;
 use ringfort_cluster::ShardMap;
 
 use super::batch::CommandBatch;
@@ -48,6 +49,8 @@ enum Handling {
     AnswerWanted,
     /// A Pub/Sub message. Delivery is best effort, as on the source.
     Message,
+    /// A change of a search index. It is left out, as the indexes in the dump are.
+    Search,
     /// Applied on its own, because it touches more than the keys that it names.
     Alone,
     /// Applied on its own, because it affects all keys of one or all databases.
@@ -57,6 +60,12 @@ enum Handling {
 }
 
 fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
+    if name
+        .get(..3)
+        .is_some_and(|it| it.eq_ignore_ascii_case(b"FT."))
+    {
+        return Handling::Search;
+    }
     const LONGEST: usize = 9;
     let mut lower = [0; LONGEST];
     let Some(lower) = lower.get_mut(..name.len()) else {
@@ -312,6 +321,9 @@ impl Applier {
                 }
             },
             Handling::Nothing => {}
+Handling::Search => {
+let words: Vec<String> = command.arguments().take(2).map(shown).collect();
+self.state.tally().remark(format!("a change of a search index was left out: {}", words.join(" "))); }
             Handling::AnswerWanted => waiting.is_answer_wanted = true,
             Handling::Select => {
                 let database = selected(command).unwrap_or(0);
@@ -502,6 +514,7 @@ mod tests {
             ("SET", Some("k"), Handling::Together),
             ("restore-asking-and-more", None, Handling::Together),
             ("PING", None, Handling::Nothing),
+            ("FT._CREATEIFNX", Some("idx"), Handling::Search),
             ("Replconf", Some("GETACK"), Handling::AnswerWanted),
             ("REPLCONF", Some("x"), Handling::Nothing),
             ("multi", None, Handling::Multi),

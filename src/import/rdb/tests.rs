@@ -52,6 +52,7 @@ fn read(file: impl Read) -> Result<Vec<String>, RdbError> {
             RdbItem::Library(code) => format!("library {}", text(code)),
             RdbItem::Field(name, value) => format!("{}={}", text(name), text(value)),
             RdbItem::ModuleData(name) => format!("data of {name}"),
+            RdbItem::SearchIndexes(count, names) => format!("{count} indexes: {}", names.join(" ")),
             RdbItem::SlotsComing(first, last) => format!("slots {first}-{last}"),
         });
     }
@@ -106,6 +107,51 @@ fn everything_that_stands_between_keys_is_understood() {
             "0:c 10000 deadline=16 idle=255",
             "5:11 aaaaaaaa deadline=2000 freq=7",
         ]
+    );
+}
+
+#[test]
+fn search_indexes_are_named() {
+    let text = |text: &str| [&[5, text.len() as u8 + 1], text.as_bytes(), &[0]].concat();
+    let numbers = |numbers: &[u8]| numbers.iter().flat_map(|it| [2, *it]).collect::<Vec<u8>>();
+    let index = |name, key_type| {
+        let field = [
+            text("title"),
+            numbers(&[1]),
+            text("$.title"),
+            numbers(&[1, 1]),
+            text("other"),
+            numbers(&[0, 2]),
+        ]
+        .concat();
+        let rule = [
+            text(key_type),
+            numbers(&[1]),
+            text("doc:"),
+            numbers(&[0, 1]),
+            text("language"),
+            numbers(&[0, 0]),
+        ]
+        .concat();
+        [text(name), numbers(&[51, 2]), field, rule].concat()
+    };
+    let digits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let id = "ft_index0"
+        .chars()
+        .fold(0, |id, it| id << 6 | digits.find(it).unwrap() as u64)
+        << 10;
+    let body = [
+        &b"\xF7\x81"[..],
+        &id.to_be_bytes(),
+        &numbers(&[1, 2]),
+        &index("first", "HASH"),
+        &index("second", "JSON"),
+        &[0],
+    ]
+    .concat();
+    assert_eq!(
+        read(&sealed(b"REDIS0012", &body)[..]).unwrap(),
+        ["2 indexes: 'first' 'second'"]
     );
 }
 

@@ -15,7 +15,9 @@ use ringfort_commands::acl::{User, Users};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
-use crate::api::{refused, AnswerFuture, BackupStart, CacheView, OperatorRequest, Refusal};
+use crate::api::{
+    refused, AnswerFuture, BackupStart, CacheView, IndexView, OperatorRequest, Refusal,
+};
 use crate::auth::logins::{log_in_alone, LoginAttempt, LoginFuture, LoginRefusal};
 use crate::changefeed::backups::BackupSource;
 use crate::changefeed::feed_rpc::{self, FeedKind};
@@ -56,6 +58,11 @@ pub trait NodeHandle: Send + Sync + 'static {
     /// What the metrics page shows of the console's figures.
     fn console_report(&self) -> ConsoleReport {
         ConsoleReport::default()
+    }
+
+    /// The search indexes whose prefixes and database pass the test.
+    fn indexes(&self, _is_shown: &dyn Fn(&[u8], u16) -> bool) -> Vec<IndexView> {
+        Vec::new()
     }
 
     fn settings(&self) -> &Settings;
@@ -149,6 +156,10 @@ impl NodeHandle for Shared {
                 false => self.topology.current().resets(),
             },
         }
+    }
+
+    fn indexes(&self, is_shown: &dyn Fn(&[u8], u16) -> bool) -> Vec<IndexView> {
+        self.search.views(&self.topology, is_shown)
     }
 
     fn settings(&self) -> &Settings {

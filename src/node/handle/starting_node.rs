@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use crate::api::IndexView;
 use ringfort_commands::acl::Users;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
@@ -86,6 +87,13 @@ impl NodeHandle for StartingNode {
     fn console_report(&self) -> ConsoleReport {
         let node = self.node.get();
         node.map(|node| node.console_report()).unwrap_or_default()
+    }
+
+    fn indexes(&self, is_shown: &dyn Fn(&[u8], u16) -> bool) -> Vec<IndexView> {
+        self.node
+            .get()
+            .map(|node| node.indexes(is_shown))
+            .unwrap_or_default()
     }
 
     fn report(&self) -> NodeReport {

@@ -2,7 +2,7 @@
 
 /// The niceness of background work that others depend on. It gets a quarter of a busy thread's
 /// share, and all of an idle CPU. With 10, a load that takes half a second took twelve.
-const NICENESS: i32 = 5;
+pub(crate) const NICENESS: i32 = 5;
 /// The niceness of work that can always wait: snapshots for other nodes, and backups.
 pub const FAR: i32 = 10;
 

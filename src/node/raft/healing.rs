@@ -79,7 +79,7 @@ impl Healing {
             (&last.meta.members, &last.nodes) == (&next.meta.members, &next.nodes)
                 && (&last.users, &last.functions) == (&next.users, &next.functions)
                 && (&last.splits, last.splitting) == (&next.splits, next.splitting)
-                && last.settings == next.settings
+                && (&last.settings, &last.indexes) == (&next.settings, &next.indexes)
         });
         if is_unchanged {
             return;

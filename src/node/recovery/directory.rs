@@ -216,6 +216,7 @@ fn found_again(
     again.settings.clone_from(&before.settings);
     again.users.clone_from(&before.users);
     again.functions.clone_from(&before.functions);
+    again.indexes.clone_from(&before.indexes);
     if startup.cluster.shares_groups {
         share_groups(&mut again, startup.workers as u16);
     }

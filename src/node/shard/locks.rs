@@ -10,6 +10,7 @@ use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::scripting::is_confined_to_its_keys;
+use ringfort_commands::search::POSITION;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Flags, Registered};
 use ringfort_protocol::Args;
@@ -265,7 +266,7 @@ impl Locks {
         let claim = claim_of(invocation);
         let is_free = match invocation.command.command.name {
             // Its reads see no lock, only writes that are waiting, or decided and not yet applied.
-            ANCHOR => self.waiting.is_empty() && !self.is_closed && !self.has_bound(),
+            ANCHOR | POSITION => self.waiting.is_empty() && !self.is_closed && !self.has_bound(),
             _ => self.claims.is_free(claim.as_deref()),
         };
         if is_free && self.waiting.is_empty() {

@@ -15,6 +15,7 @@ mod load;
 pub mod locks;
 mod once;
 mod pending;
+pub(crate) mod position;
 pub mod propagation;
 mod reads;
 mod replies;

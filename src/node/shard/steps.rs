@@ -5,6 +5,7 @@ use ringfort_cluster::Monotonic;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
+use ringfort_commands::search::POSITION;
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
@@ -195,6 +196,9 @@ impl Shard {
         into: Option<&mut Vec<Gathered>>,
         reply: &mut Reply,
     ) {
+        if call.arg(0) == POSITION.as_bytes() {
+            return self.reply_with_position(call, reply);
+        }
         let Some(id) = two_phase::id_of(&call.args) else {
             return reply.error(NO_ID);
         };

@@ -6,6 +6,7 @@ mod report;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
+use crate::search::NodeSearch;
 use ringfort_commands::report::Identity;
 use ringfort_settings::Settings;
 
@@ -47,6 +48,7 @@ pub struct Shared {
     pub script_requests: ScriptRequests,
     pub functions: Versioned<ClusterFunctions>,
     pub functions_known: KnownToClients,
+    pub search: Arc<NodeSearch>,
     cache_history: Mutex<CacheHistory>,
     memory_peak: MemoryPeak,
 }
@@ -78,6 +80,7 @@ impl Shared {
             script_requests: ScriptRequests::default(),
             functions: Versioned::default(),
             functions_known: KnownToClients::default(),
+            search: Arc::new(NodeSearch::new(workers)),
             cache_history: Mutex::default(),
             memory_peak: MemoryPeak::new(allocator_memory().allocated),
             node,

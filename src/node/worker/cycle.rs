@@ -50,6 +50,7 @@ impl Worker {
         self.update_turn_limit();
         self.expiry.begin_cycle(&self.cx);
         self.expire_step();
+        self.search_cycle();
         self.evictor.run_cycle(&mut self.cx, self.peers.as_mut());
         self.cx.io.stats.health.cycles.add(1);
         let is_due = self.cx.clock.cycles % STATS_CYCLES == 0;

@@ -2,7 +2,9 @@
 
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
-use ringfort_commands::{streams, Flags, Merge, Registered, Run, Session};
+use ringfort_commands::search::SEARCH_PART;
+use ringfort_commands::{streams, Flags, Merge, Pending, Registered, Run, Session};
+use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};
 
 use super::Worker;
@@ -25,7 +27,7 @@ use crate::shard::{KeyToRead, PendingCommand, ReplySink};
 use crate::txn::multi::{EXEC_OOM, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 use crate::txn::{contention, steps};
-use crate::{blocking, forward};
+use crate::{blocking, forward, search};
 
 impl Worker {
     /// Plans and runs a command that has passed admission.
@@ -97,6 +99,11 @@ impl Worker {
             return session.run_later(call.wanted);
         }
         match plan {
+            Plan::Broadcast(_) if self.flushes_indexes(session, &call.invocation) => {
+                let args = OwnedArgs::copy_of(&call.invocation.args);
+                session.pending = Some(Pending::FlushWithIndexes(call.invocation.database, args));
+                session.wants_pending = call.wanted;
+            }
             Plan::Blocking if blocking::begin(self, session, call) => {}
             Plan::Blocking => self.route(session, call),
             // A script is deferred once it is prepared. These reads have nothing to wait for.
@@ -303,6 +310,9 @@ impl Worker {
         let waits = command.waits.filter(|waits| waits.is_wanted(args));
         match waits.zip(WaiterId::of(&target)) {
             Some((waits, id)) => blocking::enqueue(self, invocation, shard, waits, id, target),
+            None if command.name == SEARCH_PART => {
+                search::serve::answer(self, invocation, shard, target)
+            }
             None if matches!(command.run, Run::Group) => {
                 let place = self.cx.place(shard);
                 blocking::wait_replicas::answer(&mut self.cx, args, place, target);

@@ -22,6 +22,7 @@ mod offload;
 mod raft;
 mod requests;
 mod sampling;
+mod search;
 mod shard_map;
 mod shard_totals;
 pub(crate) mod shared_worker;
@@ -75,6 +76,7 @@ use crate::peer::WorkerLinks;
 use crate::raft::RaftDriver;
 use crate::reply::io::{Message, ReplyRouter};
 use crate::request::reader::RequestReader;
+use crate::search::WorkerSearch;
 use crate::shared::Shared;
 use crate::snapshot::writer::WorkerSnapshots;
 use crate::txn::driver::Transactions;
@@ -105,6 +107,7 @@ pub struct Worker {
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
     pub sampler: sampling::Sampler,
+    search: WorkerSearch,
     /// Tests switch the fast paths off, and check which plans have run.
     #[cfg(test)]
     pub(crate) paths: Paths,
@@ -145,6 +148,7 @@ impl Worker {
         );
         Self {
             host,
+            search: WorkerSearch::new(parts.shared.search.clone()),
             evictor: Evictor::new(parts.number, parts.shared.eviction.clone()),
             raft: RaftDriver::new(&parts.shared.topology.current(), parts.number, parts.seed),
             cx: Context {

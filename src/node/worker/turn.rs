@@ -84,6 +84,7 @@ impl Worker {
         snapshot_reads::repeat(self);
         deliver_settlements(self);
         anchors::answer_failed(&mut self.cx);
+        self.search.end_turn(&mut self.cx);
         if txn::end_turn(self) {
             self.cx.flush_wanted |= self.blocking.has_work(&self.cx);
         }

@@ -25,9 +25,9 @@ impl Worker {
         self.cx.flush_wanted = true;
     }
 
-    /// A slice of a split, and one of a snapshot or of a digest.
+    /// A slice of a split, one of a snapshot or of a digest, and one of the scan for a search index.
     pub fn background_step(&mut self) -> bool {
-        self.sort_step() | self.capture_step()
+        self.sort_step() | self.capture_step() | self.search.scan_step(&mut self.cx)
     }
 
     fn capture_step(&mut self) -> bool {

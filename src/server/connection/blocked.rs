@@ -11,6 +11,7 @@ use tokio::io::{Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, Sleep};
 
+use crate::deferred::search;
 use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::{planted, Pending, UnblockReason};
 
@@ -86,7 +87,10 @@ impl Connection {
         let may_be_left = matches!(pending, Pending::Acknowledged(_));
         let runs_commands = matches!(
             pending,
-            Pending::Steps | Pending::UnknownFunction(_) | Pending::UnknownScript(_)
+            Pending::Steps
+                | Pending::UnknownFunction(_)
+                | Pending::UnknownScript(_)
+                | Pending::FlushWithIndexes(..)
         );
         self.with_outbox(|outbox| {
             outbox.set_composing(true);
@@ -100,6 +104,7 @@ impl Connection {
             Pending::UnknownFunction(args) => self.call_function(&args).await,
             Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Login(args) => self.log_in(&args).await,
+            Pending::FlushWithIndexes(database, args) => self.flush_boxed(database, args).await,
             pending => tokio::select! {
                 biased;
                 reply = self.run_deferred(pending) => reply,
@@ -133,6 +138,9 @@ impl Connection {
     }
 
     pub(super) async fn run_deferred(&self, pending: Pending) -> Vec<u8> {
+        if let Pending::Search(database, args) = &pending {
+            return Box::pin(search::run(&self.local, &self.session, *database, args)).await;
+        }
         pending::run_deferred(&self.local, &self.handle.client, self.handle.conn, pending).await
     }
 

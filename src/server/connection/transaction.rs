@@ -2,6 +2,8 @@
 //! and FCALL or EVALSHA of code that this node does not have yet. Meanwhile the connection runs and
 //! sends nothing else.
 
+use std::future::Future;
+use std::pin::Pin;
 use std::task::Poll;
 
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
@@ -10,7 +12,7 @@ use ringfort_node::{planted, take_reply, take_states, ConnKey, Pending, Session,
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
-use crate::deferred::functions;
+use crate::deferred::{functions, search};
 use crate::local::on_all_workers;
 use crate::peer::scripts::fetch;
 
@@ -43,6 +45,21 @@ impl Connection {
         let was_blocked = self.handle.is_blocked.replace(true);
         let ask = |worker: &mut Worker, session: &mut Session, conn| {
             scripts::run_after_fetch(worker, session, conn, &args.as_args());
+        };
+        let reply = self.capture_reply(ask).await;
+        self.handle.is_blocked.set(was_blocked);
+        reply
+    }
+
+    /// Drops the search indexes first, so that a refusal leaves everything as it was.
+    async fn flush_with_indexes(&mut self, database: u16, args: &OwnedArgs) -> Vec<u8> {
+        let reply = search::change_indexes(&self.local.shared, database, args).await;
+        if reply.starts_with(b"-") {
+            return reply;
+        }
+        let was_blocked = self.handle.is_blocked.replace(true);
+        let ask = |worker: &mut Worker, session: &mut Session, conn| {
+            worker.flush_keys(session, conn, database, args.as_args());
         };
         let reply = self.capture_reply(ask).await;
         self.handle.is_blocked.set(was_blocked);
@@ -118,9 +135,21 @@ impl Connection {
             Some(Pending::Info(args)) => self.run_info(&args).await,
             Some(Pending::Login(args)) => self.log_in(&args).await,
             Some(Pending::Migrate(order)) => Box::pin(self.migrate(&order)).await,
+            Some(Pending::FlushWithIndexes(database, args)) => {
+                self.flush_boxed(database, args).await
+            }
             Some(pending) => self.run_deferred(pending).await,
             None => collected,
         }
+    }
+
+    /// Erases the future's type, which would otherwise contain itself.
+    pub(super) fn flush_boxed(
+        &mut self,
+        database: u16,
+        args: OwnedArgs,
+    ) -> Pin<Box<dyn Future<Output = Vec<u8>> + '_>> {
+        Box::pin(async move { self.flush_with_indexes(database, &args).await })
     }
 
     /// Waits until no reply is outstanding. Each reply wakes the task, because the handle is marked

@@ -67,6 +67,8 @@ pub async fn run_deferred(
         Pending::Info(_)
         | Pending::Login(_)
         | Pending::Watch
+        | Pending::Search(..)
+        | Pending::FlushWithIndexes(..)
         | Pending::Steps
         | Pending::Migrate(_)
         | Pending::Psync(_)

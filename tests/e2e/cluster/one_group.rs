@@ -9,15 +9,22 @@ use crate::support::NodeProcess;
 const FILL: &str = "for i = 1, 51000 do redis.call('SET', 'page:' .. i, i) end return 0";
 
 #[test]
-fn between_groups_a_script_may_use_only_so_many_undeclared_keys() {
+fn between_groups_a_script_may_use_more_undeclared_keys_alone_than_in_a_transaction() {
     let node = NodeProcess::start(&["--share-groups", "no"]);
     let mut client = node.connect();
-    let reply = ask(&mut client, &["EVAL", FILL, "0"]);
+    assert_eq!(ask(&mut client, &["MULTI"]), "+OK");
+    assert_eq!(ask(&mut client, &["EVAL", FILL, "0"]), "+QUEUED");
+    let mut reply = ask(&mut client, &["EXEC"]);
+    if reply == "*1" {
+        reply = next_reply(&mut client);
+    }
     assert!(
         reply.starts_with("-ERR the script uses too many keys that are not in KEYS"),
         "{reply}"
     );
     assert_eq!(ask(&mut client, &["DBSIZE"]), ":0");
+    assert_eq!(ask(&mut client, &["EVAL", FILL, "0"]), ":0");
+    assert_eq!(ask(&mut client, &["DBSIZE"]), ":51000");
 }
 
 #[test]

@@ -159,6 +159,41 @@ fn a_script_flushes_by_prefix_while_groups_divide_and_join() {
 }
 
 #[test]
+fn a_search_sees_every_write_while_groups_divide_and_join() {
+    simulated(|| {
+        let flags = [SHARED, ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.is_whole());
+        let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
+        let create = ["FT.CREATE", "idx", "SCHEMA", "n", "NUMERIC"];
+        assert_eq!(ask(&mut writer, &create), "+OK");
+        let mut round = 0;
+        let mut search_until = |what, count: usize| {
+            until(what, || {
+                let is_reached = groups(&cluster) == count;
+                round += 1;
+                let query = format!("@n:[{round} {round}]");
+                for key in 1..=20 {
+                    let words = ["HINCRBY", &format!("doc:{key}"), "n", "1"];
+                    assert_eq!(ask(&mut writer, &words), format!(":{round}"));
+                    let search = ["FT.SEARCH", "idx", &query, "LIMIT", "0", "0"];
+                    assert_eq!(ask(&mut reader, &search), "*1");
+                    assert_eq!(next_reply(&mut reader), format!(":{key}"));
+                }
+                is_reached
+            })
+        };
+        cluster.start_node_with(3, &flags);
+        search_until("the groups have divided", 4);
+        let leave = format!("POST /v1/nodes/{}/drain", with(|it| it.nodes[3].id()));
+        let (status, _) = exchange(cluster.members[0].http_port, &leave, "{}").unwrap();
+        assert_eq!(status, 200);
+        search_until("one group is left", 1);
+        cluster.verify();
+    });
+}
+
+#[test]
 fn a_node_that_misses_a_join_catches_up_by_a_snapshot() {
     simulated(|| {
         let flags = [("--shards", "2"), ("--auto-split", "no")];

@@ -9,6 +9,7 @@ use crate::rest::*;
 /// All routes, listed explicitly so that adding or removing one fails this test.
 const ROUTES: &[(&str, &str)] = &[
     ("get", "/v1/cache"),
+    ("get", "/v1/cache/indexes"),
     ("get", "/v1/cache/keys"),
     ("get", "/v1/cluster"),
     ("get", "/v1/config"),

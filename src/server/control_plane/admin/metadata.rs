@@ -1,4 +1,4 @@
-//! Changes cluster-wide functions, users and settings, on the meta leader. A change is acknowledged
+//! Changes cluster-wide functions, indexes, users and settings, on the meta leader. A change is acknowledged
 //! once the live nodes have it, so that the client sees it on whichever node it uses next.
 
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use ringfort_node::membership::attributes::forget_gone;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::scripting::functions;
+use ringfort_node::search;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Named;
 use tokio::task::spawn_blocking;
@@ -51,6 +52,13 @@ impl ControlPlane {
             return changed(self.topology().epoch, Vec::new());
         }
         let (epoch, reply, _) = self.run_command(command, functions::change).await?;
+        changed(epoch, reply)
+    }
+
+    pub(super) async fn change_indexes(&self, command: &[Packed]) -> OperatorResult {
+        let (epoch, reply, _) = self
+            .run_command(command, search::change_definitions)
+            .await?;
         changed(epoch, reply)
     }
 

@@ -186,6 +186,7 @@ impl ControlPlane {
             Request::PlanRemove { node, force } => self.plan_remove(node, *force).await,
             Request::Rebalance => self.rebalance(),
             Request::Functions { command } => self.change_functions(command).await,
+            Request::Indexes { command } => self.change_indexes(command).await,
             Request::Users { command } => self.change_users(command).await,
             Request::FlushScripts => self.flush_scripts().await,
             Request::SwitchMaster => self.switch_master().await,

@@ -134,7 +134,8 @@ pub fn corpus() -> &'static BTreeMap<&'static str, Samples> {
 const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "it is a way to send the drawn commands, or another workload checks it",
-        "multi exec watch eval select auth",
+        "multi exec watch eval select auth ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
+         ft.info ft._list",
     ),
     (
         "it reaches the keys of other clients, or the cache in database 1",

@@ -1,0 +1,156 @@
+//! Declarations of the FT.* commands. The connection runs them ([`Pending::Search`]), with the `search` crate.
+
+use ringfort_protocol::{OwnedArgs, Reply};
+
+use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Run};
+use crate::{Call, CommandResult, Host, Pending, Session};
+
+/// The first semantics version with search.
+pub const SEARCH_SINCE: u16 = 9;
+
+/// `RF.POSITION applied`, where `applied` is the last index that the sender's replica has applied.
+pub const POSITION: &str = "RF.POSITION";
+/// `RF.SEARCH request`
+pub const SEARCH_PART: &str = "RF.SEARCH";
+
+const INDEX: Arg = Arg::string("index");
+const OPTIONS: Arg = Arg::string("option").optional().multiple();
+const QUERY: &[Arg] = &[INDEX, Arg::string("query"), OPTIONS];
+const CURSOR_ID: Arg = Arg::int("cursor_id");
+const FLAGS: Flags = Flags::NOSCRIPT.and(Flags::AFTER_OTHERS);
+
+const READS: Command = Command {
+    family: CommandFamily::Search,
+    acl: Acl::SEARCH,
+    flags: FLAGS.and(Flags::READONLY),
+    semantics: SEARCH_SINCE,
+    run: Run::Session(defer),
+    ..Command::BASE
+};
+
+/// As in Redis, `@read` and `@write` do not include FT._LIST, FT.CREATE and FT.INFO.
+pub static COMMANDS: &[Command] = &[
+    Command {
+        name: "FT._LIST",
+        since: "2.0.0",
+        complexity: "O(N), N: indexes",
+        summary: "Lists the search indexes of the database.",
+        arity: Arity::Exact(1),
+        acl: Acl::SEARCH.and(Acl::ADMIN).and(Acl::SLOW),
+        flags: READS.flags.and(Flags::MODULE),
+        ..READS
+    },
+    Command {
+        name: "FT.AGGREGATE",
+        since: "1.1.0",
+        complexity: "O(N log N), N: matching documents",
+        summary: "Groups, transforms and sorts the documents that match a query.",
+        arity: Arity::AtLeast(3),
+        args: QUERY,
+        ..READS
+    },
+    Command {
+        name: "FT.CREATE",
+        complexity: "O(N) in the background, N: keys",
+        summary: "Creates a search index over hashes or JSON documents.",
+        arity: Arity::AtLeast(5),
+        args: &[
+            INDEX,
+            OPTIONS,
+            Arg::string("field").after("SCHEMA").multiple(),
+        ],
+        flags: FLAGS
+            .and(Flags::WRITE)
+            .and(Flags::DENYOOM)
+            .and(Flags::MODULE),
+        ..READS
+    },
+    Command {
+        name: "FT.CURSOR",
+        since: "1.1.0",
+        family: CommandFamily::Search,
+        summary: "Reads or deletes a cursor of FT.AGGREGATE.",
+        semantics: SEARCH_SINCE,
+        subcommands: &[
+            Command {
+                name: "DEL",
+                since: "1.1.0",
+                summary: "Deletes a cursor.",
+                arity: Arity::Exact(4),
+                args: &[INDEX, CURSOR_ID],
+                ..READS
+            },
+            Command {
+                name: "READ",
+                since: "1.1.0",
+                complexity: "O(N), N: rows returned",
+                summary: "Returns the next rows of a cursor.",
+                arity: Arity::AtLeast(4),
+                args: &[
+                    INDEX,
+                    CURSOR_ID,
+                    Arg::int("count").after("COUNT").optional(),
+                ],
+                ..READS
+            },
+        ],
+        ..Command::CONTAINER
+    },
+    Command {
+        name: "FT.DROPINDEX",
+        since: "2.0.0",
+        complexity: "O(1), or O(N) with DD, N: documents",
+        summary: "Deletes a search index, and with DD its documents too.",
+        arity: Arity::AtLeast(2),
+        args: &[INDEX, Arg::word("dd", "DD").optional()],
+        acl: Acl::SEARCH.and(Acl::DANGEROUS),
+        flags: FLAGS.and(Flags::WRITE),
+        ..READS
+    },
+    Command {
+        name: "FT.INFO",
+        summary: "Returns the definition, the size and the progress of a search index.",
+        arity: Arity::Exact(2),
+        args: &[INDEX],
+        flags: READS.flags.and(Flags::MODULE),
+        ..READS
+    },
+    Command {
+        name: "FT.SEARCH",
+        complexity: "O(N), N: matching documents",
+        summary: "Returns the documents that match a query.",
+        arity: Arity::AtLeast(3),
+        args: QUERY,
+        ..READS
+    },
+    Command {
+        name: POSITION,
+        summary: "Returns a log index and a time that cover all acknowledged writes of a shard.",
+        run: Run::Leader,
+        ..INTERNAL
+    },
+    Command {
+        name: SEARCH_PART,
+        complexity: "Depends on the query",
+        summary: "Runs a search on the documents of one shard.",
+        run: Run::Group,
+        ..INTERNAL
+    },
+];
+
+const INTERNAL: Command = Command {
+    since: "8.2.0",
+    family: CommandFamily::Server,
+    arity: Arity::Exact(2),
+    flags: Flags::READONLY.and(Flags::INTERNAL),
+    semantics: SEARCH_SINCE,
+    ..Command::BASE
+};
+
+fn defer(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
+    session.pending = Some(Pending::Search(
+        call.database,
+        OwnedArgs::copy_of(&call.args),
+    ));
+    Ok(())
+}

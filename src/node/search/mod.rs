@@ -1,0 +1,314 @@
+//! Search on a node (docs/design.md, "Search"). Each replica feeds its own indexes (`feed.rs`, `local_index.rs`), and
+//! answers its part of a query once it has every acknowledged write (`serve.rs`). Nothing here is logged.
+
+mod feed;
+mod local_index;
+mod request;
+pub mod serve;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+
+use ringfort_cluster::meta::{MetaCommand, MetadataKey};
+use ringfort_cluster::{Epoch, Topology};
+use ringfort_commands::CommandError;
+use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
+use ringfort_search::{change_catalog, Catalog, Cursors, Definition, Summary};
+
+use crate::api::{shown, IndexView};
+use crate::context::{Context, Dispatcher};
+use crate::membership::topology::TopologyCell;
+use crate::membership::versioned::Versioned;
+use crate::os::lock::Lock;
+use crate::os::pool::{Job, ThreadPool};
+use feed::Feed;
+use local_index::LocalIndex;
+pub use request::{Outcome, Request, Work};
+pub use ringfort_search::{stored_definitions, StoredDefinition};
+
+/// More than the cores of a worker may be, so that a few slow queries do not delay all others.
+const QUERY_THREADS_PER_WORKER: usize = 8;
+const QUERIES_QUEUED_MAX: usize = 65_536;
+const SCAN_SLICE_NS: u64 = 1_000_000;
+
+/// The indexes of one definition on this node.
+type Replicas = Vec<Weak<LocalIndex>>;
+
+/// What the workers of a node share.
+pub struct NodeSearch {
+    catalog: Versioned<Arc<Catalog>>,
+    pub cursors: Mutex<Cursors>,
+    queries: ThreadPool,
+    indexing: Arc<ThreadPool>,
+    /// The indexes of all workers, by database and definition.
+    indexes: Mutex<BTreeMap<(u16, u64), Replicas>>,
+}
+
+/// The indexes of one worker's replicas.
+pub struct WorkerSearch {
+    node: Arc<NodeSearch>,
+    catalog: Arc<Catalog>,
+    epoch: Epoch,
+    /// By place and database.
+    feeds: BTreeMap<(usize, u16), Feed>,
+    /// A keyspace has recorded many changes.
+    has_many_changes: Arc<AtomicBool>,
+    is_scanning: bool,
+    waiting: Vec<serve::Waiting>,
+}
+
+/// What search needs from the worker.
+pub trait SearchHost: Dispatcher {
+    fn search_parts(&mut self) -> (&mut WorkerSearch, &mut Context);
+}
+
+impl NodeSearch {
+    pub fn new(workers: usize) -> Self {
+        Self {
+            catalog: Versioned::default(),
+            cursors: Mutex::default(),
+            indexes: Mutex::default(),
+            queries: ThreadPool::fifo(
+                "ringfort-search",
+                QUERY_THREADS_PER_WORKER * workers,
+                QUERIES_QUEUED_MAX,
+            ),
+            indexing: Arc::new(ThreadPool::fifo("ringfort-index", workers, usize::MAX)),
+        }
+    }
+
+    /// The definitions in the newest topology.
+    pub fn catalog(&self, topology: &TopologyCell) -> Arc<Catalog> {
+        let derive = |old: &Arc<Arc<Catalog>>| Arc::new(old.updated(&topology.current().indexes));
+        Arc::clone(&self.catalog.derived(topology.epoch().0, derive))
+    }
+
+    fn new_index(
+        &self,
+        database: u16,
+        definition: &Arc<Definition>,
+        total_bytes: Arc<AtomicUsize>,
+    ) -> Arc<LocalIndex> {
+        let index = LocalIndex::new(definition.clone(), self.indexing.clone(), total_bytes);
+        let mut indexes = self.indexes.locked();
+        let replicas = indexes.entry((database, definition.id)).or_default();
+        replicas.retain(|it| it.strong_count() > 0);
+        replicas.push(Arc::downgrade(&index));
+        index
+    }
+
+    /// The indexes whose prefixes pass `is_shown`, with the figures of this node's replicas.
+    pub fn views(
+        &self,
+        topology: &TopologyCell,
+        is_shown: &dyn Fn(&[u8], u16) -> bool,
+    ) -> Vec<IndexView> {
+        let (catalog, mut views) = (self.catalog(topology), Vec::new());
+        for (&database, indexes) in &catalog.databases {
+            for definition in indexes
+                .definitions
+                .iter()
+                .filter(|it| it.prefixes.iter().all(|prefix| is_shown(prefix, database)))
+            {
+                let replicas = self
+                    .indexes
+                    .locked()
+                    .get(&(database, definition.id))
+                    .cloned()
+                    .unwrap_or_default();
+                let summary = Summary::of_all(
+                    &replicas
+                        .iter()
+                        .filter_map(Weak::upgrade)
+                        .map(|it| it.summary())
+                        .collect::<Vec<_>>(),
+                );
+                views.push(IndexView {
+                    name: shown(definition.name.as_bytes()),
+                    database,
+                    key_type: if definition.is_json { "JSON" } else { "HASH" }.into(),
+                    prefixes: definition.prefixes.iter().map(|it| shown(it)).collect(),
+                    fields: definition
+                        .field_types()
+                        .map(|(name, kind)| format!("{} {kind}", shown(name)))
+                        .collect(),
+                    documents: summary.documents,
+                    failures: summary.failures,
+                    memory_bytes: summary.bytes,
+                    progress: summary.progress(),
+                });
+            }
+        }
+        views
+    }
+
+    /// Runs a job on a query thread. It is dropped if too many are waiting.
+    pub fn spawn(&self, job: Job) {
+        drop(self.queries.try_submit((), job));
+    }
+}
+
+impl WorkerSearch {
+    pub fn new(node: Arc<NodeSearch>) -> Self {
+        Self {
+            node,
+            catalog: Arc::default(),
+            epoch: Epoch::ZERO,
+            feeds: BTreeMap::new(),
+            has_many_changes: Arc::default(),
+            is_scanning: false,
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Passes on the changes of all replicas, and counts the memory of their indexes. Returns the places in which that
+    /// has changed.
+    pub(crate) fn cycle(&mut self, cx: &mut Context) -> Vec<usize> {
+        self.take_up_catalog(cx);
+        self.feeds.retain(|&(place, database), _| {
+            let is_indexed =
+                self.catalog.databases.contains_key(&database) && cx.shards[place].standing.is_held;
+            if !is_indexed {
+                cx.shards[place]
+                    .databases
+                    .keyspace_for_indexes(database)
+                    .stop_tracking_for_indexes();
+            }
+            is_indexed
+        });
+        let (catalog, mut resized) = (self.catalog.clone(), Vec::new());
+        for place in 0..cx.shards.len() {
+            for &database in catalog.databases.keys() {
+                let feed = self.feeds.get_mut(&(place, database));
+                resized.extend(
+                    feed.is_some_and(|it| it.count_bytes(&mut cx.shards[place].databases))
+                        .then_some(place),
+                );
+                self.refresh(cx, place, database);
+            }
+        }
+        if cx.number == 0 && self.node.cursors.locked().has_idle(cx.now()) {
+            let (node, now) = (self.node.clone(), cx.now());
+            self.node
+                .spawn(Box::new(move || node.cursors.locked().remove_idle(now)));
+        }
+        resized
+    }
+
+    #[inline]
+    pub(crate) fn end_turn(&mut self, cx: &mut Context) {
+        if !self.waiting.is_empty() {
+            self.start_waiting(cx);
+        }
+        if self.has_many_changes.load(Relaxed) {
+            self.refresh_all(cx);
+        }
+    }
+
+    #[cold]
+    fn refresh_all(&mut self, cx: &mut Context) {
+        self.has_many_changes.store(false, Relaxed);
+        for (place, database) in self.feeds.keys().copied().collect::<Vec<_>>() {
+            self.refresh(cx, place, database);
+        }
+    }
+
+    /// A slice of the scans that build indexes. Returns whether more should follow.
+    pub(crate) fn scan_step(&mut self, cx: &mut Context) -> bool {
+        if !self.is_scanning {
+            return false;
+        }
+        let end = cx.io.nanos() + SCAN_SLICE_NS;
+        let scanning = self
+            .feeds
+            .iter()
+            .filter(|it| it.1.is_scanning())
+            .map(|it| *it.0);
+        for (place, database) in scanning.collect::<Vec<_>>() {
+            if cx.io.nanos() < end {
+                self.scan_until(end, cx, place, database);
+            }
+        }
+        self.is_scanning = self.feeds.values().any(Feed::is_scanning);
+        self.is_scanning
+    }
+
+    /// [`WorkerSearch::refresh`], and then continues the feed's scan, if it has one.
+    fn scan_until(
+        &mut self,
+        end_ns: u64,
+        cx: &mut Context,
+        place: usize,
+        database: u16,
+    ) -> Option<&mut Feed> {
+        let feed = self.refresh(cx, place, database)?;
+        while feed.is_scanning() && cx.io.nanos() < end_ns {
+            feed.scan(&mut cx.shards[place].databases);
+        }
+        Some(feed)
+    }
+
+    fn take_up_catalog(&mut self, cx: &Context) {
+        let epoch = cx.shared.topology.epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.catalog = self.node.catalog(&cx.shared.topology);
+            self.node
+                .indexes
+                .locked()
+                .retain(|_, replicas| replicas.iter().any(|it| it.strong_count() > 0));
+        }
+    }
+
+    /// Gives the indexes of a replica's database all changes so far. `None` if it has no indexes, or is in the middle of
+    /// an entry.
+    fn refresh(&mut self, cx: &mut Context, place: usize, database: u16) -> Option<&mut Feed> {
+        let (shard, definitions) = (
+            &mut cx.shards[place],
+            self.catalog.databases.get(&database)?,
+        );
+        let has_keys = shard.standing.is_held
+            && shard.meta.is_none()
+            && usize::from(database) < shard.databases.count();
+        if !has_keys || !shard.is_between_entries() {
+            return None;
+        }
+        let feed = self
+            .feeds
+            .entry((place, database))
+            .or_insert_with(|| Feed::new(database, self.node.clone()));
+        feed.refresh(&mut shard.databases, definitions, &self.has_many_changes);
+        self.is_scanning |= feed.is_scanning();
+        Some(feed)
+    }
+}
+
+/// Evaluates an `OperatorRequest::Indexes`. Returns the command for the meta group, if anything changes, and the reply
+/// to send afterwards.
+pub fn change_definitions(topology: &Topology, args: &OwnedArgs) -> (Option<MetaCommand>, Vec<u8>) {
+    let command: Vec<Vec<u8>> = args.as_args().from(1).map(<[u8]>::to_vec).collect();
+    let database = args
+        .as_args()
+        .get(0)
+        .and_then(parse_i64)
+        .and_then(|it| u16::try_from(it).ok());
+    match database
+        .ok_or(CommandError::Syntax)
+        .and_then(|it| change_catalog(&topology.indexes, it, &command))
+    {
+        Ok(items) => {
+            let changes = !items.is_empty();
+            let command = MetaCommand::SetItems {
+                map: MetadataKey::Indexes,
+                based_on: topology.epoch,
+                items,
+            };
+            (changes.then_some(command), b"+OK\r\n".to_vec())
+        }
+        Err(error) => {
+            let mut reply = Vec::new();
+            error.write(&mut Reply::new(&mut reply, Proto::Resp2));
+            (None, reply)
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! What the node of a client asks of each Raft group in a search, what it gets back, and their encoding in RF.SEARCH.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bincode::config::{standard, Configuration, Limit, LittleEndian, Varint};
+use bincode::{Decode, Encode};
+use ringfort_cluster::SlotSet;
+use ringfort_commands::acl::User;
+use ringfort_commands::{registry, CommandError};
+use ringfort_protocol::replies::ReplyReader;
+use ringfort_protocol::{OwnedArgs, Proto, Reply};
+use ringfort_search::{Budget, Definition, Index, KeyFilter, Part, Query, Statistics, Summary};
+
+const ENCODING: Configuration<LittleEndian, Varint, Limit<{ 2 << 30 }>> = standard().with_limit();
+
+pub struct Request {
+    pub database: u16,
+    pub definition: Arc<Definition>,
+    pub work: Work,
+    /// `None` until the arguments from another node are parsed, and for work without a query.
+    pub query: Option<Arc<Query>>,
+    /// The [rights](User::rights) of a client that may not read all keys of the index.
+    pub rights: Option<Vec<u8>>,
+    pub deadline: Instant,
+}
+
+#[derive(Clone, Encode, Decode)]
+pub enum Work {
+    Summary,
+    Statistics,
+    /// With the statistics of all groups, if the query needs them and there are several.
+    Run(Option<Statistics>),
+    /// Records an access to keys that were returned.
+    Touch(Vec<Vec<u8>>),
+}
+
+#[derive(Encode, Decode)]
+pub enum Outcome {
+    Summary(Summary),
+    Statistics(Statistics),
+    Part(Part),
+    /// The keys were touched or deleted.
+    Done,
+    /// With the error for the client.
+    Failed(String),
+    /// This replica cannot answer now, for this reason.
+    Retry(String),
+    /// The reply to an RF.SEARCH. [Decoding](Outcome::decoded) a large one takes time.
+    Encoded(Vec<u8>),
+}
+
+/// A [`Request`] between nodes.
+#[derive(Encode, Decode)]
+pub(super) struct WireRequest {
+    pub slots: SlotSet,
+    pub index: (String, u64),
+    pub work: Work,
+    pub arguments: Vec<Vec<u8>>,
+    pub rights: Option<Vec<u8>>,
+    pub timeout: Duration,
+}
+
+impl WireRequest {
+    pub fn encode(request: &Request, slots: SlotSet) -> Vec<u8> {
+        let wire = Self {
+            slots,
+            index: (request.definition.name.clone(), request.definition.id),
+            work: request.work.clone(),
+            arguments: request
+                .query
+                .as_ref()
+                .map(|it| it.arguments.clone())
+                .unwrap_or_default(),
+            rights: request.rights.clone(),
+            timeout: request.deadline.saturating_duration_since(Instant::now()),
+        };
+        bincode::encode_to_vec(wire, ENCODING).expect("encoding into memory cannot fail")
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(bincode::decode_from_slice(bytes, ENCODING).ok()?.0)
+    }
+}
+
+impl Request {
+    /// Does the work. `arguments` are those of the query, if it is not parsed yet.
+    pub(super) fn run(
+        &self,
+        arguments: Vec<Vec<u8>>,
+        index: &Index,
+    ) -> Result<Outcome, CommandError> {
+        let budget = Budget::until(self.deadline);
+        let parse = || Query::parse(self.definition.clone(), arguments).map(Arc::new);
+        let query = || self.query.clone().map_or_else(parse, Ok);
+        match &self.work {
+            Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(index.summary())),
+            Work::Statistics => query()?.statistics(index, &budget).map(Outcome::Statistics),
+            Work::Run(statistics) => {
+                let query = query()?;
+                let rights = self.rights.as_deref().map(|rights| {
+                    let call = OwnedArgs::new(&query.arguments[..3]);
+                    let command = registry()
+                        .find(&query.arguments[0])
+                        .ok_or(CommandError::Syntax);
+                    command.map(|it| {
+                        User::from_rights(rights).found_keys(it, &call.as_args(), self.database)
+                    })
+                });
+                let may_read = rights
+                    .transpose()?
+                    .map(|rights| move |key: &[u8]| rights.reads(key));
+                let may_read: KeyFilter = may_read.as_ref().map(|it| it as _);
+                query
+                    .run(index, statistics.as_ref(), may_read, &budget)
+                    .map(Outcome::Part)
+            }
+        }
+    }
+}
+
+impl Outcome {
+    pub(super) fn retry(reason: &str) -> Self {
+        Self::Retry(reason.into())
+    }
+
+    /// For an error reply to an internal command.
+    pub(super) fn of_error(reply: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(
+            reply
+                .strip_prefix(b"-")
+                .unwrap_or(b"ERR invalid reply from another node"),
+        );
+        let text = text.lines().next().unwrap_or_default();
+        match text.strip_prefix("TRYAGAIN") {
+            Some(reason) => Self::retry(reason.trim()),
+            None => Self::Failed(text.into()),
+        }
+    }
+
+    pub(super) fn to_reply(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, Proto::Resp2);
+        reply.bulk(
+            &bincode::encode_to_vec(self, ENCODING).expect("encoding into memory cannot fail"),
+        );
+        out
+    }
+
+    pub fn decoded(self) -> Self {
+        let Self::Encoded(reply) = self else {
+            return self;
+        };
+        let decoded = ReplyReader::new(&reply)
+            .bulk()
+            .and_then(|it| bincode::decode_from_slice(it, ENCODING).ok());
+        decoded.map_or_else(|| Self::of_error(&reply), |it| it.0)
+    }
+}

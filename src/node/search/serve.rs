@@ -1,0 +1,297 @@
+//! Answers one Raft group's part of a search. The leader names a position that covers all acknowledged writes. Any replica
+//! that has applied it can then answer from its own index, on a query thread.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ringfort_cluster::{Monotonic, SlotSet};
+use ringfort_commands::search::{POSITION, SEARCH_PART};
+use ringfort_protocol::OwnedArgs;
+use ringfort_search::TIMED_OUT;
+
+use super::request::WireRequest;
+use super::{Outcome, Request, SearchHost, Work, WorkerSearch, SCAN_SLICE_NS};
+use crate::context::{Context, LocalRead};
+use crate::os::reached;
+use crate::reply::io::{Message, Task};
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
+use crate::shard::position::Position;
+
+/// How long a search waits for this replica to reach the leader's position.
+const CATCH_UP_US_MAX: u64 = 50_000;
+
+const NO_REPLICA: &str = "the shard has moved";
+const LAGGING: &str = "the replica has not caught up";
+const BUILDING: &str = "the index is still being built; FT.INFO shows the progress";
+const REGROUPED: &str = "the shard is being split or joined";
+const REDEFINED: &str = "the definition of the index has not reached all nodes";
+
+/// Gets the outcome, on any thread. If it is dropped instead, the node is overloaded or stopping.
+pub type Done = Box<dyn FnOnce(Outcome) + Send>;
+
+/// A request at the worker of its group.
+struct Call {
+    request: Arc<Request>,
+    /// Those of a query that another node has sent.
+    arguments: Vec<Vec<u8>>,
+    group: u16,
+    /// The slots that the client's node expects the group to have.
+    slots: SlotSet,
+    done: Done,
+}
+
+/// A call whose replica has yet to apply the leader's position.
+pub(super) struct Waiting {
+    call: Call,
+    position: Position,
+    until: Monotonic,
+}
+
+/// Asks this node's replica of a group.
+pub fn ask_here<H: SearchHost>(
+    host: &mut H,
+    request: Arc<Request>,
+    group: u16,
+    slots: SlotSet,
+    done: Done,
+) {
+    let call = Call {
+        request,
+        arguments: Vec::new(),
+        group,
+        slots,
+        done,
+    };
+    host.task(host.cx().worker_of(group), move |there| begin(there, call));
+}
+
+/// Asks the leader of a group, on any node.
+pub fn ask_leader(
+    host: &mut impl SearchHost,
+    request: &Request,
+    group: u16,
+    slots: SlotSet,
+    done: Done,
+) {
+    let args = OwnedArgs::new([SEARCH_PART.as_bytes(), &WireRequest::encode(request, slots)]);
+    let target = host.cx_mut().io.call_back(Box::new(move |reply| {
+        done(Outcome::Encoded(reply.to_vec()))
+    }));
+    host.send(
+        &Invocation::internal(args.as_args(), request.database),
+        group,
+        target,
+    );
+    host.cx_mut().flush_wanted = true;
+}
+
+/// Deletes keys of one group, for FT.DROPINDEX with DD.
+pub fn delete_keys(
+    host: &mut impl SearchHost,
+    database: u16,
+    group: u16,
+    keys: &[Vec<u8>],
+    done: Done,
+) {
+    let args = OwnedArgs::new(std::iter::once(&b"UNLINK"[..]).chain(keys.iter().map(|it| &it[..])));
+    let outcome = |reply: &[u8]| {
+        if reply.starts_with(b":") {
+            Outcome::Done
+        } else {
+            Outcome::of_error(reply)
+        }
+    };
+    let target = host
+        .cx_mut()
+        .io
+        .call_back(Box::new(move |reply| done(outcome(reply))));
+    host.send(
+        &Invocation::internal(args.as_args(), database),
+        group,
+        target,
+    );
+    host.cx_mut().flush_wanted = true;
+}
+
+/// Runs an RF.SEARCH at the leader.
+pub(crate) fn answer<H: SearchHost>(
+    host: &mut H,
+    invocation: &Invocation,
+    group: u16,
+    target: ReplyTo,
+) {
+    let Some(wire) = WireRequest::decode(invocation.args.at(1)) else {
+        return host
+            .cx_mut()
+            .complete_error(target, "ERR invalid search request from another node");
+    };
+    reached("searches at the leader", 1);
+    let (search, cx) = host.search_parts();
+    search.take_up_catalog(cx);
+    let definition = search
+        .catalog
+        .find(invocation.database, wire.index.0.as_bytes());
+    let Some(definition) = definition.filter(|it| it.id == wire.index.1).cloned() else {
+        return cx
+            .io
+            .complete(target, &Outcome::retry(REDEFINED).to_reply());
+    };
+    let (database, deadline) = (invocation.database, Instant::now() + wire.timeout);
+    let request = Arc::new(Request {
+        database,
+        definition,
+        work: wire.work,
+        query: None,
+        rights: wire.rights,
+        deadline,
+    });
+    let mut reply = RemoteReply {
+        post: Some(poster::<H>(cx)),
+        target,
+    };
+    let done = Box::new(move |outcome: Outcome| reply.send(outcome.to_reply()));
+    begin(
+        host,
+        Call {
+            request,
+            arguments: wire.arguments,
+            group,
+            slots: wire.slots,
+            done,
+        },
+    );
+}
+
+type Post<H> = Box<dyn FnOnce(Box<dyn FnOnce(&mut H) + Send>) + Send>;
+
+/// Returns a function with which any thread can run a task on this worker.
+fn poster<H: SearchHost>(cx: &Context) -> Post<H> {
+    let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
+    Box::new(move |task| shared.inboxes[worker].send(&mut vec![Message::Task(Task::new(task))]))
+}
+
+/// Every forwarded command needs a reply, so one that is dropped gets an error.
+struct RemoteReply<H: SearchHost> {
+    post: Option<Post<H>>,
+    target: ReplyTo,
+}
+
+impl<H: SearchHost> RemoteReply<H> {
+    fn send(&mut self, reply: Vec<u8>) {
+        let target = self.target;
+        if let Some(post) = self.post.take() {
+            post(Box::new(move |host| {
+                host.cx_mut().io.complete(target, &reply)
+            }));
+        }
+    }
+}
+
+impl<H: SearchHost> Drop for RemoteReply<H> {
+    fn drop(&mut self) {
+        self.send(b"-TRYAGAIN too many searches are waiting\r\n".to_vec());
+    }
+}
+
+fn begin<H: SearchHost>(host: &mut H, call: Call) {
+    let (cx, group) = (host.cx(), call.group);
+    let held = cx
+        .place_here(group)
+        .filter(|at| cx.shards.get(*at).is_some_and(|it| it.standing.is_held));
+    let Some(place) = held else {
+        return (call.done)(Outcome::retry(NO_REPLICA));
+    };
+    let shard = &cx.shards[place];
+    let now = shard.read_clock(cx.now());
+    if let Work::Touch(keys) = &call.request.work {
+        let keyspace = shard.databases.keyspace(call.request.database);
+        keys.iter().for_each(|key| keyspace.mark_used(key, now));
+        return (call.done)(Outcome::Done);
+    }
+    if host.local_read(place, group) == LocalRead::Now || planted!(SearchWithoutPosition) {
+        let position = shard.position(now);
+        return wait_for(host, call, position);
+    }
+    let args = OwnedArgs::new([POSITION, &shard.applied().0 .0.to_string()]);
+    let post = poster::<H>(cx);
+    let target = host
+        .cx_mut()
+        .io
+        .call_back(Box::new(move |reply| match Position::read(reply) {
+            Some(position) => post(Box::new(move |host| wait_for(host, call, position))),
+            None => (call.done)(Outcome::of_error(reply)),
+        }));
+    host.send(&Invocation::internal(args.as_args(), 0), group, target);
+    host.cx_mut().flush_wanted = true;
+}
+
+fn wait_for(host: &mut impl SearchHost, call: Call, position: Position) {
+    let (search, cx) = host.search_parts();
+    let until = cx.monotonic().plus_us(CATCH_UP_US_MAX);
+    search.start_or_keep(
+        Waiting {
+            call,
+            position,
+            until,
+        },
+        cx,
+    );
+}
+
+impl WorkerSearch {
+    pub(super) fn start_waiting(&mut self, cx: &mut Context) {
+        for waiting in std::mem::take(&mut self.waiting) {
+            self.start_or_keep(waiting, cx);
+        }
+    }
+
+    fn start_or_keep(&mut self, waiting: Waiting, cx: &mut Context) {
+        let place = cx.place(waiting.call.group);
+        match cx.shards[place].has_reached(&waiting.position) {
+            true => self.start(waiting.call, waiting.position, cx, place),
+            false if cx.monotonic() < waiting.until => self.waiting.push(waiting),
+            false => (waiting.call.done)(Outcome::retry(LAGGING)),
+        }
+    }
+
+    fn start(&mut self, call: Call, position: Position, cx: &mut Context, place: usize) {
+        let Call {
+            request,
+            arguments,
+            slots,
+            done,
+            ..
+        } = call;
+        if !cx.shards[place].has_keys_of(&slots) {
+            return done(Outcome::retry(REGROUPED));
+        }
+        self.take_up_catalog(cx);
+        let feed = self.scan_until(cx.io.nanos() + SCAN_SLICE_NS, cx, place, request.database);
+        let Some(index) = feed
+            .and_then(|it| it.index(request.definition.name.as_bytes(), request.definition.id))
+            .cloned()
+        else {
+            return done(Outcome::retry(REDEFINED));
+        };
+        let version = match (index.version(), &request.work) {
+            (Ok(version), _) => version,
+            (Err(progress), Work::Summary) => return done(Outcome::Summary(progress)),
+            (Err(_), _) => return done(Outcome::retry(BUILDING)),
+        };
+        reached(
+            "searches at a follower",
+            usize::from(!cx.shards[place].leads()),
+        );
+        self.node.spawn(Box::new(move || {
+            if Instant::now() >= request.deadline {
+                return done(Outcome::Failed(TIMED_OUT.into()));
+            }
+            let outcome = match index.read(version, position.clock) {
+                Some(index) => request.run(arguments, &index),
+                None => Ok(Outcome::retry(BUILDING)),
+            };
+            done(outcome.unwrap_or_else(|error| Outcome::Failed(error.text().into())));
+        }));
+    }
+}

@@ -1,0 +1,87 @@
+//! RF.POSITION: a place in a shard's log that covers every acknowledged write. A replica that has reached it may serve
+//! a linearizable read of the whole shard, as with Raft's ReadIndex.
+
+use ringfort_cluster::{Index, ReplicaId, SlotSet};
+use ringfort_commands::Call;
+use ringfort_protocol::replies::ReplyReader;
+use ringfort_protocol::{parse_i64, Reply};
+use ringfort_search::Clock;
+use ringfort_store::Timestamp;
+
+use super::Shard;
+
+#[derive(Clone, Copy)]
+pub struct Position {
+    index: Index,
+    /// Indexes start over when a shard is reset, but replica IDs do not.
+    leader: ReplicaId,
+    /// Only the leader's clock decides what has expired.
+    pub clock: Clock,
+}
+
+impl Position {
+    /// `None` for an error reply.
+    pub fn read(reply: &[u8]) -> Option<Self> {
+        let mut reader = ReplyReader::new(reply);
+        reader.array()?;
+        let mut next = || reader.int().map(|it| it as u64);
+        let (index, leader) = (Index(next()?), ReplicaId(next()?));
+        Some(Self {
+            index,
+            leader,
+            clock: Clock {
+                shard: Timestamp(next()?),
+                wall: Timestamp(next()?),
+            },
+        })
+    }
+}
+
+impl Shard {
+    /// Valid at a leader that may read, and has no decided transaction to apply. `now` is the shard's time.
+    pub(crate) fn position(&self, now: Timestamp) -> Position {
+        let clock = Clock {
+            shard: now,
+            wall: self.databases.wall_at(now),
+        };
+        Position {
+            index: self.applied.0,
+            leader: self.replica.id(),
+            clock,
+        }
+    }
+
+    pub(super) fn reply_with_position(&mut self, call: &Call, reply: &mut Reply) {
+        let Position {
+            index,
+            leader,
+            clock,
+        } = self.position(call.now);
+        if parse_i64(call.arg(1)).is_some_and(|applied| (applied as u64) < index.0) {
+            self.replica.announce_commit();
+        }
+        reply.array(4);
+        for number in [index.0, leader.0, clock.shard.0, clock.wall.0] {
+            reply.int(number as i64);
+        }
+    }
+
+    pub(crate) fn has_reached(&self, position: &Position) -> bool {
+        let is_same_log =
+            [Some(self.replica.id()), self.replica.leader()].contains(&Some(position.leader));
+        self.standing.is_held
+            && is_same_log
+            && self.applied.0 >= position.index
+            && self.is_between_entries()
+    }
+
+    /// False while a large write has paused an entry.
+    pub(crate) fn is_between_entries(&self) -> bool {
+        self.paused.is_none()
+    }
+
+    /// Whether its data has the keys of exactly these slots.
+    pub(crate) fn has_keys_of(&self, slots: &SlotSet) -> bool {
+        self.slots() == slots && self.frozen_for().is_none() && self.taken_by().is_none()
+    }
+}

@@ -1,0 +1,50 @@
+//! Secondary indexes over hashes and JSON documents, and the queries of the FT.* commands (docs/search.md).
+//!
+//! An [`Index`] covers the documents of one replica. A [`Query`] runs on each of them, and [`Query::finish`] merges
+//! the parts into the reply. Knows nothing of threads, shards or nodes.
+
+#![forbid(unsafe_code)]
+
+mod aggregate;
+mod arguments;
+mod budget;
+mod catalog;
+mod cell;
+mod clause;
+mod cursors;
+mod definition;
+mod document;
+mod expression;
+mod index;
+mod info;
+mod matching;
+mod part;
+mod proximity;
+mod query;
+mod reply;
+mod scoring;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub use budget::{Budget, TIMED_OUT};
+pub use catalog::{
+    change_catalog, stored_definitions, unknown_index, Catalog, DatabaseIndexes, StoredDefinition,
+    StoredItems,
+};
+pub use cursors::{CursorOwner, Cursors};
+pub use definition::Definition;
+pub use index::{Changes, Clock, Index};
+pub use info::{write_info, Summary};
+pub use part::{KeyFilter, Part};
+pub use query::Query;
+pub use reply::Table;
+pub use scoring::Statistics;
+
+use ringfort_commands::CommandError;
+
+pub type Result<T> = std::result::Result<T, CommandError>;
+
+/// A document's number in its [`Index`]. Numbers are reused.
+type DocId = u32;

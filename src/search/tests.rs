@@ -1,0 +1,226 @@
+//! Tests of whole queries, and what they share.
+
+mod brute_force;
+mod parser;
+mod vectors;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringfort_protocol::{Proto, Reply};
+use ringfort_store::{Hash, Limits, SharedDocument, Timestamp, Value};
+
+use crate::*;
+
+fn words(line: &str) -> Vec<Vec<u8>> {
+    line.split(' ').map(Vec::from).collect()
+}
+
+fn define(line: &str) -> Arc<Definition> {
+    Arc::new(Definition::parse(&words(line)).unwrap())
+}
+
+fn budget() -> Budget {
+    Budget::until(Instant::now() + Duration::from_secs(600))
+}
+
+fn hash<V: AsRef<[u8]>>(fields: &[(&str, V)]) -> Option<SharedDocument> {
+    let mut hash = Hash::new();
+    for (name, value) in fields {
+        hash.set(name.as_bytes(), value.as_ref(), &Limits::default());
+    }
+    Some(SharedDocument {
+        value: Arc::new(Value::Hash(hash)),
+        deadline: None,
+    })
+}
+
+fn apply(
+    index: &mut Index,
+    generation: u32,
+    documents: impl IntoIterator<Item = (String, Option<SharedDocument>)>,
+) {
+    let documents = documents
+        .into_iter()
+        .map(|(key, it)| (key.into_bytes().into(), it))
+        .collect();
+    index.apply(
+        Changes {
+            documents,
+            generation,
+            is_complete: true,
+        },
+        |_, _| {},
+    );
+}
+
+fn parse(
+    definition: &Arc<Definition>,
+    command: &str,
+    text: &str,
+    options: &[Vec<u8>],
+) -> Result<Query> {
+    let arguments = [command, "idx", text]
+        .map(Vec::from)
+        .into_iter()
+        .chain(options.iter().cloned());
+    Query::parse(definition.clone(), arguments.collect())
+}
+
+/// Runs a query as a cluster of these parts does.
+fn run(query: &Query, indexes: &[Index]) -> Result<Table> {
+    let mut statistics = Statistics::default();
+    for index in indexes {
+        statistics.add(query.statistics(index, &budget())?);
+    }
+    let parts = indexes
+        .iter()
+        .map(|it| query.run(it, Some(&statistics), None, &budget()));
+    query.finish(parts.collect::<Result<_>>()?, &budget())
+}
+
+fn keys(table: &Table) -> Vec<String> {
+    table
+        .keys()
+        .map(|it| String::from_utf8_lossy(it).into_owned())
+        .collect()
+}
+
+fn resp(table: Table) -> String {
+    let mut out = Vec::new();
+    table.write(&mut Reply::new(&mut out, Proto::Resp2));
+    out.escape_ascii().to_string()
+}
+
+fn search(index: &Index, text: &str) -> Vec<String> {
+    let query = parse(&index.definition, "FT.SEARCH", text, &words("DIALECT 2")).unwrap();
+    keys(&run(&query, std::slice::from_ref(index)).unwrap())
+}
+
+#[test]
+fn bm25_follows_the_documented_formula() {
+    let mut index = Index::new(define("idx SCHEMA t TEXT NOSTEM"));
+    let texts = ["red red fox", "red", "grey wolf", "blue whale"];
+    apply(
+        &mut index,
+        0,
+        texts.map(|it| (it.to_string(), hash(&[("t", it)]))),
+    );
+    let query = parse(&index.definition, "FT.SEARCH", "red", &[]).unwrap();
+    let scores: Vec<f64> = run(&query, &[index])
+        .unwrap()
+        .rows
+        .iter()
+        .map(|it| it.rank.score)
+        .collect();
+    // Half of the documents have the term, and the mean length is 2.
+    let expected = [2.2 / (1.0 + 1.2 * 0.625), 4.4 / (2.0 + 1.2 * 1.375)].map(|it| it * 2f64.ln());
+    assert_eq!(scores.len(), 2);
+    assert!(
+        scores
+            .iter()
+            .zip(expected)
+            .all(|(a, b)| (a - b).abs() < 1e-7),
+        "{scores:?}"
+    );
+}
+
+/// The figures are from the tests of redis-py, which run against Redis.
+#[test]
+fn the_other_scorers_give_the_scores_of_redis() {
+    let mut indexes = [Index::new(define("idx SCHEMA t TEXT"))];
+    let texts = ["The quick brown fox jumps over the lazy dog",
+"Quick alice was beginning to get very tired of sitting by her quick sister on the bank, and of having nothing to do."];
+    apply(
+        &mut indexes[0],
+        0,
+        texts.map(|it| (it.to_string(), hash(&[("t", it)]))),
+    );
+    for (scorer, best) in [
+        ("TFIDF", 1.0),
+        ("TFIDF.DOCNORM", 1.0 / 7.0),
+        ("BM25", 0.224_719_094_200_697_97),
+        ("DISMAX", 2.0),
+    ] {
+        let query = parse(
+            &indexes[0].definition,
+            "FT.SEARCH",
+            "quick",
+            &words(&format!("SCORER {scorer}")),
+        )
+        .unwrap();
+        assert_eq!(
+            run(&query, &indexes).unwrap().rows[0].rank.score,
+            best,
+            "{scorer}"
+        );
+    }
+}
+
+#[test]
+fn expired_keys_and_fields_leave_the_index() {
+    let mut index = Index::new(define("idx SCHEMA a TAG b TAG"));
+    let mut fields = Hash::new();
+    for (name, deadline) in [(b"a", 200), (b"b", 300)] {
+        fields.set(name, b"x", &Limits::default());
+        fields.set_deadline(name, Some(Timestamp(deadline)), &Limits::default());
+    }
+    let brief = hash(&[("a", "x")]).map(|it| SharedDocument {
+        deadline: Some(Timestamp(100)),
+        ..it
+    });
+    let timed = SharedDocument {
+        value: Arc::new(Value::Hash(fields)),
+        deadline: None,
+    };
+    apply(
+        &mut index,
+        0,
+        [("brief".into(), brief), ("timed".into(), Some(timed))],
+    );
+    for (now, with_a, all) in [(100, 2, 2), (101, 1, 1), (201, 0, 1), (301, 0, 0)] {
+        index.expire(Clock {
+            shard: Timestamp(now),
+            wall: Timestamp(now),
+        });
+        assert_eq!(
+            [search(&index, "@a:{x}").len(), search(&index, "*").len()],
+            [with_a, all],
+            "at {now}"
+        );
+    }
+}
+
+#[test]
+fn a_new_generation_keeps_only_what_it_lists_and_frees_the_rest() {
+    let mut index = Index::new(define("idx SCHEMA t TEXT n NUMERIC"));
+    let all: Vec<_> = (0..100)
+        .map(|it| {
+            (
+                format!("k{it}"),
+                hash(&[("t", format!("running w{it}")), ("n", it.to_string())]),
+            )
+        })
+        .collect();
+    apply(&mut index, 0, all.clone());
+    apply(&mut index, 1, all[..60].to_vec());
+    assert_eq!(
+        (index.summary().documents, search(&index, "@n:[59 60] run")),
+        (60, vec!["k59".into()])
+    );
+    apply(&mut index, 2, all[..2].to_vec());
+    assert_eq!(search(&index, "run"), ["k0", "k1"]);
+    apply(&mut index, 2, [("k0".into(), None), ("k1".into(), None)]);
+    assert_eq!(index.summary().bytes, 0);
+}
+
+#[test]
+fn a_query_ends_with_an_error_when_its_time_is_up() {
+    let mut index = Index::new(define("idx SCHEMA t TEXT"));
+    apply(&mut index, 0, [("k".into(), hash(&[("t", "word")]))]);
+    let query = parse(&index.definition, "FT.SEARCH", "*", &[]).unwrap();
+    let error = query
+        .run(&index, None, None, &Budget::until(Instant::now()))
+        .unwrap_err();
+    assert_eq!(error.text(), TIMED_OUT);
+}

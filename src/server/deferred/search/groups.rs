@@ -1,0 +1,193 @@
+//! Sends the work of a search to the Raft groups. A result is used only if all groups of one shard map have answered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done};
+use ringfort_node::search::{Outcome, Request};
+use ringfort_node::{CommandError, Worker};
+use ringfort_search::{unknown_index, Result, TIMED_OUT};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout_at};
+
+use crate::local::Local;
+use crate::tasks::{join_all, join_bounded};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// Bounds the memory of replies that are on their way.
+const GROUPS_IN_FLIGHT_MAX: usize = 64;
+/// Larger results are decoded and written on a query thread.
+const INLINE_BYTES_MAX: u64 = 128 << 10;
+/// Keys that are touched before other clients get their turn.
+const TOUCHED_AT_ONCE: usize = 2000;
+
+const OVERLOADED: &str = "too many searches are waiting";
+
+fn map_of(local: &Local) -> GroupMap {
+    local.worker.lock().cx.reader.map.clone()
+}
+
+pub fn are_several(local: &Local) -> bool {
+    map_of(local).sole().is_none()
+}
+
+/// The outcome of every group. It retries while groups change, and while an index is being built.
+pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
+    let (request, mut backoff) = (Arc::new(request), BACKOFF_MIN);
+    let mut error = CommandError::Fixed(&TIMED_OUT);
+    loop {
+        let map = map_of(local);
+        let asked = map
+            .serving()
+            .iter()
+            .map(|group| ask(local, &request, &map, *group));
+        let Ok(outcomes) = timeout_at(
+            request.deadline.into(),
+            join_bounded(asked, GROUPS_IN_FLIGHT_MAX),
+        )
+        .await
+        else {
+            return Err(error);
+        };
+        let mut is_complete = true;
+        for outcome in &outcomes {
+            match outcome {
+                Outcome::Failed(text) => return Err(CommandError::new(text.clone())),
+                Outcome::Retry(reason) => {
+                    (is_complete, error) = (false, CommandError::new(format!("TRYAGAIN {reason}")))
+                }
+                _ => {}
+            }
+        }
+        if is_complete {
+            return Ok(outcomes);
+        }
+        let catalog = local.shared.search.catalog(&local.shared.topology);
+        let current = catalog.find(request.database, request.definition.name.as_bytes());
+        if current.is_none_or(|it| it.id != request.definition.id) {
+            return Err(unknown_index(request.definition.name.as_bytes()));
+        } else if Instant::now() + backoff >= request.deadline {
+            return Err(error);
+        }
+        sleep(backoff).await;
+        backoff = BACKOFF_MAX.min(2 * backoff);
+    }
+}
+
+/// Asks this node's replica, and the leader if that cannot answer.
+async fn ask(local: &Local, request: &Arc<Request>, map: &GroupMap, group: GroupId) -> Outcome {
+    let slots = || map.slots(group).cloned().unwrap_or_default();
+    match outcome_of(local, |worker, done| {
+        ask_here(worker, request.clone(), group.0, slots(), done)
+    })
+    .await
+    {
+        Outcome::Retry(_) => {}
+        outcome => return outcome,
+    }
+    let outcome = outcome_of(local, |worker, done| {
+        ask_leader(worker, request, group.0, slots(), done)
+    })
+    .await;
+    let bytes = if let Outcome::Encoded(reply) = &outcome {
+        reply.len()
+    } else {
+        0
+    };
+    let decoded = offloaded(local, bytes as u64, || outcome.decoded()).await;
+    decoded.unwrap_or_else(|_| Outcome::Retry(OVERLOADED.into()))
+}
+
+async fn outcome_of(local: &Local, send: impl FnOnce(&mut Worker, Done)) -> Outcome {
+    let (sender, outcome) = oneshot::channel();
+    with_worker(local, |worker| {
+        send(worker, Box::new(move |outcome| drop(sender.send(outcome))))
+    });
+    outcome
+        .await
+        .unwrap_or_else(|_| Outcome::Retry(OVERLOADED.into()))
+}
+
+fn with_worker(local: &Local, act: impl FnOnce(&mut Worker)) {
+    let mut worker = local.worker.lock();
+    worker.cx.refresh_clock();
+    act(&mut worker);
+    if worker.wants_turn() {
+        local.want_turn();
+    }
+}
+
+/// Runs work on so many bytes, on a query thread if it could delay other clients.
+pub async fn offloaded<T: Send + 'static>(
+    local: &Local,
+    bytes: u64,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    if bytes <= INLINE_BYTES_MAX {
+        return Ok(work());
+    }
+    let (sender, result) = oneshot::channel();
+    local
+        .shared
+        .search
+        .spawn(Box::new(move || drop(sender.send(work()))));
+    result
+        .await
+        .map_err(|_| CommandError::new(format!("TRYAGAIN {OVERLOADED}")))
+}
+
+fn by_group(
+    map: &GroupMap,
+    keys: impl IntoIterator<Item = Vec<u8>>,
+) -> BTreeMap<GroupId, Vec<Vec<u8>>> {
+    let mut lists: BTreeMap<GroupId, Vec<Vec<u8>>> = BTreeMap::new();
+    for key in keys {
+        lists.entry(map.group_of_key(&key)).or_default().push(key);
+    }
+    lists
+}
+
+/// Records an access to each key at one of its replicas, which reports it to the others. It does not wait for that.
+pub async fn touch(local: &Local, keys: Vec<Vec<u8>>, request: impl Fn(Vec<Vec<u8>>) -> Request) {
+    let mut keys = keys.into_iter();
+    while keys.len() > 0 {
+        with_worker(local, |worker| {
+            for (group, keys) in
+                by_group(&worker.cx.reader.map, keys.by_ref().take(TOUCHED_AT_ONCE))
+            {
+                // For another worker's group this is unknown, and its leader is asked.
+                match (worker.cx.held_place(group), request(keys), Box::new(drop)) {
+                    (Some(_), request, done) => {
+                        ask_here(worker, Arc::new(request), group.0, Default::default(), done)
+                    }
+                    (None, request, done) => {
+                        ask_leader(worker, &request, group.0, Default::default(), done)
+                    }
+                }
+            }
+        });
+        if keys.len() > 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+pub async fn delete(local: &Local, database: u16, keys: Vec<Vec<u8>>) -> Result<()> {
+    let lists = by_group(&map_of(local), keys).into_iter();
+    let sent = lists.map(|(group, keys)| {
+        outcome_of(local, move |worker, done| {
+            delete_keys(worker, database, group.0, &keys, done)
+        })
+    });
+    join_all(sent)
+        .await
+        .into_iter()
+        .try_for_each(|outcome| match outcome {
+            Outcome::Failed(text) => Err(CommandError::new(text)),
+            Outcome::Retry(reason) => Err(CommandError::new(format!("TRYAGAIN {reason}"))),
+            _ => Ok(()),
+        })
+}

@@ -1,0 +1,115 @@
+//! Search on three real nodes: as a full cache, through restarts, and in backups.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::cluster::{ask, next_reply, page, until, TestCluster};
+use crate::support::connection::TestConnection;
+use crate::support::NodeProcess;
+
+const MB: u64 = 1 << 20;
+const CREATE: &str = "FT.CREATE idx PREFIX 1 doc: SCHEMA n NUMERIC t TEXT";
+
+fn call(client: &mut TestConnection, line: &str) -> String {
+    ask(client, &line.split(' ').collect::<Vec<_>>())
+}
+
+fn connect(cluster: &TestCluster, at: usize) -> TestConnection {
+    let node = cluster.members[at].node.as_ref();
+    node.expect("it runs").connect()
+}
+
+/// A document of 1 KB whose hundred terms no other has, so that its index entries outweigh it.
+fn store(client: &mut TestConnection, number: usize) {
+    let text: String = (0..100).map(|at| format!("w{number:05}x{at} ")).collect();
+    let (key, number) = (format!("doc:{number}"), number.to_string());
+    assert_eq!(ask(client, &["HSET", &key, "n", &number, "t", &text]), ":2");
+}
+
+/// The keys that match a query.
+fn search(client: &mut TestConnection, query: &str) -> Vec<String> {
+    let words = ["FT.SEARCH", "idx", query, "NOCONTENT", "LIMIT", "0", "9999"];
+    let head = ask(client, &words);
+    let length: usize = head[1..].parse().unwrap_or_else(|_| panic!("{head}"));
+    assert_eq!(next_reply(client), format!(":{}", length - 1));
+    (1..length).map(|_| next_reply(client)).collect()
+}
+
+/// The first index, as the dashboard gets it from a node.
+fn listed(cluster: &TestCluster, at: usize) -> Value {
+    let (status, body) = page(cluster.members[at].http_port, "/v1/cache/indexes").unwrap();
+    assert_eq!(status, 200, "{body}");
+    serde_json::from_str::<Value>(&body).unwrap()[0].clone()
+}
+
+/// Writes documents whose values alone would fit into 4 MB, while searches at a node return the first five.
+fn fill_beyond(limit: (&str, &str)) {
+    const WRITTEN: usize = 2500;
+    let cluster = TestCluster::start_with(&[("--maxmemory-policy", "allkeys-lfu"), limit]);
+    until("all nodes vote", || cluster.is_whole());
+    let (mut writer, mut reader) = (connect(&cluster, 0), connect(&cluster, 1));
+    assert_eq!(call(&mut writer, CREATE), "+OK");
+    for number in 0..WRITTEN {
+        store(&mut writer, number);
+        if number % 5 == 4 {
+            assert_eq!(search(&mut reader, "@n:[0 4]").len(), 5, "after {number}");
+        }
+    }
+    for at in 0..3 {
+        let mut client = connect(&cluster, at);
+        until("the index and its documents fit", || {
+            let before = call(&mut client, "DBSIZE");
+            let found = search(&mut client, "*").len();
+            let is_at_rest = call(&mut client, "DBSIZE") == before;
+            assert!(!is_at_rest || before == format!(":{found}"), "{found}");
+            let index_bytes = listed(&cluster, at)["memory_bytes"].as_u64().unwrap();
+            is_at_rest && found > 100 && index_bytes + 1000 * found as u64 <= 4 * MB
+        });
+        let left = search(&mut client, "*").len();
+        assert!(left < WRITTEN / 2, "{left} documents are left");
+    }
+    assert_eq!(search(&mut reader, "@n:[0 4]").len(), 5);
+    cluster.verify();
+}
+
+#[test]
+fn an_index_counts_against_maxmemory_and_returned_keys_stay() {
+    fill_beyond(("--maxmemory", "4mb"));
+}
+
+#[test]
+fn an_index_counts_against_the_quota_of_its_database() {
+    fill_beyond(("--database-maxmemory", "0=4mb"));
+}
+
+#[test]
+fn an_index_survives_a_restart_of_all_nodes_and_is_restored_from_a_backup() {
+    let mut cluster = TestCluster::start();
+    until("all nodes vote", || cluster.is_whole());
+    let mut client = connect(&cluster, 0);
+    (0..50).for_each(|number| store(&mut client, number));
+    assert_eq!(call(&mut client, CREATE), "+OK");
+    assert_eq!(search(&mut client, "w00007x3"), ["doc:7"]);
+
+    (cluster.members.iter_mut()).for_each(|member| member.node = None);
+    (0..3).for_each(|at| cluster.start_node_with(at, &[]));
+    until("all nodes vote again", || cluster.is_whole());
+    for at in 0..3 {
+        assert_eq!(search(&mut connect(&cluster, at), "*").len(), 50);
+        until("it is listed", || listed(&cluster, at)["documents"] == 50);
+    }
+
+    let (place, other) = (tempfile::tempdir().unwrap(), NodeProcess::start(&[]));
+    let place = place.path().to_str().unwrap();
+    let http = format!("127.0.0.1:{}", cluster.members[0].http_port);
+    for words in [
+        ["backup", place, "--http", &http],
+        ["restore", place, "--port", &other.port.to_string()],
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringfort"));
+        let output = command.args(words).output().expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(search(&mut other.connect(), "w00007x3"), ["doc:7"]);
+}
