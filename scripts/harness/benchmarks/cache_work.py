@@ -114,7 +114,8 @@ def save_microseconds(cluster: Cluster, count: int) -> float:
 
 
 def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, float]:
-    works: dict[str, Callable[[], float]] = {f"flush by {name}, s": functools.partial(flush_seconds, cluster, script, options.keys) for name, script in FLUSHES.items()}
+    works: dict[str, Callable[[], float]] = {f"flush by {name}, s": functools.partial(flush_seconds, cluster, script, options.keys)
+                                             for name, script in FLUSHES.items()}
     works |= {f"tagged save, {count} in flight, µs": functools.partial(save_microseconds, cluster, count) for count in (1, 20)}
     return {name: statistics.median(work() for _ in range(options.rounds)) for name, work in works.items()}
 
@@ -174,11 +175,13 @@ def run(options: argparse.Namespace, directory: str) -> int:
     print_head("CPU time", "nodes", "ringfort", "Redis", "ratio", "")
     for nodes, flush_ratio_max in FLUSH_RATIOS_MAX.items():
         with running(ringfort(directory, nodes)) as cluster:
-            rows = [(name, f"{own:.2f}", f"{of_redis[name]:.2f}", own / of_redis[name], flush_ratio_max if "flush" in name else SAVE_RATIO_MAX if nodes == 3 else None)
+            rows = [(name, f"{own:.2f}", f"{of_redis[name]:.2f}", own / of_redis[name],
+                     flush_ratio_max if "flush" in name else SAVE_RATIO_MAX if nodes == 3 else None)
                     for name, own in measure(cluster, options).items()]
             if nodes == 3:
                 rows.append(("GETBIT, compressed", "", "", bit_read_ratio(cluster, lambda key, at: ("GETBIT", key, at), options.rounds), BITS_RATIO_MAX))
-                rows.append(("BITFIELD GET, compressed", "", "", bit_read_ratio(cluster, lambda key, at: ("BITFIELD", key, "GET", "u8", at), options.rounds), BITS_RATIO_MAX))
+                ratio = bit_read_ratio(cluster, lambda key, at: ("BITFIELD", key, "GET", "u8", at), options.rounds)
+                rows.append(("BITFIELD GET, compressed", "", "", ratio, BITS_RATIO_MAX))
         for name, own, other, ratio, ratio_max in rows:
             print_row(name, str(nodes), own, other, f"{ratio:.2f}", verdict(ratio <= ratio_max) if ratio_max else "no target")
             missed += bool(ratio_max and ratio > ratio_max)

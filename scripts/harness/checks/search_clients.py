@@ -1,0 +1,35 @@
+"""redisvl, langchain-redis, LangGraph and redis-om, unchanged, on one node, three and five, and after a node was killed.
+
+Needs Python's venv, Node.js with npm, and the package registries. --short leaves out three nodes.
+"""
+
+import argparse
+import subprocess
+from pathlib import Path
+
+from harness import tools
+from harness.benchmarks.cache_work import ringfort
+from harness.cluster import Cluster, running
+from harness.errors import Failed
+
+CLIENT_SECONDS_MAX = 300
+LIBRARIES = ("redis==8.2.1", "redisvl==0.30.0", "langchain-redis==0.2.6", "langgraph-checkpoint-redis==0.5.2", "langgraph-checkpoint-conformance==0.0.2",
+             "langgraph==1.3.6", "redis-om==1.2.0")
+SOURCES = tools.SCRIPTS / "clients/search"
+
+
+def run_all(clients: dict[str, list[str | Path]], port: int, where: str, *arguments: str) -> None:
+    for name, words in clients.items():
+        if subprocess.run([*words, str(port), *arguments], timeout=CLIENT_SECONDS_MAX, check=False).returncode:
+            raise Failed(f"{name} failed {where}")
+    print(f"search_clients: ok {where}")
+
+
+def run(options: argparse.Namespace, directory: str) -> None:
+    python: list[str | Path] = [tools.pip_install("clients/search-venv", *LIBRARIES) / "python", "-E", "-B", SOURCES / "test_libraries.py"]
+    clients: dict[str, list[str | Path]] = {"Python": python, "Node.js": ["node", tools.npm_install(SOURCES, "clients/search") / "om.mjs"]}
+    for nodes in (1, 5) if options.short else (1, 3, 5):
+        with running(ringfort(directory, nodes) if nodes > 1 else Cluster.ringfort(directory, 1)) as cluster:
+            run_all(clients, cluster.members[-1].port, f"on {nodes} nodes" if nodes > 1 else "on one node")
+            if nodes > 1:
+                run_all({"Python": python}, cluster.members[-1].port, f"on {nodes} nodes through a kill", str(cluster.members[0].process.pid))
