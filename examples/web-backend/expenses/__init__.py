@@ -6,7 +6,9 @@ from werkzeug.middleware.proxy_fix import ProxyFix
 
 from . import api, database, errors, guard, pages, ringfort, telemetry
 from .caching import Cache
+from .semantic_cache import SemanticCache
 from .settings import Settings
+from .suggestions import Suggestions
 
 SESSION_SECONDS = 12 * 60 * 60
 REQUEST_BYTES_MAX = 64 * 1024
@@ -34,6 +36,7 @@ def create_app(settings: Settings | None = None) -> Flask:
     )
     app.extensions["ringfort"] = store
     app.extensions["report"] = Cache(store, "report")
+    app.extensions["suggestions"] = Suggestions(settings, SemanticCache(store, "category"))
     # The one proxy in front says who the client is. Two proxies in a row would be x_for=2.
     app.wsgi_app = ProxyFix(app.wsgi_app, x_for=1, x_proto=1)  # type: ignore[method-assign]
 

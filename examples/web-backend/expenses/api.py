@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from flask import Blueprint, Response, abort, g, jsonify, request, url_for
+from flask import Blueprint, Response, abort, current_app, g, jsonify, request, url_for
 from flask.typing import ResponseReturnValue
 from pydantic import BaseModel, Field
 
@@ -16,6 +16,10 @@ api = Blueprint("api", __name__, url_prefix="/api")
 class Login(BaseModel):
     name: str
     password: str
+
+
+class Question(BaseModel):
+    what: Annotated[str, Field(min_length=1, max_length=100)]
 
 
 class Page(BaseModel):
@@ -86,6 +90,12 @@ def delete(expense_id: int) -> ResponseReturnValue:
 @api.get("/report")
 def report() -> ResponseReturnValue:
     return jsonify(report=ledger.report())
+
+
+@api.get("/suggestion")
+def suggest() -> ResponseReturnValue:
+    question = Question.model_validate(request.args.to_dict())
+    return jsonify(category=current_app.extensions["suggestions"].category(question.what))
 
 
 def _represent(expense: Expense) -> Response:
