@@ -8,7 +8,7 @@ use crate::{Call, CommandResult, Host, Pending, Session};
 /// The first semantics version with search.
 pub const SEARCH_SINCE: u16 = 9;
 
-/// `RF.POSITION applied`, where `applied` is the last index that the sender's replica has applied.
+/// `RF.POSITION`
 pub const POSITION: &str = "RF.POSITION";
 /// `RF.SEARCH request`
 pub const SEARCH_PART: &str = "RF.SEARCH";
@@ -126,6 +126,7 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: POSITION,
         summary: "Returns a log index and a time that cover all acknowledged writes of a shard.",
+        arity: Arity::Exact(1),
         run: Run::Leader,
         ..INTERNAL
     },

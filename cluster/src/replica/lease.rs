@@ -13,7 +13,7 @@
 
 use super::follower::ASKED_BY_FOLLOWER;
 use super::Replica;
-use crate::types::{Index, Monotonic};
+use crate::types::{Index, Monotonic, ReplicaId, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 /// The context with which `raft` marks the vote requests of a leadership transfer's target.
@@ -146,6 +146,14 @@ impl Replica {
         if self.is_leader() && self.solo.is_none() && !self.is_writing() {
             self.raw.raft.bcast_append();
         }
+    }
+
+    /// Commits up to an entry that `leader` has applied, if this replica follows it and has that entry. Returns whether the
+    /// commit index has advanced. An entry with the same index and term implies the same log up to it.
+    pub fn learn_commit(&mut self, leader: ReplicaId, (index, term): (Index, Term)) -> bool {
+        let follows = !self.is_leader() && self.leader() == Some(leader);
+        let may_commit = self.forcing.is_none() && !self.is_writing() && index <= self.last_index();
+        follows && may_commit && self.raw.raft.raft_log.maybe_commit(index.get(), term.get())
     }
 
     /// Whether no other replica can be the leader at `now`. Read the clock *after* the command has arrived, because the

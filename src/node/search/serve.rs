@@ -213,7 +213,7 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
         let position = shard.position(now);
         return wait_for(host, call, position);
     }
-    let args = OwnedArgs::new([POSITION, &shard.applied().0 .0.to_string()]);
+    let args = OwnedArgs::new([POSITION]);
     let post = poster::<H>(cx);
     let target = host
         .cx_mut()
@@ -248,6 +248,9 @@ impl WorkerSearch {
 
     fn start_or_keep(&mut self, waiting: Waiting, cx: &mut Context) {
         let place = cx.place(waiting.call.group);
+        if cx.shards[place].learn_commit(&waiting.position) {
+            cx.mark_ready(place);
+        }
         match cx.shards[place].has_reached(&waiting.position) {
             true => self.start(waiting.call, waiting.position, cx, place),
             false if cx.monotonic() < waiting.until => self.waiting.push(waiting),

@@ -1,10 +1,10 @@
 //! RF.POSITION: a place in a shard's log that covers every acknowledged write. A replica that has reached it may serve
 //! a linearizable read of the whole shard, as with Raft's ReadIndex.
 
-use ringfort_cluster::{Index, ReplicaId, SlotSet};
+use ringfort_cluster::{Index, ReplicaId, SlotSet, Term};
 use ringfort_commands::Call;
 use ringfort_protocol::replies::ReplyReader;
-use ringfort_protocol::{parse_i64, Reply};
+use ringfort_protocol::Reply;
 use ringfort_search::Clock;
 use ringfort_store::Timestamp;
 
@@ -12,7 +12,7 @@ use super::Shard;
 
 #[derive(Clone, Copy)]
 pub struct Position {
-    index: Index,
+    applied: (Index, Term),
     /// Indexes start over when a shard is reset, but replica IDs do not.
     leader: ReplicaId,
     /// Only the leader's clock decides what has expired.
@@ -25,10 +25,9 @@ impl Position {
         let mut reader = ReplyReader::new(reply);
         reader.array()?;
         let mut next = || reader.int().map(|it| it as u64);
-        let (index, leader) = (Index(next()?), ReplicaId(next()?));
         Some(Self {
-            index,
-            leader,
+            applied: (Index(next()?), Term(next()?)),
+            leader: ReplicaId(next()?),
             clock: Clock {
                 shard: Timestamp(next()?),
                 wall: Timestamp(next()?),
@@ -45,25 +44,27 @@ impl Shard {
             wall: self.databases.wall_at(now),
         };
         Position {
-            index: self.applied.0,
+            applied: self.applied,
             leader: self.replica.id(),
             clock,
         }
     }
 
-    pub(super) fn reply_with_position(&mut self, call: &Call, reply: &mut Reply) {
+    pub(super) fn reply_with_position(&self, call: &Call, reply: &mut Reply) {
         let Position {
-            index,
+            applied: (index, term),
             leader,
             clock,
         } = self.position(call.now);
-        if parse_i64(call.arg(1)).is_some_and(|applied| (applied as u64) < index.0) {
-            self.replica.announce_commit();
-        }
-        reply.array(4);
-        for number in [index.0, leader.0, clock.shard.0, clock.wall.0] {
+        reply.array(5);
+        for number in [index.0, term.0, leader.0, clock.shard.0, clock.wall.0] {
             reply.int(number as i64);
         }
+    }
+
+    /// Returns whether the position has committed more entries here. The leader would say so only with its next message.
+    pub(crate) fn learn_commit(&mut self, position: &Position) -> bool {
+        self.standing.is_held && self.replica.learn_commit(position.leader, position.applied)
     }
 
     pub(crate) fn has_reached(&self, position: &Position) -> bool {
@@ -71,7 +72,7 @@ impl Shard {
             [Some(self.replica.id()), self.replica.leader()].contains(&Some(position.leader));
         self.standing.is_held
             && is_same_log
-            && self.applied.0 >= position.index
+            && self.applied.0 >= position.applied.0
             && self.is_between_entries()
     }
 

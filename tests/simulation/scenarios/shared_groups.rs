@@ -158,6 +158,29 @@ fn a_script_flushes_by_prefix_while_groups_divide_and_join() {
     });
 }
 
+/// Regression: it waited for the leader's next heartbeat to learn that the write was committed.
+#[test]
+fn a_search_at_a_follower_does_not_wait_for_a_heartbeat() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[SHARED]);
+        until("the cluster is whole", || cluster.is_whole());
+        let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+        let create = ["FT.CREATE", "idx", "SCHEMA", "n", "NUMERIC"];
+        assert_eq!(ask(&mut clients[0], &create), "+OK");
+        sleep(SECOND);
+        for count in 1..=30 {
+            let write = ["HSET", &format!("doc:{count}"), "n", "1"];
+            assert_eq!(ask(&mut clients[0], &write), ":1");
+            let (reader, began) = (&mut clients[count % 3], with(|it| it.context.now()));
+            let search = ["FT.SEARCH", "idx", "*", "LIMIT", "0", "0"];
+            assert_eq!(ask(reader, &search), "*1");
+            assert_eq!(next_reply(reader), format!(":{count}"));
+            let took = with(|it| it.context.now()) - began;
+            assert!(took < SECOND / 50, "search {count} took {took}");
+        }
+    });
+}
+
 #[test]
 fn a_search_sees_every_write_while_groups_divide_and_join() {
     simulated(|| {
