@@ -214,9 +214,6 @@ impl Field {
             _ => return Err(unsupported("field type", type_name)),
         };
         let path = is_json.then(|| JsonPath::parse(identifier)).transpose()?;
-        if matches!(kind, Kind::Vector(_)) && path.as_ref().is_some_and(|it| !it.is_singular()) {
-            return Err(unsupported("path to several vectors", identifier));
-        }
         let (identifier, name) = (identifier.to_vec(), name.to_vec());
         let mut field = Self {
             identifier,

@@ -33,6 +33,7 @@ pub enum Values<'a> {
     Strings(SmallVec<[Cow<'a, [u8]>; 1]>),
     Numbers(SmallVec<[f64; 1]>),
     Points(SmallVec<[Point; 1]>),
+    /// A JSON path may match several vectors, which then follow each other.
     Vector(Vec<f32>),
 }
 
@@ -207,10 +208,14 @@ fn json_values<'a>(kind: &Kind, found: SmallVec<[JsonRef<'a>; 1]>) -> Option<Val
         ),
         Kind::Vector(_) if scalars.is_empty() => Values::Missing,
         Kind::Vector(options) => {
-            let components = scalars
-                .iter()
-                .map(|it| options.component.round(number(it)?));
-            Values::Vector(options.prepare(components.collect::<Option<_>>()?)?)
+            let mut vectors = Vec::new();
+            for array in found.iter().filter(|it| it.kind() != json::Kind::Null) {
+                let is_array = array.kind() == json::Kind::Array;
+                let members = is_array.then(|| array.members())?;
+                let components = members.map(|it| options.component.round(number(&it.1)?));
+                vectors.extend(options.prepare(components.collect::<Option<_>>()?)?);
+            }
+            Values::Vector(vectors)
         }
     })
 }

@@ -17,11 +17,6 @@ impl JsonPath {
         Ok(Self(owned(Path::parse(text, true)?.segments)))
     }
 
-    /// Whether it matches at most one value.
-    pub fn is_singular(&self) -> bool {
-        (self.0.iter()).all(|it| matches!(it, Segment::Key(_) | Segment::Index(_)))
-    }
-
     /// # Errors
     /// It visits or matches too many values.
     pub fn select<'d>(

@@ -1,11 +1,13 @@
 //! The vectors of one field. A new vector is searched exhaustively until [`Vectors::maintain`] has linked it into the
 //! HNSW graph, so a search never waits for the graph.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
+use ringfort_store::memory::allocation_bytes;
 use ringfort_store::{dot, FoundVector, Rng, VectorComponent, VectorForm, VectorGraph, VectorRows};
 use roaring::RoaringBitmap;
 
+use super::TREE_ENTRY_BYTES;
 use crate::definition::{Metric, VectorOptions};
 use crate::{Budget, DocId, Result};
 
@@ -30,7 +32,11 @@ pub struct Vectors {
     options: VectorOptions,
     all: RoaringBitmap,
     unlinked: RoaringBitmap,
-    /// All vectors that the graph does not have in full precision.
+    /// The documents with more than one vector, which are always searched exhaustively, and their vectors.
+    with_several: RoaringBitmap,
+    lists: BTreeMap<DocId, Box<[f32]>>,
+    list_bytes: usize,
+    /// The other vectors that the graph does not have in full precision.
     rows: VectorRows<f32>,
     row_owners: Owners,
     graph: Graph,
@@ -107,6 +113,10 @@ fn inner_product_rank(a: &[f32], b: &[f32], _: usize) -> f32 {
     }
 }
 
+fn list_bytes(vectors: &[f32]) -> usize {
+    2 * TREE_ENTRY_BYTES + allocation_bytes(size_of_val(vectors))
+}
+
 /// A distance that sorts as an integer.
 fn ordinal(distance: f32) -> i32 {
     let bits = (distance + 0.0).to_bits() as i32;
@@ -134,6 +144,9 @@ impl Vectors {
             options,
             all: RoaringBitmap::new(),
             unlinked: RoaringBitmap::new(),
+            with_several: RoaringBitmap::new(),
+            lists: BTreeMap::new(),
+            list_bytes: 0,
             rows: VectorRows::new(dimension),
             row_owners: Owners::default(),
             graph,
@@ -148,13 +161,20 @@ impl Vectors {
             Graph::Floats(graph) => graph.heap_bytes(),
             Graph::Bytes(graph) => graph.heap_bytes(),
         };
-        graph + self.rows.heap_bytes() + self.row_owners.bytes() + self.node_owners.bytes()
+        let owners = self.row_owners.bytes() + self.node_owners.bytes();
+        graph + self.rows.heap_bytes() + self.list_bytes + owners
     }
 
     pub fn insert(&mut self, id: DocId, vector: &[f32]) {
+        self.all.insert(id);
+        if vector.len() > self.options.dimension {
+            self.list_bytes += list_bytes(vector);
+            self.lists.insert(id, vector.into());
+            self.with_several.insert(id);
+            return;
+        }
         self.rows.push().copy_from_slice(vector);
         self.row_owners.push(id);
-        self.all.insert(id);
         self.unlinked.insert(id);
     }
 
@@ -163,6 +183,8 @@ impl Vectors {
         self.dead
             .extend(self.node_owners.release(id).map(|node| node as u32));
         self.all.remove(id);
+        self.with_several.remove(id);
+        self.list_bytes -= self.lists.remove(&id).map_or(0, |it| list_bytes(&it));
         self.unlinked.remove(id);
     }
 
@@ -171,6 +193,23 @@ impl Vectors {
             self.rows.swap_remove(row);
             self.row_owners.swap_remove(row);
         }
+    }
+
+    /// The distance to the nearest of a document's vectors.
+    fn distance_to(&self, query: &[f32], id: DocId, budget: &Budget) -> Result<f32> {
+        let vectors = match self.lists.get(&id) {
+            Some(list) => list,
+            None => self.vector(id),
+        };
+        budget.spend(1 + vectors.len() / 64)?;
+        let each = vectors.chunks_exact(query.len());
+        let distances = each.map(|it| distance(self.options.metric, query, it));
+        Ok(distances.fold(f32::MAX, f32::min))
+    }
+
+    /// Those of these documents that are in the graph.
+    fn linked(&self, documents: &RoaringBitmap) -> RoaringBitmap {
+        documents - &self.unlinked - &self.with_several
     }
 
     fn vector(&self, id: DocId) -> &[f32] {
@@ -234,18 +273,17 @@ impl Vectors {
         budget: &Budget,
     ) -> Result<Vec<Neighbour>> {
         let mut candidates = within & &self.all;
-        let linked = &candidates - &self.unlinked;
+        let linked = self.linked(&candidates);
         let ef = ef
             .unwrap_or(self.options.ef_runtime.max(count + EF_MARGIN))
             .max(count);
         if let Some(found) = self.search_graph(query, (count, ef), &linked, budget)? {
-            candidates &= &self.unlinked;
+            candidates -= &linked;
             candidates.extend(found);
         }
         let mut nearest: BinaryHeap<(i32, &[u8], DocId, u32)> = BinaryHeap::new();
         for id in &candidates {
-            budget.spend(1 + query.len() / 64)?;
-            let distance = distance(self.options.metric, query, self.vector(id));
+            let distance = self.distance_to(query, id, budget)?;
             if nearest.len() < count
                 || nearest
                     .peek()
@@ -313,13 +351,15 @@ impl Vectors {
     ) -> Result<Vec<Neighbour>> {
         let reach = radius * (1.0 + epsilon.unwrap_or(self.options.epsilon) as f32);
         let (mut candidates, mut count) = (within & &self.all, 32);
-        let linked = &candidates - &self.unlinked;
-        let neighbour = |id| (id, distance(self.options.metric, query, self.vector(id)));
+        let linked = self.linked(&candidates);
+
         while let Some(found) =
             self.search_graph(query, (count, count + EF_MARGIN), &linked, budget)?
         {
-            if found.last().is_some_and(|id| neighbour(*id).1 > reach) {
-                candidates &= &self.unlinked;
+            let is_beyond =
+                |id: &DocId| distance(self.options.metric, query, self.vector(*id)) > reach;
+            if found.last().is_some_and(is_beyond) {
+                candidates -= &linked;
                 candidates.extend(found);
                 break;
             }
@@ -327,8 +367,9 @@ impl Vectors {
         }
         let mut found = Vec::new();
         for id in &candidates {
-            budget.spend(1 + query.len() / 64)?;
-            found.extend(Some(neighbour(id)).filter(|it| it.1 <= radius));
+            found.extend(
+                Some((id, self.distance_to(query, id, budget)?)).filter(|it| it.1 <= radius),
+            );
         }
         Ok(found)
     }

@@ -3,6 +3,8 @@
 use ringfort_store::Rng;
 
 use super::*;
+use crate::definition::Kind;
+use crate::index::vectors::Vectors;
 
 const DOCUMENTS: usize = 2600;
 
@@ -88,4 +90,25 @@ fn recall_holds_with_filters_and_after_replacements() {
             );
         }
     }
+}
+
+#[test]
+fn documents_with_several_vectors_are_found_beside_those_in_the_graph() {
+    let definition = define("idx SCHEMA v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    let Kind::Vector(options) = definition.fields[0].kind else {
+        unreachable!("it was defined as a vector")
+    };
+    let mut vectors = Vectors::new(options);
+    (0..3000).for_each(|id| vectors.insert(id, &[id as f32]));
+    vectors.insert(3000, &[-50.0, 7.5, 9000.0]);
+    while vectors.backlog() > 0 {
+        vectors.maintain();
+    }
+    let all = (0..=3000).collect();
+    let nearest = |it: &Vectors| it.nearest(&[7.0], (2, None), &all, |_| b"", &budget());
+    assert_eq!(nearest(&vectors).unwrap(), [(7, 0.0), (3000, 0.25)]);
+    let in_range = vectors.in_range(&[7.0], (0.5, None), &all, &budget());
+    assert_eq!(in_range.unwrap(), [(7, 0.0), (3000, 0.25)]);
+    vectors.remove(3000);
+    assert_eq!(nearest(&vectors).unwrap(), [(7, 0.0), (6, 1.0)]);
 }
