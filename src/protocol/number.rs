@@ -133,6 +133,24 @@ fn shortest_digits(value: f64) -> (String, i32) {
     (significant.trim_end_matches('0').to_owned(), point)
 }
 
+/// As C's `%.*g` prints it, with at most `digits` significant digits, which must not be 0.
+pub fn format_significant(value: f64, digits: u8) -> String {
+    let last = i32::from(digits) - 1;
+    let scientific = format!("{value:.*e}", last as usize);
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        return scientific.to_ascii_lowercase();
+    };
+    let trim = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_string(),
+        false => text.to_string(),
+    };
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    match (-4..=last).contains(&exponent) {
+        true => trim(&format!("{value:.*}", (last - exponent) as usize)),
+        false => format!("{}e{exponent:+03}", trim(mantissa)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bincode::{Decode, Encode};
-use ringfort_protocol::parse_f64;
+use ringfort_protocol::{format_significant, parse_f64};
 
 /// Numbers sort before text, and absent values last.
 #[derive(Clone, Debug, Default, Encode, Decode)]
@@ -92,18 +92,7 @@ pub fn format_number(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
         return (number as i64).to_string();
     }
-    let scientific = format!("{number:.11e}");
-    let Some((digits, exponent)) = scientific.split_once('e') else {
-        return scientific.to_ascii_lowercase();
-    };
-    let trim = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_string(),
-        false => text.to_string(),
-    };
-    match exponent.parse::<i32>().unwrap_or(0) {
-        exponent @ -4..12 => trim(&format!("{number:.*}", (11 - exponent) as usize)),
-        exponent => format!("{}e{exponent:+03}", trim(digits)),
-    }
+    format_significant(number, 12)
 }
 
 #[cfg(test)]

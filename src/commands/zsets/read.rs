@@ -3,7 +3,7 @@
 use super::bounds::{lex_range, score_range};
 use crate::scan::{scan, Scanned};
 use crate::{Call, CommandError, CommandResult};
-use ringfort_protocol::{format_double, Reply};
+use ringfort_protocol::{format_double, format_significant, Reply};
 use ringfort_store::listpack::Element;
 use ringfort_store::{Keyspace, Timestamp, ZSet};
 
@@ -128,21 +128,7 @@ fn seventeen_digits(value: f64) -> String {
     if !value.is_finite() || value == 0.0 {
         return format_double(value);
     }
-    let text = format!("{value:.16e}");
-    let Some((mantissa, exponent)) = text.split_once('e') else {
-        return text;
-    };
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let trimmed = |text: &str| text.trim_end_matches('0').trim_end_matches('.').to_owned();
-    if (-4..17).contains(&exponent) {
-        let fixed = format!("{value:.*}", (16 - exponent) as usize);
-        return match fixed.contains('.') {
-            true => trimmed(&fixed),
-            false => fixed,
-        };
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs())
+    format_significant(value, 17)
 }
 
 #[cfg(test)]
