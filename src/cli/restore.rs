@@ -5,7 +5,6 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::operator::text::clean;
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 use ringfort_backup::{
     restore, timestamp_text, BackupError, BackupStore, PointInTime, RestorePoint, SavedConfig,
@@ -13,6 +12,7 @@ use ringfort_backup::{
 use ringfort_import::{Import, ImportError, ImportOptions, RestoredKeys};
 
 use crate::import::{self, ImportTarget, EXIT_REFUSED, EXIT_UNREACHABLE};
+use crate::operator::text::clean;
 use crate::operator::text::counted;
 use crate::operator::{parse_restore_point, restore_notes, AT_HELP, EXIT_CODES};
 use crate::print::{complain, print};

@@ -6,7 +6,6 @@ mod tests;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::tally::shown;
 use ringfort_store::rdb::{seal_value, string_in};
 
 use crate::commands::CommandReader;
@@ -20,7 +19,7 @@ use crate::newer_redis::{in_our_words, Wording};
 use crate::parts::{self, OpenKey};
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
 use crate::rdb::{RdbItem, RdbKey, RdbValue};
-use crate::tally::ImportTally;
+use crate::tally::{shown, ImportTally};
 use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
 
 /// Progress is reported each time this many items have been sent.

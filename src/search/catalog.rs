@@ -32,6 +32,9 @@ pub struct DatabaseIndexes {
     first_bytes: [u64; 4],
 }
 
+/// redis-om for Node compares the whole text.
+pub const NO_INDEX_TO_DROP: CommandError = CommandError::Fixed(&"Unknown index name");
+
 /// The text suits the checks of all known client libraries.
 pub fn unknown_index(name: &[u8]) -> CommandError {
     let name = quoted(name);
@@ -71,11 +74,7 @@ pub fn change_catalog(stored: &Stored, database: u16, command: &[Vec<u8>]) -> Re
         ("FT.DROPINDEX", [name, ..]) => {
             let key = std::str::from_utf8(name).map(|name| prefix + name).ok();
             let key = key.filter(|key| stored.contains_key(key));
-            // redis-om for Node compares the whole text.
-            Ok(vec![(
-                key.ok_or(CommandError::Fixed(&"Unknown index name"))?,
-                None,
-            )])
+            Ok(vec![(key.ok_or(NO_INDEX_TO_DROP)?, None)])
         }
         ("FLUSHDB", _) => Ok(removals(&prefix)),
         ("FLUSHALL", _) => Ok(removals("")),

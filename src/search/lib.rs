@@ -31,7 +31,7 @@ mod text;
 pub use budget::{Budget, TIMED_OUT};
 pub use catalog::{
     change_catalog, stored_definitions, unknown_index, Catalog, DatabaseIndexes, StoredDefinition,
-    StoredItems,
+    StoredItems, NO_INDEX_TO_DROP,
 };
 pub use cursors::{CursorOwner, Cursors};
 pub use definition::Definition;

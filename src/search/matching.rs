@@ -1,5 +1,5 @@
 //! Finds the documents of an index that match a clause. An intersection starts with its most selective part, and the
-//! others look only at what is left.
+//! others check only the documents that have matched so far.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

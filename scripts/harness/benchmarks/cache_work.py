@@ -4,7 +4,7 @@ ringfort runs with `--profile cache` on three and on five nodes, beside Redis 8.
 The targets are 2 times Redis' CPU time on three nodes, and 4 times for a flush on five. Bit reads of a compressed value may cost 2 times those
 of the same value uncompressed.
 
---short needs no Redis and measures nothing: on five nodes, it flushes 60,000 keys while other clients save, and checks what is left.
+--short needs no Redis and measures nothing: on five nodes, it flushes 60,000 keys while other clients save, and checks the remaining keys.
 """
 
 import argparse

@@ -31,7 +31,6 @@ pub fn while_assuming<R>(run: impl FnOnce() -> R) -> (R, WantedKeys) {
     ASSUMED.set(Some(WantedKeys::default()));
     let result = run();
     let mut assumed = ASSUMED.take().unwrap_or_default();
-
     assumed.dedup();
     (result, assumed)
 }
@@ -57,7 +56,6 @@ pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
         // The transaction runs again anyway, so fetch the assumed keys too.
         ASSUMED.with_borrow(|assumed| assumed.iter().for_each(|it| met.missing.extend(it)));
     }
-
     met.missing.dedup();
     (result, met)
 }

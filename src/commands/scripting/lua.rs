@@ -39,7 +39,6 @@ use ringfort_store::{Databases, Limits, Timestamp};
 use super::finding;
 use super::key_predictor;
 use super::own_keys::names_its_keys;
-
 use super::shebang::{self, ScriptFlags};
 use super::terms::Terms;
 use super::texts;

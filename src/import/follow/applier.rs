@@ -8,7 +8,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::tally::shown;
 use ringfort_cluster::ShardMap;
 
 use super::batch::CommandBatch;
@@ -27,6 +26,7 @@ use crate::newer_redis::{in_our_words, Wording};
 use crate::rdb::{RdbItem, RdbReader};
 use crate::send::Import;
 use crate::source::ByteSource;
+use crate::tally::shown;
 use crate::walk::selected;
 
 /// The limits of one batch. Each shard applies its part of the batch in one transaction.
@@ -321,9 +321,12 @@ impl Applier {
                 }
             },
             Handling::Nothing => {}
-Handling::Search => {
-let words: Vec<String> = command.arguments().take(2).map(shown).collect();
-self.state.tally().remark(format!("a change of a search index was left out: {}", words.join(" "))); }
+            Handling::Search => {
+                let words: Vec<String> = command.arguments().take(2).map(shown).collect();
+                let words = words.join(" ");
+                let remark = format!("a change of a search index was left out: {words}");
+                self.state.tally().remark(remark);
+            }
             Handling::AnswerWanted => waiting.is_answer_wanted = true,
             Handling::Select => {
                 let database = selected(command).unwrap_or(0);

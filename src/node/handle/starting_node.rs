@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use crate::api::IndexView;
 use ringfort_commands::acl::Users;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
 use super::{ConsoleReport, NodeHandle};
+use crate::api::IndexView;
 use crate::api::{refused, AnswerFuture, BackupStart, OperatorRequest, Refusal};
 use crate::auth::logins::{LoginAttempt, LoginFuture, Logins};
 use crate::changefeed::backups::BackupSource;

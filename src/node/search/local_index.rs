@@ -13,7 +13,7 @@ use crate::os::background::{step_back, NICENESS};
 use crate::os::lock::Lock;
 use crate::os::pool::ThreadPool;
 
-/// A query does not wait for the indexing thread if a new index lacks only so many documents.
+/// A query does not wait for the indexing thread if a new index lacks at most this many documents.
 const APPLIED_BY_QUERY_MAX: usize = 4096;
 
 pub(super) type Documents = Vec<(Box<[u8]>, Option<SharedDocument>)>;

@@ -8,7 +8,7 @@ pub mod serve;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::{Epoch, Topology};
@@ -38,7 +38,7 @@ type Replicas = Vec<Weak<LocalIndex>>;
 /// What the workers of a node share.
 pub struct NodeSearch {
     catalog: Versioned<Arc<Catalog>>,
-    pub cursors: Mutex<Cursors>,
+    cursors: Mutex<Cursors>,
     queries: ThreadPool,
     indexing: Arc<ThreadPool>,
     /// The indexes of all workers, by database and definition.
@@ -143,6 +143,10 @@ impl NodeSearch {
         views
     }
 
+    pub fn cursors(&self) -> MutexGuard<'_, Cursors> {
+        self.cursors.locked()
+    }
+
     /// Runs a job on a query thread. It is dropped if too many are waiting.
     pub fn spawn(&self, job: Job) {
         drop(self.queries.try_submit((), job));
@@ -188,10 +192,10 @@ impl WorkerSearch {
                 self.refresh(cx, place, database);
             }
         }
-        if cx.number == 0 && self.node.cursors.locked().has_idle(cx.now()) {
+        if cx.number == 0 && self.node.cursors().has_idle(cx.now()) {
             let (node, now) = (self.node.clone(), cx.now());
             self.node
-                .spawn(Box::new(move || node.cursors.locked().remove_idle(now)));
+                .spawn(Box::new(move || node.cursors().remove_idle(now)));
         }
         resized
     }
@@ -270,7 +274,7 @@ impl WorkerSearch {
         let has_keys = shard.standing.is_held
             && shard.meta.is_none()
             && usize::from(database) < shard.databases.count();
-        if !has_keys || !shard.is_between_entries() {
+        if !has_keys || shard.is_paused() {
             return None;
         }
         let feed = self

@@ -13,7 +13,7 @@ use super::request::WireRequest;
 use super::{Outcome, Request, SearchHost, Work, WorkerSearch, SCAN_SLICE_NS};
 use crate::context::{Context, LocalRead};
 use crate::os::reached;
-use crate::reply::io::{Message, Task};
+
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::shard::position::Position;
@@ -167,8 +167,8 @@ type Post<H> = Box<dyn FnOnce(Box<dyn FnOnce(&mut H) + Send>) + Send>;
 
 /// Returns a function with which any thread can run a task on this worker.
 fn poster<H: SearchHost>(cx: &Context) -> Post<H> {
-    let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
-    Box::new(move |task| shared.inboxes[worker].send(&mut vec![Message::Task(Task::new(task))]))
+    let (shared, worker) = (cx.shared.clone(), cx.number);
+    Box::new(move |task| shared.task_as(worker, task))
 }
 
 /// Every forwarded command needs a reply, so one that is dropped gets an error.

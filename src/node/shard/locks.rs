@@ -206,7 +206,7 @@ impl Locks {
         self.holds.values().any(|hold| hold.is_bound)
     }
 
-    /// Whether a transaction holds so many keys that repeating it would take long.
+    /// Whether a transaction holds at least [`LARGE_HOLD_KEYS`] keys, which makes it slow to repeat.
     pub(crate) fn has_large_hold(&self) -> bool {
         self.holds
             .values()

@@ -73,12 +73,7 @@ impl Shard {
         self.standing.is_held
             && is_same_log
             && self.applied.0 >= position.applied.0
-            && self.is_between_entries()
-    }
-
-    /// False while a large write has paused an entry.
-    pub(crate) fn is_between_entries(&self) -> bool {
-        self.paused.is_none()
+            && !self.is_paused()
     }
 
     /// Whether its data has the keys of exactly these slots.

@@ -6,7 +6,6 @@ mod report;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-use crate::search::NodeSearch;
 use ringfort_commands::report::Identity;
 use ringfort_settings::Settings;
 
@@ -29,6 +28,7 @@ use crate::notify::tracking::Trackers;
 use crate::os::allocator::allocator_memory;
 use crate::scripting::functions::{ClusterFunctions, KnownToClients};
 use crate::scripting::sharing::ScriptRequests;
+use crate::search::NodeSearch;
 use crate::snapshot::move_pace::MovePace;
 use crate::state::NodeState;
 

@@ -20,7 +20,7 @@ use crate::multikey::exec_parts::split_exec;
 use crate::multikey::gathered::{databases_of, named_keys};
 use crate::multikey::spread::split;
 use crate::shard::values::LockOptions;
-use crate::shard::wanted::{self, Bounds};
+use crate::shard::wanted;
 
 /// The size of the values that a script with very many undeclared keys may fetch at a time.
 const FOUND_BYTES_MAX: usize = 1 << 30;
@@ -32,7 +32,7 @@ pub(super) struct Cluster {
     pub databases: usize,
     /// All nodes know key versions and parallel commit.
     pub has_versions: bool,
-    /// All nodes know [`Bounds`].
+    /// All nodes know [`wanted::Bounds`].
     pub has_bounds: bool,
 }
 
@@ -234,10 +234,7 @@ fn locks<'a>(
     let participants = by_shard
         .into_iter()
         .map(|(shard, (mut participant, guards))| {
-            participant.bounds = Bounds {
-                bytes_max,
-                ..participant.bounds
-            };
+            participant.bounds.bytes_max = bytes_max;
             // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
             if cluster.has_versions || !guards.is_empty() {
                 participant.lock_options = LockOptions::encode(has_replica(shard), &guards);

@@ -25,7 +25,6 @@ use super::multi::may_read_more;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
-
 use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
@@ -433,7 +432,7 @@ impl TransactionRequest {
         Some(keys)
     }
 
-    /// Whether it fetches the values of so many undeclared keys that their size has to be limited.
+    /// Whether it fetches the values of more than [`FOUND_VALUES_MAX`] undeclared keys. Their total size is then limited.
     pub(super) fn reads_many_values(&self) -> bool {
         let others = match self.needs_whole_values {
             true => 0,

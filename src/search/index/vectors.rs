@@ -11,7 +11,7 @@ use super::TREE_ENTRY_BYTES;
 use crate::definition::{Metric, VectorOptions};
 use crate::{Budget, DocId, Result};
 
-/// So few vectors get no graph.
+/// An index with at most this many vectors builds no graph.
 const UNLINKED_MAX: u64 = 1024;
 /// From this dimension on, the graph for the cosine distance has one byte per component.
 const QUANTIZED_DIMENSION_MIN: usize = 128;

@@ -8,7 +8,7 @@ use crate::index::vectors::Vectors;
 
 const DOCUMENTS: usize = 2600;
 
-/// The vectors lie in a space of eight dimensions, as embeddings have far fewer than components.
+/// Each vector is derived from eight random numbers, because real embeddings have far fewer degrees of freedom than components.
 fn blob(dimension: usize, rng: &mut Rng) -> Vec<u8> {
     let base = [0; 8].map(|_| rng.fraction() as f32 - 0.5);
     (0..dimension)

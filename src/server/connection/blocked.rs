@@ -11,12 +11,11 @@ use tokio::io::{Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, Sleep};
 
-use crate::deferred::search;
 use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::{planted, Pending, UnblockReason};
 
 use super::Connection;
-use crate::deferred::pending;
+use crate::deferred::{pending, search};
 
 #[cfg(test)]
 mod tests;

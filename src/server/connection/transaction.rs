@@ -42,10 +42,18 @@ impl Connection {
     }
 
     async fn call_fetched(&mut self, args: &OwnedArgs) -> Vec<u8> {
-        let was_blocked = self.handle.is_blocked.replace(true);
         let ask = |worker: &mut Worker, session: &mut Session, conn| {
             scripts::run_after_fetch(worker, session, conn, &args.as_args());
         };
+        self.capture_blocked(ask).await
+    }
+
+    /// [`Self::capture_reply`], with the connection marked as blocked meanwhile.
+    async fn capture_blocked(
+        &mut self,
+        ask: impl FnOnce(&mut Worker, &mut Session, ConnKey),
+    ) -> Vec<u8> {
+        let was_blocked = self.handle.is_blocked.replace(true);
         let reply = self.capture_reply(ask).await;
         self.handle.is_blocked.set(was_blocked);
         reply
@@ -57,13 +65,10 @@ impl Connection {
         if reply.starts_with(b"-") {
             return reply;
         }
-        let was_blocked = self.handle.is_blocked.replace(true);
         let ask = |worker: &mut Worker, session: &mut Session, conn| {
             worker.flush_keys(session, conn, database, args.as_args());
         };
-        let reply = self.capture_reply(ask).await;
-        self.handle.is_blocked.set(was_blocked);
-        reply
+        self.capture_blocked(ask).await
     }
 
     /// INFO includes all commands that have been answered, and this client's earlier ones.

@@ -2,7 +2,7 @@
 
 mod groups;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_node::api::{OperatorRequest, Packed};
@@ -11,7 +11,7 @@ use ringfort_node::{registry, steady_clock, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
     unknown_index, write_info, Budget, CursorOwner, Definition, Query, Result, Statistics, Summary,
-    Table,
+    Table, NO_INDEX_TO_DROP,
 };
 
 use super::functions::{submit, sync_with_leader};
@@ -77,13 +77,7 @@ impl Search<'_> {
             b"FT._LIST" => Ok(written(proto, |reply| self.list(reply)).0),
             b"FT.INFO" => self.info().await,
             b"FT.CURSOR" => {
-                let mut cursors = self
-                    .local
-                    .shared
-                    .search
-                    .cursors
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let mut cursors = self.local.shared.search.cursors();
                 let (out, result) = written(proto, |reply| {
                     cursors.command(&words()[1..], &self.owner(2), steady_clock(), reply)
                 });
@@ -242,16 +236,10 @@ impl Search<'_> {
             .find(query, move |table| {
                 let keys: Vec<Vec<u8>> = table.keys().map(<[u8]>::to_vec).collect();
                 let (out, result) = written(proto, |reply| {
-                    let cursors = || {
-                        shared
-                            .search
-                            .cursors
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                    };
-                    table
-                        .write(reply)
-                        .map(|table| cursors().open(table, owner, random, steady_clock(), reply))
+                    table.write(reply).map(|table| {
+                        let mut cursors = shared.search.cursors();
+                        cursors.open(table, owner, random, steady_clock(), reply)
+                    })
                 });
                 // A cursor may never be read to its end, so its keys do not count as used.
                 result
@@ -322,8 +310,7 @@ impl Search<'_> {
             self.definition()
                 .await
                 .map_err(|error| match error == unknown_index(args.at(1)) {
-                    // redis-om for Node compares the whole text.
-                    true => CommandError::new("Unknown index name"),
+                    true => NO_INDEX_TO_DROP,
                     false => error,
                 })?;
         self.check_prefixes(&definition, deletes)?;

@@ -120,7 +120,7 @@ fn with_worker(local: &Local, act: impl FnOnce(&mut Worker)) {
     }
 }
 
-/// Runs work on so many bytes, on a query thread if it could delay other clients.
+/// Runs `work`, which processes `bytes` bytes. Large work goes to a query thread, so that it does not delay other clients.
 pub async fn offloaded<T: Send + 'static>(
     local: &Local,
     bytes: u64,
