@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::NodeId;
-use tokio::time::{sleep, Instant};
+use tokio::time::{sleep, sleep_until, Instant};
 
 use super::address_book::{Next, Search};
 use super::backoff::{jittered, Backoff};
@@ -268,9 +268,8 @@ async fn dial_after(
             () = sleep(pause) => {}
         }
     }
-    // If both sides dialed at once, each would close the other's connection.
     if link.is_two_way() && link.node < context.home.node() {
-        sleep(context.home.timing.lend).await;
+        let_counterpart_dial(link, context).await;
     }
     link.is_nudged.set(false);
     let target = DialTarget {
@@ -280,6 +279,21 @@ async fn dial_after(
     };
     let dialed = dial(&context.home, target, Purpose::Link(link.channel)).await;
     dialed.map(|(stream, _)| stream)
+}
+
+/// Gives the other node's worker with the same number time to dial: if both dialed at once, each
+/// would close the other's connection. Returns early if there is no such worker. That is polled,
+/// because the other node's connections, which state its number of workers, go to other workers.
+async fn let_counterpart_dial(link: &Link, context: &LinkContext) {
+    let timing = &context.home.timing;
+    let end = Instant::now() + timing.lend;
+    let may_exist = || match context.sink.workers_of(link.node) {
+        0 => true,
+        workers => context.worker < workers,
+    };
+    while Instant::now() < end && may_exist() {
+        sleep_until(end.min(Instant::now() + timing.backoff_first)).await;
+    }
 }
 
 /// Runs the link on a dialed connection until that closes.

@@ -83,7 +83,8 @@ impl LinksTable {
         self.links.locked().keys().any(is_wanted)
     }
 
-    fn all(&self) -> Vec<(LinkName, Timestamp)> {
+    /// The links that are up, and since when.
+    pub fn all(&self) -> Vec<(LinkName, Timestamp)> {
         self.links.locked().clone().into_iter().collect()
     }
 

@@ -10,8 +10,8 @@
 //! same number is used in both directions, so that TCP acknowledgements ride on replies instead of
 //! costing a packet each. The node with the smaller id dials, and the other's [`PeerServer`] lends
 //! the connection to its link. If none arrives within [`PeerTiming::lend`], the roles swap. A
-//! worker without a counterpart dials a connection for itself. Two workers never have more than one
-//! Raft connection: a new one closes the previous one.
+//! worker without a counterpart dials for itself, as soon as it knows how many workers the other
+//! node has. Two workers never have more than one Raft connection: a new one closes the previous.
 //!
 //! ```text
 //! connection   [TLS 1.3 handshake, with certificates] | handshake | traffic of its purpose
@@ -147,6 +147,10 @@ pub trait PeerHandler {
     fn end_of_batch(&self);
     /// The node of a link that is about to come up has this many workers; 0 if its version does not state it.
     fn peer_workers(&self, _from: PeerWorker, _channel: Channel, _workers: u16) {}
+    /// What [`PeerHandler::peer_workers`] has told any worker of this node; 0 if it is not known.
+    fn workers_of(&self, _node: NodeId) -> u16 {
+        0
+    }
     /// Another worker can now send to this one. Also called for a Raft link dialed from here, with
     /// this worker's number, even if the other node has no such worker.
     fn incoming_up(&self, from: PeerWorker, channel: Channel);

@@ -13,6 +13,7 @@ mod two_way;
 use std::future::Future;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -47,19 +48,23 @@ enum Event {
 }
 
 #[derive(Clone, Default)]
-struct Recorder(Arc<Mutex<Vec<Event>>>);
+struct Recorder {
+    events: Arc<Mutex<Vec<Event>>>,
+    /// The other node's number of workers. The workers of a node share it.
+    peer_workers: Arc<AtomicU16>,
+}
 
 impl Recorder {
     fn push(&self, event: Event) {
-        self.0.lock().unwrap().push(event);
+        self.events.lock().unwrap().push(event);
     }
 
     fn events(&self) -> Vec<Event> {
-        self.0.lock().unwrap().clone()
+        self.events.lock().unwrap().clone()
     }
 
     fn count(&self, event: &Event) -> usize {
-        self.0
+        self.events
             .lock()
             .unwrap()
             .iter()
@@ -69,7 +74,7 @@ impl Recorder {
 
     /// The received frames, without the ends of batches.
     fn frames(&self) -> Vec<Bytes> {
-        let events = self.0.lock().unwrap();
+        let events = self.events.lock().unwrap();
         let frame = |event: &Event| match event {
             Event::Frame(_, _, frame) => Some(frame.clone()),
             _ => None,
@@ -111,6 +116,14 @@ impl PeerHandler for Recorder {
 
     fn end_of_batch(&self) {
         self.push(Event::EndOfBatch);
+    }
+
+    fn peer_workers(&self, _: PeerWorker, _: Channel, workers: u16) {
+        self.peer_workers.store(workers, Relaxed);
+    }
+
+    fn workers_of(&self, _: NodeId) -> u16 {
+        self.peer_workers.load(Relaxed)
     }
 
     fn incoming_up(&self, from: PeerWorker, channel: Channel) {

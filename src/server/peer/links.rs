@@ -115,6 +115,11 @@ impl PeerHandler for Sink {
         });
     }
 
+    fn workers_of(&self, node: NodeId) -> u16 {
+        let local = self.local.upgrade();
+        local.map_or(0, |local| local.shared.links.workers_of(node))
+    }
+
     fn incoming_up(&self, from: PeerWorker, channel: Channel) {
         if let Some(links) = self.links.get() {
             links.nudge(from.node);

@@ -20,7 +20,7 @@ use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
 use ringfort_durability::{Marker, RealDisk, SharedDisk};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::metrics::report::Identity;
-use ringfort_node::peer::{accept_loop, LocalNode, PeerSecurity, PeerTiming};
+use ringfort_node::peer::{accept_loop, Channel, LocalNode, PeerSecurity, PeerTiming};
 use ringfort_node::{LoadedNode, NodeHandle, Shared, WorkerParts};
 use ringfort_settings::{Builder, Settings};
 use socket2::{Domain, Socket, Type};
@@ -254,7 +254,8 @@ impl Drop for TestNode {
     }
 }
 
-/// Three nodes with these numbers of workers. Each has a voter of every shard.
+/// Three nodes with these numbers of workers. Each has a voter of every shard. Returns once all
+/// links are up, so that any two of them are a quorum.
 pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
     let ports = [(); 3].map(|()| free_port());
     let peers: Vec<_> = (1..)
@@ -289,7 +290,15 @@ pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
             }
         })
     };
-    (1..=NODES).map(start).collect()
+    let nodes: Vec<_> = (1..=NODES).map(start).collect();
+    until("all links are up", || nodes.iter().all(has_all_links));
+    nodes
+}
+
+fn has_all_links(node: &TestNode) -> bool {
+    let links = node.shared().links.all();
+    let outgoing = links.iter().filter(|(link, _)| link.is_outgoing).count();
+    outgoing == usize::from(node.shared().workers()) * (NODES as usize - 1) * Channel::ALL.len()
 }
 
 /// Every shard has a voter on every node.

@@ -35,9 +35,10 @@ impl WholeNode {
         let accepting = accept_loop(listener, home.clone(), workers, move |worker, it| {
             let _ = hand_over.send((worker, it));
         });
-        let mut serving = Vec::new();
+        home.workers.get_or_init(|| workers);
+        let (mut serving, peer_workers) = (Vec::new(), Arc::default());
         let made = (0..workers).map(|worker| {
-            let (made, serves) = NodeWorker::new(&home, worker);
+            let (made, serves) = NodeWorker::new(&home, worker, &peer_workers);
             serving.push(serves);
             made
         });
@@ -98,8 +99,15 @@ impl Drop for WholeNode {
 }
 
 impl NodeWorker {
-    fn new(home: &Arc<LocalNode>, number: u16) -> (Self, Rc<PeerServer>) {
-        let recorder = Recorder::default();
+    fn new(
+        home: &Arc<LocalNode>,
+        number: u16,
+        peer_workers: &Arc<AtomicU16>,
+    ) -> (Self, Rc<PeerServer>) {
+        let recorder = Recorder {
+            peer_workers: peer_workers.clone(),
+            ..Recorder::default()
+        };
         let sink: Rc<dyn PeerHandler> = Rc::new(recorder.clone());
         let links = Rc::new(WorkerLinks::new(home.clone(), number, &sink));
         let control: ControlHandler = Rc::new(|_, _| Box::pin(std::future::pending()));
@@ -300,12 +308,13 @@ fn nodes_that_both_dial_at_once_end_up_with_one_connection() {
     });
 }
 
+/// Regression: it first waited for a connection to borrow, so its replicas were silent for a second.
 #[test]
 fn a_worker_without_a_counterpart_dials_by_itself_and_is_only_read() {
     on_a_worker(async {
         for (small_workers, large_workers) in [(3, 1), (1, 3)] {
-            let small = WholeNode::start(home(SMALL, at_once()), small_workers);
-            let large = WholeNode::start(home(LARGE, at_once()), large_workers);
+            let small = WholeNode::start(home(SMALL, only_the_small_one_dials()), small_workers);
+            let large = WholeNode::start(home(LARGE, only_the_small_one_dials()), large_workers);
             small.meets(&large);
             large.meets(&small);
             small.is_up(LARGE, 1).await;
