@@ -143,6 +143,7 @@ impl NodeSearch {
         views
     }
 
+    /// For query threads only: it stays locked while a page is written, which may be large.
     pub fn cursors(&self) -> MutexGuard<'_, Cursors> {
         self.cursors.locked()
     }
@@ -192,7 +193,8 @@ impl WorkerSearch {
                 self.refresh(cx, place, database);
             }
         }
-        if cx.number == 0 && self.node.cursors().has_idle(cx.now()) {
+        let has_idle = |cursors: MutexGuard<Cursors>| cursors.has_idle(cx.now());
+        if cx.number == 0 && self.node.cursors.try_lock().is_ok_and(has_idle) {
             let (node, now) = (self.node.clone(), cx.now());
             self.node
                 .spawn(Box::new(move || node.cursors().remove_idle(now)));
@@ -314,5 +316,31 @@ pub fn change_definitions(topology: &Topology, args: &OwnedArgs) -> (Option<Meta
             error.write(&mut Reply::new(&mut reply, Proto::Resp2));
             (None, reply)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use crate::testing::Alone;
+
+    /// Regression: the first worker stalled while a query thread wrote a large page of a cursor.
+    #[test]
+    fn a_worker_does_not_wait_for_the_cursors() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "everysec");
+        let search = alone.node.shared.search.clone();
+        let ((locked, is_locked), (cycled, has_cycled)) = (channel(), channel());
+        let query = std::thread::spawn(move || {
+            let _cursors = search.cursors();
+            locked.send(()).unwrap();
+            has_cycled.recv_timeout(Duration::from_secs(20))
+        });
+        is_locked.recv().unwrap();
+        alone.worker.cycle();
+        let _ = cycled.send(());
+        assert_eq!(query.join().unwrap(), Ok(()));
     }
 }

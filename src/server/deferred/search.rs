@@ -76,13 +76,7 @@ impl Search<'_> {
             b"FT.DROPINDEX" => self.drop_index().await,
             b"FT._LIST" => Ok(written(proto, |reply| self.list(reply)).0),
             b"FT.INFO" => self.info().await,
-            b"FT.CURSOR" => {
-                let mut cursors = self.local.shared.search.cursors();
-                let (out, result) = written(proto, |reply| {
-                    cursors.command(&words()[1..], &self.owner(2), steady_clock(), reply)
-                });
-                result.map(|()| out)
-            }
+            b"FT.CURSOR" => self.cursor(words()).await,
             _ => {
                 let (definition, words) = (self.definition().await?, words());
                 let parse = || Query::parse(definition, words);
@@ -223,6 +217,19 @@ impl Search<'_> {
             write_info(&definition, &summary, reply)
         })
         .0)
+    }
+
+    async fn cursor(&self, words: Vec<Vec<u8>>) -> Result<Vec<u8>> {
+        let (proto, owner) = (self.session.proto, self.owner(2));
+        let search = self.local.shared.search.clone();
+        groups::offloaded(self.local, u64::MAX, move || {
+            let (out, result) = written(proto, |reply| {
+                let mut cursors = search.cursors();
+                cursors.command(&words[1..], &owner, steady_clock(), reply)
+            });
+            result.map(|()| out)
+        })
+        .await?
     }
 
     async fn query(&self, query: Query) -> Result<Vec<u8>> {
