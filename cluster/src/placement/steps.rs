@@ -65,12 +65,15 @@ pub fn plan_with_reservations(
     };
     let admissions = (health.usage).map(|usage| Admissions::new(topology, usage, has_begun));
     let mut copies = Copies::under_way(&groups, admissions);
+    let joining = topology.pending_join().map(|(source, _)| source);
     let (mut steps, mut idle) = (Vec::new(), Vec::new());
     for group in &groups {
         match group.step(&mut copies, limits, &mut led) {
             Next::Do(step) => steps.push(step),
             Next::Wait => {}
             Next::Nothing if has_joined(group) => {}
+            // A frozen source answers nothing until its node's target has taken the keys, and that replica may lag.
+            Next::Nothing if joining == Some(group.shard) => {}
             // The pieces of a shared group are sent in order, by one leader.
             Next::Nothing if map.is_some() && group.is_catching_up() => {}
             Next::Nothing => idle.push(group),

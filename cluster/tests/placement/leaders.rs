@@ -6,7 +6,7 @@ use crate::{check_settled, grown_to, join, ROUNDS_MAX};
 use proptest::prelude::*;
 use ringfort_cluster::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use ringfort_cluster::topology::{Node, META_GROUP};
-use ringfort_cluster::{GroupId, MetaCommand, NodeId};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, Regroup};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn leader(world: &PlacementWorld, shard: GroupId) -> Option<NodeId> {
@@ -260,4 +260,27 @@ proptest! {
             prop_assert!(led <= most, "node {} holds {held} and leads {led}", node.0);
         }
     }
+}
+
+/// Regression: the frozen source moved to a node that still lacked the target, and nobody could settle a session with it.
+#[test]
+fn the_leader_of_a_joining_source_is_not_moved_for_balance() {
+    let mut world = grown_to(3, 8);
+    world.apply(&MetaCommand::ShareGroups).expect("sharing");
+    for (shard, _) in leaders(&world).into_iter().filter(|it| it.1 != NodeId(1)) {
+        transfer(&mut world, shard, NodeId(1));
+    }
+    let moved = |world: &PlacementWorld| -> Vec<GroupId> {
+        let steps = plan(&world.topology, world.observe(), &world.limits);
+        steps.iter().map(PlacementStep::shard).collect()
+    };
+    let (source, target) = (moved(&world)[0], GroupId(7));
+    let begin = MetaCommand::BeginRegroup {
+        based_on: world.topology.map_version(),
+        change: Regroup::Join { source, target },
+        destination: None,
+    };
+    assert_eq!(world.apply(&begin), Ok(true));
+    let moved = moved(&world);
+    assert!(!moved.is_empty() && !moved.contains(&source), "{moved:?}");
 }
