@@ -240,7 +240,8 @@ impl WorkerSearch {
         self.is_scanning
     }
 
-    /// [`WorkerSearch::refresh`], and then continues the feed's scan, if it has one.
+    /// [`WorkerSearch::refresh`], and then continues the feed's scan, if it has one. It takes at least one step, so a
+    /// small keyspace is indexed at once however busy the machine is.
     fn scan_until(
         &mut self,
         end_ns: u64,
@@ -249,8 +250,11 @@ impl WorkerSearch {
         database: u16,
     ) -> Option<&mut Feed> {
         let feed = self.refresh(cx, place, database)?;
-        while feed.is_scanning() && cx.io.nanos() < end_ns {
+        while feed.is_scanning() {
             feed.scan(&mut cx.shards[place].databases);
+            if cx.io.nanos() >= end_ns {
+                break;
+            }
         }
         Some(feed)
     }
@@ -324,7 +328,23 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Duration;
 
+    use super::*;
     use crate::testing::Alone;
+
+    /// Regression: if the thread was preempted, FT.INFO showed even an index of no keys as being built.
+    #[test]
+    fn a_scan_takes_one_step_even_if_its_time_is_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "everysec");
+        let create = OwnedArgs::new(["0", "FT.CREATE", "idx", "SCHEMA", "a", "TAG"]);
+        let cx = &mut alone.worker.cx;
+        let mut topology = Topology::clone(&cx.shared.topology.current());
+        let (command, _) = change_definitions(&topology, &create);
+        topology.apply(&command.unwrap()).unwrap();
+        let mut search = WorkerSearch::new(alone.node.shared.search.clone());
+        search.catalog = search.catalog.updated(&topology.indexes);
+        assert!(!search.scan_until(0, cx, 0, 0).unwrap().is_scanning());
+    }
 
     /// Regression: the first worker stalled while a query thread wrote a large page of a cursor.
     #[test]
