@@ -31,6 +31,8 @@ pub use ringfort_search::{stored_definitions, StoredDefinition};
 const QUERY_THREADS_PER_WORKER: usize = 8;
 const QUERIES_QUEUED_MAX: usize = 65_536;
 const SCAN_SLICE_NS: u64 = 1_000_000;
+/// After this many cycles without a change, only one in this many visits the indexes.
+const IDLE_CYCLES: u64 = 20;
 
 /// The indexes of one definition on this node.
 type Replicas = Vec<Weak<LocalIndex>>;
@@ -55,6 +57,8 @@ pub struct WorkerSearch {
     /// A keyspace has recorded many changes.
     has_many_changes: Arc<AtomicBool>,
     is_scanning: bool,
+    /// Cycles since a replica had work, or the definitions or the size of an index changed.
+    idle_cycles: u64,
     waiting: Vec<serve::Waiting>,
 }
 
@@ -163,6 +167,7 @@ impl WorkerSearch {
             feeds: BTreeMap::new(),
             has_many_changes: Arc::default(),
             is_scanning: false,
+            idle_cycles: 0,
             waiting: Vec::new(),
         }
     }
@@ -171,6 +176,13 @@ impl WorkerSearch {
     /// has changed.
     pub(crate) fn cycle(&mut self, cx: &mut Context) -> Vec<usize> {
         self.take_up_catalog(cx);
+        self.idle_cycles = match cx.active.has_work() || self.is_scanning {
+            true => 0,
+            false => self.idle_cycles + 1,
+        };
+        if self.idle_cycles > IDLE_CYCLES && self.idle_cycles % IDLE_CYCLES != 0 {
+            return Vec::new();
+        }
         self.feeds.retain(|&(place, database), _| {
             let is_indexed =
                 self.catalog.databases.contains_key(&database) && cx.shards[place].standing.is_held;
@@ -184,6 +196,9 @@ impl WorkerSearch {
         });
         let (catalog, mut resized) = (self.catalog.clone(), Vec::new());
         for place in 0..cx.shards.len() {
+            if !cx.shards[place].standing.is_held {
+                continue;
+            }
             for &database in catalog.databases.keys() {
                 let feed = self.feeds.get_mut(&(place, database));
                 resized.extend(
@@ -192,6 +207,9 @@ impl WorkerSearch {
                 );
                 self.refresh(cx, place, database);
             }
+        }
+        if !resized.is_empty() {
+            self.idle_cycles = 0;
         }
         let has_idle = |cursors: MutexGuard<Cursors>| cursors.has_idle(cx.now());
         if cx.number == 0 && self.node.cursors.try_lock().is_ok_and(has_idle) {
@@ -262,7 +280,7 @@ impl WorkerSearch {
     fn take_up_catalog(&mut self, cx: &Context) {
         let epoch = cx.shared.topology.epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            self.catalog = self.node.catalog(&cx.shared.topology);
+            (self.catalog, self.idle_cycles) = (self.node.catalog(&cx.shared.topology), 0);
             self.node
                 .indexes
                 .locked()
