@@ -2,6 +2,7 @@
 
 mod join;
 mod split;
+mod subset;
 mod touched;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,8 @@ pub(super) const SLOTS: &[u8] = b"slots";
 #[repr(C)]
 pub struct Databases {
     keyspaces: Vec<Keyspace>,
+    /// Only in [temporary databases](Databases::subset).
+    subset: Option<Box<subset::Subset>>,
     /// Only this many leading databases have ever been used.
     reach: usize,
     /// The version of the running or the last write; see [`super::versions`].
@@ -69,6 +72,7 @@ impl Databases {
         let keyspaces = (0..count).map(|_| Keyspace::new(seed, limits)).collect();
         Self {
             keyspaces,
+            subset: None,
             reach: 0,
             version: 0,
             limits,
@@ -87,43 +91,6 @@ impl Databases {
             scope: None,
             is_sorting: false,
             is_merging: false,
-        }
-    }
-
-    /// Databases with copies of these keys, on which commands behave as they would here.
-    pub fn copies<'a>(
-        &mut self,
-        keys: impl Iterator<Item = (u16, &'a [u8])> + Clone,
-        now: Timestamp,
-    ) -> Databases {
-        let count = keys.clone().map(|key| usize::from(key.0) + 1).max();
-        let mut copies = Databases::new(count.unwrap_or(0), self.seed, self.limits);
-        for (copy, original) in copies.keyspaces.iter_mut().zip(&self.keyspaces) {
-            (copy.wall_ahead_ms, copy.access) = (self.wall_ahead_ms, original.access.clone());
-            copy.access.rules.reports_reads = false;
-        }
-        copies.wall_ahead_ms = self.wall_ahead_ms;
-        keys.for_each(|(database, key)| self.copy_into(&mut copies, database, key, now));
-        copies
-    }
-
-    /// Adds another key to the result of [`Databases::copies`].
-    pub fn copy_into(&mut self, copies: &mut Databases, database: u16, key: &[u8], now: Timestamp) {
-        // Not `keyspace_mut`: only one replica does this, so it must not mark a database as used.
-        let keyspace = &mut self.keyspaces[usize::from(database)];
-        self.touched.note(database, keyspace);
-        if let Some((held, access)) = keyspace.lend(key, now).zip(keyspace.access_of(key, now)) {
-            copies.keyspace_mut(database).set_held(key, held, now);
-            copies.keyspace(database).set_access_of(key, access, now);
-        }
-    }
-
-    /// Adds the hits and misses on copies to those of the originals.
-    pub fn count_lookups_of(&self, copies: &mut Databases) {
-        for (copy, database) in copies.keyspaces.iter_mut().zip(0..=u16::MAX) {
-            let (hits, misses, _) = copy.take_counts();
-            (0..hits + misses)
-                .for_each(|number| self.keyspace(database).count_lookup(number < hits));
         }
     }
 
@@ -149,21 +116,22 @@ impl Databases {
 
     #[inline]
     pub fn count(&self) -> usize {
-        self.keyspaces.len()
+        (self.subset.as_ref()).map_or(self.keyspaces.len(), |it| it.count)
     }
 
     /// Database `number`. Panics if there is none, which SELECT has ruled out.
     #[inline]
     pub fn keyspace(&self, number: u16) -> &Keyspace {
-        let keyspace = &self.keyspaces[usize::from(number)];
+        let keyspace = &self.keyspaces[self.position(number)];
         self.touched.note(number, keyspace);
         keyspace
     }
 
     #[inline]
     pub fn keyspace_mut(&mut self, number: u16) -> &mut Keyspace {
-        self.reach = self.reach.max(usize::from(number) + 1);
-        let keyspace = &mut self.keyspaces[usize::from(number)];
+        let at = self.position(number);
+        self.reach = self.reach.max(at + 1);
+        let keyspace = &mut self.keyspaces[at];
         keyspace.versions.current = self.version;
         self.touched.note(number, keyspace);
         keyspace
@@ -172,15 +140,22 @@ impl Databases {
     /// The leading databases, up to the last one that may have data. Usually that is only the first.
     /// Observers do not learn of accesses through this.
     pub fn in_use(&self) -> &[Keyspace] {
+        debug_assert!(!self.is_subset(), "positions are taken for numbers");
         &self.keyspaces[..self.reach]
+    }
+
+    /// Those of [`Databases::in_use`] with their numbers: only this one, or with `None` all.
+    pub fn in_use_among(&self, only: Option<u16>) -> impl Iterator<Item = (u16, &Keyspace)> {
+        let Range { start, end } = self.range_of(only);
+        let keyspaces = self.in_use().get(start..end.min(self.reach));
+        (start as u16..=u16::MAX).zip(keyspaces.unwrap_or_default())
     }
 
     /// Two different databases at once (MOVE, COPY ... DB).
     pub fn pair_mut(&mut self, first: u16, second: u16) -> (&mut Keyspace, &mut Keyspace) {
-        self.reach = self.reach.max(usize::from(first.max(second)) + 1);
-        let pair = self
-            .keyspaces
-            .get_disjoint_mut([usize::from(first), usize::from(second)]);
+        let positions = [self.position(first), self.position(second)];
+        self.reach = self.reach.max(positions[0].max(positions[1]) + 1);
+        let pair = self.keyspaces.get_disjoint_mut(positions);
         let [a, b] = pair.expect("two different databases that exist");
         (a.versions.current, b.versions.current) = (self.version, self.version);
         self.touched.note(first, a);
@@ -289,8 +264,8 @@ impl Databases {
         let mut key_events = KeyEvents::default();
         let mut take =
             |number, keyspace: &mut Keyspace| keyspace.take_key_events(number, &mut key_events);
-        match database {
-            Some(number) => take(number, &mut self.keyspaces[usize::from(number)]),
+        match database.map(|number| (number, self.position(number))) {
+            Some((number, at)) => take(number, &mut self.keyspaces[at]),
             None => self.collect_touched(Observer::KeyEvents, take),
         }
         key_events
@@ -363,8 +338,8 @@ impl Databases {
 
     fn range_of(&self, database: Option<u16>) -> Range<usize> {
         database
-            .map(usize::from)
-            .map_or(0..self.count(), |at| at..at + 1)
+            .map(|number| self.position(number))
+            .map_or(0..self.keyspaces.len(), |at| at..at + 1)
     }
 
     /// The state outside of keyspaces, as records of the `wall` keyspace.

@@ -331,8 +331,8 @@ mod tests {
         let keyspace = databases.keyspace_mut(1);
         assert_eq!(keyspace.evict([&b"k"[..]].into_iter(), false, ANY_TIME), 0);
         assert_eq!(keyspace.remove_due(0, u64::MAX, later), 0);
-        assert!(databases.has_prepared() && databases.is_pinned(b"k"));
-        assert!(databases.remove_txn_record(id) && !databases.is_pinned(b"k"));
+        assert!(databases.has_prepared() && databases.iter().any(|it| it.is_pinned(b"k")));
+        assert!(databases.remove_txn_record(id) && !databases.iter().any(|it| it.is_pinned(b"k")));
         assert_eq!(databases.keyspace_mut(1).remove_due(0, u64::MAX, later), 1);
     }
 

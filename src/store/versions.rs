@@ -47,12 +47,11 @@ impl Databases {
         self.version != 0
     }
 
-    /// A number that changes when the key changes in any database. It is 0 if the key is missing.
-    pub fn key_stamp(&self, key: &[u8], now: Timestamp) -> u64 {
-        let used = self.in_use().iter().zip(0u16..);
-        let stamps = used
-            .filter(|it| !it.0.is_empty())
-            .map(|(keyspace, number)| {
+    /// A number that changes when the key changes in this database, or with `None` in any. It is 0 if the key is missing.
+    pub fn key_stamp(&self, database: Option<u16>, key: &[u8], now: Timestamp) -> u64 {
+        let stamps = (self.in_use_among(database))
+            .filter(|it| !it.1.is_empty())
+            .map(|(number, keyspace)| {
                 let KeyState::Present { version, deadline } = keyspace.key_state(key, now) else {
                     return 0;
                 };
@@ -62,11 +61,6 @@ impl Databases {
                 hasher.finish()
             });
         stamps.fold(0, u64::wrapping_add)
-    }
-
-    /// Whether a prepared transaction will write the key in any database.
-    pub fn is_pinned(&self, key: &[u8]) -> bool {
-        self.has_txn_records() && self.in_use().iter().any(|it| it.is_pinned(key))
     }
 
     /// The keys and values under which a snapshot stores the version state.
@@ -138,8 +132,8 @@ mod tests {
         loaded.recall();
         assert!(loaded.has_versions() && loaded.digest() == databases.digest());
         assert_eq!(
-            loaded.key_stamp(b"kept", now),
-            databases.key_stamp(b"kept", now)
+            loaded.key_stamp(None, b"kept", now),
+            databases.key_stamp(None, b"kept", now)
         );
         assert!(!loaded.keyspace(1).is_unchanged(b"gone", missing, now));
         assert!(loaded.keyspace(1).is_unchanged(b"never", missing, now));

@@ -117,6 +117,12 @@ impl Command {
         ..Command::BASE
     };
 
+    /// Whether this call may access a database other than the selected one.
+    pub fn may_leave_database(&self, args: &Args) -> bool {
+        matches!(self.run, Run::Databases(_) | Run::View(_))
+            && !self.stays_in_database.is_some_and(|stays| stays(args))
+    }
+
     /// Whether it runs scripts or functions, or manages them.
     pub fn is_scripting(&self) -> bool {
         self.family == CommandFamily::Scripting

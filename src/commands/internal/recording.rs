@@ -148,12 +148,12 @@ pub(crate) fn run_recorded(
     VERSION.set(Some(version));
     let is_local = matches!(command.command.run, Run::Write(_));
     let numbers = match is_local {
-        true => call.database..call.database + 1,
-        false => 0..databases.count() as u16,
+        true => SmallVec::from_slice(&[call.database]),
+        false => databases.numbers(),
     };
     let mut touched = SmallVec::<[Touched; 4]>::new();
     for_each_key(command.command, &call.args, |at, _| {
-        touched.extend(numbers.clone().map(|database| Touched {
+        touched.extend(numbers.iter().map(|&database| Touched {
             database,
             at,
             existed: (databases.keyspace(database)).contains(call.arg(at), call.now),

@@ -6,6 +6,8 @@ use super::lua::WANTS;
 
 /// Takes the place of a length in the reply, before the keys that need no values.
 const WITHOUT_VALUES: u32 = u32::MAX;
+/// Takes the place of a length, for [`WantedKeys::other_databases`].
+const OTHER_DATABASES: u32 = u32::MAX - 1;
 
 /// Keys to fetch before a script runs again. With none, it needs the values that were left out of its copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,6 +15,8 @@ pub struct WantedKeys {
     pub with_values: Vec<Vec<u8>>,
     /// Keys that it lists, deletes or tests. Their existence and expiry time are enough.
     pub without_values: Vec<Vec<u8>>,
+    /// Its copies are from the selected database, and it has tried to use another. It has to start over with all of them.
+    pub other_databases: bool,
 }
 
 impl From<Vec<Vec<u8>>> for WantedKeys {
@@ -33,6 +37,7 @@ impl WantedKeys {
             rest = behind;
             match u32::from_le_bytes(*len) {
                 WITHOUT_VALUES => keys = &mut wanted.without_values,
+                OTHER_DATABASES => wanted.other_databases = true,
                 len => {
                     let (key, after) = rest.split_at_checked(len as usize)?;
                     keys.push(key.to_vec());
@@ -54,6 +59,9 @@ impl WantedKeys {
         put(&self.with_values, reply);
         reply.raw(&WITHOUT_VALUES.to_le_bytes());
         put(&self.without_values, reply);
+        if self.other_databases {
+            reply.raw(&OTHER_DATABASES.to_le_bytes());
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -75,6 +83,7 @@ impl WantedKeys {
     pub(super) fn extend(&mut self, other: &Self) {
         self.with_values.extend_from_slice(&other.with_values);
         self.without_values.extend_from_slice(&other.without_values);
+        self.other_databases |= other.other_databases;
     }
 
     /// Sorts both lists and removes duplicates. A key that is in both needs its value.
@@ -98,6 +107,7 @@ mod tests {
         let mut wanted = WantedKeys {
             with_values: keys(&["tag", "", "tag"]),
             without_values: keys(&["b", "tag", "a", "b"]),
+            other_databases: true,
         };
         wanted.dedup();
         assert_eq!(wanted.with_values, keys(&["", "tag"]));

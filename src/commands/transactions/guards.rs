@@ -4,7 +4,8 @@
 //! (nothing) or 16 bytes       the fingerprint of the value; before semantics version 6
 //! V version:u32 expiry:u64    WATCH saw the key. A fingerprint follows if the shard had no versions yet
 //! M creations:u32 removals:u32   WATCH did not find the key
-//! S stamp:u64                 a coordinator has run commands on a copy of the key
+//! S stamp:u64                 a coordinator has run commands on a copy of the key. The stamp covers all databases
+//! D stamp:u64                 the same for the guard's database only; since semantics version 9
 //! ```
 
 use ringfort_store::{Databases, KeyState, Keyspace, Timestamp};
@@ -16,6 +17,7 @@ pub const VERSIONS_SINCE: u16 = 6;
 
 const FINGERPRINT_BYTES: usize = 16;
 const STAMP: u8 = b'S';
+const DATABASE_STAMP: u8 = b'D';
 
 /// Whether a state includes a fingerprint, which takes time in proportion to the value.
 pub(super) fn has_fingerprint(state: &[u8]) -> bool {
@@ -29,12 +31,12 @@ pub fn is_versioned(state: &[u8]) -> bool {
 
 /// Whether a guard comes from the coordinator instead of WATCH.
 pub fn is_stamp(state: &[u8]) -> bool {
-    is_versioned(state) && state[0] == STAMP
+    is_versioned(state) && [STAMP, DATABASE_STAMP].contains(&state[0])
 }
 
 /// The state for the little-endian bytes of a [`Databases::key_stamp`].
-pub fn stamp_state(stamp: &[u8]) -> Vec<u8> {
-    [&[STAMP], stamp].concat()
+pub fn stamp_state(database: Option<u16>, stamp: &[u8]) -> Vec<u8> {
+    [&[database.map_or(STAMP, |_| DATABASE_STAMP)], stamp].concat()
 }
 
 /// Whether WATCH needs fingerprints. Until a shard has applied a write with a version, entries
@@ -114,7 +116,10 @@ impl Guard<'_> {
     /// `databases` are those of the key's shard, and `now` is its time.
     pub fn holds(&self, databases: &Databases, now: Timestamp) -> bool {
         match is_stamp(self.state) {
-            true => self.state[1..] == databases.key_stamp(self.key, now).to_le_bytes(),
+            true => {
+                let database = (self.state[0] == DATABASE_STAMP).then_some(self.database);
+                self.state[1..] == databases.key_stamp(database, self.key, now).to_le_bytes()
+            }
             false => {
                 usize::from(self.database) < databases.count()
                     && holds_in(databases.keyspace(self.database), self.key, self.state, now)

@@ -257,6 +257,23 @@ pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     command.keys_within.is_some() && Items::new(*args).any(is_script)
 }
 
+/// Whether a call can run on copies from the selected database alone. A script counts if it can be run again, because it
+/// then [asks for the others](WantedKeys::other_databases) when it needs them.
+pub fn needs_one_database(command: &Command, selected: u16, args: &Args) -> bool {
+    if command.keys_within.is_none() {
+        return command.is_scripting() || !command.may_leave_database(args);
+    }
+    let may_run_again = may_find_keys(args);
+    Items::new(*args).all(|item| match item {
+        Item::Known(_) | Item::Found { .. } => true,
+        Item::Guard { database, .. } => database == selected,
+        Item::Command { .. } => item.command().is_some_and(|(database, within, args)| {
+            let asks = within.command.is_scripting() && may_run_again;
+            database == selected && (asks || !within.command.may_leave_database(&args))
+        }),
+    })
+}
+
 /// Whether a shard with this many databases can stage these items.
 pub(crate) fn are_stageable(mut items: Items, databases: usize) -> bool {
     let all_fit = items.by_ref().all(|item| match item {

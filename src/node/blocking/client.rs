@@ -72,7 +72,7 @@ impl Blocking {
             let shards = target_shards(cx, invocation);
             check(&call, matches!(shards, TargetShards::Several))?;
         } else {
-            let empty = || scratch::empty_databases(cx);
+            let empty = || scratch::empty_databases(cx, None);
             let databases = self.scratch.get_or_insert_with(empty);
             scratch::run(cx, databases, invocation, cx.wall(), &mut Vec::new())?;
         }

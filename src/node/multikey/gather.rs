@@ -17,7 +17,7 @@ use ringfort_store::{Timestamp, ValueRef};
 use smallvec::SmallVec;
 
 use super::cost::{has_many_keys, visits_whole_values, work_of, OFFLOAD_COST_MIN};
-use super::gathered::{databases_of, named_keys, GatheredOutcome};
+use super::gathered::{database_range, named_keys, only_database, GatheredOutcome};
 use super::many_keys::{prefetch, KeyLookup};
 use super::{scratch, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
@@ -74,12 +74,12 @@ pub(crate) fn route(host: &impl OffloadHost, keys: &[Vec<u8>]) -> GatherRoute {
 
 /// Whether the local replicas may answer a read of all these keys now.
 pub(crate) fn are_readable(host: &impl Dispatcher, call: &Invocation, keys: &[Vec<u8>]) -> bool {
-    let cx = host.cx();
+    let (cx, only) = (host.cx(), only_database(call));
     keys.iter().all(|name| {
         cx.place_here(cx.shard_of(name)).is_some_and(|place| {
             let databases = &cx.shards[place].databases;
             let hash = databases.keyspace(0).hash(name);
-            let mut numbers = databases_of(call, databases.in_use().len().max(1));
+            let mut numbers = database_range(only, databases.in_use().len().max(1));
             numbers.all(|database| {
                 host.may_read_key(
                     place,
@@ -185,8 +185,10 @@ fn run_here<H: MultiKeyHost>(
         Reply::new(&mut reply, target.proto).null_array();
         return cx.io.complete(target, &reply);
     }
-    let (found, now) = fetch(cx, invocation, &keys, &lookups, target.untouched);
-    let outcome = scratch::execute(cx, predictor, invocation, found, now);
+    let only = only_database(invocation);
+    let (found, now) = fetch(cx, only, &keys, &lookups, target.untouched);
+    let table = scratch::load(cx, only, found, now);
+    let outcome = scratch::execute(cx, predictor, invocation, table, now);
     let (command, args) = (invocation.command, &invocation.args);
     if let Some(nanos) = cx.io.gathered_run_ns.take() {
         cx.io.note_duration(command, args, nanos, &target);
@@ -195,6 +197,9 @@ fn run_here<H: MultiKeyHost>(
         Err(error) => cx.complete_error(target, error.text()),
         Ok(outcome) if outcome.reply.starts_with(scripting::WANTS) => {
             let wanted = WantedKeys::read(&outcome.reply).unwrap_or_default();
+            if wanted.other_databases {
+                return host.run_as_transaction(invocation, target);
+            }
             match scripting::with_keys(args, &wanted) {
                 Some(args) => rerun_script(host, invocation, args, target),
                 None => cx.complete_error(target, TOO_MANY_KEYS),
@@ -251,8 +256,9 @@ fn add_pattern_keys(
     if elements.sum::<usize>() > INLINE_SORT_ELEMENTS_MAX {
         return false;
     }
-    let (found, now) = fetch(cx, invocation, keys, lookups, true);
-    let table = scratch::load(cx, invocation, found, now);
+    let only = only_database(invocation);
+    let (found, now) = fetch(cx, only, keys, lookups, true);
+    let table = scratch::load(cx, only, found, now);
     let mut more = table.more_keys(invocation, now).keys;
     more.retain(|key| !keys.contains(key));
     let are_here = route(host, &more) == GatherRoute::Here;
@@ -276,10 +282,11 @@ fn is_expensive(cx: &Context, invocation: &Invocation, keys: &Keys, lookups: &Lo
     if !visits_whole_values(invocation) {
         return false;
     }
+    let only = only_database(invocation);
     let bytes = keys.iter().zip(lookups).flat_map(|(key, lookup)| {
         let shard = &cx.shards[lookup.place];
         let now = shard.read_clock(cx.now());
-        databases_of(invocation, shard.databases.count())
+        database_range(only, shard.databases.count())
             .map(|number| shard.databases.keyspace(number))
             .filter(|keyspace| !keyspace.is_empty())
             .filter_map(move |it| it.expect_read(key, lookup.begun, |it| it.key_bytes(key, now)))
@@ -291,7 +298,7 @@ fn is_expensive(cx: &Context, invocation: &Invocation, keys: &Keys, lookups: &Lo
 /// wall-clock time among their shards.
 fn fetch(
     cx: &mut Context,
-    invocation: &Invocation,
+    only: Option<u16>,
     keys: &Keys,
     lookups: &Lookups,
     untouched: bool,
@@ -301,7 +308,7 @@ fn fetch(
         let now = cx.shards[lookup.place].read_clock(cx.now());
         let databases = &mut cx.shards[lookup.place].databases;
         wall = wall.max(Some(databases.wall_at(now)));
-        for database in databases_of(invocation, databases.count()) {
+        for database in database_range(only, databases.count()) {
             let keyspace = databases.keyspace_mut(database);
             if keyspace.is_empty() {
                 continue;

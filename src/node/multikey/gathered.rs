@@ -10,7 +10,8 @@ use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{Said, WantedKeys};
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
-use ringfort_commands::{for_each_key, put_args, Further, Run};
+use ringfort_commands::transactions::packed::needs_one_database;
+use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
@@ -332,16 +333,15 @@ impl ScratchDatabases {
     }
 }
 
-/// The databases that a command may access: the selected one, or all.
-pub fn databases_of(invocation: &Invocation, count: usize) -> std::ops::Range<u16> {
-    let command = invocation.command.command;
-    let stays = command.stays_in_database;
-    match command.run {
-        Run::Databases(_) | Run::View(_) if !stays.is_some_and(|it| it(&invocation.args)) => {
-            0..count as u16
-        }
-        _ => invocation.database..invocation.database + 1,
-    }
+/// The database from which a command's keys are copied. `None` stands for all.
+pub fn only_database(invocation: &Invocation) -> Option<u16> {
+    let (command, selected) = (invocation.command.command, invocation.database);
+    needs_one_database(command, selected, &invocation.args).then_some(selected)
+}
+
+/// The numbers for the result of [`only_database`], if there are `count` databases.
+pub fn database_range(only: Option<u16>, count: usize) -> std::ops::Range<u16> {
+    only.map_or(0..count as u16, |it| it..it + 1)
 }
 
 /// The keys that a command names, sorted and distinct.

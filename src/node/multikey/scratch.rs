@@ -5,23 +5,21 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use ringfort_commands::internal::recording::{record, RecordedWrite};
-use ringfort_commands::scripting::{self, KeyPredictor, PUT_OFF, WANTS};
+use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys, PUT_OFF, WANTS};
 use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, KeyScope, Limits, Timestamp};
 
-use super::gathered::{databases_of, AssumedRun, GatheredOutcome, RunCounts, ScratchDatabases};
+use super::gathered::{
+    database_range, only_database, AssumedRun, GatheredOutcome, RunCounts, ScratchDatabases,
+};
 use super::MultiKeyHost;
 use crate::context::Context;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 
-/// Empty databases, as many as a shard has.
-pub(crate) fn empty_databases(cx: &Context) -> Databases {
-    databases(cx, cx.databases())
-}
-
-fn databases(cx: &Context, count: usize) -> Databases {
+/// Empty databases: only this one, or with `None` as many as a shard has.
+pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
     // Limits are set through the log, so only a replica that is held has the current ones.
     let held = cx
         .reader
@@ -31,30 +29,45 @@ fn databases(cx: &Context, count: usize) -> Databases {
         .find_map(|it| cx.held_place(*it));
     let shard = cx.shards.get(held.unwrap_or(0));
     let limits = shard.map_or_else(Limits::default, |shard| *shard.databases.limits());
+    let count = cx.databases();
     // The cursors of SCAN in a script are hashes.
-    Databases::new(count, cx.reader.hash_seed, limits)
+    Databases::subset(
+        database_range(only, count),
+        count,
+        cx.reader.hash_seed,
+        limits,
+    )
 }
 
-/// Loads `found` into only as many databases as the command needs, because creating all of them
-/// takes longer than most commands.
-pub(super) fn load(
+/// Loads `found` into [`empty_databases`].
+pub(crate) fn load(
     cx: &Context,
-    invocation: &Invocation,
+    only: Option<u16>,
     found: Vec<Gathered>,
     now: Timestamp,
 ) -> ScratchDatabases {
-    let count = databases_of(invocation, cx.databases()).end.into();
-    ScratchDatabases::new(databases(cx, count), found, now)
+    ScratchDatabases::new(empty_databases(cx, only), found, now)
 }
 
 /// Runs a data command whose arguments name no key. It fails, or answers for an empty keyspace.
 pub(crate) fn run_without_keys(host: &mut impl MultiKeyHost, call: &ClientCall) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
+    // Flush earlier counts, because those of this run may be discarded.
+    cx.io.settle();
     cx.io.start_clock();
-    let (mut scratch, mut out) = (empty_databases(cx), Vec::new());
-    if let Err(error) = run(cx, &mut scratch, invocation, cx.wall(), &mut out) {
-        out.clear();
-        error.write(&mut Reply::new(&mut out, invocation.caller.proto));
+    let mut reply_with = |only| {
+        let (mut scratch, mut out) = (empty_databases(cx, only), Vec::new());
+        if let Err(error) = run(cx, &mut scratch, invocation, cx.wall(), &mut out) {
+            out.clear();
+            error.write(&mut Reply::new(&mut out, invocation.caller.proto));
+        }
+        out
+    };
+    let mut out = reply_with(only_database(invocation));
+    if WantedKeys::read(&out).is_some_and(|it| it.other_databases) {
+        tally::go_back_to(Default::default());
+        drop(scripting::take_published());
+        out = reply_with(None);
     }
     if out == PUT_OFF {
         let target = cx.io.target_of(call);
@@ -107,14 +120,13 @@ pub(crate) fn execute(
     cx: &mut Context,
     predictor: &mut KeyPredictor,
     invocation: &Invocation,
-    found: Vec<Gathered>,
+    mut table: ScratchDatabases,
     now: Timestamp,
 ) -> Result<GatheredOutcome, CommandError> {
     // Flush earlier counts, because those of this run may be discarded.
     cx.io.settle();
     cx.io.start_clock();
     let (started, mut reply) = (cx.io.nanos(), Vec::new());
-    let mut table = load(cx, invocation, found, now);
     table.databases.set_event_filter(cx.events);
     let ((result, writes), missing) = scripting::while_assuming(|| {
         run_recorded(cx, &mut table.databases, invocation, now, &mut reply)

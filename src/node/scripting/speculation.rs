@@ -165,7 +165,7 @@ fn reply(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun)
 
 /// Runs a slow script that names no key, on empty databases and by the wall clock.
 pub(crate) fn start_keyless<H: ScriptHost>(host: &mut H, invocation: &Invocation, target: ReplyTo) {
-    let (mut empty, now) = (empty_databases(host.cx()), host.cx().wall());
+    let (mut empty, now) = (empty_databases(host.cx(), None), host.cx().wall());
     empty.set_scope(Some(Arc::new(|_| false)));
     let run = move |call: &Call, busy| try_out(call, SpeculationData::Nowhere(&mut empty), busy);
     speculate(host, Forwarded::new(invocation, 0, target), now, run, reply);

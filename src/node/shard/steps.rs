@@ -171,14 +171,14 @@ impl Shard {
 
     /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
     /// Hash fields with a TTL count too, because their expiry does not change the key's stamp.
-    pub fn may_change_soon(&self, key: &[u8]) -> bool {
+    pub fn may_change_soon(&self, database: Option<u16>, key: &[u8]) -> bool {
         let has_expiring_fields = |it: &Keyspace| match it.peek(key, self.applied_clock) {
             Some(ValueRef::Hash(hash)) => hash.deadline_bound().is_some(),
             _ => false,
         };
         let mut bytes = 0;
-        self.databases.is_pinned(key)
-            || self.databases.in_use().iter().any(has_expiring_fields)
+        let mut keyspaces = self.databases.in_use_among(database);
+        keyspaces.any(|(_, it)| it.is_pinned(key) || has_expiring_fields(it))
             || self
                 .locks
                 .as_ref()

@@ -111,10 +111,11 @@ pub struct Stamps<'a> {
 
 impl<'a> Stamps<'a> {
     pub fn encode(data: &Databases, call: &Call, index: Index) -> Vec<u8> {
+        let database = Bounds::split(call.arg(3)).0.stamped;
         let stamps = call
             .args
             .from(KEYS_AT)
-            .map(|key| data.key_stamp(key, call.now));
+            .map(|key| data.key_stamp(database, key, call.now));
         let numbers = [call.now.0, index.0].into_iter().chain(stamps);
         numbers.flat_map(u64::to_le_bytes).collect()
     }

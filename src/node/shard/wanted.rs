@@ -3,7 +3,8 @@
 //! ```text
 //! 0$>4:name>3:age     database 0: strings, and these hash fields (each after its length)
 //! ~0                  whole values, but large streams without their entries; ~* for all databases
-//! ?7,900,~0           the same, but no values for the last 7 keys, and at most 900 bytes for the others
+//! ?7,900,0,~0         the same, but no values for the last 7 keys, at most 900 bytes for the others, and
+//!                     stamps of database 0 only; * for those of all databases
 //! ```
 //!
 //! An older node does not understand these and returns no values. Its reply lacks [`MARK`], so the
@@ -24,36 +25,37 @@ pub struct WantedParts<'a> {
     fields: Vec<&'a [u8]>,
 }
 
-/// What a script's step asks for, once all nodes know it. It precedes the rest of the request.
+/// What a step asks for, once all nodes know it. It precedes the rest of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     /// For this many keys, the last ones, placeholders are returned.
     pub without_values: usize,
     /// The step fails if the other values are larger. 0 is no limit.
     pub bytes_max: usize,
+    /// The database that the stamps of the keys cover. `None` stands for all.
+    pub stamped: Option<u16>,
 }
 
 impl Bounds {
     pub fn encode(self, rest: &[u8]) -> Vec<u8> {
-        match self == Self::default() {
-            true => rest.to_vec(),
-            false => [
-                format!("?{},{},", self.without_values, self.bytes_max).as_bytes(),
-                rest,
-            ]
-            .concat(),
+        if self == Self::default() {
+            return rest.to_vec();
         }
+        let stamped = self.stamped.map_or("*".into(), |it| it.to_string());
+        let own = format!("?{},{},{stamped},", self.without_values, self.bytes_max);
+        [own.as_bytes(), rest].concat()
     }
 
     /// The bounds of a request, and the rest of it.
     pub fn split(word: &[u8]) -> (Self, &[u8]) {
         let read = || {
-            let mut fields = word.strip_prefix(b"?")?.splitn(3, |byte| *byte == b',');
+            let mut fields = word.strip_prefix(b"?")?.splitn(4, |byte| *byte == b',');
             let (without_values, bytes_max) = (number(fields.next()?)?, number(fields.next()?)?);
             Some((
                 Self {
                     without_values,
                     bytes_max,
+                    stamped: number(fields.next()?),
                 },
                 fields.next()?,
             ))
@@ -186,10 +188,16 @@ mod tests {
             assert!(WantedParts::read(other.as_bytes()).is_none(), "{other}");
         }
         assert_eq!(plain(&bare("*")), Some(b"*".to_vec()));
-        for (without_values, bytes_max) in [(0, 0), (7, 0), (0, 900)] {
+        for (without_values, bytes_max, stamped) in [
+            (0, 0, None),
+            (7, 0, None),
+            (0, 900, Some(12)),
+            (0, 0, Some(0)),
+        ] {
             let bounds = Bounds {
                 without_values,
                 bytes_max,
+                stamped,
             };
             assert_eq!(Bounds::split(&bounds.encode(b"~*")), (bounds, &b"~*"[..]));
         }

@@ -544,7 +544,7 @@ fn execute(
     let new = || {
         Box::new(Work::new(
             request,
-            empty_databases(cx),
+            empty_databases(cx, request.only_database),
             cx.reader.map.clone(),
         ))
     };

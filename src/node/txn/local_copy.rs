@@ -10,6 +10,7 @@ use super::TxnHost;
 use crate::context::Context;
 use crate::request::target::ReplyTo;
 use crate::shard::values::{hand_over, LockReply, Stamps};
+use crate::shard::wanted::Bounds;
 
 const BEHIND: &[u8] = b"-TRYAGAIN the local replica is behind\r\n";
 
@@ -76,9 +77,10 @@ impl LocalCopy {
         let own = Stamps::read(&encoded).expect("it was just encoded");
         // Without versions, only the stamp of a missing key proves anything.
         let is_versioned = shard.databases.has_versions() || own.keys.iter().all(|it| *it == 0);
+        let database = Bounds::split(args.at(3)).0.stamped;
         let is_usable = match locked {
             Some(locked) => own.keys == locked.keys,
-            None => !args.from(4).any(|key| shard.may_change_soon(key)),
+            None => !args.from(4).any(|key| shard.may_change_soon(database, key)),
         };
         if is_usable && is_versioned && shard.standing.is_held && !shard.standing.is_misaligned {
             let values = hand_over(&mut shard.databases, &call, &mut cx.io.locked_values);

@@ -125,15 +125,15 @@ impl Inputs {
     }
 
     /// All values, and the latest wall clock of their leaders: expiry times must come from the
-    /// clocks that will judge them. None if a reply is malformed.
-    pub fn decode(mut self, databases: usize) -> Option<(Vec<Gathered>, Timestamp)> {
+    /// clocks that will judge them. None if a reply is malformed, or has an unwanted database.
+    pub fn decode(mut self, is_wanted: impl Fn(u16) -> bool) -> Option<(Vec<Gathered>, Timestamp)> {
         let mut all: Vec<Gathered> = self.local.into_iter().flatten().collect();
         for reply in self.encoded {
             let (clock, values) = values::read(&reply)?;
             self.now = self.now.max(clock);
             all.extend(values);
         }
-        let are_valid = all.iter().all(|it| usize::from(it.database) < databases);
+        let are_valid = all.iter().all(|it| is_wanted(it.database));
         are_valid.then_some((all, self.now))
     }
 }
@@ -247,7 +247,8 @@ impl Work {
     /// SCRIPT KILL can stop it.
     pub(crate) fn run(mut self: Box<Self>, busy: Option<Entered>) -> Worked {
         let inputs = std::mem::take(&mut self.inputs);
-        let Some((mut values, now)) = inputs.decode(self.scratch.databases.count()) else {
+        let Some((mut values, now)) = inputs.decode(|it| self.scratch.databases.includes(it))
+        else {
             return Worked::Unreadable;
         };
         self.now = self.now.max(now);

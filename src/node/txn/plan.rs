@@ -17,7 +17,7 @@ use super::request::TransactionRequest;
 use crate::context::Context;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::exec_parts::split_exec;
-use crate::multikey::gathered::{databases_of, named_keys};
+use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::split;
 use crate::shard::values::LockOptions;
 use crate::shard::wanted;
@@ -29,7 +29,6 @@ const FOUND_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone)]
 pub(super) struct Cluster {
     pub map: GroupMap,
-    pub databases: usize,
     /// All nodes know key versions and parallel commit.
     pub has_versions: bool,
     /// All nodes know [`wanted::Bounds`].
@@ -40,7 +39,6 @@ impl Cluster {
     pub fn of(cx: &Context) -> Self {
         Self {
             map: cx.reader.map.clone(),
-            databases: cx.databases(),
             has_bounds: cx.semantics() >= NAMES_SINCE,
             has_versions: cx.semantics() >= VERSIONS_SINCE && !crate::os::forces_two_phase_commit(),
         }
@@ -193,11 +191,7 @@ fn locks<'a>(
     bare: bool,
     has_replica: impl Fn(u16) -> bool,
 ) -> Vec<Participant> {
-    let databases = databases_of(&request.invocation(), cluster.databases);
-    let database = match databases.len() {
-        1 => databases.start.to_string(),
-        _ => "*".to_string(),
-    };
+    let database = (request.only_database).map_or("*".into(), |it| it.to_string());
     let shard_of = |key: &[u8]| cluster.map.group_of_key(key).0;
     let has_replica = |shard| cluster.has_versions && has_replica(shard);
     let mut by_shard: BTreeMap<u16, (Participant, Vec<_>)> = BTreeMap::new();
@@ -235,6 +229,7 @@ fn locks<'a>(
         .into_iter()
         .map(|(shard, (mut participant, guards))| {
             participant.bounds.bytes_max = bytes_max;
+            participant.bounds.stamped = request.only_database.filter(|_| cluster.has_bounds);
             // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
             if cluster.has_versions || !guards.is_empty() {
                 participant.lock_options = LockOptions::encode(has_replica(shard), &guards);

@@ -13,7 +13,8 @@ use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
 };
 use ringfort_commands::transactions::packed::{
-    has_guards, holds_scripts, scripts_within, with_found_keys, Item, Items, Packing,
+    has_guards, holds_scripts, needs_one_database, scripts_within, with_found_keys, Item, Items,
+    Packing,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
@@ -60,6 +61,8 @@ pub struct TransactionRequest {
     /// The scripts that `args` names by digest.
     pub(crate) texts: Vec<ScriptText>,
     pub(super) database: u16,
+    /// The database from which its keys are fetched. `None` stands for all.
+    pub(super) only_database: Option<u16>,
     pub(super) target: ReplyTo,
     /// The keys to fetch, sorted. Empty until an attempt needs them, and for a script that has
     /// [found many](Self::has_found_many).
@@ -129,6 +132,8 @@ impl TransactionRequest {
         Self {
             // Computed once: there may be a million arguments.
             runs_scripts: spec.is_scripting() || holds_scripts(spec, &line.args.as_args()),
+            only_database: needs_one_database(spec, database, &line.args.as_args())
+                .then_some(database),
             line: line.shared(),
             texts: Vec::new(),
             database,
@@ -336,7 +341,9 @@ impl TransactionRequest {
     /// Adds a script's undeclared keys; with none it wants whole values. Returns what
     /// to do if the transaction has to start over.
     pub(super) fn add_wanted_keys(&mut self, keys: &WantedKeys) -> CoordinatorAction {
-        if keys.is_empty() {
+        if keys.other_databases {
+            self.only_database = None;
+        } else if keys.is_empty() {
             self.needs_whole_values = true;
         } else if self.is_packed_batch() {
             // Keys are listed (KEYS, SCAN) for one script at a time.

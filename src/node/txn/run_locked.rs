@@ -19,7 +19,7 @@ use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
 use crate::context::Context;
-use crate::multikey::gathered::GatheredOutcome;
+use crate::multikey::gathered::{database_range, GatheredOutcome};
 use crate::multikey::scratch;
 use crate::reply::io::Gathered;
 
@@ -33,8 +33,9 @@ pub(super) fn execute_locked(
     request: &mut TransactionRequest,
 ) -> Option<Vec<Step>> {
     let (transactions, cx) = host.transactions_and_cx();
-    let Some((mut values, mut now)) = std::mem::take(&mut running.inputs).decode(cx.databases())
-    else {
+    let databases = database_range(request.only_database, cx.databases());
+    let inputs = std::mem::take(&mut running.inputs);
+    let Some((mut values, mut now)) = inputs.decode(|it| databases.contains(&it)) else {
         return Some(running.fail(UNREADABLE.to_vec()));
     };
     if now == Timestamp(0) {
@@ -65,12 +66,13 @@ pub(super) fn execute_locked(
     {
         transactions.runs += 1;
     }
+    let table = scratch::load(cx, request.only_database, values, now);
     let mut outcome = scripting::with_texts(&request.texts, || {
         scratch::execute(
             cx,
             &mut transactions.predictor,
             &request.invocation(),
-            values,
+            table,
             now,
         )
     });
@@ -113,10 +115,11 @@ fn predict_keys(
     keys
 }
 
-/// Whether all nodes can add locks to a transaction, and no keys have to be listed first.
+/// Whether all nodes can add locks to a transaction, and no keys have to be listed or fetched again first.
 fn can_lock_more(cx: &Context, keys: &WantedKeys) -> bool {
     cx.semantics() >= LOCK_MORE_SINCE
         && !keys.is_empty()
+        && !keys.other_databases
         && !keys.iter().any(scripting::is_stand_in)
 }
 

@@ -135,6 +135,90 @@ fn transactions_go_on_while_leaders_move_and_a_node_is_lost() {
     assert_eq!(elements(&mut client, &union()), tokens());
 }
 
+/// Regression: a script fetched its keys from every database, which was slow and kept those keys from being evicted.
+#[test]
+fn a_script_over_several_nodes_does_not_read_other_databases() {
+    let nodes = three([1, 2, 1]);
+    let (mut own, mut other) = (nodes[2].client(), nodes[2].client());
+    let policy = "CONFIG SET maxmemory-policy allkeys-lfu lfu-log-factor 0 lfu-decay-time 0";
+    for node in &nodes {
+        assert_eq!(node.client().ask(policy), "+OK");
+    }
+    for command in ["SELECT 9", "MSET a 1 b 2 c 3"] {
+        assert_eq!(other.ask(command), "+OK");
+    }
+    assert_eq!(own.ask("SELECT 5"), "+OK");
+    let script =
+        r#"EVAL "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])" 3 a b c"#;
+    for round in 1..=50 {
+        assert_eq!(own.ask(script), format!(":{}", 2 * round));
+    }
+    for key in ["a", "b", "c"] {
+        let accesses = other.ask(&format!("OBJECT FREQ {key}"));
+        assert!(
+            accesses[1..].parse().is_ok_and(|it: u32| it < 10),
+            "{accesses}"
+        );
+    }
+}
+
+#[test]
+fn a_script_over_several_nodes_can_use_other_databases() {
+    let nodes = three([1, 2, 1]);
+    let mut client = nodes[2].client();
+    for (body, reply) in [
+        (
+            "redis.call('SELECT', 9) return redis.call('INCR', KEYS[1])",
+            ":91",
+        ),
+        (
+            "redis.pcall('SELECT', 9) return redis.call('INCR', 'd'..KEYS[1])",
+            ":96",
+        ),
+        (
+            "pcall(redis.call, 'SELECT', 9) return redis.call('DBSIZE')",
+            ":2",
+        ),
+        (
+            "redis.call('SELECT', 5) return redis.call('INCR', KEYS[1])",
+            ":51",
+        ),
+        ("return redis.call('MOVE', KEYS[1], 9)", ":0"),
+        ("return redis.call('MOVE', KEYS[1], 2)", ":1"),
+        ("return redis.call('COPY', KEYS[2], KEYS[1], 'DB', 9)", ":0"),
+        ("return redis.call('COPY', KEYS[2], KEYS[3])", ":1"),
+    ] {
+        for is_in_exec in [false, true] {
+            for command in [
+                "FLUSHALL",
+                "SELECT 9",
+                "MSET a 90 da 95",
+                "SELECT 5",
+                "SET a 50",
+            ] {
+                assert_eq!(client.ask(command), "+OK");
+            }
+            let script = format!(r#"EVAL "redis.call('INCR', KEYS[2]) {body}" 3 a b c"#);
+            if is_in_exec {
+                client.send(&["MULTI", &script, "EXEC"]);
+                assert_eq!([(); 3].map(|()| client.reply()), ["+OK", "+QUEUED", "*1"]);
+            } else {
+                client.send(&[&script]);
+            }
+            assert_eq!(client.reply(), reply, "{body}");
+            assert_eq!(client.ask("GET b"), "1", "{body}");
+        }
+    }
+    for name in ["EVAL", "EVAL_RO"] {
+        let read = r#""redis.call('SELECT', 9) return redis.call('GET', KEYS[1])" 3 a b c"#;
+        assert_eq!(client.ask(&format!("{name} {read}")), "90");
+        assert_eq!(
+            client.ask(&format!(r#"{name} "return redis.call('SELECT', 9)" 0"#)),
+            "+OK"
+        );
+    }
+}
+
 #[test]
 fn commands_over_several_nodes_answer_as_those_on_one() {
     let nodes = three([1, 2, 1]);

@@ -98,7 +98,7 @@ impl Databases {
             None => self.keyspaces.iter().for_each(unlist),
             Some(numbers) => {
                 numbers.sort_unstable();
-                (numbers.iter()).for_each(|&number| unlist(&self.keyspaces[usize::from(number)]));
+                (numbers.iter()).for_each(|&number| unlist(&self.keyspaces[self.position(number)]));
             }
         }
         taken
@@ -107,7 +107,7 @@ impl Databases {
     /// The same with their keyspaces, which this call does not count as an access.
     pub fn touched(&self, observer: Observer) -> impl Iterator<Item = (u16, &Keyspace)> {
         let numbers = self.take_touched_numbers(observer).into_iter();
-        numbers.map(|number| (number, &self.keyspaces[usize::from(number)]))
+        numbers.map(|number| (number, &self.keyspaces[self.position(number)]))
     }
 
     /// For collecting what the keyspaces have recorded. `collect` must not change any key.
@@ -117,13 +117,14 @@ impl Databases {
         mut collect: impl FnMut(u16, &mut Keyspace),
     ) {
         for number in self.take_touched_numbers(observer) {
-            collect(number, &mut self.keyspaces[usize::from(number)]);
+            let at = self.position(number);
+            collect(number, &mut self.keyspaces[at]);
         }
     }
 
     fn take_touched_numbers(&self, observer: Observer) -> DatabaseNumbers {
-        let all = || (0..=u16::MAX).take(self.count()).collect();
-        self.take_touched(observer).unwrap_or_else(all)
+        self.take_touched(observer)
+            .unwrap_or_else(|| self.numbers())
     }
 }
 

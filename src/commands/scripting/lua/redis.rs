@@ -316,6 +316,9 @@ fn may_run(
     }
     if command.runs_on_shards {
         check_keys(running, command, call)?;
+        if command.command.may_leave_database(&call.args) && running.data.databases().is_subset() {
+            return Err(running.want_other_databases());
+        }
     }
     if writes && matches!(running.data, Data::Lent(_)) {
         // A speculative run ends at the first write.

@@ -230,6 +230,12 @@ impl RunningScript<'_> {
         not_allowed()
     }
 
+    /// Ends the run, which is repeated with copies from all databases.
+    pub fn want_other_databases(&mut self) -> CommandError {
+        (self.wanted.other_databases, self.excess) = (true, Some(Excess::Wants));
+        not_allowed()
+    }
+
     /// Whether its writes are invisible until it ends.
     pub fn works_on_copies(&self) -> bool {
         self.on_copies || self.found_keys.is_some()

@@ -30,6 +30,9 @@ pub fn run(
             if !(0..count).contains(&number) {
                 return Err(CommandError::new(OUT_OF_RANGE));
             }
+            if !running.data.databases().includes(number as u16) {
+                return Err(running.want_other_databases());
+            }
             running.database = number as u16;
             reply.ok();
         }

@@ -380,6 +380,7 @@ fn a_script_that_reads_a_key_after_listing_it_gets_its_value() {
         ("return redis.call('SORT', 'k:list', 'BY', 'nosort', 'GET', 'k:*')", "*1 $1 a "),
         ("redis.call('RENAME', 'k:text', 'k:list') return redis.call('GET', 'k:list')", "$1 a "),
         ("redis.call('COPY', 'k:text', 'new', 'DB', 1) redis.call('SELECT', 1) return redis.call('GET', 'new')", "$1 a "),
+        ("redis.call('SELECT', 1) return redis.call('EXISTS', 'k:text')", ":0 "),
         ("redis.call('DEL', 'k:text') return redis.call('APPEND', 'k:text', 'bc')", ":2 "),
         ("return redis.call('APPEND', 'k:text', 'bc')", ":3 "),
     ] {

@@ -210,8 +210,11 @@ impl Participant {
     fn store(&mut self, reply: &LockReply, may_stage: bool) {
         let lock = self.lock.as_args();
         let keys = lock.from(0).skip(1 + self.fetched);
+        let (stamped, mut digits) = (self.bounds.stamped, itoa::Buffer::new());
+        let database = digits.format(stamped.unwrap_or(0)).as_bytes();
         for (key, stamp) in keys.zip(reply.key_stamps()).take_while(|_| may_stage) {
-            self.guards.extend([GUARD, b"0", key, &stamp_state(stamp)]);
+            self.guards
+                .extend([GUARD, database, key, &stamp_state(stamped, stamp)]);
         }
         self.fetched = lock.len().saturating_sub(1);
         (self.values, self.is_copying) = (reply.values.to_vec(), false);
