@@ -1,7 +1,8 @@
 """CPU time of commands and of an idle cluster, with ten times as many databases, users, connections and so on.
 
 Two clusters of three nodes with `--profile cache` run side by side, one with the usual number and one with ten times that. One client
-sends one command at a time to each in turn. No command concerns what was multiplied, except that it uses one of the databases.
+sends one command at a time to each in turn. No command concerns what was multiplied, except that it uses the last database.
+With SHARE_GROUPS=no, MULTI and EVAL span two Raft groups.
 
 The target is a ratio of at most 1.2. --short measures only databases with quotas, the dearest case, and allows 5.
 """
@@ -38,7 +39,7 @@ WORKLOADS: dict[str, list[Command]] = {
     "SET": [("SET", "key", VALUE, "EX", 3600)],
     "GET": [("GET", "key")],
     "MULTI": [("MULTI",), ("SET", "key", VALUE), ("INCR", "counter"), ("EXEC",)],
-    "EVAL": [("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, "key", VALUE)],
+    "EVAL": [("EVAL", "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('INCR', KEYS[2])", 2, "key", "counter", VALUE)],
 }
 
 
@@ -55,7 +56,8 @@ class Dimension:
 
 
 def fill_database(number: int) -> list[Command]:
-    return [("SELECT", number), *(("SET", f"old:{key}", VALUE, "EX", 3600) for key in range(20))]
+    """Sites that run the same application have the same key names."""
+    return [("SELECT", number), *WORKLOADS["SET"], *(("SET", f"old:{key}", VALUE, "EX", 3600) for key in range(20))]
 
 
 def quota_flags(count: int) -> list[str]:
@@ -65,6 +67,8 @@ def quota_flags(count: int) -> list[str]:
 DIMENSIONS = {
     "databases": Dimension(100, lambda count: ["--databases", str(count)], fill_database),
     "quotas": Dimension(100, quota_flags, fill_database),
+    "indexes": Dimension(100, lambda count: ["--databases", str(count)],
+                         lambda number: [*fill_database(number), ("FT.CREATE", "pages", "PREFIX", 1, "page:", "SCHEMA", "title", "TEXT")]),
     "shards": Dimension(64, lambda count: ["--shards", str(count)]),
     "users": Dimension(100, create=lambda number: [("ACL", "SETUSER", f"user{number}", "on", "nopass", f"~site{number}:*", "+@all")]),
     "subscribers": Dimension(200, create=lambda number: [("SUBSCRIBE", f"channel{number}")], connects=True),
@@ -117,6 +121,8 @@ def measure(directory: str, dimension: Dimension, options: argparse.Namespace) -
     with contextlib.ExitStack() as stack:
         clusters = [stack.enter_context(deployed(directory, dimension, dimension.usual * factor)) for factor in (1, FACTOR)]
         clients = [stack.enter_context(leader_of(cluster).client()) for cluster in clusters]
+        for client in clients:
+            client.call("SELECT", int(client.call("CONFIG", "GET", "databases")[1]) - 1)
         figures = {}
         for name, commands in WORKLOADS.items():
             rounds = [[command_seconds(*pair, commands, options.seconds) for pair in zip(clusters, clients, strict=True)] for _ in range(options.rounds)]
