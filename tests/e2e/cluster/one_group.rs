@@ -1,6 +1,7 @@
 //! What scripts and pipelines may do while one Raft group has all keys, and what they may not between groups.
 
 use std::io::Write;
+use std::time::Duration;
 
 use crate::support::cluster::{ask, next_reply, page, until, TestCluster};
 use crate::support::connection::connect_to;
@@ -12,6 +13,9 @@ const FILL: &str = "for i = 1, 51000 do redis.call('SET', 'page:' .. i, i) end r
 fn between_groups_a_script_may_use_more_undeclared_keys_alone_than_in_a_transaction() {
     let node = NodeProcess::start(&["--share-groups", "no"]);
     let mut client = node.connect();
+    // In a debug build the script takes ten seconds of CPU time, which it shares with other tests.
+    let timeout = Some(Duration::from_secs(180));
+    client.0.get_ref().set_read_timeout(timeout).unwrap();
     assert_eq!(ask(&mut client, &["MULTI"]), "+OK");
     assert_eq!(ask(&mut client, &["EVAL", FILL, "0"]), "+QUEUED");
     let mut reply = ask(&mut client, &["EXEC"]);
@@ -38,11 +42,20 @@ fn scripts_walk_and_delete_keys_alike_on_all_replicas() {
         until at == '0'
         for _ = 1, 90 do redis.call('DEL', redis.call('RANDOMKEY')) end
         return seen";
-    let cluster = TestCluster::start();
+    // In a debug build each script blocks the nodes for seconds, one after the other, which causes an election.
+    let cluster = TestCluster::start_with(&[("--unavailable-wait-ms", "25000")]);
     until("the cluster is whole", || cluster.is_whole());
     assert_eq!(cluster.ask(0, &["EVAL", FILL, "0"]), ":0");
     assert_eq!(cluster.ask(1, &["EVAL", THIN_OUT, "0"]), ":51000");
-    assert_eq!(cluster.ask(2, &["DBSIZE"]), ":50400");
+    for at in [2, 1, 0] {
+        assert_eq!(cluster.ask(at, &["DBSIZE"]), ":50400");
+    }
+    // A new meta leader keeps its list of failed nodes for some seconds, and `verify` skips their replicas.
+    until("no node counts as down", || {
+        let mut clients = cluster.members.iter().map(|it| connect_to(it.cluster_port));
+        cluster.is_whole()
+            && clients.all(|mut it| !ask(&mut it, &["CLUSTER", "NODES"]).contains("fail"))
+    });
     cluster.verify();
 }
 
