@@ -322,6 +322,21 @@ impl Bug {
         )
     }
 
+    /// The plan for a bug that [`Bug::is_found_by_single_failures`].
+    pub fn single_failure_plan(self, seed: u64) -> Plan {
+        if self != Self::SilentNodeKeepsLocks {
+            return Plan::with_single_failures(seed);
+        }
+        // The first failure of these seeds is a hang. Two-phase commit holds its locks the longest.
+        let mut plan = Plan::with_single_failures(8 * seed + 1);
+        (plan.has_transactions, plan.two_phase_machines) = (true, u32::MAX);
+        (plan.sharing, plan.shards, plan.splits) = (Sharing::Never, 3, 0);
+        (plan.swarm_clients, plan.searchers, plan.idle_us) = (0, 0, 0);
+        (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
+        plan.calm_at = 8 * SECOND;
+        plan
+    }
+
     /// Narrows a plan to the workload and the faults under which the bug shows within a few seeds.
     pub fn provoke(self, plan: &mut Plan) {
         use Bug::*;

@@ -30,7 +30,7 @@ impl Kind {
             Self::SingleFailures => Plan::with_single_failures(seed),
             Self::With(bug) if bug.is_found_by_single_failures() => Plan {
                 bug: Some(bug),
-                ..Plan::with_single_failures(seed)
+                ..bug.single_failure_plan(seed)
             },
             Self::With(bug) => Plan::new(seed, Some(bug)),
             Self::Without(bug) => Plan {
