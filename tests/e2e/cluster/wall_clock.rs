@@ -343,14 +343,18 @@ fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
         let port = format!(":{}", nodes[1].port);
         problems.contains("s ahead of that of most nodes") && problems.contains(&port)
     });
-    let metrics = nodes[1].get("/metrics");
+    // The controller acts on the first reading, and the node itself on the second, a second later.
+    let mut metrics = String::new();
+    until("the node reports its skew", || {
+        metrics = nodes[1].get("/metrics");
+        metrics.contains("ringfort_clock_far_off 1")
+    });
     let mut lines = metrics.lines();
     let offset = lines.find_map(|line| line.strip_prefix("ringfort_clock_offset_seconds "));
     let offset: f64 = offset
         .and_then(|text| text.parse().ok())
         .unwrap_or_default();
     assert!((offset - HOUR as f64).abs() < 2.0, "{offset}");
-    assert!(metrics.contains("ringfort_clock_far_off 1"), "{metrics}");
     assert!((700..=1000).contains(&left()), "{} s are left", left());
     until(
         "deadlines are understood by the clock of the other two",
