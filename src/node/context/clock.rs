@@ -23,6 +23,8 @@ pub struct WorkerClock {
     pub(crate) settled_wall: SettledWall,
     /// What that gave the followers then.
     pub settled_ahead_ms: i64,
+    /// The same, unless the wall clock may differ from those of the other nodes.
+    pub trusted_ahead_ms: Option<i64>,
     /// The number of cycles so far.
     pub cycles: u32,
 }
@@ -38,6 +40,7 @@ impl WorkerClock {
             followed_ahead_ms: 0,
             settled_wall: SettledWall::default(),
             settled_ahead_ms: 0,
+            trusted_ahead_ms: None,
             cycles: 0,
         }
     }

@@ -26,6 +26,8 @@ pub struct ClockCheck {
     /// Consecutive comparisons in which no majority agreed.
     inconclusive_readings: AtomicU32,
     is_pending: AtomicBool,
+    /// The only other node has a different time.
+    is_disputed: AtomicBool,
 }
 
 impl ClockCheck {
@@ -43,6 +45,13 @@ impl ClockCheck {
     /// Whether the clock has been found correct since it was last stepped.
     pub fn is_right(&self, wall_ahead_ms: i64) -> bool {
         !self.is_far() && *self.verified_at.locked() == Some(wall_ahead_ms)
+    }
+
+    /// Whether the clock agrees with the other nodes'. Of two nodes that disagree, both are
+    /// [right](Self::is_right), so that they can lead, but neither is trusted. A pending comparison
+    /// counts as agreement, because no replica leads on an estimate before it ends.
+    pub fn is_trusted(&self, wall_ahead_ms: i64) -> bool {
+        self.is_pending() || self.is_right(wall_ahead_ms) && !self.is_disputed.load(Relaxed)
     }
 
     /// `wall_ahead_ms`, or less if the clock is known to be ahead of the majority's.
@@ -77,7 +86,7 @@ impl ClockCheck {
     /// Records a comparison with the majority's clock.
     pub fn compared(&self, reading: ClockReading, wall_ahead_ms: i64) {
         if !reading.is_far_from(0) {
-            return self.compared_with_one(reading.ahead_us, wall_ahead_ms);
+            return self.compared_with_one(reading, wall_ahead_ms);
         }
         self.ahead_us.store(reading.ahead_us, Relaxed);
         self.inconclusive_readings.store(0, Relaxed);
@@ -93,8 +102,9 @@ impl ClockCheck {
     }
 
     /// Records a comparison with one other node. Without a majority, the clock counts as correct.
-    pub fn compared_with_one(&self, ahead_us: i64, wall_ahead_ms: i64) {
-        self.ahead_us.store(ahead_us, Relaxed);
+    pub fn compared_with_one(&self, reading: ClockReading, wall_ahead_ms: i64) {
+        self.ahead_us.store(reading.ahead_us, Relaxed);
+        self.is_disputed.store(reading.is_far_from(0), Relaxed);
         self.skewed_readings.store(0, Relaxed);
         *self.correct_at.locked() = None;
         *self.verified_at.locked() = Some(wall_ahead_ms);
@@ -137,6 +147,16 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_is_trusted_only_while_it_agrees_with_the_others() {
+        let check = ClockCheck::default();
+        assert!(!check.is_trusted(0), "nothing is known");
+        check.compared_with_one(reading(5_000_000), 0);
+        assert!(check.is_right(0) && !check.is_trusted(0));
+        check.compared(reading(1_000), 0);
+        assert!(check.is_trusted(0) && !check.is_trusted(5_000));
+    }
+
+    #[test]
     fn skew_ends_with_the_majority_but_the_clock_stays_unverified() {
         let check = ClockCheck::default();
         check.compared(reading(0), 0);
@@ -151,7 +171,7 @@ mod tests {
     #[test]
     fn without_a_majority_no_clock_is_wrong() {
         let check = ClockCheck::default();
-        check.compared_with_one(3_600_000_000, 0);
+        check.compared_with_one(reading(3_600_000_000), 0);
         assert!(!check.is_far() && check.is_right(0));
     }
 

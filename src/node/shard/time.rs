@@ -90,14 +90,21 @@ impl Shard {
     }
 
     /// Continues from the last stamp, after entries of another leader were applied or replayed.
-    pub fn observe_stamp(&mut self, now: Timestamp) {
+    ///
+    /// A late entry looks like one from a leader with a slow clock. Only a wall clock that agrees
+    /// with the other nodes' can tell them apart; `trusted_wall_ms` is its offset from the steady one.
+    pub fn observe_stamp(&mut self, now: Timestamp, trusted_wall_ms: Option<i64>) {
         let ahead = self.last_clock.0.wrapping_sub(now.0) as i64;
+        let by_wall = trusted_wall_ms.map(|it| it.saturating_sub(self.databases.wall_ahead_ms()));
+        let is_behind = |offset: i64| ahead < offset.saturating_sub(SLEW_MS_MAX);
+        let is_late = by_wall.is_some_and(is_behind);
         let known = &mut self.leader_clock;
         known.offset = match known.offset {
-            // The entry was delayed.
-            Offset::Exactly(offset) if ahead < offset - SLEW_MS_MAX => known.offset,
+            Offset::Exactly(offset) if is_late || is_behind(offset) => {
+                Offset::Exactly(offset.max(ahead))
+            }
             Offset::Exactly(_) => Offset::Exactly(ahead),
-            _ if known.in_sync >= IN_SYNC_CHECKS_MIN => Offset::Exactly(ahead),
+            _ if known.in_sync >= IN_SYNC_CHECKS_MIN && !is_late => Offset::Exactly(ahead),
             _ => Offset::AtLeast(ahead),
         };
         self.set_ahead_ms(self.ahead_ms.max(ahead));
@@ -224,7 +231,7 @@ mod tests {
     fn time_continues_under_a_new_leader_with_a_slow_clock() {
         let mut lone = Lone::new();
         lone.shard.last_clock = after(30);
-        lone.shard.observe_stamp(START);
+        lone.shard.observe_stamp(START, None);
         assert_eq!(lone.shard.follow_clock(after(10), 0, 100), None);
         assert_eq!(lone.shard.read_clock(after(10)), after(40));
         lone.shard.standing.leads = true;
@@ -240,7 +247,7 @@ mod tests {
         let mut lone = Lone::new();
         let stamp = Timestamp(START.0.saturating_add_signed(HOUR_MS));
         lone.shard.last_clock = stamp;
-        lone.shard.observe_stamp(START);
+        lone.shard.observe_stamp(START, None);
         lone.shard.follow_clock(START, 0, 100);
         lone.shard.standing.leads = true;
         assert_eq!(lone.shard.read_clock(after(500)), Timestamp(stamp.0 + 500));
@@ -256,16 +263,31 @@ mod tests {
             lone.shard.follow_clock(after(at * 100), HOUR_MS, 100);
         }
         lone.shard.last_clock = after(1_000);
-        lone.shard.observe_stamp(after(1_002));
+        lone.shard.observe_stamp(after(1_002), None);
         lone.shard.follow_clock(after(1_100), HOUR_MS, 100);
         assert_eq!(lone.shard.read_clock(after(1_100)), after(1_098));
         // A delayed entry does not hold the time back.
-        lone.shard.observe_stamp(after(9_000));
+        lone.shard.observe_stamp(after(9_000), None);
         lone.shard.follow_clock(after(9_100), HOUR_MS, 100);
         assert_eq!(lone.shard.read_clock(after(9_100)), after(9_098));
         lone.shard.standing.leads = true;
         let noted = lone.shard.follow_clock(after(9_200), HOUR_MS, 100);
         assert_eq!(noted, Some(HOUR_MS + 2));
+    }
+
+    #[test]
+    fn late_entries_do_not_hold_back_a_follower_with_a_trusted_clock() {
+        // The first entry after a restart is late, or the delay grows slowly.
+        for delays in [&[8_000][..], &[0, 700, 1_400, 2_100, 2_800]] {
+            let mut lone = Lone::new();
+            lone.shard.leader_clock.in_sync = IN_SYNC_CHECKS_MIN;
+            for (sent, delay) in (0..).step_by(100).zip(delays) {
+                lone.shard.last_clock = after(sent);
+                lone.shard.observe_stamp(after(sent + delay), Some(0));
+            }
+            lone.shard.follow_clock(after(9_000), 0, 100);
+            assert_eq!(lone.shard.read_clock(after(9_000)), after(9_000));
+        }
     }
 
     #[test]
@@ -283,7 +305,7 @@ mod tests {
     fn follower_uses_its_own_clock_if_that_is_ahead() {
         let mut lone = Lone::new();
         lone.shard.last_clock = START;
-        lone.shard.observe_stamp(after(5));
+        lone.shard.observe_stamp(after(5), None);
         lone.shard.follow_clock(after(60_000), 0, 100);
         assert_eq!(lone.shard.read_clock(after(60_000)), after(60_000));
     }

@@ -145,7 +145,7 @@ impl Worker {
     pub(crate) fn begin_with_clock(&mut self) {
         let now = self.cx.now();
         for shard in &mut self.cx.shards {
-            shard.observe_stamp(now);
+            shard.observe_stamp(now, None);
         }
         self.follow_clock();
     }
@@ -166,6 +166,8 @@ impl Worker {
         let clock = &mut self.cx.clock;
         let settled_ms = clock.settled_wall.update(now, ahead_ms, may_note);
         let settled_ms = self.cx.shared.clock_check.capped(settled_ms);
+        let is_trusted = self.cx.shared.clock_check.is_trusted(ahead_ms);
+        clock.trusted_ahead_ms = is_trusted.then_some(settled_ms);
         if (clock.followed_ahead_ms, clock.settled_ahead_ms) != (ahead_ms, settled_ms) {
             (clock.followed_ahead_ms, clock.settled_ahead_ms) = (ahead_ms, settled_ms);
             self.cx.active.wake_all();

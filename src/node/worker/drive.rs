@@ -239,7 +239,7 @@ impl Worker {
         if let Some(index) = last {
             shard.replica.applied(index);
             if !shard.standing.leads {
-                shard.observe_stamp(steady_clock());
+                shard.observe_stamp(steady_clock(), self.cx.clock.trusted_ahead_ms);
                 shard.note_applied();
             }
             self.evictor.note_changed(place);

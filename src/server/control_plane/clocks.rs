@@ -62,7 +62,7 @@ impl ControlPlane {
     async fn compare_clock(&self, last: &mut Option<Measurement>) {
         let wall_ahead_ms = measure_wall_clock();
         if self.topology().nodes.len() <= 1 {
-            self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
+            (self.shared.clock_check).compared_with_one(ClockReading::default(), wall_ahead_ms);
         } else if self.is_leader() {
             self.compare_as_leader(wall_ahead_ms);
         } else {
@@ -157,7 +157,7 @@ impl ControlPlane {
                 check.compared(own, wall_ahead_ms);
             }
             None if self.topology().nodes.len() < CLOCKS_MIN => {
-                check.compared_with_one(own.ahead_us, wall_ahead_ms);
+                check.compared_with_one(own, wall_ahead_ms);
             }
             None => check.found_no_majority(),
         }

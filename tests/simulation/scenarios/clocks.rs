@@ -1,4 +1,4 @@
-//! A wall clock that is an hour fast expires no key, even if its node becomes a leader.
+//! TTLs follow elapsed time through failovers, also if a wall clock is an hour fast.
 
 use super::support::{ask, simulated, sleep, until, with, TestCluster};
 use crate::plan::SECOND;
@@ -95,5 +95,40 @@ fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
         sleep(3 * SECOND);
         assert_eq!(elections(), before);
         assert_ttls_are_kept(&cluster, 1);
+    });
+}
+
+/// Regression: a follower took the stamp of a delayed entry for the current time. Once it led, all
+/// TTLs were longer by that delay.
+#[test]
+fn a_follower_that_applied_entries_late_keeps_ttls_when_it_leads() {
+    simulated(|| {
+        let cluster = cluster_with_expiring_keys();
+        let now = || with(|it| it.context.now());
+        let deadline = now() + 1000 * SECOND;
+        sleep(5 * SECOND);
+        let mut client = cluster.connect(0);
+        // Each write reaches node 1 later than the one before.
+        for round in 0..8 {
+            cluster.pause(1);
+            for key in 0..KEYS {
+                let key = key.to_string();
+                assert_eq!(ask(&mut client, &["SET", &key, "v", "KEEPTTL"]), "+OK");
+            }
+            sleep(round * SECOND / 2);
+            cluster.resume(1);
+            sleep(SECOND);
+        }
+        // Its read leases end, and it is the first to campaign.
+        [0, 2].into_iter().for_each(|at| cluster.kill(at));
+        sleep(15 * SECOND);
+        cluster.start_node_with(2, &[]);
+        sleep(15 * SECOND);
+        let mut client = cluster.connect(1);
+        for key in 0..KEYS {
+            let reply = ask(&mut client, &["TTL", &key.to_string()]);
+            let (ttl, left) = (reply[1..].parse().unwrap(), (deadline - now()) / SECOND);
+            assert!(left.abs_diff(ttl) <= 1, "key {key}: {ttl} s, not {left}");
+        }
     });
 }
