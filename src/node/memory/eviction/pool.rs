@@ -121,11 +121,16 @@ pub(super) struct PoolContext<'a, H> {
 }
 
 impl<H: EvictionHost> PoolContext<'_, H> {
-    /// The keyspace of a hand, unless the shard's data was replaced, and the time of its shard.
-    fn keyspace(&self, hand: &Hand) -> Option<(&Keyspace, Timestamp)> {
+    /// The keyspace of a hand, unless the shard's data was replaced.
+    fn keyspace(&self, hand: &Hand) -> Option<&Keyspace> {
         let shard = self.host.shard(hand.place);
-        let keyspace = shard.databases.in_use().get(usize::from(hand.database))?;
-        Some((keyspace, shard.read_clock(self.now)))
+        shard.databases.in_use().get(usize::from(hand.database))
+    }
+
+    /// The same if the sample covers it, and the time by which its keys are ranked.
+    fn sampled(&self, hand: &Hand) -> Option<(&Keyspace, Timestamp)> {
+        let clock = self.now.0.saturating_add_signed(hand.sampled_ahead_ms?);
+        Some((self.keyspace(hand)?, Timestamp(clock)))
     }
 }
 
@@ -148,6 +153,10 @@ struct Hand {
     /// How far it has travelled, in units of hashes. The hand that is most strides behind moves
     /// next.
     position: u128,
+    /// How far the shard's time was ahead of the steady clock at the latest sample. A follower's
+    /// estimate can jump, which must not move all keys beyond the cutoff. `None` if the leader was
+    /// unreachable: the keyspace was not sampled, so the cutoff says nothing about it.
+    sampled_ahead_ms: Option<i64>,
 }
 
 /// A request whose effect this replica has not seen yet.
@@ -345,7 +354,7 @@ impl EvictionPool {
             }
             let (hand, pass) = (&mut self.hands[at], &mut passes[at]);
             let Some((keyspace, clock)) =
-                context.keyspace(hand).filter(|_| hand.position < pass.end)
+                context.sampled(hand).filter(|_| hand.position < pass.end)
             else {
                 continue;
             };
@@ -523,7 +532,10 @@ impl EvictionPool {
         let before = std::mem::take(&mut self.hands);
         let mut strides = STRIDES_PER_LAP_MIN;
         for place in 0..context.host.places() {
-            let keyspaces = context.host.shard(place).databases.in_use();
+            let shard = context.host.shard(place);
+            let ahead_ms = shard.read_clock(context.now).0.wrapping_sub(context.now.0) as i64;
+            let sampled_ahead_ms = context.host.reaches_leader(place).then_some(ahead_ms);
+            let keyspaces = shard.databases.in_use();
             let (first, count) = self.key.database.map_or((0, usize::MAX), |it| (it, 1));
             for (keyspace, database) in keyspaces
                 .iter()
@@ -538,15 +550,21 @@ impl EvictionPool {
                 }
                 strides = strides.max(keyspace.len() / STRIDE_KEYS);
                 let known = hand_at(&before, place, database).map(|at| before[at]);
-                self.hands.push(known.unwrap_or_else(|| {
-                    let first_segment = u128::from(keyspace.segment_end(0)) + 1;
-                    Hand {
-                        place,
-                        database,
-                        hash: 0,
-                        position: self.position + u128::from(rng.next_u64()) % first_segment,
-                    }
-                }));
+                let (hash, position) =
+                    known.map(|it| (it.hash, it.position)).unwrap_or_else(|| {
+                        let first_segment = u128::from(keyspace.segment_end(0)) + 1;
+                        (
+                            0,
+                            self.position + u128::from(rng.next_u64()) % first_segment,
+                        )
+                    });
+                self.hands.push(Hand {
+                    place,
+                    database,
+                    hash,
+                    position,
+                    sampled_ahead_ms,
+                });
             }
         }
         self.stride = LAP >> strides.ilog2();
@@ -556,8 +574,7 @@ impl EvictionPool {
     fn draw(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) -> Vec<SampledKey> {
         let is_volatile = self.key.policy.is_volatile();
         let hands = self.hands.iter();
-        let hands = hands.filter(|hand| context.host.reaches_leader(hand.place));
-        let keyspaces: Vec<_> = hands.filter_map(|hand| context.keyspace(hand)).collect();
+        let keyspaces: Vec<_> = hands.filter_map(|hand| context.sampled(hand)).collect();
         let bytes_of = |keyspace| self.evictable_of(&DatabaseUsage::of(keyspace)) as f64;
         let total: f64 = keyspaces.iter().map(|(it, _)| bytes_of(it)).sum();
         let (mut keys, mut all_bytes, mut all_keys) = (Vec::new(), 0.0, 0.0);
@@ -597,7 +614,7 @@ impl EvictionPool {
     fn take_ghost_counts(&mut self, context: &PoolContext<impl EvictionHost>) -> GhostCounts {
         let keyspaces = self.hands.iter().filter_map(|hand| context.keyspace(hand));
         let mut sum = GhostCounts::default();
-        for counts in keyspaces.map(|(keyspace, _)| keyspace.ghost_counts()) {
+        for counts in keyspaces.map(Keyspace::ghost_counts) {
             for queue in 0..2 {
                 sum.evicted[queue] += counts.evicted[queue];
                 sum.returned[queue] += counts.returned[queue];

@@ -418,3 +418,53 @@ fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
     // The node has the data of this one.
     assert!(reserve(&mut cache, 0) >= ROOM_BYTES * 9 / 10);
 }
+
+/// Shards whose leaders are all reachable, or none.
+struct Linked<'a>(&'a [Shard], bool);
+
+impl EvictionHost for Linked<'_> {
+    fn places(&self) -> usize {
+        self.0.len()
+    }
+
+    fn shard(&self, place: usize) -> &Shard {
+        &self.0[place]
+    }
+
+    fn reaches_leader(&self, _: usize) -> bool {
+        self.1
+    }
+}
+
+/// Between the sample and the sweep, the shards' time jumps or their leaders become reachable.
+/// Either made every key a victim.
+#[test]
+fn a_cutoff_applies_only_to_what_its_sample_saw() {
+    for (jump_ms, was_linked) in [(120_000, true), (0, false)] {
+        let mut cache = Cache::start("allkeys-lru");
+        cache.set("hot:", 0..400, &[]);
+        cache.set("cold:", 0..500, &[]);
+        cache.age("cold:", 0..500, 60_000, 0);
+        let limit = BASE_BYTES + cache.bytes_of(0) * 9 / 10;
+        cache.configure("maxmemory", &limit.to_string());
+        let Worker { cx, evictor, .. } = cache.worker();
+        let (now, mut rng) = (cx.now(), cx.rng.fork());
+        evictor.cycle(&Linked(&cx.shards, was_linked), now, &mut rng);
+        for shard in &mut cx.shards {
+            shard.follow_clock_forward(jump_ms);
+        }
+        let mut victims = Vec::new();
+        for now in [now, Timestamp(now.0 + 100)] {
+            for request in evictor
+                .step(&Linked(&cx.shards, true), now, &mut rng)
+                .requests
+            {
+                if let Body::Evict(keys) = request.body {
+                    victims.extend(keys.iter().map(|(key, _)| key.starts_with(b"hot:")));
+                }
+            }
+        }
+        assert!(victims.len() > 40, "{} victims", victims.len());
+        assert_eq!(victims.iter().filter(|is_hot| **is_hot).count(), 0);
+    }
+}
