@@ -210,10 +210,10 @@ impl ControlPlane {
             }
             let nodes = topology.nodes.keys().copied();
             let down = nodes.filter(|id| !state.controller.is_up(*id, now));
-            (
-                actions,
-                (!state.is_new(now, &limits)).then(|| down.collect()),
-            )
+            // Early in a term, a report shows that a node is up, but silence shows nothing.
+            let (is_new, known) = (state.is_new(now, &limits), self.down.borrow());
+            let down = down.filter(|id| !is_new || known.contains(id));
+            (actions, down.collect())
         });
         let stats = &self.shared.stats.workers()[self.local.number];
         stats.leaders_on_writer.set(is_on_writer.into());
@@ -224,7 +224,7 @@ impl ControlPlane {
         let Some((actions, down)) = decided else {
             return;
         };
-        if down.is_some_and(|down| self.down.replace(down) != *self.down.borrow()) {
+        if self.down.replace(down) != *self.down.borrow() {
             self.publish_view();
         }
         for action in actions {

@@ -50,7 +50,7 @@ fn scripts_walk_and_delete_keys_alike_on_all_replicas() {
     for at in [2, 1, 0] {
         assert_eq!(cluster.ask(at, &["DBSIZE"]), ":50400");
     }
-    // A new meta leader keeps its list of failed nodes for some seconds, and `verify` skips their replicas.
+    // A node that was blocked counts as down until its next report, and `verify` skips its replicas.
     until("no node counts as down", || {
         let mut clients = cluster.members.iter().map(|it| connect_to(it.cluster_port));
         cluster.is_whole()
