@@ -416,8 +416,9 @@ impl DatabaseSize {
     pub fn add(&mut self, part: &DatabaseSize) {
         let expires = self.expires + part.expires;
         // A mean of means, weighted by how many keys each stands for.
-        let weighted = self.ttl_ms_mean * self.expires + part.ttl_ms_mean * part.expires;
-        self.ttl_ms_mean = weighted.checked_div(expires).unwrap_or(0);
+        let weighted = |it: &Self| u128::from(it.ttl_ms_mean) * u128::from(it.expires);
+        let mean = (weighted(self) + weighted(part)).checked_div(expires.into());
+        self.ttl_ms_mean = mean.unwrap_or(0) as u64;
         self.expires = expires;
         self.keys += part.keys;
         self.bytes += part.bytes;

@@ -88,6 +88,9 @@ fn databases_add_up_and_their_time_to_live_is_a_weighted_mean() {
     let sum = node.databases()[0];
     assert_eq!((sum.keys, sum.expires, sum.ttl_ms_mean), (15, 4, 1_750));
     assert_eq!(sum.with_timed_fields, 3);
+    node.workers()[0].publish_databases(part(10, 9, 1 << 62));
+    node.workers()[1].publish_databases(part(5, 3, 1 << 62));
+    assert_eq!(node.databases()[0].ttl_ms_mean, 1 << 62);
     node.workers()[0].publish_databases(part(0, 0, 0));
     node.workers()[1].publish_databases(part(0, 0, 0));
     assert!(node.databases().is_empty());
