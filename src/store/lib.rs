@@ -88,6 +88,7 @@ pub use stream::{
     ConsumerGroup, IdempotencyWindow, PendingEntry, Producer, Producers, Stream, StreamBound,
     StreamConsumer, StreamEntry, StreamId, StreamLog, StreamPair,
 };
+pub use table::DueScan;
 pub use transactions::{PreparedRecord, TransactionId, TxnRecord};
 pub use types::{Rng, Timestamp, WrongType};
 pub use value::{canonical_int, StrRef, Value, ValueRef};

@@ -95,6 +95,16 @@ impl Default for KeyTable {
     }
 }
 
+/// The result of one step of the search for expired keys.
+pub struct DueScan {
+    /// The hash at which to continue; `None` at the end.
+    pub next: Option<u64>,
+    /// A hash in a range that may have expired keys.
+    pub due: Option<u64>,
+    /// No key in the scanned ranges has an earlier deadline.
+    pub earliest: Timestamp,
+}
+
 impl KeyTable {
     /// An empty table takes no memory until its first entry.
     pub fn new() -> Self {
@@ -527,27 +537,34 @@ impl KeyTable {
     }
 
     /// Scans at most `budget` ranges from hash `from` for one that may hold a deadline before
-    /// `now`. Returns the hash to continue from (`None` at the end), and a hash in that range.
+    /// `now`.
     pub fn next_due(
         &self,
-        mut from: u64,
+        from: u64,
         now: Timestamp,
         budget: usize,
         hash_of: impl Fn(&[u8]) -> u64,
-    ) -> (Option<u64>, Option<u64>) {
+    ) -> DueScan {
+        let (mut next, mut due, mut earliest) = (Some(from), None, Timestamp(u64::MAX));
         for _ in 0..budget {
-            let Some(range) = self.range_from(from) else {
-                return (None, None);
+            let Some((from, range)) = next.take().and_then(|at| Some((at, self.range_from(at)?)))
+            else {
+                break;
             };
+            next = range.next;
+            earliest = range
+                .segments()
+                .fold(earliest, |at, it| at.min(it.earliest));
             if range.may_have_expired(now, &hash_of) {
-                return (range.next, Some(from));
-            }
-            match range.next {
-                Some(next) => from = next,
-                None => return (None, None),
+                due = Some(from);
+                break;
             }
         }
-        (Some(from), None)
+        DueScan {
+            next,
+            due,
+            earliest,
+        }
     }
 
     /// Offers `pick` each entry with a deadline in the segments at `from`. The caller must remove

@@ -20,6 +20,7 @@ mod shares;
 mod tests;
 mod usage;
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use ringfort_cluster::placement::{Reservation, Resource};
@@ -86,6 +87,8 @@ pub struct Evictor {
     node: Arc<NodeEviction>,
     /// The settings that it follows.
     live: Option<Arc<Live>>,
+    /// How often they were replaced.
+    configurations: u64,
     usage: UsageCounter,
     /// `maxmemory`.
     limit: Option<MemoryLimit>,
@@ -98,7 +101,7 @@ pub struct Evictor {
     /// Data that cannot be evicted exceeds `maxmemory`.
     is_node_full: bool,
     /// The periods of the pools when all shards last got their access rules.
-    ruled_periods: Vec<u8>,
+    ruled_periods: Vec<(PoolKey, u8)>,
     /// The shortest of them.
     period_log2_min: u8,
     /// When the next access reports go to the other replicas.
@@ -150,6 +153,7 @@ impl Evictor {
         }
         self.node.samples.forget(self.worker);
         self.live = Some(live);
+        self.configurations += 1;
         self.usage.invalidate();
     }
 
@@ -233,7 +237,8 @@ impl Evictor {
 
     /// To be called ten times a second: counts the active shards again, and adapts to the workload.
     pub fn cycle(&mut self, host: &impl EvictionHost, now: Timestamp, rng: &mut Rng) {
-        (host.active_places()).for_each(|place| self.usage.recount(place));
+        // Sizes also change without an entry, such as by defragmentation.
+        (host.active_places()).for_each(|place| self.usage.note_changed(place));
         self.limit.iter_mut().for_each(MemoryLimit::adapt);
         self.quotas.cycle();
         self.pools
@@ -283,6 +288,7 @@ impl Evictor {
     pub fn set_access_rules(&self, shard: &mut Shard) {
         let is_supported = shard.semantics() >= EVICTION_SINCE;
         let is_replicated = !shard.standing.decides_alone;
+        shard.access_rules_for = Some((shard.semantics(), shard.standing.decides_alone));
         shard.databases.set_access_rules(|database| {
             let Some(live) = &self.live else {
                 return AccessRules::default();
@@ -305,6 +311,13 @@ impl Evictor {
                 is_in_snapshots: is_exchanged,
             }
         });
+    }
+
+    /// The same only if the shard's semantics or replication has changed: it visits every database.
+    fn refresh_access_rules(&self, shard: &mut Shard) {
+        if shard.access_rules_for != Some((shard.semantics(), shard.standing.decides_alone)) {
+            self.set_access_rules(shard);
+        }
     }
 
     /// How long reports of reads may wait to be batched, in milliseconds: a small part of the age
@@ -356,6 +369,13 @@ impl Evictor {
             .pool_of(database)
             .or_else(|| self.pool_of(database));
         pool.map_or(0, |pool| pool.evictable_of(&DatabaseUsage::of(keyspace)))
+    }
+
+    /// Changes with whatever [`Evictor::evictable_bytes_in`] depends on besides the keyspace.
+    pub fn estimates_version(&self) -> u64 {
+        let pools = self.pools.iter().chain(self.quotas.pools());
+        let key_bytes: Vec<_> = pools.filter_map(EvictionPool::volatile_key_bytes).collect();
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((self.configurations, key_bytes))
     }
 
     fn pool_of(&self, database: u16) -> Option<&EvictionPool> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_commands::FIELDS_SWEPT;
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::Timestamp;
+use ringfort_store::{Databases, Observer, Timestamp};
 
 use crate::context::Context;
 use crate::shard::Shard;
@@ -18,23 +18,46 @@ const SLICE: Duration = Duration::from_millis(1);
 const SWEEPS_PER_SLICE: usize = 64;
 /// Segments scanned between two clock readings.
 const SEGMENTS_PER_STEP: usize = 256;
-/// An idle shard in which nothing expires within this time is not scanned again until then.
+/// If no hash field expires within this time, fields are not checked again until then.
 const LOOK_AHEAD_MS: u64 = 5_000;
+const NEVER: Timestamp = Timestamp(u64::MAX);
 
 /// The position of the expiry scan.
 #[derive(Default)]
 pub(crate) struct Expiry {
     place: usize,
-    database: u16,
+    database: usize,
     hash: u64,
     /// Shards that this cycle has not scanned yet.
     places_left: usize,
     /// Of the cycle's budget.
     spent: Duration,
-    /// By place: nothing in it expires before this time of the steady clock, unless it changes.
-    clear_until: Vec<Timestamp>,
-    /// The same for the part of the current shard that has been scanned.
-    scanned_clear_until: Option<Timestamp>,
+    /// By place.
+    schedules: Vec<Schedule>,
+}
+
+/// When the databases of a shard have to be scanned next, in the shard's time.
+#[derive(Default)]
+struct Schedule {
+    /// Nothing in a database expires before this, unless it changes. Those beyond the end are due.
+    by_database: Vec<Timestamp>,
+    /// A lower bound on them.
+    earliest: Timestamp,
+}
+
+impl Schedule {
+    /// Makes the databases due that may have changed.
+    fn note_changes(&mut self, databases: &Databases) {
+        let Some(touched) = databases.take_touched(Observer::Expiry) else {
+            return *self = Self::default();
+        };
+        for number in touched {
+            self.earliest = Timestamp(0);
+            if let Some(due) = self.by_database.get_mut(usize::from(number)) {
+                *due = Timestamp(0);
+            }
+        }
+    }
 }
 
 /// A command that removes expired data, for the shard's leader to propose.
@@ -48,12 +71,9 @@ impl Expiry {
     /// Starts a scan of all shards, unless the previous one is incomplete.
     pub fn begin_cycle(&mut self, cx: &Context) {
         let shards = cx.shards.len();
-        self.clear_until.resize(shards, Timestamp(0));
+        self.schedules.resize_with(shards, Schedule::default);
         for &place in cx.active.places() {
-            self.clear_until[place] = Timestamp(0);
-            if place == self.place % shards {
-                self.scanned_clear_until = None;
-            }
+            self.schedules[place].note_changes(&cx.shards[place].databases);
         }
         self.spent = Duration::ZERO;
         if self.places_left == 0 {
@@ -76,62 +96,62 @@ impl Expiry {
     pub fn scan(&mut self, shards: &mut [Shard], now: Timestamp) -> Vec<Sweep> {
         let (ends, mut sweeps, mut finds) = (Instant::now() + SLICE, Vec::new(), 0);
         while self.places_left > 0 {
-            let place = self.place % shards.len();
-            if self
-                .clear_until
-                .get(place)
-                .is_some_and(|until| now < *until)
-            {
-                (self.place, self.places_left) = (place + 1, self.places_left - 1);
-                continue;
-            }
-            if (self.database, self.hash) == (0, 0) {
-                self.scanned_clear_until = Some(Timestamp(now.0 + LOOK_AHEAD_MS));
-            }
-            while usize::from(self.database) < shards[place].databases.in_use().len() {
-                if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
-                    return sweeps;
+            self.place %= self.schedules.len();
+            let place = self.place;
+            let (shard, schedule) = (&mut shards[place], &mut self.schedules[place]);
+            let now = shard.read_clock(now);
+            if schedule.earliest <= now {
+                // A scan that has begun must end, even if a follower's time moves back.
+                schedule.earliest = Timestamp(0);
+                let times = &mut schedule.by_database;
+                times.resize(shard.databases.in_use().len(), Timestamp(0));
+                while let Some(due) = times.get_mut(self.database) {
+                    if self.hash != 0 || *due <= now {
+                        if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
+                            return sweeps;
+                        }
+                        // A change during the scan has reset the time, and must stay noted.
+                        let so_far = if self.hash == 0 { NEVER } else { *due };
+                        let (before, from) = (sweeps.len(), (self.database as u16, self.hash));
+                        let (next, earliest) = scan_keyspace(shard, from, now, &mut sweeps);
+                        (self.hash, *due) = (next, so_far.min(earliest));
+                        finds += usize::from(sweeps.len() > before);
+                    }
+                    self.database += usize::from(self.hash == 0);
                 }
-                let before = sweeps.len();
-                self.scan_keyspace(&mut shards[place], now, &mut sweeps);
-                finds += usize::from(sweeps.len() > before);
-            }
-            if let Some(until) = self.clear_until.get_mut(place) {
-                *until = self.scanned_clear_until.take().unwrap_or(Timestamp(0));
+                schedule.earliest = times.iter().copied().min().unwrap_or(NEVER);
             }
             (self.place, self.database, self.hash) = (place + 1, 0, 0);
             self.places_left -= 1;
         }
         sweeps
     }
+}
 
-    /// Scans up to the next segment with expired keys. At the end of the keyspace, also sweeps as
-    /// many hashes with expired fields as fit into a slice.
-    fn scan_keyspace(&mut self, shard: &mut Shard, now: Timestamp, sweeps: &mut Vec<Sweep>) {
-        let (number, database, now) = (shard.id.0, self.database, shard.read_clock(now));
-        let mut add = |args| {
-            sweeps.push(Sweep {
-                args,
-                database,
-                shard: number,
-            })
-        };
-        // Not `keyspace`: every observer would visit each database after this.
-        let keyspace = &shard.databases.in_use()[usize::from(database)];
-        let next_due = |by| match keyspace.len_with_deadline() {
-            0 => (None, None),
-            _ => keyspace.next_due(self.hash, by, SEGMENTS_PER_STEP),
-        };
-        let horizon = Timestamp(now.0.saturating_add(LOOK_AHEAD_MS));
-        let ahead = self.scanned_clear_until.map(|_| next_due(horizon));
-        let (next, due) = match ahead {
-            Some((next, None)) => (next, None),
-            _ => {
-                self.scanned_clear_until = None;
-                next_due(now)
-            }
-        };
-        if let Some(from) = due {
+/// Scans a database from `hash` up to the next segment with expired keys. At its end, also sweeps as
+/// many hashes with expired fields as fit into a slice. Returns the hash at which to continue (0 at
+/// the end), and a time before which nothing in the scanned part expires.
+fn scan_keyspace(
+    shard: &mut Shard,
+    (database, hash): (u16, u64),
+    now: Timestamp,
+    sweeps: &mut Vec<Sweep>,
+) -> (u64, Timestamp) {
+    let number = shard.id.0;
+    let mut add = |args| {
+        sweeps.push(Sweep {
+            args,
+            database,
+            shard: number,
+        })
+    };
+    // Not `keyspace`: every observer would visit each database after this.
+    let keyspace = &shard.databases.in_use()[usize::from(database)];
+    let (mut next, mut earliest) = (None, NEVER);
+    if keyspace.len_with_deadline() > 0 {
+        let scan = keyspace.next_due(hash, now, SEGMENTS_PER_STEP);
+        (next, earliest) = (scan.next, scan.earliest);
+        if let Some(from) = scan.due {
             // Protocol integers are signed; see `internal::sweep`.
             let range = [from, keyspace.segment_end(from)].map(|hash| (hash as i64).to_string());
             add(OwnedArgs::new([
@@ -140,19 +160,19 @@ impl Expiry {
                 range[1].as_bytes(),
             ]));
         }
-        self.hash = next.unwrap_or(0);
-        if next.is_none() && keyspace.len_with_field_deadline() > 0 {
-            let (hashes_each, _) = FIELDS_SWEPT;
-            let keyspace = shard.databases.keyspace_mut(database);
-            let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
-            for _ in 0..hashes.div_ceil(hashes_each) {
-                add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
-            }
-            let mut has_fields_due = || keyspace.hashes_with_due_fields(horizon, 1) > 0;
-            self.scanned_clear_until.take_if(|_| has_fields_due());
-        }
-        self.database += u16::from(next.is_none());
     }
+    if next.is_none() && keyspace.len_with_field_deadline() > 0 {
+        let (hashes_each, _) = FIELDS_SWEPT;
+        let keyspace = shard.databases.keyspace_mut(database);
+        let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
+        for _ in 0..hashes.div_ceil(hashes_each) {
+            add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
+        }
+        let horizon = Timestamp(now.0.saturating_add(LOOK_AHEAD_MS));
+        let is_near = keyspace.hashes_with_due_fields(horizon, 1) > 0;
+        earliest = earliest.min(if is_near { now } else { horizon });
+    }
+    (next.unwrap_or(0), earliest)
 }
 
 #[cfg(test)]
@@ -182,28 +202,39 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_shard_is_scanned_only_when_a_key_is_about_to_expire() {
+    fn a_database_is_scanned_when_it_has_changed_or_a_key_is_due() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");
-        let worker = &mut alone.worker;
-        let now = worker.cx.refresh_clock();
+        let (mut expiry, cx) = (Expiry::default(), &mut alone.worker.cx);
+        let now = cx.refresh_clock();
         let after = |ms| Timestamp(now.0 + ms);
-        let keyspace = worker.cx.shards[0].databases.keyspace_mut(0);
-        keyspace.set_str(b"k", b"v", Deadline::At(after(LOOK_AHEAD_MS + 900)), now);
-        let (mut expiry, cx) = (Expiry::default(), &mut worker.cx);
-        (0..100).for_each(|_| cx.active.end_cycle(|_| false));
-        let mut sweeps_at = |ms| {
-            expiry.begin_cycle(cx);
-            let mut sweeps = 0;
-            while !expiry.is_cycle_over() {
-                sweeps += expiry.scan(&mut cx.shards, after(ms)).len();
-            }
-            (sweeps, expiry.clear_until[0])
+        let set = |cx: &mut Context, database, ms| {
+            let keyspace = cx.shards[0].databases.keyspace_mut(database);
+            keyspace.set_str(b"k", b"v", Deadline::At(after(ms)), now);
+            cx.active.wake(0);
         };
-        assert_eq!(sweeps_at(0), (0, after(LOOK_AHEAD_MS)));
-        assert_eq!(sweeps_at(100), (0, after(LOOK_AHEAD_MS)));
-        assert_eq!(sweeps_at(LOOK_AHEAD_MS), (0, Timestamp(0)));
-        assert_eq!(sweeps_at(LOOK_AHEAD_MS + 1000).0, 1);
+        // The databases with sweeps, and when the shard is due next.
+        let mut cycle = |cx: &mut Context, ms| {
+            expiry.begin_cycle(cx);
+            let mut swept = Vec::new();
+            while !expiry.is_cycle_over() {
+                let sweeps = expiry.scan(&mut cx.shards, after(ms));
+                swept.extend(sweeps.iter().map(|it| it.database));
+            }
+            (0..100).for_each(|_| cx.active.end_cycle(|_| false));
+            (swept, expiry.schedules[0].earliest)
+        };
+        set(cx, 0, 60_000);
+        set(cx, 3, 90_000);
+        assert_eq!(cycle(cx, 0), (vec![], after(60_000)));
+        set(cx, 3, 9_000);
+        assert_eq!(cycle(cx, 100), (vec![], after(9_000)));
+        assert_eq!(cycle(cx, 10_000).0, [3]);
+        assert_eq!(cycle(cx, 10_100).0, [3], "the sweep was lost");
+        cx.shards[0].databases.swap(3, 7);
+        cx.active.wake(0);
+        assert_eq!(cycle(cx, 10_200).0, [7]);
+        assert_eq!(cycle(cx, 61_000).0, [0, 7]);
         alone.stop();
     }
 

@@ -164,6 +164,8 @@ pub struct Shard {
     commits: commits::RecentCommits,
     late_replies: late_replies::LateReplies,
     split: split::SplitState,
+    /// The semantics version and `decides_alone` when eviction last set the access rules.
+    pub(crate) access_rules_for: Option<(u16, bool)>,
 }
 
 impl Shard {
@@ -198,6 +200,7 @@ impl Shard {
             ahead_ms: 0,
             leader_clock: time::LeaderClock::default(),
             leased_reads: Default::default(),
+            access_rules_for: None,
             non_creating: 0,
             commits: commits::RecentCommits::default(),
             applied_clock: last_clock,

@@ -63,7 +63,7 @@ impl Worker {
                 self.cx.shards[place].shrink_turn();
             }
             if self.take_totals_due(is_due) {
-                self.publish_shards(self.cx.clock.cycles % SWEEP_CYCLES == 0);
+                self.publish_shards(false);
             }
             self.publish_worker();
         }

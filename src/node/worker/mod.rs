@@ -104,6 +104,7 @@ pub struct Worker {
     defrag: Defragmenter,
     log_shares: LogShares,
     published: shard_totals::Published,
+    known_sizes: usage::KnownSizes,
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
     pub sampler: sampling::Sampler,
@@ -183,6 +184,7 @@ impl Worker {
             defrag: Defragmenter::default(),
             log_shares: LogShares::default(),
             published: Default::default(),
+            known_sizes: Default::default(),
             feeds: WorkerFeeds::default(),
             sampler: sampling::Sampler::new(HotKeySampler::new(parts.seed, hash_seed), key_load),
             #[cfg(test)]

@@ -5,6 +5,7 @@ use ringfort_cluster::controller::{
     group_bytes_max, DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
 };
 use ringfort_cluster::placement::Reservation;
+use ringfort_cluster::{GroupId, Index};
 use ringfort_commands::report::DiskReport;
 use ringfort_settings::Id;
 
@@ -23,45 +24,70 @@ pub struct WorkerUsage {
     split: Option<RegroupProgress>,
 }
 
-impl WorkerUsage {
-    pub fn of(worker: &Worker) -> Self {
-        let Worker { cx, evictor, .. } = worker;
-        let is_data = |shard: &&Shard| shard.standing.is_held && shard.meta.is_none();
-        let held = cx.shards.iter().filter(is_data);
-        Self {
-            bytes: held.clone().map(|it| it.databases.bytes() as u64).sum(),
-            split: worker.regroup_progress(),
-            has_log: cx.log.wal.is_some(),
-            shards: held
-                .filter_map(|shard| Self::of_shard(cx, evictor, shard))
-                .collect(),
-        }
-    }
+/// The sizes of each shard, by place. Adding them up visits every database, so they are kept while
+/// the shard is unchanged.
+#[derive(Default)]
+pub(super) struct KnownSizes(Vec<Option<(SizesBasis, ShardUsage)>>);
 
-    /// `None` if there is nothing to report.
-    fn of_shard(cx: &Context, evictor: &Evictor, shard: &Shard) -> Option<ShardUsage> {
-        let nothing = ShardUsage {
-            shard: shard.replica.shard(),
-            ..ShardUsage::default()
+/// A shard's group, applied index and bytes, and [`Evictor::estimates_version`].
+type SizesBasis = (GroupId, Index, usize, u64);
+
+impl WorkerUsage {
+    pub fn of(worker: &mut Worker) -> Self {
+        let mut usage = Self {
+            bytes: 0,
+            split: worker.regroup_progress(),
+            has_log: worker.cx.log.wal.is_some(),
+            shards: Vec::new(),
         };
-        let mut usage = ShardUsage {
-            load: shard.load.load(cx.now()),
-            ..nothing.clone()
-        };
-        let keyspaces = (0..=u16::MAX).zip(shard.databases.in_use());
-        for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
-            let evictable_bytes = evictor.evictable_bytes_in(database, keyspace);
-            usage.evictable_bytes += evictable_bytes;
-            if cx.live.quota_bytes_of(database).is_some() {
-                usage.databases.push(DatabaseBytes {
-                    database,
-                    bytes: keyspace.bytes() as u64,
-                    evictable_bytes,
+        let Worker {
+            cx,
+            evictor,
+            known_sizes,
+            ..
+        } = worker;
+        let estimates = evictor.estimates_version();
+        known_sizes.0.resize(cx.shards.len(), None);
+        for (shard, known) in cx.shards.iter().zip(&mut known_sizes.0) {
+            if !shard.standing.is_held || shard.meta.is_some() {
+                continue;
+            }
+            let (group, bytes) = (shard.replica.shard(), shard.databases.bytes());
+            let basis = (group, shard.applied().0, bytes, estimates);
+            known.take_if(|(known, _)| *known != basis);
+            let (_, sizes) = known.get_or_insert_with(|| (basis, sizes_of(cx, evictor, shard)));
+            let of_shard = ShardUsage {
+                load: shard.load.load(cx.now()),
+                ..sizes.clone()
+            };
+            usage.bytes += bytes as u64;
+            if of_shard != ShardUsage::default() {
+                usage.shards.push(ShardUsage {
+                    shard: group,
+                    ..of_shard
                 });
             }
         }
-        (usage != nothing).then_some(usage)
+        usage
     }
+}
+
+/// Sets neither the shard nor its load.
+fn sizes_of(cx: &Context, evictor: &Evictor, shard: &Shard) -> ShardUsage {
+    let mut usage = ShardUsage::default();
+    let keyspaces = (0..=u16::MAX).zip(shard.databases.in_use());
+    for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
+        let evictable_bytes = evictor.evictable_bytes_in(database, keyspace);
+        usage.evictable_bytes += evictable_bytes;
+        if cx.live.quota_bytes_of(database).is_some() {
+            usage.databases.push(DatabaseBytes {
+                database,
+                bytes: keyspace.bytes() as u64,
+                evictable_bytes,
+            });
+        }
+    }
+    usage
 }
 
 /// Combines the parts of all workers. `disk` is the file system of the data directory.

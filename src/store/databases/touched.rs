@@ -1,7 +1,7 @@
 //! Tracks which databases have been accessed, so that work after each command or turn visits those
 //! and not all. A database that was accessed need not have changed.
 
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
 use smallvec::SmallVec;
@@ -19,18 +19,19 @@ pub enum Observer {
     Misses,
     Watchers,
     Propagation,
+    Expiry,
     Sizes,
 }
 
 const OBSERVERS: usize = Observer::Sizes as usize + 1;
-const ALL_OBSERVERS: u8 = u8::MAX >> (8 - OBSERVERS);
+const ALL_OBSERVERS: u16 = u16::MAX >> (16 - OBSERVERS);
 
 /// Ascending database numbers.
 pub type DatabaseNumbers = SmallVec<[u16; 8]>;
 
 /// In a keyspace: a bit for each observer whose list has it.
 #[derive(Default)]
-pub(crate) struct ListedFor(AtomicU8);
+pub(crate) struct ListedFor(AtomicU16);
 
 /// Locked, because several threads may read the databases at once. Lists are taken only while none does.
 pub(super) struct Touched(Mutex<Lists>);

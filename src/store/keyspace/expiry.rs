@@ -1,17 +1,11 @@
 //! Finds and removes expired keys. The caller passes in the time; nothing here reads a clock.
 
 use super::{hash_key, is_due, Keyspace, KeyspaceEvent};
-use crate::Timestamp;
+use crate::{DueScan, Timestamp};
 
 impl Keyspace {
-    /// Searches up to `segments_max` segments from hash `from` for keys that have expired at `now`. Returns the hash at
-    /// which to continue (`None` at the end), and the hash of a segment that may have expired keys.
-    pub fn next_due(
-        &self,
-        from: u64,
-        now: Timestamp,
-        segments_max: usize,
-    ) -> (Option<u64>, Option<u64>) {
+    /// Searches up to `segments_max` segments from hash `from` for keys that have expired at `now`.
+    pub fn next_due(&self, from: u64, now: Timestamp, segments_max: usize) -> DueScan {
         (self.table).next_due(from, now, segments_max, |key| hash_key(self.seed, key))
     }
 

@@ -90,7 +90,7 @@ fn apply(keyspace: &mut Keyspace, model: &mut Model, now: &mut u64, op: Op) {
         Op::Sweep => {
             let mut from = Some(0);
             while let Some(hash) = from {
-                let (next, due) = keyspace.next_due(hash, at, 1000);
+                let crate::DueScan { next, due, .. } = keyspace.next_due(hash, at, 1000);
                 if let Some(due) = due {
                     keyspace.remove_due(due, keyspace.segment_end(due), at);
                 }

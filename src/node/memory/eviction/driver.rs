@@ -156,14 +156,14 @@ impl Evictor {
             return;
         }
         let pools = self.pools.iter().chain(self.quotas.pools());
-        let periods: Vec<u8> = pools.map(|pool| pool.period_log2).collect();
+        let periods: Vec<_> = pools.map(|pool| (pool.key, pool.period_log2)).collect();
         if periods != self.ruled_periods {
-            self.period_log2_min = periods.iter().copied().min().unwrap_or(0);
+            self.period_log2_min = periods.iter().map(|it| it.1).min().unwrap_or(0);
             self.ruled_periods = periods;
             (cx.shards.iter_mut()).for_each(|shard| self.set_access_rules(shard));
         }
         for &place in cx.active.places() {
-            self.set_access_rules(&mut cx.shards[place]);
+            self.refresh_access_rules(&mut cx.shards[place]);
         }
         if cx.active.has_work()
             || self.history.is_awaiting()

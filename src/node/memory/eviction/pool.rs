@@ -263,6 +263,11 @@ impl EvictionPool {
         estimate.min(usage.bytes)
     }
 
+    /// The mean key size, if [`EvictionPool::evictable_of`] uses one.
+    pub fn volatile_key_bytes(&self) -> Option<u64> {
+        self.key_bytes.filter(|_| self.key.policy.is_volatile())
+    }
+
     /// Forgets the requests that have taken effect here or are lost, and returns their bytes.
     pub fn settle(&mut self, host: &impl EvictionHost, now: Timestamp) -> u64 {
         let before = self.pending_bytes();

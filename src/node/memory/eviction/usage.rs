@@ -91,8 +91,6 @@ pub(super) struct UsageCounter {
     counted: Vec<Vec<DatabaseUsage>>,
     /// Places that have changed since.
     changed: IndexQueue,
-    /// The next count visits all databases of those places.
-    is_thorough: bool,
     is_stale: bool,
     /// A copy of the node's sums, as of the last count.
     node: Vec<DatabaseUsage>,
@@ -104,12 +102,6 @@ impl UsageCounter {
     pub fn note_changed(&mut self, place: usize) {
         self.changed.push(place);
         self.is_stale = true;
-    }
-
-    /// For what changes without a command, such as by defragmentation.
-    pub fn recount(&mut self, place: usize) {
-        self.note_changed(place);
-        self.is_thorough = true;
     }
 
     /// Asks for a count, although no shard of this worker may have changed.
@@ -152,10 +144,7 @@ impl UsageCounter {
                     changes.with_new_candidates.push(at as u16);
                 }
             };
-            match databases
-                .take_touched(Observer::Memory)
-                .filter(|_| !self.is_thorough)
-            {
+            match databases.take_touched(Observer::Memory) {
                 Some(touched) => touched.iter().for_each(|&number| count(number.into())),
                 None => (0..known.max(keyspaces.len())).for_each(count),
             }
@@ -166,7 +155,7 @@ impl UsageCounter {
             self.bytes = self.bytes + new.bytes - old.bytes;
             changes.sums.push((at as u16, old, new));
         }
-        (self.is_stale, self.is_thorough) = (false, false);
+        self.is_stale = false;
         changes
     }
 

@@ -275,7 +275,7 @@ fn draws_and_expiry_reach_both_sides() {
     );
     let (later, mut sweeps, mut cursor) = (Timestamp(NOW.0 + 2), 0, Some(0));
     while let Some(from) = cursor {
-        let (next, due) = keyspace.next_due(from, later, 100);
+        let crate::DueScan { next, due, .. } = keyspace.next_due(from, later, 100);
         if let Some(due) = due {
             keyspace.remove_due(due, keyspace.segment_end(due), later);
             sweeps += 1;
