@@ -30,7 +30,7 @@ pub struct Query {
     /// INKEYS.
     pub(crate) keys: Option<Vec<Vec<u8>>>,
     pub(crate) scorer: Scorer,
-    /// Whether scores are returned, or decide the order.
+    /// Whether the filter gives scores, and they are returned or decide the order.
     pub(crate) is_scored: bool,
     pub(crate) columns: Vec<Column>,
     /// Whether rows have all fields of their documents too.
@@ -100,7 +100,10 @@ pub(crate) fn without_at(name: &[u8]) -> &[u8] {
 
 pub(crate) fn parse_limit(args: &mut Arguments) -> Result<(usize, usize)> {
     let offset = args.integer("the offset of LIMIT", 0, RESULTS_MAX)?;
-    Ok((offset, args.integer("the count of LIMIT", 0, RESULTS_MAX)?))
+    match args.integer("the count of LIMIT", 0, RESULTS_MAX)? {
+        0 if offset > 0 => Err(invalid("the offset of LIMIT must be 0 if its count is 0")),
+        count => Ok((offset, count)),
+    }
 }
 
 impl Query {
@@ -130,12 +133,18 @@ impl Query {
             true => Output::Search(options.page(&mut columns)?),
             false => Output::Aggregate(options.pipeline(&mut columns)?, options.cursor),
         };
+        let is_ranked =
+            is_search && options.sort.is_none() && options.limit.is_none_or(|it| it.1 > 0);
+        let is_scored = match &parsed.filter {
+            // Listing an index must not cost a score for every document.
+            Clause::All => options.has_scores && parsed.knn.is_none(),
+            filter => filter.has_text() && (options.has_scores || is_ranked),
+        };
         Ok(Self {
             timeout_ms: options.timeout_ms,
             keys: options.keys.map(<[_]>::to_vec),
             scorer: options.scorer.unwrap_or(Scorer::Bm25Std),
-            is_scored: options.has_scores
-                || is_search && options.sort.is_none() && options.limit.is_none_or(|it| it.1 > 0),
+            is_scored,
             loads_all: options.loads_all,
             columns: columns.list,
             output,
@@ -148,7 +157,7 @@ impl Query {
 
     /// Whether its scores depend on documents other than the one that is scored.
     pub fn needs_statistics(&self) -> bool {
-        self.is_scored && self.scorer != Scorer::DocScore && self.filter.has_text()
+        self.is_scored && self.scorer != Scorer::DocScore
     }
 }
 

@@ -79,19 +79,25 @@ impl Statistics {
         }
     }
 
-    /// The score for one term. `count` documents have it, and this one, of `length` terms, has it `frequency` times.
-    fn term_score(&self, scorer: Scorer, count: u64, frequency: f64, length: u32) -> f64 {
+    /// The inverse document frequency of a term that `count` documents have.
+    fn idf(&self, scorer: Scorer, count: u64) -> f64 {
         let (count, all) = (count as f64, self.documents.max(count) as f64);
-        let mean_length = self.total_length.max(1) as f64 / all;
-        let plain_idf = || (1.0 + all / count).log2().floor();
+        match scorer {
+            Scorer::Bm25Std => (1.0 + (all - count + 0.5) / (count + 0.5)).ln(),
+            _ => (1.0 + all / count).log2().floor(),
+        }
+    }
+
+    /// The score for one term, which a document of `length` terms has `frequency` times.
+    fn term_score(&self, scorer: Scorer, idf: f64, frequency: f64, length: u32) -> f64 {
+        let mean_length = self.total_length.max(1) as f64 / self.documents.max(1) as f64;
         match scorer {
             Scorer::Bm25Std => {
-                let idf = (1.0 + (all - count + 0.5) / (count + 0.5)).ln();
                 idf * frequency * (K1 + 1.0)
                     / (frequency + K1 * (0.25 + 0.75 * f64::from(length) / mean_length))
             }
-            Scorer::Bm25 => plain_idf() * frequency / (frequency + K1 * (0.5 + 0.5 * mean_length)),
-            Scorer::TfIdf | Scorer::TfIdfDocNorm => plain_idf() * frequency,
+            Scorer::Bm25 => idf * frequency / (frequency + K1 * (0.5 + 0.5 * mean_length)),
+            Scorer::TfIdf | Scorer::TfIdfDocNorm => idf * frequency,
             Scorer::DisMax | Scorer::DocScore => frequency,
         }
     }
@@ -106,7 +112,10 @@ pub struct Scoring<'m, 'a> {
 impl<'a> Scoring<'_, 'a> {
     /// The scores of documents that match `clause`. Those that are left out score 0.
     pub fn scores(&mut self, clause: &'a Clause, matching: &RoaringBitmap) -> Result<Scores> {
-        let mut scores = self.of_clause(clause, matching)?;
+        let mut scores = match clause {
+            Clause::All => self.of_wildcard(matching)?,
+            _ => self.of_clause(clause, matching)?,
+        };
         let (index, budget) = (self.matcher.index, self.matcher.budget);
         for (id, score) in scores.iter_mut().filter(|_| self.scorer != Scorer::DisMax) {
             *score *= index.definition.score;
@@ -121,6 +130,19 @@ impl<'a> Scoring<'_, 'a> {
             }
         }
         Ok(scores)
+    }
+
+    /// `*` counts as a term that each document has once, with an inverse document frequency of 1.
+    fn of_wildcard(&self, matching: &RoaringBitmap) -> Result<Scores> {
+        let score = |id| {
+            self.matcher.budget.spend(1)?;
+            let length = self.matcher.index.document(id).length;
+            Ok((
+                id,
+                self.statistics.term_score(self.scorer, 1.0, 1.0, length),
+            ))
+        };
+        matching.iter().map(score).collect()
     }
 
     fn of_clause(&mut self, clause: &'a Clause, matching: &RoaringBitmap) -> Result<Scores> {
@@ -163,10 +185,11 @@ impl<'a> Scoring<'_, 'a> {
                     .frequencies
                     .get(&(term.into_owned(), is_stem))
                     .map_or(1, |it| *it);
+                let idf = self.statistics.idf(self.scorer, count);
                 for (id, value) in &mut frequencies {
                     *value = self.statistics.term_score(
                         self.scorer,
-                        count,
+                        idf,
                         *value,
                         index.document(*id).length,
                     );

@@ -125,6 +125,30 @@ fn bm25_follows_the_documented_formula() {
     );
 }
 
+/// The figure for TFIDF is from the tests of redis-py. Under BM25STD, a document of mean length scores 1.
+#[test]
+fn the_wildcard_scores_like_a_term_that_every_document_has() {
+    let mut indexes = [Index::new(define("idx SCHEMA t TEXT WEIGHT 5"))];
+    let documents = ["bar", "foo"].map(|it| (it.to_string(), hash(&[("t", it)])));
+    apply(&mut indexes[0], 0, documents);
+    for (scorer, score) in [("TFIDF", 0.2), ("BM25STD", 1.0)] {
+        let options = words(&format!("WITHSCORES SCORER {scorer}"));
+        let query = parse(&indexes[0].definition, "FT.SEARCH", "*", &options).unwrap();
+        let rows = run(&query, &indexes).unwrap().rows;
+        let scores: Vec<f64> = rows.iter().map(|it| it.rank.score).collect();
+        assert_eq!(scores, [score; 2], "{scorer}");
+    }
+}
+
+#[test]
+fn a_limit_of_no_rows_takes_no_offset() {
+    let definition = define("idx SCHEMA t TEXT");
+    for command in ["FT.SEARCH", "FT.AGGREGATE"] {
+        assert!(parse(&definition, command, "*", &words("LIMIT 0 0")).is_ok());
+        assert!(parse(&definition, command, "*", &words("LIMIT 5 0")).is_err());
+    }
+}
+
 /// The figures are from the tests of redis-py, which run against Redis.
 #[test]
 fn the_other_scorers_give_the_scores_of_redis() {
