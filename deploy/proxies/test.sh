@@ -22,7 +22,7 @@ fi
 
 home="${CARGO_TARGET_DIR:-$ROOT/target}/proxies"
 [ -x "$home/bin/pip" ] || python3 -m venv "$home" || die "python3 -m venv failed. On Debian: apt-get install python3-venv"
-"$home/bin/pip" install --quiet --disable-pip-version-check redis==6.4.0 || die "pip could not install redis-py"
+"$home/bin/pip" install --quiet --disable-pip-version-check redis==7.4.0 || die "pip could not install redis-py"
 
 # The names in it belong to nobody here, which is a warning.
 haproxy -c -q -f "$ROOT/deploy/proxies/haproxy.cfg" 2>/dev/null || die "HAProxy refuses haproxy.cfg"
