@@ -46,7 +46,8 @@ pub(crate) fn pending_join(cx: &Context, place: usize) -> Option<(RegroupEntry, 
     let shift_ms = frozen
         .wall_ahead_ms
         .saturating_sub(shard.databases.wall_ahead_ms());
-    let distance_ms = (shard.read_clock(cx.now()).0.wrapping_sub(cx.now().0) as i64)
+    let distance_ms = shard
+        .clock_ahead_ms(cx.now())
         .saturating_sub(frozen.ahead_ms);
     let is_shifted = shift_ms.abs() > SLEW_MS_MAX
         && distance_ms.abs_diff(shift_ms) <= distance_ms.unsigned_abs();

@@ -89,6 +89,11 @@ impl Shard {
         Timestamp(own).max(self.last_clock)
     }
 
+    /// How far [`Shard::read_clock`] is ahead of the steady clock.
+    pub(crate) fn clock_ahead_ms(&self, now: Timestamp) -> i64 {
+        self.read_clock(now).0.wrapping_sub(now.0) as i64
+    }
+
     /// Continues from the last stamp, after entries of another leader were applied or replayed.
     ///
     /// A late entry looks like one from a leader with a slow clock. Only a wall clock that agrees

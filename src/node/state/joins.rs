@@ -40,7 +40,7 @@ impl JoinBoard {
             let source = FrozenSource {
                 version,
                 clock: shard.applied_clock(),
-                ahead_ms: shard.read_clock(now).0.wrapping_sub(now.0) as i64,
+                ahead_ms: shard.clock_ahead_ms(now),
                 wall_ahead_ms: shard.databases.wall_ahead_ms(),
             };
             self.frozen.locked().insert(shard.id, source);

@@ -538,7 +538,7 @@ impl EvictionPool {
         let mut strides = STRIDES_PER_LAP_MIN;
         for place in 0..context.host.places() {
             let shard = context.host.shard(place);
-            let ahead_ms = shard.read_clock(context.now).0.wrapping_sub(context.now.0) as i64;
+            let ahead_ms = shard.clock_ahead_ms(context.now);
             let sampled_ahead_ms = context.host.reaches_leader(place).then_some(ahead_ms);
             let keyspaces = shard.databases.in_use();
             let (first, count) = self.key.database.map_or((0, usize::MAX), |it| (it, 1));
