@@ -313,7 +313,8 @@ impl Evictor {
         });
     }
 
-    /// The same only if the shard's semantics or replication has changed: it visits every database.
+    /// Sets the rules again if the shard's semantics or replication has changed. Doing so on every
+    /// cycle would visit all databases.
     fn refresh_access_rules(&self, shard: &mut Shard) {
         if shard.access_rules_for != Some((shard.semantics(), shard.standing.decides_alone)) {
             self.set_access_rules(shard);

@@ -39,14 +39,15 @@ pub(crate) struct Expiry {
 /// When the databases of a shard have to be scanned next, in the shard's time.
 #[derive(Default)]
 struct Schedule {
-    /// Nothing in a database expires before this, unless it changes. Those beyond the end are due.
+    /// Nothing in a database expires before this, unless it changes. A database without an entry
+    /// has not been scanned yet.
     by_database: Vec<Timestamp>,
     /// A lower bound on them.
     earliest: Timestamp,
 }
 
 impl Schedule {
-    /// Makes the databases due that may have changed.
+    /// Schedules an immediate scan of each database that may have changed.
     fn note_changes(&mut self, databases: &Databases) {
         let Some(touched) = databases.take_touched(Observer::Expiry) else {
             return *self = Self::default();
@@ -110,7 +111,7 @@ impl Expiry {
                         if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
                             return sweeps;
                         }
-                        // A change during the scan has reset the time, and must stay noted.
+                        // If the database changed during the scan, its time is 0 and must remain so.
                         let so_far = if self.hash == 0 { NEVER } else { *due };
                         let (before, from) = (sweeps.len(), (self.database as u16, self.hash));
                         let (next, earliest) = scan_keyspace(shard, from, now, &mut sweeps);
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_scanned_when_it_has_changed_or_a_key_is_due() {
+    fn a_database_is_scanned_when_it_has_changed_or_a_key_has_expired() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");
         let (mut expiry, cx) = (Expiry::default(), &mut alone.worker.cx);
@@ -213,7 +214,7 @@ mod tests {
             keyspace.set_str(b"k", b"v", Deadline::At(after(ms)), now);
             cx.active.wake(0);
         };
-        // The databases with sweeps, and when the shard is due next.
+        // Returns the databases that were swept, and the time of the shard's next scan.
         let mut cycle = |cx: &mut Context, ms| {
             expiry.begin_cycle(cx);
             let mut swept = Vec::new();
