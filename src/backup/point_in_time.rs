@@ -367,12 +367,15 @@ impl PointInTime<'_> {
     /// The search indexes that the cluster had.
     ///
     /// # Errors
-    /// When the backup is damaged.
+    /// When the backup is damaged, or a definition is in a newer format.
     pub fn indexes(&self) -> Result<Vec<StoredDefinition>, BackupError> {
         if self.only.is_some() {
             return Ok(Vec::new());
         }
-        Ok(stored_definitions(&self.topology()?.indexes).collect())
+        stored_definitions(&self.topology()?.indexes).map_err(|index| BackupError::Damaged {
+            place: "the backup".into(),
+            what: index.to_string(),
+        })
     }
 
     /// The users that the cluster had, and its cluster values of settings.

@@ -1,5 +1,5 @@
 //! The definitions of all indexes of a cluster, and their stored form: the key is `DATABASE:NAME`, and the value holds
-//! the arguments of FT.CREATE.
+//! the arguments of FT.CREATE in a [versioned format](crate::format).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringfort_commands::CommandError;
 
 use crate::arguments::{invalid, quoted, upper};
-use crate::{Definition, Result};
+use crate::{format, Definition, Result};
 
 type Stored = BTreeMap<String, Vec<u8>>;
 /// A database, and the arguments of FT.CREATE.
@@ -19,6 +19,38 @@ pub type StoredItems = Vec<(String, Option<Vec<u8>>)>;
 pub struct Catalog {
     stored: Stored,
     pub databases: BTreeMap<u16, Arc<DatabaseIndexes>>,
+    /// Sorted by their stored keys.
+    pub unreadable: Vec<UnreadableIndex>,
+}
+
+/// A stored definition that this program cannot use. It is kept, so it works again after an upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreadableIndex {
+    /// `None` if even its key is invalid.
+    pub database: Option<u16>,
+    pub name: String,
+    pub reason: String,
+}
+
+impl UnreadableIndex {
+    fn new(key: &str, reason: String) -> Self {
+        let (database, name) = split_key(key).unzip();
+        Self {
+            database,
+            name: name.unwrap_or(key).into(),
+            reason,
+        }
+    }
+}
+
+impl std::fmt::Display for UnreadableIndex {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (name, reason) = (quoted(self.name.as_bytes()), &self.reason);
+        write!(
+            f,
+            "the definition of index '{name}' cannot be read: {reason}"
+        )
+    }
 }
 
 /// The indexes of one database.
@@ -43,19 +75,43 @@ pub fn unknown_index(name: &[u8]) -> CommandError {
     ))
 }
 
-pub fn stored_definitions(stored: &Stored) -> impl Iterator<Item = StoredDefinition> + '_ {
-    stored.iter().filter_map(|(key, value)| {
-        let config = bincode::config::standard().with_limit::<{ 64 << 20 }>();
-        let (arguments, _) = bincode::decode_from_slice(value, config).ok()?;
-        Some((key.split_once(':')?.0.parse().ok()?, arguments))
-    })
+/// Decodes all stored definitions.
+///
+/// # Errors
+/// The first one that cannot be decoded.
+pub fn stored_definitions(
+    stored: &Stored,
+) -> std::result::Result<Vec<StoredDefinition>, UnreadableIndex> {
+    let each = |(key, value): (&String, &Vec<u8>)| {
+        decode(key, value).map_err(|reason| UnreadableIndex::new(key, reason))
+    };
+    stored.iter().map(each).collect()
 }
 
-/// What FT.CREATE, FT.DROPINDEX, FLUSHDB or FLUSHALL changes in the stored definitions.
+fn split_key(key: &str) -> Option<(u16, &str)> {
+    let (database, name) = key.split_once(':')?;
+    Some((database.parse().ok()?, name))
+}
+
+fn decode(key: &str, value: &[u8]) -> std::result::Result<StoredDefinition, String> {
+    let (database, _) = split_key(key).ok_or("it names no database")?;
+    let config = bincode::config::standard().with_limit::<{ 64 << 20 }>();
+    let (arguments, _) = bincode::decode_from_slice(format::body(value)?, config)
+        .map_err(|_| "its encoding is invalid")?;
+    Ok((database, arguments))
+}
+
+/// What FT.CREATE, FT.DROPINDEX, FLUSHDB or FLUSHALL changes in the stored definitions, in a cluster at the
+/// version `semantics`.
 ///
 /// # Errors
 /// The command is invalid, or the index exists or is missing.
-pub fn change_catalog(stored: &Stored, database: u16, command: &[Vec<u8>]) -> Result<StoredItems> {
+pub fn change_catalog(
+    stored: &Stored,
+    semantics: u16,
+    database: u16,
+    command: &[Vec<u8>],
+) -> Result<StoredItems> {
     let prefix = format!("{database}:");
     let removals = |prefix: &str| {
         let keys = stored.keys().filter(|key| key.starts_with(prefix));
@@ -68,8 +124,9 @@ pub fn change_catalog(stored: &Stored, database: u16, command: &[Vec<u8>]) -> Re
             if stored.contains_key(&key) {
                 return Err(CommandError::new("Index already exists"));
             }
-            let value = bincode::encode_to_vec(arguments, bincode::config::standard());
-            Ok(vec![(key, Some(value.map_err(invalid)?))])
+            let body = bincode::encode_to_vec(arguments, bincode::config::standard());
+            let value = [format::header(semantics), &body.map_err(invalid)?].concat();
+            Ok(vec![(key, Some(value))])
         }
         ("FT.DROPINDEX", [name, ..]) => {
             let key = std::str::from_utf8(name).map(|name| prefix + name).ok();
@@ -89,16 +146,12 @@ impl Catalog {
             return self.clone();
         }
         let mut lists: BTreeMap<u16, Vec<Arc<Definition>>> = BTreeMap::new();
-        for (database, arguments) in stored_definitions(stored) {
-            let name = arguments.first().map_or(&[][..], |it| it);
-            let key = format!("{database}:{}", String::from_utf8_lossy(name));
-            let known = self
-                .find(database, name)
-                .filter(|_| self.stored.get(&key) == stored.get(&key));
-            let definition = known
-                .cloned()
-                .or_else(|| Definition::parse(&arguments).ok().map(Arc::new));
-            lists.entry(database).or_default().extend(definition);
+        let mut unreadable = Vec::new();
+        for (key, value) in stored {
+            match self.definition_in(key, value) {
+                Ok((database, definition)) => lists.entry(database).or_default().push(definition),
+                Err(reason) => unreadable.push(UnreadableIndex::new(key, reason)),
+            }
         }
         let databases = lists.into_iter().map(|(database, definitions)| {
             let ids = |list: &[Arc<Definition>]| list.iter().map(|it| it.id).collect::<Vec<_>>();
@@ -116,7 +169,27 @@ impl Catalog {
         Arc::new(Self {
             stored: stored.clone(),
             databases: databases.collect(),
+            unreadable,
         })
+    }
+
+    /// The definition in a stored item. It is not parsed again if this catalog has it.
+    fn definition_in(
+        &self,
+        key: &str,
+        value: &Vec<u8>,
+    ) -> std::result::Result<(u16, Arc<Definition>), String> {
+        let (database, arguments) = decode(key, value)?;
+        let known = arguments.first().and_then(|name| self.find(database, name));
+        let definition = match known.filter(|_| self.stored.get(key) == Some(value)) {
+            Some(known) => known.clone(),
+            None => Arc::new(Definition::parse(&arguments).map_err(|it| it.text().to_string())?),
+        };
+        Ok((database, definition))
+    }
+
+    pub fn unreadable_in(&self, database: u16) -> impl Iterator<Item = &UnreadableIndex> {
+        (self.unreadable.iter()).filter(move |it| it.database == Some(database))
     }
 
     pub fn find(&self, database: u16, name: &[u8]) -> Option<&Arc<Definition>> {
@@ -170,5 +243,56 @@ impl DatabaseIndexes {
             .filter_map(|it| self.by_prefix.get(it))
             .flatten()
             .copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `FT.CREATE idx SCHEMA a TAG`, as release 5137c27e stores it.
+    const RELEASED: &[u8] = b"\x04\x03idx\x06SCHEMA\x01a\x03TAG";
+
+    fn change(stored: &Stored, semantics: u16, line: &str) -> StoredItems {
+        let command: Vec<Vec<u8>> = line.split(' ').map(Vec::from).collect();
+        change_catalog(stored, semantics, 0, &command).unwrap()
+    }
+
+    fn catalog_of(value: &[u8]) -> (Stored, Arc<Catalog>) {
+        let stored = Stored::from([("0:idx".into(), value.into())]);
+        let catalog = Arc::<Catalog>::default().updated(&stored);
+        (stored, catalog)
+    }
+
+    #[test]
+    fn a_definition_has_a_header_once_all_nodes_read_it_and_is_the_same_index_either_way() {
+        let create = |semantics| {
+            let items = change(&Stored::new(), semantics, "FT.CREATE idx SCHEMA a TAG");
+            items[0].1.clone().unwrap()
+        };
+        assert_eq!(create(9), RELEASED);
+        assert_eq!(create(10), [b"\xff\x01", RELEASED].concat());
+        let [old, new] = [9, 10].map(|it| catalog_of(&create(it)).1.find(0, b"idx").unwrap().id);
+        assert_eq!(old, new);
+    }
+
+    /// Regression: such an index vanished from its node and from restores, without a message.
+    #[test]
+    fn a_definition_that_cannot_be_read_is_reported_and_can_be_dropped() {
+        let newer = [b"\xff\x02", RELEASED].concat();
+        let cases: [(&[u8], &str); 3] = [
+            (&newer, "it has format version 2"),
+            (&RELEASED[..9], "its encoding is invalid"),
+            (b"\x04\x03idx\x06SCHEMA\x01a\x03NEW", "NEW"),
+        ];
+        for (value, reason) in cases {
+            let (stored, catalog) = catalog_of(value);
+            assert!(catalog.find(0, b"idx").is_none());
+            let text = catalog.unreadable_in(0).next().unwrap().to_string();
+            assert!(text.contains("'idx'") && text.contains(reason), "{text}");
+            let dropped = change(&stored, 10, "FT.DROPINDEX idx");
+            assert_eq!(dropped, [("0:idx".into(), None)]);
+        }
+        assert!(stored_definitions(&catalog_of(&newer).0).is_err());
     }
 }

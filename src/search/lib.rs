@@ -15,6 +15,7 @@ mod cursors;
 mod definition;
 mod document;
 mod expression;
+pub mod format;
 mod index;
 mod info;
 mod matching;
@@ -31,7 +32,7 @@ mod text;
 pub use budget::{Budget, TIMED_OUT};
 pub use catalog::{
     change_catalog, stored_definitions, unknown_index, Catalog, DatabaseIndexes, StoredDefinition,
-    StoredItems, NO_INDEX_TO_DROP,
+    StoredItems, UnreadableIndex, NO_INDEX_TO_DROP,
 };
 pub use cursors::{CursorOwner, Cursors};
 pub use definition::Definition;

@@ -18,7 +18,7 @@ use ringfort_search::{change_catalog, Catalog, Cursors, Definition, Summary};
 
 use crate::api::{shown, IndexView};
 use crate::context::{Context, Dispatcher};
-use crate::membership::topology::TopologyCell;
+use crate::membership::topology::{semantics_of, TopologyCell};
 use crate::membership::versioned::Versioned;
 use crate::os::lock::Lock;
 use crate::os::pool::{Job, ThreadPool};
@@ -84,7 +84,18 @@ impl NodeSearch {
 
     /// The definitions in the newest topology.
     pub fn catalog(&self, topology: &TopologyCell) -> Arc<Catalog> {
-        let derive = |old: &Arc<Arc<Catalog>>| Arc::new(old.updated(&topology.current().indexes));
+        let derive = |old: &Arc<Arc<Catalog>>| {
+            let new = old.updated(&topology.current().indexes);
+            for it in (new.unreadable.iter()).filter(|it| !old.unreadable.contains(it)) {
+                tracing::error!(
+                    index = shown(it.name.as_bytes()),
+                    database = it.database,
+                    reason = ?it.reason,
+                    "cannot read an index definition; its searches fail until this node is upgraded or the index is dropped"
+                );
+            }
+            Arc::new(new)
+        };
         Arc::clone(&self.catalog.derived(topology.epoch().0, derive))
     }
 
@@ -322,7 +333,7 @@ pub fn change_definitions(topology: &Topology, args: &OwnedArgs) -> (Option<Meta
         .and_then(|it| u16::try_from(it).ok());
     match database
         .ok_or(CommandError::Syntax)
-        .and_then(|it| change_catalog(&topology.indexes, it, &command))
+        .and_then(|it| change_catalog(&topology.indexes, semantics_of(topology), it, &command))
     {
         Ok(items) => {
             let changes = !items.is_empty();

@@ -10,7 +10,9 @@ use ringfort_commands::acl::User;
 use ringfort_commands::{registry, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
-use ringfort_search::{Budget, Definition, Index, KeyFilter, Part, Query, Statistics, Summary};
+use ringfort_search::{
+    format, Budget, Definition, Index, KeyFilter, Part, Query, Statistics, Summary,
+};
 
 const ENCODING: Configuration<LittleEndian, Varint, Limit<{ 2 << 30 }>> = standard().with_limit();
 
@@ -50,7 +52,7 @@ pub enum Outcome {
     Encoded(Vec<u8>),
 }
 
-/// A [`Request`] between nodes.
+/// A [`Request`] between nodes. Its [format version](format) is also that of the [`Outcome`] that answers it.
 #[derive(Encode, Decode)]
 pub(super) struct WireRequest {
     pub slots: SlotSet,
@@ -62,7 +64,7 @@ pub(super) struct WireRequest {
 }
 
 impl WireRequest {
-    pub fn encode(request: &Request, slots: SlotSet) -> Vec<u8> {
+    pub fn encode(request: &Request, slots: SlotSet, semantics: u16) -> Vec<u8> {
         let wire = Self {
             slots,
             index: (request.definition.name.clone(), request.definition.id),
@@ -75,11 +77,16 @@ impl WireRequest {
             rights: request.rights.clone(),
             timeout: request.deadline.saturating_duration_since(Instant::now()),
         };
-        bincode::encode_to_vec(wire, ENCODING).expect("encoding into memory cannot fail")
+        let mut bytes = format::header(semantics).to_vec();
+        bincode::encode_into_std_write(wire, &mut bytes, ENCODING)
+            .expect("encoding into memory cannot fail");
+        bytes
     }
 
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        Some(bincode::decode_from_slice(bytes, ENCODING).ok()?.0)
+    /// Fails with the reason.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let decoded = bincode::decode_from_slice(format::body(bytes)?, ENCODING);
+        Ok(decoded.map_err(|_| "its encoding is invalid")?.0)
     }
 }
 

@@ -74,7 +74,8 @@ pub fn ask_leader(
     slots: SlotSet,
     done: Done,
 ) {
-    let args = OwnedArgs::new([SEARCH_PART.as_bytes(), &WireRequest::encode(request, slots)]);
+    let wire = WireRequest::encode(request, slots, host.cx().shared.topology.semantics());
+    let args = OwnedArgs::new([SEARCH_PART.as_bytes(), &wire]);
     let target = host.cx_mut().io.call_back(Box::new(move |reply| {
         done(Outcome::Encoded(reply.to_vec()))
     }));
@@ -121,10 +122,12 @@ pub(crate) fn answer<H: SearchHost>(
     group: u16,
     target: ReplyTo,
 ) {
-    let Some(wire) = WireRequest::decode(invocation.args.at(1)) else {
-        return host
-            .cx_mut()
-            .complete_error(target, "ERR invalid search request from another node");
+    let wire = match WireRequest::decode(invocation.args.at(1)) {
+        Ok(wire) => wire,
+        Err(reason) => {
+            let text = format!("ERR invalid search request from another node: {reason}");
+            return host.cx_mut().complete_error(target, &text);
+        }
     };
     reached("searches at the leader", 1);
     let (search, cx) = host.search_parts();

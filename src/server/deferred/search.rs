@@ -11,7 +11,7 @@ use ringfort_node::{registry, steady_clock, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
     unknown_index, write_info, Budget, CursorOwner, Definition, Query, Result, Statistics, Summary,
-    Table, NO_INDEX_TO_DROP,
+    Table, UnreadableIndex, NO_INDEX_TO_DROP,
 };
 
 use super::functions::{submit, sync_with_leader};
@@ -121,10 +121,22 @@ impl Search<'_> {
             return Ok(definition);
         }
         let is_current = sync_with_leader(shared).await;
+        if let Some(index) = self.unreadable() {
+            let advice = "upgrade this node, or drop the index and create it again";
+            return Err(CommandError::new(format!("ERR {index}; {advice}")));
+        }
         find().ok_or_else(|| match is_current {
             true => unknown_index(name),
             false => CommandError::new("CLUSTERDOWN this node does not know the index, and cannot reach the cluster leader"),
         })
+    }
+
+    /// The index that the first argument names, if this node cannot read its definition.
+    fn unreadable(&self) -> Option<UnreadableIndex> {
+        let (shared, name) = (&self.local.shared, self.args.as_args().at(1));
+        let catalog = shared.search.catalog(&shared.topology);
+        let mut indexes = catalog.unreadable_in(self.database);
+        indexes.find(|it| it.name.as_bytes() == name).cloned()
     }
 
     /// Whether the user may read all keys that an index can have, and with `writes` also write them.
@@ -170,10 +182,10 @@ impl Search<'_> {
             .databases
             .get(&self.database)
             .map_or(&[][..], |it| &it.definitions);
-        reply.set(definitions.len());
-        definitions
-            .iter()
-            .for_each(|it| reply.bulk(it.name.as_bytes()));
+        let unreadable = catalog.unreadable_in(self.database).map(|it| &it.name);
+        let names = Vec::from_iter(definitions.iter().map(|it| &it.name).chain(unreadable));
+        reply.set(names.len());
+        names.iter().for_each(|it| reply.bulk(it.as_bytes()));
     }
 
     fn request(
@@ -313,6 +325,10 @@ impl Search<'_> {
             [option] if option.eq_ignore_ascii_case(b"DD") => true,
             _ => return Err(CommandError::Syntax),
         };
+        // Its prefixes are unknown, so it takes a user without restrictions, and DD cannot find its keys.
+        if self.unreadable().is_some() && !deletes && !self.session.is_limited {
+            return Ok(change_indexes(&self.local.shared, self.database, self.args).await);
+        }
         let definition =
             self.definition()
                 .await
