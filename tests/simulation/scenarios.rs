@@ -12,6 +12,7 @@ mod json;
 mod leader_placement;
 mod one_shard;
 mod script_cache;
+mod scripts_in_multi;
 mod self_healing;
 mod shared_groups;
 mod sick_nodes;

@@ -2,6 +2,7 @@
 //! carries the plan out. docs/architecture.md lists the plans, and docs/benchmarks.md what each
 //! fast path saves.
 
+use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Merge, Spread};
 
 use crate::context::LocalRead;
@@ -223,7 +224,13 @@ pub(crate) fn plan_by_keys(
         _ if has_many_keys(invocation) => return Plan::Atomic,
         _ => {}
     }
-    match (target_shards(cx, invocation), spread) {
+    let mut shards = target_shards(cx, invocation);
+    if matches!(shards, TargetShards::None)
+        && holds_scripts(invocation.command.command, &invocation.args)
+    {
+        shards = shards.for_script(cx);
+    }
+    match (shards, spread) {
         (TargetShards::None, _) => Plan::NoKeys,
         (TargetShards::One(_), _) if may_read_more(invocation.command, &invocation.args) => {
             Plan::Atomic

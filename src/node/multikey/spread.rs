@@ -26,6 +26,16 @@ pub enum TargetShards {
     Several,
 }
 
+impl TargetShards {
+    /// Where a script with these declared keys runs. A sole group has every key that it may use.
+    pub(crate) fn for_script(self, cx: &Context) -> Self {
+        match (self, cx.reader.fine_map.sole()) {
+            (Self::None, Some(sole)) => Self::One(sole.0),
+            _ => self,
+        }
+    }
+}
+
 /// A key's shard and argument index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyPlace {

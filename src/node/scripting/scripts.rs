@@ -66,15 +66,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         return gather::run(host, call);
     }
     cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
-    let shards = match shards {
-        // A single shard has every key that the script may use.
-        TargetShards::None => cx
-            .reader
-            .fine_map
-            .sole()
-            .map_or(shards, |it| TargetShards::One(it.0)),
-        shards => shards,
-    };
+    let shards = shards.for_script(cx);
     if !matches!(shards, TargetShards::None) && pipeline::is_kept(cx, session) {
         let predictor = &host.transactions().predictor;
         let facts = ScriptFacts {
