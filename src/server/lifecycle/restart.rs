@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::heal::restart::{groups_that_delay_a_stop, groups_to_refill};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, Monotonic, NodeId, ObservedClock};
+use ringfort_cluster::{Monotonic, NodeId, ObservedClock, Slot, SLOTS};
 use ringfort_node::api::{
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, Role, ShardView,
 };
@@ -133,17 +133,21 @@ async fn view_of_leader(shared: &Shared) -> Option<Vec<ShardView>> {
 /// is the meta leader's view, if there is one.
 fn groups_behind(shared: &Shared, shards: Option<&[ShardView]>) -> (usize, bool) {
     let (me, lost) = (shared.node_id(), shared.topology.doubts().lost);
-    let mut behind = groups_to_refill(&shared.topology.current(), me, &lost);
+    let topology = shared.topology.current();
+    let mut behind = groups_to_refill(&topology, me, &lost);
     let mut led = BTreeSet::from_iter(shards.map(|_| META_GROUP));
     let me = me.to_string();
     let is_behind = |it: &ReplicaView| {
         let lags = matches!(it.state, ReplicaState::Behind | ReplicaState::Down);
         it.node == me && it.role == Role::Voter && lags
     };
-    for shard in shards.unwrap_or_default() {
-        let id = GroupId(shard.shard as u16);
-        behind.extend(shard.replicas.iter().any(is_behind).then_some(id));
-        led.extend(shard.leader.is_some().then_some(id));
+    // By slot: leaders of older releases do not name groups, and this node's topology may be older than the view.
+    if let Some(map) = topology.group_map() {
+        for shard in shards.unwrap_or_default() {
+            let group = map.group_of(Slot(shard.slots.0.min(SLOTS - 1)));
+            behind.extend(shard.replicas.iter().any(is_behind).then_some(group));
+            led.extend(shard.leader.is_some().then_some(group));
+        }
     }
     (behind.len(), !behind.is_disjoint(&led))
 }

@@ -310,3 +310,38 @@ fn a_full_cache_regains_its_third_replica() {
         cluster.verify();
     });
 }
+
+/// Regression: the node looked for the leaders of its groups under the numbers of their shards, found none, and reported
+/// after 15 seconds that it had caught up.
+#[test]
+fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
+    simulated(|| {
+        let flags = [
+            SHARED,
+            ("--durability", "none"),
+            ("--shards", "2"),
+            ("--auto-split", "no"),
+        ];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.has_all_votes(2));
+        fill(&mut cluster.connect(0), 1000);
+        let restart = || {
+            cluster.kill(2);
+            cluster.start_node_with(2, &flags);
+        };
+        let has_caught_up = || with(|it| it.nodes[2].has_caught_up());
+        restart();
+        until("the group has an id that no shard has", || {
+            let ids = shards(&cluster).into_iter().map(|it| it["group"].as_u64());
+            has_caught_up() && groups(&cluster) == 1 && ids.min().flatten() >= Some(2)
+        });
+        let slow = ["CONFIG", "SET", "move-bytes-per-sec", "16kb"];
+        (0..2).for_each(|at| assert_eq!(cluster.ask(at, &slow), "+OK"));
+        restart();
+        sleep(30 * SECOND);
+        assert!(!cluster.has_all_votes(2), "the copy was too fast");
+        assert!(!has_caught_up());
+        until("it has caught up", has_caught_up);
+        until("the cluster is whole", || cluster.has_all_votes(2));
+    });
+}
