@@ -29,6 +29,8 @@ pub const REPLAY: &str = "RF.REPLAY";
 
 /// The first semantics version with RF.NAMES.
 pub const NAMES_SINCE: u16 = 9;
+/// The first semantics version at which RF.COPIES takes `SYNC`, and followers sync on request.
+pub const SYNC_SINCE: u16 = 10;
 
 /// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
@@ -49,7 +51,7 @@ pub static COMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary:
             "Returns the number of replicas that have everything the shard leader has applied.",
-        arity: Arity::Exact(4),
+        arity: Arity::AtLeast(4),
         flags: Flags::READONLY.and(Flags::INTERNAL),
         run: Run::Group,
         ..Command::BASE

@@ -36,7 +36,7 @@ pub struct SimNode {
     /// How its last process has ended, in a scenario.
     pub exit: Option<Exit>,
     pub paused_until: Micros,
-    disk_state: Arc<DiskState>,
+    pub disk_state: Arc<DiskState>,
     /// A bit on its disk has flipped, and no process has started since.
     pub is_damaged: bool,
     /// Its node was removed or has refused to start, and it waits for an empty disk.

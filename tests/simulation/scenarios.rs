@@ -18,3 +18,4 @@ mod shared_groups;
 mod sick_nodes;
 mod split_clients;
 mod support;
+mod synced_writes;

@@ -66,6 +66,20 @@ impl Replica {
         }
     }
 
+    /// The term of an entry, unless the log no longer has it, or the replica is its group's only member.
+    #[must_use]
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        let term = self.raw.raft.raft_log.term(index.get()).ok();
+        term.filter(|it| *it > 0 && self.solo.is_none()).map(Term)
+    }
+
+    /// Whether a committed entry, and so each one before it, is [persisted](Self::persisted) here.
+    #[must_use]
+    pub fn has_persisted(&self, index: Index, term: Term) -> bool {
+        index <= self.applied
+            || index.get() <= self.raw.raft.raft_log.persisted && self.term_at(index) == Some(term)
+    }
+
     /// The term and the index of the last entry of its log, written or not.
     #[must_use]
     pub fn last_entry(&self) -> (Term, Index) {

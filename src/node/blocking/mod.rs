@@ -8,6 +8,7 @@
 //! `client` is the connection's side, and `multi_shard` handles keys in several shards.
 
 mod client;
+pub(crate) mod log_syncs;
 mod multi_shard;
 mod reservations;
 mod revoked;
@@ -24,6 +25,7 @@ use ringfort_cluster::GroupMap;
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::{for_each_key, KeyFlags, Spread};
+use ringfort_durability::DiskWorker;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
 
@@ -44,6 +46,7 @@ use waiters::{WaitAction, Waiters};
 pub trait BlockingHost: ForwardHost + MultiKeyHost {
     fn blocking(&mut self) -> (&mut Blocking, &mut Context);
     fn users(&self) -> Arc<Users>;
+    fn disk_worker(&self) -> &DiskWorker;
     /// Adds a command to the turn of a shard led here, once no transaction locks its keys.
     fn run_on_leader(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
 }
@@ -67,6 +70,7 @@ pub struct Blocking {
     multi_shard: MultiShardWaits,
     /// Empty databases, on which a command runs once to validate its arguments.
     scratch: Option<Databases>,
+    syncs: log_syncs::LogSyncs,
 }
 
 impl Blocking {
@@ -76,6 +80,7 @@ impl Blocking {
             clients: HashMap::new(),
             multi_shard: MultiShardWaits::new(worker, map),
             scratch: None,
+            syncs: Default::default(),
         }
     }
 

@@ -1,13 +1,15 @@
 //! RF.COPIES, the basis of WAIT and WAITAOF: how many replicas have what a shard's leader has
 //! applied, and whether the leader has synced it. Any node may ask; the leader answers from Raft's
-//! replication progress.
+//! replication progress, or with `SYNC` from what the replicas have synced (`log_syncs`).
 
 use ringfort_cluster::Index;
+use ringfort_commands::internal::SYNC_SINCE;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::context::{Context, Dispatcher};
+use super::{log_syncs, BlockingHost};
+use crate::context::Dispatcher;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
@@ -19,17 +21,23 @@ pub struct ReplicationStatus {
     /// The node that answered, and its last WAL record then. Later queries check if that is synced.
     pub leader: i64,
     pub record: u64,
-    /// Replicas that have the entry, not counting the leader.
+    /// Replicas that have the entry, on disk if the query says `SYNC`, not counting the leader.
     pub replicas: u64,
     /// The leader has it on disk.
     pub is_synced: bool,
 }
 
 impl ReplicationStatus {
-    fn args(&self) -> OwnedArgs {
+    fn args(&self, syncs: bool) -> OwnedArgs {
         let numbers = [self.index as i64, self.leader, self.record as i64];
         let words = numbers.map(|number| number.to_string());
-        OwnedArgs::new(std::iter::once("RF.COPIES").chain(words.iter().map(String::as_str)))
+        let words = words.iter().map(String::as_str);
+        OwnedArgs::new(
+            ["RF.COPIES"]
+                .into_iter()
+                .chain(words)
+                .chain(syncs.then_some("SYNC")),
+        )
     }
 
     fn write(&self, reply: &mut Reply) {
@@ -57,23 +65,26 @@ impl ReplicationStatus {
 
 /// Queries the leader of a shard. `previous` is its last answer, or the default for a first query.
 /// `results` gets `None` if the query fails, for example because the shard has no leader.
+/// With `syncs`, only replicas that have the entry on disk count.
 pub fn query(
     worker: &mut impl Dispatcher,
     shard: u16,
     previous: ReplicationStatus,
+    syncs: bool,
     results: UnboundedSender<(u16, Option<ReplicationStatus>)>,
 ) {
     let target = worker.cx_mut().io.call_back(Box::new(move |reply| {
         // The client may have disconnected.
         let _ = results.send((shard, ReplicationStatus::read(reply)));
     }));
-    let args = previous.args();
+    let args = previous.args(syncs && worker.cx().shared.topology.semantics() >= SYNC_SINCE);
     worker.send(&Invocation::internal(args.as_args(), 0), shard, target);
     worker.cx_mut().flush_wanted = true;
 }
 
 /// Answers a [`query`] for the shard at `place`, which this node leads.
-pub(crate) fn answer(cx: &mut Context, args: &Args, place: usize, target: ReplyTo) {
+pub(crate) fn answer(host: &mut impl BlockingHost, args: &Args, place: usize, target: ReplyTo) {
+    let cx = host.cx();
     let number = |at: usize| args.get(at).and_then(parse_i64).unwrap_or(0);
     let (me, wal, shard) = (cx.shared.node_id().0 as i64, &cx.log.wal, &cx.shards[place]);
     let index = match number(1) {
@@ -88,16 +99,22 @@ pub(crate) fn answer(cx: &mut Context, args: &Args, place: usize, target: ReplyT
     let others = shard.standing.nodes.iter().map(|(id, _)| *id);
     let others = others.filter(|id| *id != shard.replica.id());
     let progress = others.filter_map(|id| shard.replica.matched(id));
-    let status = ReplicationStatus {
+    let mut status = ReplicationStatus {
         index,
         leader: me,
         record,
         replicas: progress.filter(|it| it.index >= Index(index)).count() as u64,
         is_synced: wal.as_ref().is_some_and(|wal| wal.synced().0 >= record),
     };
+    if args.get(4) == Some(b"SYNC") {
+        status.replicas = log_syncs::synced_followers(host, place, Index(index));
+        if !status.is_synced {
+            log_syncs::start_sync(host);
+        }
+    }
     let mut out = Vec::new();
     status.write(&mut Reply::new(&mut out, target.proto));
-    cx.io.complete(target, &out);
+    host.cx_mut().io.complete(target, &out);
 }
 
 #[cfg(test)]

@@ -348,11 +348,14 @@ impl PeerOutbox {
 
     /// Adds a message about eviction. It is dropped if there is no link.
     pub fn push_eviction(&mut self, node: NodeId, message: &[u8]) {
+        self.push_lossy(node, message, put_eviction);
+    }
+
+    /// Adds the record that `put` makes of `message`. It is dropped if there is no link.
+    pub fn push_lossy(&mut self, node: NodeId, message: &[u8], put: fn(&mut Vec<u8>, &[u8])) {
         let (to, bytes) = (self.check_link(node), RECORD_HEAD_BYTES + message.len());
         if to.has_link && bytes <= RECORD_BYTES_MAX {
-            to.frames.add(FrameKind::Commands, bytes, |frame| {
-                put_eviction(frame, message)
-            });
+            (to.frames).add(FrameKind::Commands, bytes, |frame| put(frame, message));
         }
     }
 

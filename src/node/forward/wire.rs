@@ -16,6 +16,7 @@
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
 //! condition 19 u8 | length u32 | a `ConditionReport` in bincode, from semantics version 9 on
+//! sync      20 u8 | length u32 | a `SyncMessage` in bincode, from semantics version 10 on
 //! ```
 //!
 //! Numbers are little-endian. `eviction` and `denial` and records 7 and 8 exist from semantics
@@ -62,6 +63,7 @@ const EVICTION: u8 = 16;
 const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
 const CONDITION: u8 = 19;
+const SYNC: u8 = 20;
 const UNTOUCHED: u8 = 1;
 /// The effects of a script take several arguments for each of its keys.
 const ARGS_MAX: usize = 32 << 20;
@@ -120,6 +122,7 @@ pub enum ForwardRecord<'a> {
     Eviction(&'a [u8]),
     Denial(&'a [u8]),
     Condition(&'a [u8]),
+    Sync(&'a [u8]),
 }
 
 #[derive(Debug, PartialEq)]
@@ -290,6 +293,11 @@ pub fn put_condition(out: &mut Vec<u8>, report: &[u8]) {
     put_sized(out, report);
 }
 
+pub fn put_sync(out: &mut Vec<u8>, message: &[u8]) {
+    out.push(SYNC);
+    put_sized(out, message);
+}
+
 /// Starts a frame of notifications.
 pub fn put_notifications(out: &mut Vec<u8>) {
     out.push(NOTIFICATIONS);
@@ -352,6 +360,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         },
         EVICTION => ForwardRecord::Eviction(take_sized(bytes)?),
         CONDITION => ForwardRecord::Condition(take_sized(bytes)?),
+        SYNC => ForwardRecord::Sync(take_sized(bytes)?),
         DENIAL => {
             let start = *bytes;
             take_array::<25>(bytes)?;

@@ -47,7 +47,7 @@ const MEMORY_PART: u64 = 4;
 pub struct WorkerSnapshots {
     pub(super) disk: SharedDisk,
     pub(super) dir: PathBuf,
-    pub(super) disk_worker: DiskWorker,
+    pub(crate) disk_worker: DiskWorker,
     /// Snapshots are kept on disk for a restart, and are not only for other nodes.
     pub(super) is_durable: bool,
     /// Transfers to followers that the server has not started yet.

@@ -315,7 +315,7 @@ impl Worker {
             }
             None if matches!(command.run, Run::Group) => {
                 let place = self.cx.place(shard);
-                blocking::wait_replicas::answer(&mut self.cx, args, place, target);
+                blocking::wait_replicas::answer(self, args, place, target);
             }
             None if command.name == "RF.DELEGATE" => contention::accept(self, invocation, target),
             None => self.join_when_free(invocation, shard, target),

@@ -118,6 +118,9 @@ fn on_record(
                 conditions::receive(first.raft_parts(), node, &report)
             });
         }
+        ForwardRecord::Sync(bytes) => {
+            blocking::log_syncs::receive(worker, node, codec::decode(bytes).ok()?);
+        }
         ForwardRecord::Eviction(message) => {
             if !eviction::driver::receive(worker, node, message) {
                 tracing::warn!(%node, "invalid eviction message from peer; ignoring it");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringfort_commands::acl::Users;
 use ringfort_commands::Host;
+use ringfort_durability::DiskWorker;
 
 use super::Worker;
 use crate::blocking::{self, Blocking, BlockingHost};
@@ -52,6 +53,10 @@ impl BlockingHost for Worker {
 
     fn users(&self) -> Arc<Users> {
         self.host.users()
+    }
+
+    fn disk_worker(&self) -> &DiskWorker {
+        &self.snapshots.disk_worker
     }
 
     fn run_on_leader(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {

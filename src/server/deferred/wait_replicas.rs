@@ -45,7 +45,7 @@ pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknow
                 .map(|shard| (shard, ReplicationStatus::default()))
                 .collect();
         }
-        ask_all(local, &mut known, deadline).await;
+        ask_all(local, &mut known, asked.synced.is_some(), deadline).await;
         let unblocked = client.was_unblocked();
         if unblocked == Some(true) {
             break UNBLOCKED.to_vec();
@@ -90,12 +90,12 @@ fn shards(map: &GroupMap, wrote: u64) -> Vec<u16> {
         .collect()
 }
 
-async fn ask_all(local: &Local, known: &mut Known, deadline: Option<Instant>) {
+async fn ask_all(local: &Local, known: &mut Known, syncs: bool, deadline: Option<Instant>) {
     let (sender, mut results) = unbounded_channel();
     {
         let mut worker = local.worker.lock();
         for (shard, status) in known.iter() {
-            query(&mut *worker, *shard, *status, sender.clone());
+            query(&mut *worker, *shard, *status, syncs, sender.clone());
         }
     }
     drop(sender);

@@ -1,0 +1,154 @@
+//! Syncs logs when WAITAOF asks for it, and tells a leader what its followers have on disk. Raft
+//! only reports what they have written, which under `everysec` may still be in the page cache.
+//!
+//! Messages may be lost. WAITAOF polls the leader, which then asks again.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{codec, GroupId, Index, Monotonic, NodeId, ReplicaId, Term};
+
+use super::BlockingHost;
+use crate::forward::wire::put_sync;
+
+/// A request without an answer is repeated after this time.
+const REPEAT_US: u64 = 50_000;
+/// A follower that has not been asked for this long is forgotten.
+const FORGET_US: u64 = 60_000_000;
+
+/// A committed entry of one replica. Replica ids are never reused, so it means the same after any
+/// change of leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ReplicaEntry {
+    group: GroupId,
+    replica: ReplicaId,
+    index: Index,
+    term: Term,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub enum SyncMessage {
+    /// From a leader: sync your log through this entry.
+    Request(ReplicaEntry),
+    /// The answer, which a replica without a disk or without the entry never sends.
+    Synced(ReplicaEntry),
+}
+
+/// What a leader knows of one follower.
+#[derive(Default)]
+struct Follower {
+    synced: Index,
+    asked: Index,
+    asked_at: Monotonic,
+}
+
+/// One worker's part, as a leader and as a follower.
+#[derive(Default)]
+pub struct LogSyncs {
+    followers: BTreeMap<(GroupId, ReplicaId), Follower>,
+    /// A sync is running. All requests that arrive meanwhile share the next one.
+    is_running: bool,
+    /// The answers to send after the next sync, by leader and group.
+    answers: BTreeMap<(NodeId, GroupId), ReplicaEntry>,
+}
+
+/// Counts the followers of the group at `place` that have synced the committed entry at `index`.
+/// The others are asked to.
+pub(super) fn synced_followers(host: &mut impl BlockingHost, place: usize, index: Index) -> u64 {
+    let (blocking, cx) = host.blocking();
+    let (replica, now) = (&cx.shards[place].replica, cx.monotonic());
+    let (group, followers) = (replica.shard(), &mut blocking.syncs.followers);
+    let (mut count, mut requests) = (0, Vec::new());
+    for &(id, node) in &cx.shards[place].standing.nodes {
+        let matched = replica.matched(id).filter(|_| id != replica.id());
+        let Some(written) = matched.map(|it| it.index.min(replica.committed())) else {
+            continue;
+        };
+        if !followers.contains_key(&(group, id)) {
+            followers.retain(|_, it| now.since_us(it.asked_at) < FORGET_US);
+        }
+        let follower = followers.entry((group, id)).or_insert_with(|| Follower {
+            asked_at: now,
+            ..Follower::default()
+        });
+        let is_asked = follower.asked >= index && now.since_us(follower.asked_at) < REPEAT_US;
+        if follower.synced >= index {
+            count += 1;
+        } else if let Some(term) =
+            (replica.term_at(written)).filter(|_| written >= index && !is_asked)
+        {
+            (follower.asked, follower.asked_at) = (written, now);
+            let entry = ReplicaEntry {
+                group,
+                replica: id,
+                index: written,
+                term,
+            };
+            requests.push((node, SyncMessage::Request(entry)));
+        }
+    }
+    for (node, request) in requests {
+        send(host, node, request);
+    }
+    count
+}
+
+/// Handles a message of another node, on any worker.
+pub(crate) fn receive<H: BlockingHost>(host: &mut H, from: NodeId, message: SyncMessage) {
+    let (SyncMessage::Request(entry) | SyncMessage::Synced(entry)) = message;
+    let Some(worker) = host.cx().worker_of_group(entry.group) else {
+        return;
+    };
+    host.task(worker, move |there| match message {
+        SyncMessage::Request(_) => on_request(there, from, entry),
+        SyncMessage::Synced(_) => {
+            let followers = &mut there.blocking().0.syncs.followers;
+            if let Some(follower) = followers.get_mut(&(entry.group, entry.replica)) {
+                follower.synced = follower.synced.max(entry.index);
+            }
+        }
+    });
+}
+
+fn on_request(host: &mut impl BlockingHost, leader: NodeId, entry: ReplicaEntry) {
+    let (blocking, cx) = host.blocking();
+    let replica = cx.held_place(entry.group).map(|it| &cx.shards[it].replica);
+    let has_entry = replica
+        .is_some_and(|it| it.id() == entry.replica && it.has_persisted(entry.index, entry.term));
+    if has_entry && cx.log.wal.is_some() {
+        blocking.syncs.answers.insert((leader, entry.group), entry);
+        start_sync(host);
+    }
+}
+
+/// Has the disk thread sync all that this worker has written, unless it is still syncing.
+pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
+    let (blocking, cx) = host.blocking();
+    let Some(wal) = cx.log.wal.as_ref().filter(|_| !blocking.syncs.is_running) else {
+        return;
+    };
+    let (syncer, answers) = (wal.syncer(), std::mem::take(&mut blocking.syncs.answers));
+    let (shared, worker) = (cx.shared.clone(), cx.number);
+    let submitted = host.disk_worker().submit(move || {
+        // A failure is kept, and the log's next write reports it.
+        let is_synced = syncer.sync().is_ok();
+        shared.task_as(worker, move |host: &mut H| {
+            for ((leader, _), entry) in answers.into_iter().filter(|_| is_synced) {
+                send(host, leader, SyncMessage::Synced(entry));
+            }
+            let syncs = &mut host.blocking().0.syncs;
+            syncs.is_running = false;
+            if !syncs.answers.is_empty() {
+                start_sync(host);
+            }
+        });
+    });
+    host.blocking().0.syncs.is_running = submitted.is_ok();
+}
+
+fn send(host: &mut impl BlockingHost, node: NodeId, message: SyncMessage) {
+    let (_, mut links) = host.forwarding();
+    if let (Some(peers), Ok(bytes)) = (links.to(node), codec::encode(&message)) {
+        peers.push_lossy(node, &bytes, put_sync);
+        links.cx.flush_wanted = true;
+    }
+}
