@@ -3,7 +3,7 @@
 #
 #   deploy/debian/build.sh [--output DIR]     (the current directory by default)
 #
-# Needs cargo and cargo-deb (`cargo install cargo-deb`). RINGFORT_BIN names a built program; without it a release build is made.
+# Needs cargo and cargo-deb (`cargo install --locked cargo-deb`). RINGFORT_BIN names a built program; without it a release build is made.
 set -euo pipefail
 HERE="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 source "$HERE/../../scripts/lib/common.sh"
@@ -15,7 +15,7 @@ case "${1:-}" in
 *) die "there is --output DIR" ;;
 esac
 need dpkg "This is for Debian and what comes from it."
-need cargo-deb "Run: cargo install cargo-deb"
+need cargo-deb "Run: cargo install --locked cargo-deb"
 use_ringfort
 
 # cargo-deb takes what lies in a target directory: here in one that has nothing else.

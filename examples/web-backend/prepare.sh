@@ -16,7 +16,7 @@ need() {
 
 # Sets RINGFORT_BIN to the full path, because the processes run in another directory.
 use_ringfort() {
-    need "${RINGFORT_BIN:-ringfort}" "In the repository: cargo install --path ."
+    need "${RINGFORT_BIN:-ringfort}" "In the repository: cargo install --locked --path ."
     RINGFORT_BIN="$(realpath "$(command -v "${RINGFORT_BIN:-ringfort}")")"
     export RINGFORT_BIN
 }

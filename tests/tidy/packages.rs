@@ -63,3 +63,51 @@ fn packages_name_the_versions_of_each_other() {
     }
     super::assert_none(complaints, "`cargo package` wants a version beside a path");
 }
+
+/// The major and minor number of a version such as `1.90.0`.
+fn minor_version(text: &str) -> Vec<u32> {
+    let numbers = text.split('.').take(2);
+    numbers.map(|it| it.parse().expect("a number")).collect()
+}
+
+/// Regression: the README promised Rust 1.86, and a locked dependency needed 1.90. Clippy's `incompatible_msrv` checks our own code.
+#[test]
+fn the_stated_rust_version_builds_all_locked_dependencies() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).expect("readable");
+    let manifest: Table = read("Cargo.toml").parse().expect("cargo reads it too");
+    let stated = manifest["workspace"]["package"]["rust-version"]
+        .as_str()
+        .expect("a version");
+    for page in ["README.md", "docs/contributing.md"] {
+        assert!(
+            read(page).contains(&format!("Rust {stated} or newer")),
+            "{page}"
+        );
+    }
+    let platform = format!(
+        "--filter-platform={}-unknown-linux-gnu",
+        std::env::consts::ARCH
+    );
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version=1", "--locked", &platform])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let packages = metadata["packages"].as_array().expect("a list");
+    assert!(packages.len() > 100, "only {} packages", packages.len());
+    let too_new = packages.iter().filter_map(|it| {
+        let needed = it["rust_version"].as_str()?;
+        (minor_version(needed) > minor_version(stated))
+            .then(|| format!("{} needs {needed}", it["name"]))
+    });
+    super::assert_none(
+        too_new.collect(),
+        "raise `rust-version` and the docs, or lock an older version",
+    );
+}
