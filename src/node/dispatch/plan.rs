@@ -8,8 +8,8 @@ use ringfort_commands::{for_each_key, Merge, Spread};
 use crate::context::LocalRead;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
+use crate::multikey::reads_together;
 use crate::multikey::spread::{target_shards, TargetShards};
-use crate::multikey::{gather, reads_together};
 use crate::offload::OffloadHost;
 use crate::request::invocation::ClientCall;
 use crate::request::reader::PreparedCommand;
@@ -35,8 +35,7 @@ pub(crate) enum Plan {
     Broadcast(Merge),
     Scan,
     RandomKey,
-    /// Atomically on keys of several shards: RENAME, MSET. [`gather::route`] chooses between one
-    /// log record and a transaction, once the keys are known.
+    /// Atomically on keys of several shards: RENAME, MSET.
     Atomic,
     Script,
     /// It may block: BLPOP.
@@ -236,10 +235,7 @@ pub(crate) fn plan_by_keys(
             Plan::Atomic
         }
         (TargetShards::One(shard), _) => plan_on_shard(host, call, shard, paths),
-        // MSET is atomic as separate parts only if they end up in one log record.
-        (_, Spread::ByKey(Merge::Ok)) if !gather::has_exclusive_keys(cx, invocation) => {
-            Plan::Atomic
-        }
+        (_, Spread::ByKey(Merge::Ok)) => Plan::Atomic,
         (_, Spread::ByKey(merge)) => Plan::Split(merge),
         (_, Spread::EachStream) => Plan::EachStream,
         _ => Plan::Atomic,

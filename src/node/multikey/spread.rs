@@ -103,7 +103,7 @@ pub(crate) fn by_places<D: Dispatcher>(
         return send(host, &part, keys[0].shard, target);
     }
     let targets = collect_for(cx, call, join_of(invocation, keys, merge), parts);
-    // The parts of one turn share a log record, which makes MSET atomic even across a crash.
+    // The parts of one turn share a log record.
     cx.turn.is_held = true;
     for (number, keys) in keys.chunk_by(same_shard).enumerate() {
         let part = part_of(invocation, keys, &mut spans);

@@ -1,6 +1,6 @@
 //! COPY between shards.
 
-use crate::testing::{key_in, Alone, FakeClient};
+use crate::testing::{key_in, settle, Alone, FakeClient};
 
 #[test]
 fn a_copy_in_another_shard_equals_its_source() {
@@ -13,7 +13,7 @@ fn a_copy_in_another_shard_equals_its_source() {
     let mut caller = FakeClient::of(worker);
     let mut ask = |words: &[&str]| {
         caller.send(worker, words);
-        worker.flush();
+        settle(worker);
         caller.heard(worker)
     };
     let long = "x".repeat(10_000);
@@ -66,8 +66,11 @@ fn a_copy_is_ordered_with_the_other_commands_of_its_turn() {
         &["MGET", &from, &to],
     ] {
         caller.send(worker, words);
+        if caller.has_to_wait() {
+            settle(worker);
+        }
     }
-    worker.flush();
+    settle(worker);
     assert_eq!(
         caller.heard(worker),
         ":0 +OK :1 $1 1 :2 :0 :1 :3 *2 $1 2 $1 3 "

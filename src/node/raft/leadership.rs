@@ -107,7 +107,7 @@ impl RaftDriver {
     pub(crate) fn refresh_membership(&mut self, cx: &mut Context, place: usize) {
         let shard = &mut cx.shards[place];
         shard.standing.decides_alone = shard.decides_alone();
-        // Multi-shard commands read a shard that is marked as alone without checking any lease.
+        // Blocked commands queue at a shard that is marked as alone without checking any lease.
         let is_alone = shard.standing.decides_alone
             && self.healing.leases_since().is_none()
             && !shard.is_closed_for_split();

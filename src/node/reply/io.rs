@@ -19,7 +19,6 @@ use slab::Slab;
 use super::anchored::AnchoredReads;
 use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
-use super::held_replies::HeldReplies;
 use super::order::CommandOrder;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
@@ -69,7 +68,6 @@ pub struct ReplyRouter {
     pub has_backup_log: bool,
     collectors: Slab<Collector>,
     callbacks: Slab<Callback>,
-    pub(crate) held_replies: HeldReplies,
     pub(crate) anchored: AnchoredReads,
     /// This turn's messages, per destination worker.
     pub outgoing: Vec<Vec<Message>>,
@@ -196,7 +194,6 @@ impl ReplyRouter {
             has_backup_log: false,
             collectors: Slab::new(),
             callbacks: Slab::new(),
-            held_replies: HeldReplies::default(),
             outgoing: (0..workers).map(|_| Vec::new()).collect(),
             locked_values: Vec::new(),
             queues: Queues::default(),
@@ -608,11 +605,6 @@ impl ReplyRouter {
             Waiter::Callback(number) => {
                 if let Some(callback) = self.callbacks.try_remove(number as usize) {
                     callback(reply);
-                }
-            }
-            Waiter::Effect(number) => {
-                if let Some((target, reply)) = self.held_replies.effect_done(number, reply) {
-                    self.complete_with(target, reply);
                 }
             }
             Waiter::Part {

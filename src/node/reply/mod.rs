@@ -5,7 +5,6 @@ pub(crate) mod anchored;
 pub(crate) mod backlog;
 pub(crate) mod collector;
 pub mod deferred;
-pub(crate) mod held_replies;
 mod in_flight;
 pub(crate) mod inbox;
 pub(crate) mod io;

@@ -32,9 +32,6 @@ pub enum Waiter {
         part: u32,
         map_version: u16,
     },
-    /// A multi-shard command whose reply is held until its effects are applied. The number is its
-    /// key in `HeldReplies`.
-    Effect(u32),
     /// A worker of another node, with the round and number of its forwarded request.
     Remote {
         caller: u16,
@@ -92,10 +89,6 @@ impl Waiter {
                 ..
             }
         )
-    }
-
-    pub fn is_effect(&self) -> bool {
-        matches!(self, Waiter::Effect(_))
     }
 }
 

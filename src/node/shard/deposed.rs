@@ -147,7 +147,7 @@ impl Shard {
                     let refusal = format!("{NEWER}{} {}\r\n", self.id.0, self.applied.0 .0);
                     replies.answer(pending, refusal.as_bytes());
                 }
-                Waiter::Blocked(_) | Waiter::Effect(_) | Waiter::Settlement(_) => {
+                Waiter::Blocked(_) | Waiter::Settlement(_) => {
                     replies.reply(pending, &args, NOT_PROPOSED);
                 }
                 _ if pending.is_atomic && !pending.is_read => {

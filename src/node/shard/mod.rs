@@ -322,13 +322,6 @@ impl Shard {
         self.non_creating < list.len() || !self.is_drained()
     }
 
-    /// Whether this turn may change a key with this hash, in any database.
-    pub fn may_change(&self, hash: u64) -> bool {
-        let mut writes = self.turn.commands.list.iter();
-        writes
-            .any(|it| (it.command.single_key.is_none() || it.hash == hash) && !it.changes_no_key())
-    }
-
     #[inline]
     pub fn has_writes(&self) -> bool {
         !self.writes.is_empty()

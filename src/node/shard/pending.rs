@@ -95,11 +95,10 @@ impl PendingCommand {
         }
     }
 
-    /// Whether it is the effect of a multi-shard command. Only those use a client command without
-    /// waiting for its reply.
+    /// Whether it is a client's command that the node sends for its own purposes, without waiting
+    /// for the reply.
     pub fn is_effect(&self) -> bool {
-        let is_internal = self.command.command.is_own();
-        (self.target.waiter.is_effect() || !self.is_awaited()) && !is_internal
+        !self.is_awaited() && !self.command.command.is_own()
     }
 
     /// The position of its first key among the arguments, and the state of that key's lookup.

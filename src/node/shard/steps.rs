@@ -48,8 +48,8 @@ impl Shard {
         let wait =
             |locks: &mut Locks| locks.admit(call, now, || Forwarded::new(call, shard, target));
         if !call.command.command.flags.has(Flags::PROTOCOL) {
-            // The node's own writes pass: expiry, eviction, and effects whose locks were checked.
-            let is_own = target.waiter.is_nobody() || target.waiter.is_effect();
+            // The node's own writes pass: expiry and eviction.
+            let is_own = target.waiter.is_nobody();
             // So does the upkeep of sessions, for which the steps of a transaction may be held.
             let is_own = is_own || call.command.command.name == SESSION;
             let is_own = is_own || planted!(LockedKeyRead) && !call.command.is_write;

@@ -1,14 +1,12 @@
-//! The fast path for EXEC on a node with one worker and no peers. Commands on single keys join
-//! their shards' turns as they are. Nothing else runs in between, and one log record holds them
-//! all, so the transaction needs neither to be packed nor to have its replies merged.
+//! The fast path for EXEC on a node with one group and no peers. Commands on single keys join the
+//! group's turn as they are. Nothing else runs in between, and one log entry holds them all, so the
+//! transaction needs neither to be packed nor to have its replies merged.
 
 use ringfort_commands::transactions::Queue;
 use ringfort_commands::Session;
 use ringfort_protocol::Reply;
-use smallvec::SmallVec;
 
 use super::TxnHost;
-use crate::multikey::gather::is_exclusive;
 use crate::request::caller::Caller;
 use crate::request::target::ConnKey;
 
@@ -32,22 +30,22 @@ pub(super) fn run(
     {
         return false;
     }
-    let places = queue.commands().map(|(command, args)| {
-        let key = command.single_key.filter(|_| command.is_simple)?;
-        let shard = cx.shard_of(args.at(key));
-        let is_ready = is_exclusive(cx, shard) && cx.shards[cx.place(shard)].leads();
-        is_ready.then(|| cx.place(shard))
-    });
-    let Some(places) = places.collect::<Option<SmallVec<[usize; 8]>>>() else {
+    let sole = cx.reader.fine_map.sole().map(|it| it.0);
+    let sole = sole.filter(|it| cx.shared.leadership.decides_alone(*it));
+    let Some(place) = sole.and_then(|it| cx.place_here(it)) else {
         return false;
     };
+    let is_simple = (queue.commands()).all(|(it, _)| it.is_simple && it.single_key.is_some());
+    if !is_simple || !cx.shards[place].leads() || cx.shards[place].is_locked() {
+        return false;
+    }
     let (caller, cx) = (Caller::of(session), host.cx_mut());
     let mut header = cx.io.buffers.take();
     Reply::new(&mut header, caller.proto).array(queue.len());
     cx.answer(conn, true, &header);
     cx.io.buffers.give_back(header);
     let was_held = std::mem::replace(&mut cx.turn.is_held, true);
-    for ((command, args), place) in queue.commands().zip(places) {
+    for (command, args) in queue.commands() {
         let cx = host.cx_mut();
         let (target, shard) = (cx.io.target(conn, caller, true), &mut cx.shards[place]);
         let was_idle = shard.is_idle();

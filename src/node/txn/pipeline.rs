@@ -25,7 +25,7 @@ use super::request::TransactionRequest;
 use super::{contention, TxnHost};
 use crate::context::Context;
 use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
-use crate::multikey::gather::{self, GatherRoute};
+use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
 use crate::multikey::spread::{send_parts, split_and_join};
@@ -438,14 +438,9 @@ fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_idle: b
 }
 
 fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>) {
-    let is_alone = |it: &super::request::Claim| host.cx().shared.leadership.decides_alone(it.shard);
-    let needs_no_locks = |only: &TransactionRequest| {
-        only.claims.iter().all(is_alone)
-            && gather::route(host, &named_keys(&only.invocation())) != GatherRoute::Transaction
-    };
     match &members[..] {
-        // This may end a turn, so it has to wait for the end of this one.
-        [only] if needs_no_locks(only) => {
+        // A script that has yet to ask for its keys. It may end a turn, so it waits for the end of this one.
+        [only] if only.claims.is_empty() && named_keys(&only.invocation()).is_empty() => {
             let (line, target) = (CommandLine::of(only.with_texts()), only.target);
             let call = Forwarded {
                 shard: 0,

@@ -328,7 +328,7 @@ fn a_scan_in_a_script_fetches_about_what_it_visits_and_misses_no_key() {
             calls += 1;
         }
         assert_eq!(deleted, KEYS, "{steps}");
-        assert_eq!(client.ask(&["DBSIZE"]), format!(":{KEYS} "));
+        assert_eq!(client.wait_for(&["DBSIZE"]), format!(":{KEYS} "));
         let expected = match steps {
             "1" => 128..400,
             "5" => 10..100,

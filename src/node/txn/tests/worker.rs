@@ -21,8 +21,6 @@ fn script_publishes_once_despite_retries() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
-    // As if the shards were replicated, which forces two-phase commit.
-    (0..2).for_each(|shard| worker.cx.shared.leadership.set_alone(shard, false));
     let mut listener = FakeClient::of(worker);
     listener.send(worker, &["SUBSCRIBE", "news"]);
     listener.heard(worker);

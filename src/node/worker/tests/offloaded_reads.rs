@@ -23,8 +23,7 @@ fn fill(
             worker,
             &begin.iter().copied().chain(rest).collect::<Vec<_>>(),
         );
-        worker.flush();
-        caller.heard(worker);
+        answer(worker, caller);
     }
 }
 
