@@ -163,10 +163,9 @@ fn hot_keys_survive_a_failover_and_a_restart() {
     until("all shards have leaders", || {
         present(&mut client, "cold:", 0..1400) == 1400
     });
-    // Victims come from about the coldest fifth of the keys, so the cold ones must remain far more than that.
-    set(&mut client, "new:", 0..400);
+    set(&mut client, "new:", 0..800);
     until("keys are evicted", || {
-        present(&mut client, "cold:", 0..1400) < 1200
+        present(&mut client, "cold:", 0..1400) < 900
     });
     assert_eq!(present(&mut client, "hot:", 0..200), 200);
 
@@ -178,7 +177,7 @@ fn hot_keys_survive_a_failover_and_a_restart() {
         cluster.ask(2, &["CONFIG", "SET", "maxmemory", "3mb"]),
         "+OK"
     );
-    until("it evicts", || present(&mut client, "cold:", 0..1400) < 700);
+    until("it evicts", || present(&mut client, "cold:", 0..1400) < 400);
     assert_eq!(present(&mut client, "hot:", 0..200), 200);
 }
 

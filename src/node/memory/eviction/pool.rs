@@ -25,6 +25,8 @@ use super::EvictionHost;
 
 /// Keys that a worker draws for the cutoff, in addition to one for each keyspace.
 const SAMPLE_KEYS: f64 = 256.0;
+/// From this mean size on, keys are [chosen more selectively](EvictionPool::cold_part).
+const LARGE_KEY_BYTES: u64 = 1024;
 /// Keys drawn from one segment: the hand leaves all of them warm at once.
 const SAMPLE_KEYS_PER_SEGMENT: usize = 4;
 /// How old the sample may be while keys are evicted, and otherwise.
@@ -454,12 +456,14 @@ impl EvictionPool {
         }
     }
 
-    /// S3-FIFO evicts mostly from its small queue, so its sweep has to be twice as selective.
+    /// S3-FIFO evicts mostly from its small queue, so its sweep has to be twice as selective. For
+    /// large keys any policy can afford that, because a visit costs little beside their writes.
     pub fn cold_part(&self, live: &Live) -> f64 {
         let part = usual_cold_part(live);
+        let are_large = self.usage.bytes >= self.usage.keys.saturating_mul(LARGE_KEY_BYTES);
         match counting(self.key.policy) {
-            AccessCounting::Off | AccessCounting::Lfu => part,
-            AccessCounting::S3Fifo => part / 2.0,
+            AccessCounting::Off | AccessCounting::Lfu if !are_large => part,
+            _ => part / 2.0,
         }
     }
 
