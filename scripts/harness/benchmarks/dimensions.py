@@ -4,7 +4,7 @@ Two clusters of three nodes with `--profile cache` run side by side, one with th
 sends one command at a time to each in turn. No command concerns what was multiplied, except that it uses the last database.
 With SHARE_GROUPS=no, MULTI and EVAL span two Raft groups.
 
-The target is a ratio of at most 1.2. --short measures only databases with quotas, the dearest case, and allows 5.
+The target is a ratio of at most 1.2. --short takes fewer samples of fewer dimensions, and allows 3.
 """
 
 import argparse
@@ -26,8 +26,8 @@ from harness.waiting import wait_until_idle
 from server import Server
 
 FACTOR = 10
-RATIO_MAX, SHORT_RATIO_MAX = 1.2, 5.0
-SHORT_DEFAULTS = {"rounds": 5, "idle_seconds": 4.0, "only": ["quotas"]}
+RATIO_MAX, SHORT_RATIO_MAX = 1.2, 3.0
+SHORT_DEFAULTS = {"rounds": 5, "seconds": 0.1, "idle_seconds": 3.0, "only": ["quotas", "patterns", "tracked prefixes"]}
 SETTINGS = ("--profile", "cache", "--maxmemory", "256mb", "--leaders-follow-writes", "no")
 # Shards stay active for a while after their last command.
 LINGER_SECONDS = 1.5
