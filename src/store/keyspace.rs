@@ -16,7 +16,6 @@ mod indexed;
 mod items;
 mod key_events;
 mod names;
-mod over;
 mod propagation;
 mod sorting;
 mod traces;
@@ -47,7 +46,6 @@ pub use indexed::SharedDocument;
 pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
-pub use over::PlacedKey;
 pub use propagation::{PropagatedCommands, TouchedKeys};
 pub use versions::{KeyHistory, KeyState};
 
@@ -108,7 +106,6 @@ pub struct Keyspace {
     indexed: Option<Box<indexed::IndexTracker>>,
     misses: AtomicU64,
     pub(super) versions: versions::Versions,
-    placed: over::PlacedKeys,
     /// The number of keys removed because they had expired.
     expired: u64,
     seed: HashSeed,
@@ -138,7 +135,6 @@ impl Keyspace {
             expected: KnownHash::NONE,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
-            placed: over::PlacedKeys::default(),
             versions: versions::Versions::default(),
             expired: 0,
             watched: None,
@@ -192,7 +188,7 @@ impl Keyspace {
 
     #[inline]
     pub fn contains(&self, key: &[u8], now: Timestamp) -> bool {
-        !(self.is_empty() && self.placed.is_empty()) && self.find_live(key, now).is_some()
+        !self.is_empty() && self.find_live(key, now).is_some()
     }
 
     /// [`Keyspace::get`] for commands that work on strings.
@@ -503,11 +499,8 @@ impl Keyspace {
 
     #[inline]
     fn find_live(&self, key: &[u8], now: Timestamp) -> Option<&KeyEntry> {
-        match self.table.find(self.hash(key), key) {
-            Some((_, entry)) => Some(entry).filter(|entry| !is_due(entry, now)),
-            None if self.placed.is_empty() => None,
-            None => self.placed.find(key),
-        }
+        let (_, entry) = self.table.find(self.hash(key), key)?;
+        Some(entry).filter(|entry| !is_due(entry, now))
     }
 
     /// Prepares a change of `key`: a running snapshot copies it first, and an expired key is removed.

@@ -70,8 +70,8 @@ pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
     AccessReport, BegunLookup, Deadline, DetachedValue, Edit, EventFilter, EvictionCandidate, Item,
-    KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep, PlacedKey,
-    PropagatedCommands, SharedDocument, StringForm, TouchedKeys,
+    KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep, PropagatedCommands,
+    SharedDocument, StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;

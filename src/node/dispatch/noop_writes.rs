@@ -14,25 +14,7 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
 use crate::shard::{answer_up_to, PendingCommand, ReplySink};
 
-/// Answers a no-op on a connection with no outstanding replies. False if it is not a no-op.
-#[inline(never)]
-pub(crate) fn answer_client(
-    cx: &mut Context,
-    call: &ClientCall,
-    place: usize,
-    key: Option<BegunLookup>,
-) -> bool {
-    let mut out = std::mem::take(&mut cx.io.outbox(call.conn).out);
-    let mark = out.len();
-    let is_noop = write_reply(cx, &call.invocation, place, key, &mut out);
-    cx.io.outbox(call.conn).out = out;
-    if is_noop {
-        cx.io.end_reply(call, mark);
-    }
-    is_noop
-}
-
-/// Like [`answer_client`], for a caller whose earlier writes may not be applied yet.
+/// Answers a no-op, unless a write that is not applied yet may affect it. False if it has not.
 pub(crate) fn answer_target(
     cx: &mut Context,
     invocation: &Invocation,

@@ -8,7 +8,6 @@ use ringfort_commands::{for_each_key, Merge, Spread};
 use crate::context::LocalRead;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
-use crate::multikey::reads_together;
 use crate::multikey::spread::{target_shards, TargetShards};
 use crate::offload::OffloadHost;
 use crate::request::invocation::ClientCall;
@@ -48,17 +47,10 @@ pub(crate) enum Plan {
     },
     /// Have another worker read its follower of this shard, if it can.
     ReadOnWorker(u16),
-    /// Answer without a log entry if the write changes nothing: LPOP of a missing key.
-    TryNoOp {
-        place: usize,
-        shard: u16,
-    },
     /// Read each key now: MGET.
     ReadKeys(Merge),
     /// Delete only the keys that exist: DEL.
     DeleteKeys,
-    /// Run the handler on the shards' own data, unless its reply is large: SINTER.
-    TryReadTogether,
 }
 
 impl Plan {
@@ -83,7 +75,8 @@ impl Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Paths {
     All,
-    /// No fast path: after a `Try` plan has failed, and in tests that compare the two.
+    /// No fast path: in tests that compare the two.
+    #[cfg_attr(not(test), expect(dead_code))]
     General,
 }
 
@@ -177,17 +170,13 @@ fn plan_local(
     paths: Paths,
 ) -> Plan {
     let invocation = &call.invocation;
+    let is_read = !invocation.command.is_write && !invocation.caller.untouched;
     // A command must see the writes that its connection sent before it.
     let may_read =
         || !host.cx().io.is_waiting(call.conn) && host.local_read(place, shard) == LocalRead::Now;
-    if paths == Paths::General {
-        Plan::Shard(shard)
-    } else if !invocation.command.is_write && !invocation.caller.untouched && may_read() {
-        Plan::Read { place }
-    } else if invocation.args.len() >= invocation.command.may_idle_from && may_read() {
-        Plan::TryNoOp { place, shard }
-    } else {
-        Plan::Shard(shard)
+    match paths == Paths::All && is_read && may_read() {
+        true => Plan::Read { place },
+        false => Plan::Shard(shard),
     }
 }
 
@@ -216,9 +205,6 @@ pub(crate) fn plan_by_keys(
                 true => Plan::DeleteKeys,
                 false => Plan::ReadKeys(merge),
             };
-        }
-        Spread::Together if is_fast && reads_together::find_keys(host, call, keys) => {
-            return Plan::TryReadTogether;
         }
         _ if has_many_keys(invocation) => return Plan::Atomic,
         _ => {}

@@ -1,6 +1,6 @@
 //! Multi-shard commands that need no locks. [`spread`] splits a command into one part per shard;
 //! [`gather`] runs it on copies of its keys; `scan`, `random_key`, [`key_walks`] and `slots` cover
-//! the whole keyspace. `reads_together` and [`many_keys`] are fast paths for local keys.
+//! the whole keyspace. [`many_keys`] has the fast paths for local keys.
 //!
 //! Each entry point has a predicate without side effects, so that the caller chooses the path.
 
@@ -12,7 +12,6 @@ mod joined;
 pub mod key_walks;
 pub mod many_keys;
 pub(crate) mod random_key;
-pub(crate) mod reads_together;
 pub(crate) mod scan;
 pub(crate) mod scratch;
 pub(crate) mod slots;

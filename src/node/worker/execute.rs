@@ -16,7 +16,7 @@ use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
-use crate::multikey::{gather, random_key, reads_together, scan, scratch, snapshot_reads, spread};
+use crate::multikey::{gather, random_key, scan, scratch, snapshot_reads, spread};
 use crate::offload::large_reads;
 use crate::reply::io::{Forwarded, Message};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -107,7 +107,7 @@ impl Worker {
             Plan::Blocking if blocking::begin(self, session, call) => {}
             Plan::Blocking => self.route(session, call),
             // A script is deferred once it is prepared. These reads have nothing to wait for.
-            Plan::Script | Plan::ReadKeys(_) | Plan::TryReadTogether => {
+            Plan::Script | Plan::ReadKeys(_) => {
                 self.execute_by_keys(plan, session, call, keys);
             }
             _ if is_ordered
@@ -168,26 +168,15 @@ impl Worker {
                     spread::by_places(self, call, &present, Merge::Sum, Self::send_delete);
                 }
             }
-            Plan::TryReadTogether if reads_together::run(&mut self.cx, call, keys) => {}
-            Plan::TryReadTogether => {
-                let plan = plan_by_keys(self, *call, Paths::General, keys);
-                self.execute_by_keys(plan, session, call, keys);
-            }
             plan => self.execute_on_shard(plan, call, None),
         }
     }
 
     /// Carries out a plan for one shard. `key` is the command's only key, if its lookup has begun.
     #[inline(always)]
-    fn execute_on_shard(&mut self, mut plan: Plan, call: &ClientCall, key: Option<BegunLookup>) {
+    fn execute_on_shard(&mut self, plan: Plan, call: &ClientCall, key: Option<BegunLookup>) {
         #[cfg(test)]
         self.plans.push(plan);
-        if let Plan::TryNoOp { place, shard } = plan {
-            if noop_writes::answer_client(&mut self.cx, call, place, key) {
-                return;
-            }
-            plan = Plan::Shard(shard);
-        }
         match plan {
             Plan::Read { place } => self.read(call, place, key),
             Plan::ReadOnWorker(shard) => self.read_on_worker(call, shard),

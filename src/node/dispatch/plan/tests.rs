@@ -62,13 +62,10 @@ fn play(seed: u64, paths: Paths) -> (Vec<(String, String)>, Vec<Plan>) {
 
 #[test]
 fn fast_paths_give_the_replies_and_the_data_of_the_general_paths() {
-    let (place, shard) = (0, 0);
     let fast_plans = [
-        Plan::Read { place },
-        Plan::TryNoOp { place, shard },
+        Plan::Read { place: 0 },
         Plan::ReadKeys(Merge::Sum),
         Plan::DeleteKeys,
-        Plan::TryReadTogether,
     ];
     let kinds = |plans: &[Plan]| plans.iter().map(discriminant).collect::<HashSet<_>>();
     for seed in 1..=4 {
