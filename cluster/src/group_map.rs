@@ -148,6 +148,18 @@ impl GroupMap {
         self.table.groups.len() as u16
     }
 
+    /// Whether a data group has or had this id.
+    #[inline]
+    #[must_use]
+    pub fn knows(&self, group: GroupId) -> bool {
+        group.0 < self.ids()
+    }
+
+    /// All groups that it [knows](Self::knows), in ascending order.
+    pub fn all(&self) -> impl Iterator<Item = GroupId> + Clone {
+        (0..self.ids()).map(GroupId)
+    }
+
     /// The groups that have slots, in ascending order.
     #[inline]
     #[must_use]

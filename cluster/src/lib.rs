@@ -34,4 +34,4 @@ pub use replica::{
 pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
 pub use slot_set::SlotSet;
 pub use topology::Topology;
-pub use types::{Epoch, GroupId, Index, Monotonic, ReplicaId, ShardId, Slot, Term};
+pub use types::{Epoch, GroupId, GroupNumber, Index, Monotonic, ReplicaId, ShardId, Slot, Term};

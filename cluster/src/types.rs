@@ -40,22 +40,21 @@ macro_rules! number {
                 self.0.fmt(f)
             }
         }
-
-        impl From<$int> for $name {
-            fn from(number: $int) -> Self {
-                Self(number)
-            }
-        }
     };
 }
 
 number!(
     /// A contiguous range of slots: the unit of placement.
- ShardId(u16)
+    ShardId(u16)
 );
 number!(
-/// One Raft group, which replicates one or more shards in one log.
+    /// One Raft group, which replicates one or more shards in one log.
     GroupId(u16)
+);
+number!(
+    /// A group's number in the WAL, in snapshots and in backups. It differs from the [`GroupId`] for the meta group, and for
+    /// the first group that was divided off.
+    GroupNumber(u16)
 );
 number!(
     /// One of the 16,384 key buckets of Redis Cluster.
@@ -66,11 +65,11 @@ number!(
     Term(u64)
 );
 number!(
-    /// A position in a shard's log. The first entry has index 1; 0 is the position before it.
+    /// A position in a group's log. The first entry has index 1; 0 is the position before it.
     Index(u64)
 );
 number!(
-    /// Identifies a node's replica of a shard. Never reused (invariant 7), never 0.
+    /// Identifies a node's replica of a group. Never reused (invariant 7), never 0.
     ReplicaId(u64)
 );
 number!(
@@ -111,6 +110,12 @@ impl GroupId {
     #[must_use]
     pub const fn as_usize(self) -> usize {
         self.0 as usize
+    }
+
+    /// The group's bit in a set of 64, in which several groups may share one.
+    #[must_use]
+    pub const fn bit(self) -> u64 {
+        1 << (self.0 % 64)
     }
 }
 

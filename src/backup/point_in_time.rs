@@ -574,7 +574,7 @@ mod tests {
     fn shards_that_have_changed_are_in_memory_together_and_others_alone() {
         let group = |group, bytes| {
             let meta = SnapshotMeta {
-                shard: GroupId(group),
+                shard: ringfort_cluster::GroupNumber(group),
                 index: Index(5),
                 term: Term(1),
                 membership: Membership::default(),

@@ -115,7 +115,7 @@ pub(super) fn load(
 ) -> Result<ShardImage, BackupError> {
     let meta = meta_of(store, backup)?;
     let records = pieces::join(store, &backup.pieces, backup.sum.as_deref(), buffer)?;
-    ShardImage::new(meta, records, databases, hash_seed)
+    ShardImage::new(GroupId(backup.group), meta, records, databases, hash_seed)
         .map_err(|error| unusable(store, backup, &error))
 }
 

@@ -10,8 +10,9 @@ use std::time::Duration;
 use ringfort_backup::{
     back_up, private, step_back, timestamp_text, BackupEvent, BackupOptions, ClusterNodes, Follow,
 };
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_node::changefeed::backups::BackupLogState;
-use ringfort_node::{wall_clock, Shared, META_NUMBER};
+use ringfort_node::{wall_clock, Shared};
 use ringfort_object_store as object_store;
 use ringfort_server::send_feed_request;
 use ringfort_settings::BackupLogSettings;
@@ -62,7 +63,7 @@ fn run(shared: &Arc<Shared>, settings: &BackupLogSettings) {
 }
 
 fn is_responsible(shared: &Shared) -> bool {
-    shared.leadership.leads(META_NUMBER) && shared.lifecycle.shutdown_requested().is_none()
+    shared.leadership.leads(META_GROUP) && shared.lifecycle.shutdown_requested().is_none()
 }
 
 fn update_state(shared: &Shared, change: impl FnOnce(&mut BackupLogState)) {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bincode::{Decode, Encode};
 use ringfort_cluster::replica::Membership;
-use ringfort_cluster::{GroupId, Index, Term};
+use ringfort_cluster::{GroupNumber, Index, Term};
 
 use super::disk::SharedDisk;
 
@@ -26,7 +26,7 @@ pub use writer::{BackgroundSnapshot, SnapshotInfo, SnapshotWriter, CHUNKS_WAITIN
 /// A snapshot's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SnapshotMeta {
-    pub shard: GroupId,
+    pub shard: GroupNumber,
     /// The last index whose effects are in it.
     pub index: Index,
     /// The term of that index.
@@ -102,7 +102,7 @@ impl SnapshotError {
 /// A snapshot file in the directory, whose contents have not been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    pub shard: GroupId,
+    pub shard: GroupNumber,
     pub index: Index,
     pub path: PathBuf,
 }
@@ -114,7 +114,7 @@ pub struct SnapshotFile {
 pub fn remove_snapshots(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupId,
+    shard: GroupNumber,
 ) -> Result<(), SnapshotError> {
     let names = disk.list(dir);
     for name in names.map_err(|error| SnapshotError::io("list", dir, error))? {

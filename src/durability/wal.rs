@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringfort_cluster::replica::Unwritten;
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
+use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry};
 
 use super::disk::SharedDisk;
 use super::worker::DiskWorker;
@@ -161,7 +161,7 @@ impl Wal {
         worker: u32,
         options: WalOptions,
         recovered: &Recovered,
-        hard_states: &[(GroupId, HardState)],
+        hard_states: &[(GroupNumber, HardState)],
     ) -> Result<Self, WalError> {
         let mut table = HardStates::default();
         for (shard, state) in hard_states {
@@ -279,12 +279,12 @@ impl Wal {
 
     /// Adds an entry. `commit` is the commit index that holds once it is written. Push a shard's consecutive entries
     /// together, so that they share a header.
-    pub fn push(&mut self, shard: GroupId, commit: Index, entry: &LogEntry) {
+    pub fn push(&mut self, shard: GroupNumber, commit: Index, entry: &LogEntry) {
         self.builder.push(shard, commit, entry);
     }
 
     /// Adds a shard's term, vote and commit index.
-    pub fn push_hard_state(&mut self, shard: GroupId, state: HardState) {
+    pub fn push_hard_state(&mut self, shard: GroupNumber, state: HardState) {
         self.builder.push_hard_state(shard, state);
     }
 
@@ -368,7 +368,7 @@ impl Wal {
     /// Frees the oldest segments as far as `covered` (the index of each shard's durable snapshot) allows, and returns
     /// how many. Segments are always freed oldest first (see `OldSegments::release`), so all older generations must be
     /// gone.
-    pub fn release(&mut self, covered: &dyn Fn(GroupId) -> Index) -> usize {
+    pub fn release(&mut self, covered: &dyn Fn(GroupNumber) -> Index) -> usize {
         if !self.old.is_empty() {
             return 0;
         }
@@ -427,7 +427,7 @@ impl Wal {
     /// The shards that pin the oldest segment, including those of older generations. Snapshot them to free it. Empty if
     /// there is only the current segment. May include shards of other workers.
     #[must_use]
-    pub fn oldest_holders(&self, covered: &dyn Fn(GroupId) -> Index) -> Vec<GroupId> {
+    pub fn oldest_holders(&self, covered: &dyn Fn(GroupNumber) -> Index) -> Vec<GroupNumber> {
         if !self.old.is_empty() {
             return self.old.oldest_holders(covered);
         }

@@ -178,7 +178,7 @@ mod tests {
     use std::path::Path;
     use std::sync::mpsc::channel;
 
-    use ringfort_cluster::GroupId;
+    use ringfort_cluster::GroupNumber;
 
     use super::*;
     use crate::wal::recover;
@@ -197,7 +197,7 @@ mod tests {
 
     fn write(wal: &mut Wal) {
         wal.begin();
-        wal.push_hard_state(GroupId(1), Default::default());
+        wal.push_hard_state(GroupNumber(1), Default::default());
         wal.write().unwrap();
     }
 

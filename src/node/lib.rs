@@ -56,7 +56,6 @@ pub use context::{Context, Dispatcher};
 pub use dispatch::shared_reads::{ReadingThread, Requester};
 pub use forward::unblock::UnblockReason;
 pub use handle::NodeHandle;
-pub use membership::shard_numbers::META_NUMBER;
 pub use membership::topology::{described_node, peers_of, removal};
 pub use multikey::slots::{SlotCounts, SlotQuery, SlotWalk};
 pub use os::background::STACK_BYTES;
@@ -136,25 +135,21 @@ impl LoadedNode {
         let maps = (known.group_map().zip(known.next_group_map()))
             .ok_or_else(|| StartError("the stored topology has no shards".into()))?;
         for (shard, present) in loaded.shards.iter().zip(&loaded.snapshots) {
-            shared.snapshots.set_size(shard.id.0, *present);
+            shared.snapshots.set_size(shard.id, *present);
         }
         for shard in &loaded.shards {
-            shared.backups.add_shard(shard.file_id.0);
+            shared.backups.add_shard(shard.file_id);
             // Before any worker serves, because the other workers read this.
+            shared.leadership.set_alone(shard.id, shard.decides_alone());
             shared
                 .leadership
-                .set_alone(shard.id.0, shard.decides_alone());
-            shared
-                .leadership
-                .set_holds(shard.id.0, shard.standing.is_held);
-            shared
-                .snapshots
-                .set_covered(shard.id.0, shard.snapshot_index);
+                .set_holds(shard.id, shard.standing.is_held);
+            shared.snapshots.set_covered(shard.id, shard.snapshot_index);
         }
         let mut by_worker: Vec<Vec<shard::Shard>> = (0..workers).map(|_| Vec::new()).collect();
         let locations = ShardLocations::new(&maps.1, workers);
         for shard in loaded.shards {
-            by_worker[usize::from(locations.of(shard.id.0).worker)].push(shard);
+            by_worker[usize::from(locations.of(shard.id).worker)].push(shard);
         }
         let mut parts = Vec::new();
         for (number, mut shards) in by_worker.into_iter().enumerate() {

@@ -14,7 +14,7 @@ use ringfort::durability::{
     WalOptions,
 };
 use ringfort_cluster::replica::{EntryKind, Membership};
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry, ReplicaId, Term};
+use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry, ReplicaId, Term};
 
 use crate::allocations::largest_in;
 use crate::model::{read, RecordContent};
@@ -93,7 +93,7 @@ pub fn a_log(seed: u64) -> Files {
                     kind,
                     data,
                 };
-                wal.push(GroupId(shard as u16), Index(last[shard] - 1), &entry);
+                wal.push(GroupNumber(shard as u16), Index(last[shard] - 1), &entry);
             }
             if random.one_in(10) {
                 let (vote, commit) = (ReplicaId(1), Index(0));
@@ -102,7 +102,7 @@ pub fn a_log(seed: u64) -> Files {
                     vote,
                     commit,
                 };
-                wal.push_hard_state(GroupId(worker as u16), state);
+                wal.push_hard_state(GroupNumber(worker as u16), state);
             }
             wal.write().unwrap();
             if random.one_in(3) {
@@ -110,7 +110,7 @@ pub fn a_log(seed: u64) -> Files {
             }
             if life == 1 && turn == 40 {
                 // So that later segments have old records behind their own.
-                let covered = |shard: GroupId| Index(last[usize::from(shard.0)]);
+                let covered = |shard: GroupNumber| Index(last[usize::from(shard.0)]);
                 wal.old_segments().release(&covered);
                 wal.release(&covered);
             }
@@ -240,7 +240,7 @@ proptest! {
     ) {
         let disk: SharedDisk = Arc::new(SimDisk::new(1));
         let meta = SnapshotMeta {
-            shard: GroupId(3),
+            shard: GroupNumber(3),
             index: Index(77),
             term: Term(2),
             membership: Membership::of_voters([ReplicaId(1)]),

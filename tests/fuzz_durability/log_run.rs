@@ -13,7 +13,7 @@ use ringfort::durability::{
     Wal, WalOptions,
 };
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry, NodeId, ReplicaId, Term};
+use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry, NodeId, ReplicaId, Term};
 
 use crate::model::{read, replay, Chain, Read, RecordContent};
 use crate::random::FuzzRandom;
@@ -131,7 +131,7 @@ impl Run {
                 headroom: headroom.clone(),
                 expects_small_writes: false,
             };
-            let states: Vec<(GroupId, HardState)> = found
+            let states: Vec<(GroupNumber, HardState)> = found
                 .recovered
                 .hard_states()
                 .iter()
@@ -247,7 +247,7 @@ impl Run {
         };
         let expected = replay(shards, all());
         let actual = replay(shards, found.records.iter());
-        let mut states: BTreeMap<GroupId, HardState> = BTreeMap::new();
+        let mut states: BTreeMap<GroupNumber, HardState> = BTreeMap::new();
         let mut commits = vec![0; self.shards.len()];
         for content in all() {
             for (shard, state) in &content.hard_states {
@@ -265,7 +265,7 @@ impl Run {
             }
         }
         for (at, shard) in self.shards.iter_mut().enumerate() {
-            let id = GroupId(at as u16);
+            let id = GroupNumber(at as u16);
             assert_eq!(
                 actual[at].above(shard.covered),
                 expected[at].above(shard.covered),
@@ -395,7 +395,7 @@ impl Run {
             if at % workers != worker || random.one_in(3) {
                 continue;
             }
-            let id = GroupId(at as u16);
+            let id = GroupNumber(at as u16);
             if random.one_in(8) {
                 // A new leader may replace what is not committed.
                 shard.term += 1;
@@ -463,7 +463,7 @@ impl Run {
             }
         }
         let covered = self.shards.clone();
-        let covered = |shard: GroupId| Index(covered[usize::from(shard.0)].covered);
+        let covered = |shard: GroupNumber| Index(covered[usize::from(shard.0)].covered);
         for wal in wals {
             let bytes = wal.bytes();
             let holders = wal.oldest_holders(&covered);

@@ -6,13 +6,13 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use ringfort::durability::wal::{recover, RecordItem, RecordNumber, RecoverError, Recovered};
 use ringfort::durability::{RecoverOptions, SharedDisk};
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
+use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry};
 
 /// What one record holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecordContent {
-    pub entries: Vec<(GroupId, Index, LogEntry)>,
-    pub hard_states: Vec<(GroupId, HardState)>,
+    pub entries: Vec<(GroupNumber, Index, LogEntry)>,
+    pub hard_states: Vec<(GroupNumber, HardState)>,
 }
 
 impl RecordContent {

@@ -9,13 +9,13 @@ use ringfort::durability::{
     DiskCall, DiskWorker, SharedDisk, SimDisk, SnapshotInfo, SnapshotMeta, SnapshotWriter,
 };
 use ringfort_cluster::replica::Membership;
-use ringfort_cluster::{GroupId, Index, ReplicaId, Term};
+use ringfort_cluster::{GroupNumber, Index, ReplicaId, Term};
 
 use crate::random::FuzzRandom;
 
 fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        shard: GroupId(2),
+        shard: GroupNumber(2),
         index: Index(index),
         term: Term(index / 3),
         membership: Membership {

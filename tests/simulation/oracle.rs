@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
-use ringfort::node::membership::shard_numbers::META_NUMBER;
 use ringfort::node::shard::Shard;
 use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
 use ringfort::store::{KeyState, Timestamp};
 use ringfort_cluster::replica::EntryKind;
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{Batch, GroupId, Index, LogEntry, ReplicaId, Term};
 
 /// What the first replica to apply an entry has seen.
@@ -192,7 +192,7 @@ impl Oracle {
     }
 
     fn checks_log_of(&self, shard: &Shard) -> bool {
-        !(self.is_suspended || self.may_restart_meta && shard.id.0 == META_NUMBER)
+        !(self.is_suspended || self.may_restart_meta && shard.id == META_GROUP)
     }
 
     fn check_stamp(&mut self, shard: GroupId, entry: &LogEntry) {

@@ -8,6 +8,7 @@ use crate::slot_set::SlotSet;
 use crate::topology::{DesiredPlacement, GroupPlacement, Topology};
 use crate::types::{GroupId, ShardId};
 use crate::NodeId;
+use crate::Slot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ impl Topology {
         };
         let mut seen = vec![0; groups.ids().into()];
         let part = |(first, last): (u16, u16)| {
-            let (group, slots) = (groups.group_of(first.into()), u64::from(last - first) + 1);
+            let (group, slots) = (groups.group_of(Slot(first)), u64::from(last - first) + 1);
             seen[group.as_usize()] += slots;
             let all = groups.slots(group).map_or(1, SlotSet::len) as u64;
             ShardPart {

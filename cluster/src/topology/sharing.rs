@@ -6,6 +6,7 @@ use crate::group_map::{GroupMap, Regroup};
 use crate::slot::{ShardMap, Split};
 use crate::slot_set::SlotSet;
 use crate::types::{GroupId, ShardId};
+use crate::Slot;
 use bincode::{Decode, Encode};
 
 /// The first semantics version in which shards can share a group.
@@ -125,7 +126,7 @@ impl Topology {
         };
         let firsts = shards.iter().filter_map(|it| shards.bounds(it));
         firsts
-            .map(|(first, _)| groups.group_of(first.into()))
+            .map(|(first, _)| groups.group_of(Slot(first)))
             .collect()
     }
 
@@ -212,7 +213,7 @@ impl Topology {
             return false;
         };
         let is_whole = |bounds: (u16, u16)| {
-            (next.slots(next.group_of(bounds.0.into())))
+            (next.slots(next.group_of(Slot(bounds.0))))
                 .is_some_and(|it| it.includes(&bounds.into()))
         };
         let mut bounds = shards.iter().filter_map(|it| shards.bounds(it));

@@ -1,7 +1,7 @@
 //! The names and the format of snapshot files. `src/durability/README.md` has a diagram.
 
 use crc32fast::Hasher;
-use ringfort_cluster::{GroupId, Index};
+use ringfort_cluster::{GroupNumber, Index};
 
 const MAGIC: [u8; 8] = *b"RINGSNAP";
 /// Raised with every change of the format. An unknown version is refused.
@@ -20,16 +20,16 @@ pub(super) const CHUNK_HEADER_BYTES: usize = 8;
 /// A chunk header with length 0, then the counts of chunks, bytes and records, eight bytes each.
 pub(super) const FOOTER_BYTES: usize = CHUNK_HEADER_BYTES + 24;
 
-pub(super) fn name(shard: GroupId, index: Index) -> String {
+pub(super) fn name(shard: GroupNumber, index: Index) -> String {
     format!("shard-{shard}-{index}.snap")
 }
 
-pub(super) fn temp_name(shard: GroupId, index: Index) -> String {
+pub(super) fn temp_name(shard: GroupNumber, index: Index) -> String {
     format!("shard-{shard}-{index}.snap.tmp")
 }
 
 /// The name of a snapshot that is being received. `number` distinguishes concurrent transfers.
-pub(super) fn part_name(shard: GroupId, index: Index, number: u64) -> String {
+pub(super) fn part_name(shard: GroupNumber, index: Index, number: u64) -> String {
     format!("shard-{shard}-{index}.snap.{number}.part")
 }
 
@@ -41,12 +41,12 @@ pub(super) fn is_leftover(name: &str) -> bool {
 }
 
 /// Shard and index of a snapshot's file name.
-pub(super) fn parse_name(text: &str) -> Option<(GroupId, Index)> {
+pub(super) fn parse_name(text: &str) -> Option<(GroupNumber, Index)> {
     let (shard, index) = text
         .strip_prefix("shard-")?
         .strip_suffix(".snap")?
         .split_once('-')?;
-    let parsed = (GroupId(shard.parse().ok()?), Index(index.parse().ok()?));
+    let parsed = (GroupNumber(shard.parse().ok()?), Index(index.parse().ok()?));
     // Accept only the canonical form, so that two files cannot claim to be the same snapshot.
     (name(parsed.0, parsed.1) == text).then_some(parsed)
 }

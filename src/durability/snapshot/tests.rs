@@ -9,7 +9,7 @@ use crate::{DiskWorker, RealDisk};
 
 pub(super) fn meta(shard: u16, index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        shard: GroupId(shard),
+        shard: GroupNumber(shard),
         index: Index(index),
         term: Term(3),
         membership: Membership {

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use ringfort_cluster::{GroupId, Index};
+use ringfort_cluster::{GroupNumber, Index};
 
 use super::reader::open_head;
 use super::{format, SnapshotError, SnapshotFile, SnapshotMeta};
@@ -33,7 +33,7 @@ impl OutgoingFile {
     pub fn newest(
         disk: &SharedDisk,
         dir: &Path,
-        shard: GroupId,
+        shard: GroupNumber,
     ) -> Result<Option<Self>, SnapshotError> {
         let mut attempts = 0;
         loop {
@@ -94,7 +94,7 @@ impl OutgoingFile {
 fn newest_path(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupId,
+    shard: GroupNumber,
 ) -> Result<Option<PathBuf>, SnapshotError> {
     let names = disk
         .list(dir)
@@ -127,7 +127,7 @@ impl IncomingFile {
     pub fn begin(
         disk: &SharedDisk,
         dir: &Path,
-        (shard, index): (GroupId, Index),
+        (shard, index): (GroupNumber, Index),
         number: u64,
         bytes: u64,
     ) -> Result<Self, SnapshotError> {
@@ -233,7 +233,7 @@ impl Drop for IncomingFile {
 
 /// Removes a shard's snapshots below an index, which a newer, durable one has replaced. What cannot be removed now is removed
 /// at the next start.
-pub fn remove_older(disk: &SharedDisk, dir: &Path, shard: GroupId, below: Index) {
+pub fn remove_older(disk: &SharedDisk, dir: &Path, shard: GroupNumber, below: Index) {
     let Ok(names) = disk.list(dir) else {
         return;
     };
@@ -253,7 +253,7 @@ pub fn remove_older(disk: &SharedDisk, dir: &Path, shard: GroupId, below: Index)
 pub fn remove_snapshot(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupId,
+    shard: GroupNumber,
     index: Index,
 ) -> Result<(), SnapshotError> {
     let path = dir.join(format::name(shard, index));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     fn newest(disk: &SharedDisk, dir: &Path) -> OutgoingFile {
-        let newest = OutgoingFile::newest(disk, dir, GroupId(1)).unwrap();
+        let newest = OutgoingFile::newest(disk, dir, GroupNumber(1)).unwrap();
         newest.expect("a snapshot")
     }
 
@@ -301,7 +301,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let real: SharedDisk = Arc::new(RealDisk);
         for (disk, dir) in [(real, dir.path()), (memory(1 << 30), Path::new(DIR))] {
-            assert!(OutgoingFile::newest(&disk, dir, GroupId(1))
+            assert!(OutgoingFile::newest(&disk, dir, GroupNumber(1))
                 .unwrap()
                 .is_none());
             let bytes = write(&disk, dir, 9);
@@ -318,9 +318,9 @@ mod tests {
         let (disk, dir) = (memory(1 << 30), Path::new(DIR));
         write(&disk, dir, 10);
         let bytes = all(&newest(&disk, dir));
-        remove_snapshot(&disk, dir, GroupId(1), Index(10)).unwrap();
+        remove_snapshot(&disk, dir, GroupNumber(1), Index(10)).unwrap();
         write(&disk, dir, 5);
-        let to = (GroupId(1), Index(10));
+        let to = (GroupNumber(1), Index(10));
         let mut file = IncomingFile::begin(&disk, dir, to, 1, bytes.len() as u64).unwrap();
         for chunk in bytes.chunks(70_000) {
             assert!(file.complete().is_err(), "something is missing");
@@ -331,14 +331,14 @@ mod tests {
         assert!(SnapshotReader::open(&disk, &temp).is_ok());
         file.put_in_place().unwrap();
         assert_eq!(disk.list(dir).unwrap().len(), 2, "the older one stays");
-        remove_older(&disk, dir, GroupId(1), Index(10));
+        remove_older(&disk, dir, GroupNumber(1), Index(10));
         assert_eq!(disk.list(dir).unwrap(), ["shard-1-10.snap"]);
     }
 
     #[test]
     fn what_was_received_in_part_leaves_nothing_behind() {
         let (disk, dir) = (memory(1 << 30), Path::new(DIR));
-        let to = (GroupId(1), Index(10));
+        let to = (GroupNumber(1), Index(10));
         let mut file = IncomingFile::begin(&disk, dir, to, 1, 100).unwrap();
         file.append(b"half").unwrap();
         drop(file);
@@ -355,7 +355,7 @@ mod tests {
     #[test]
     fn a_file_for_which_there_is_no_room_is_not_begun() {
         let (disk, dir) = (memory(ROOM_LEFT_BYTES + 1000), Path::new(DIR));
-        let begin = |bytes| IncomingFile::begin(&disk, dir, (GroupId(1), Index(1)), 1, bytes);
+        let begin = |bytes| IncomingFile::begin(&disk, dir, (GroupNumber(1), Index(1)), 1, bytes);
         for bytes in [1001, u64::MAX] {
             assert!(matches!(begin(bytes), Err(SnapshotError::Full { .. })));
         }

@@ -1,7 +1,7 @@
 //! Discards a shard's history in the log when its replica is permanently dropped, so that a later replica of the shard
 //! starts clean. This takes a record of its own, which must be durable before the caller continues.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 
 use super::{RecordNumber, Wal, WalError};
 
@@ -14,7 +14,7 @@ impl Wal {
     ///
     /// # Errors
     /// `Full`: nothing was written. Any other error is fatal, like that of [`Wal::sync`].
-    pub fn forget(&mut self, shards: &[GroupId]) -> Result<(), WalError> {
+    pub fn forget(&mut self, shards: &[GroupNumber]) -> Result<(), WalError> {
         if shards.is_empty() {
             return Ok(());
         }
@@ -28,7 +28,7 @@ impl Wal {
     ///
     /// # Errors
     /// As for [`Wal::forget`].
-    pub fn begin_to_forget(&mut self, shards: &[GroupId]) -> Result<RecordNumber, WalError> {
+    pub fn begin_to_forget(&mut self, shards: &[GroupNumber]) -> Result<RecordNumber, WalError> {
         self.begin();
         for shard in shards {
             self.builder.push_forget(*shard);
@@ -39,7 +39,7 @@ impl Wal {
 
     /// The second half, to be called once that record is durable. Nothing may have been written for the shards in
     /// between.
-    pub fn forgotten(&mut self, shards: &[GroupId]) {
+    pub fn forgotten(&mut self, shards: &[GroupNumber]) {
         // Only now may segments be freed because of it: before the record is durable, recovery would need them.
         for shard in shards {
             for segment in &mut self.closed {

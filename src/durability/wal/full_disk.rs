@@ -1,7 +1,7 @@
 //! How the log behaves on a full or nearly full disk: the space that each segment reserves for records that free
 //! memory, and how the log shrinks when there is almost no room. `headroom` decides how much disk space is left free.
 
-use ringfort_cluster::{GroupId, Index};
+use ringfort_cluster::{GroupNumber, Index};
 
 use super::headroom::Headroom;
 use super::segment::SEGMENT_BYTES_MIN;
@@ -71,7 +71,7 @@ impl Wal {
 
     /// On a full disk, if the whole log is one large segment that snapshots cover, switches to a minimal segment so
     /// that the large one can be freed. That frees far more space than it takes.
-    pub(super) fn close_covered(&mut self, covered: &dyn Fn(GroupId) -> Index) {
+    pub(super) fn close_covered(&mut self, covered: &dyn Fn(GroupNumber) -> Index) {
         let needed = first_bytes(self.hard_states.len(), self.freeing_bytes());
         let is_large = self.current.capacity >= 2 * needed.max(SEGMENT_BYTES_MIN);
         let holds_nothing = self.current.holdings.uncovered(covered).next().is_none();

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringfort_cluster::{GroupId, Index};
+use ringfort_cluster::{GroupNumber, Index};
 
 use super::segment::Closed;
 use crate::disk::SharedDisk;
@@ -46,7 +46,7 @@ impl OldSegments {
 
     /// The shards that pin the oldest segment. Snapshot them to free it.
     #[must_use]
-    pub fn oldest_holders(&self, covered: &dyn Fn(GroupId) -> Index) -> Vec<GroupId> {
+    pub fn oldest_holders(&self, covered: &dyn Fn(GroupNumber) -> Index) -> Vec<GroupNumber> {
         self.lock()
             .front()
             .map(|oldest| oldest.holdings.uncovered(covered).collect())
@@ -54,7 +54,7 @@ impl OldSegments {
     }
 
     /// Marks the shard's entries here as obsolete. The current log must have durably recorded that.
-    pub(super) fn forget(&self, shard: GroupId) {
+    pub(super) fn forget(&self, shard: GroupNumber) {
         for segment in self.lock().iter_mut() {
             segment.holdings.forget(shard);
         }
@@ -63,7 +63,7 @@ impl OldSegments {
     /// Removes the oldest segments as far as `covered` (the index of each shard's durable snapshot, for the shards of
     /// all workers) allows, and returns how many. A segment after one that must stay is never removed: it may overwrite
     /// entries of the earlier one, which would then reappear.
-    pub fn release(&self, covered: &dyn Fn(GroupId) -> Index) -> usize {
+    pub fn release(&self, covered: &dyn Fn(GroupNumber) -> Index) -> usize {
         let mut segments = self.lock();
         let mut removed = 0;
         while let Some(oldest) = segments.front() {

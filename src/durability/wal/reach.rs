@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 
 use super::error::Damage;
 use super::record::{Items, RecordItem};
@@ -13,13 +13,13 @@ use super::record::{Items, RecordItem};
 pub struct DamagedLog {
     pub damage: Damage,
     /// The shards that the log can contain; `None` if it could be any.
-    pub shards: Option<BTreeSet<GroupId>>,
+    pub shards: Option<BTreeSet<GroupNumber>>,
 }
 
 /// What the records of one log have shown so far.
 #[derive(Default)]
 pub(super) struct LoggedShards {
-    shards: Option<BTreeSet<GroupId>>,
+    shards: Option<BTreeSet<GroupNumber>>,
     /// A record mentioned a shard that the first record did not, so the first record's list is incomplete.
     exceeded: bool,
 }
@@ -41,7 +41,7 @@ impl LoggedShards {
     }
 
     /// The shards that the log can contain, if known.
-    pub fn shards(&self) -> Option<BTreeSet<GroupId>> {
+    pub fn shards(&self) -> Option<BTreeSet<GroupNumber>> {
         self.shards.clone().filter(|_| !self.exceeded)
     }
 }

@@ -2,7 +2,7 @@
 //! reads them in place. Knows nothing of segments and files.
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry, ReplicaId, Term};
+use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry, ReplicaId, Term};
 
 use super::layout::{
     u32_at, u64_at, RecordHeader, RecordKind, RECORD_ALIGN, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
@@ -36,7 +36,7 @@ pub fn record_bytes(items: usize, entries: usize, payload_bytes: usize) -> usize
 /// The run that the next entry may still join.
 struct OpenRun {
     at: usize,
-    shard: GroupId,
+    shard: GroupNumber,
     term: Term,
     last: Index,
     commit: Index,
@@ -72,11 +72,11 @@ pub(super) struct RecordBuilder {
     items: u32,
     run: Option<OpenRun>,
     /// The highest index and the commit index of each run, which the segment holds once this record is written.
-    pub(super) runs: Vec<(GroupId, Index, Index)>,
+    pub(super) runs: Vec<(GroupNumber, Index, Index)>,
     /// What the WAL must remember once this record is written.
-    pub(super) hard_states: Vec<(GroupId, HardState)>,
+    pub(super) hard_states: Vec<(GroupNumber, HardState)>,
     /// The shards whose earlier records this one invalidates.
-    pub(super) forgotten: Vec<GroupId>,
+    pub(super) forgotten: Vec<GroupNumber>,
 }
 
 impl RecordBuilder {
@@ -108,7 +108,7 @@ impl RecordBuilder {
             .next_multiple_of(RECORD_ALIGN)
     }
 
-    pub fn push(&mut self, shard: GroupId, commit: Index, entry: &LogEntry) {
+    pub fn push(&mut self, shard: GroupNumber, commit: Index, entry: &LogEntry) {
         let (term, index) = (entry.term, entry.index);
         let follows = self.run.as_ref().is_some_and(|run| {
             run.shard == shard
@@ -145,7 +145,7 @@ impl RecordBuilder {
         }
     }
 
-    pub fn push_hard_state(&mut self, shard: GroupId, state: HardState) {
+    pub fn push_hard_state(&mut self, shard: GroupNumber, state: HardState) {
         self.close_run();
         self.item(
             ITEM_HARD_STATE,
@@ -158,7 +158,7 @@ impl RecordBuilder {
     }
 
     /// Must precede any other item for the shard in this record.
-    pub fn push_forget(&mut self, shard: GroupId) {
+    pub fn push_forget(&mut self, shard: GroupNumber) {
         self.close_run();
         self.item(ITEM_FORGET, shard, 0, 0, 0);
         self.forgotten.push(shard);
@@ -190,7 +190,7 @@ impl RecordBuilder {
         RecordPieces::new(&self.bytes, &self.large)
     }
 
-    fn item(&mut self, kind: u8, shard: GroupId, first: u64, second: u64, third: u64) -> usize {
+    fn item(&mut self, kind: u8, shard: GroupNumber, first: u64, second: u64, third: u64) -> usize {
         // If `finish` was called for a write that failed, remove the padding that it added.
         if let Some(unpadded) = self.unpadded.take() {
             self.bytes.truncate(unpadded);
@@ -220,18 +220,18 @@ impl RecordBuilder {
 pub enum RecordItem<'a> {
     Entries(EntryRun<'a>),
     HardState {
-        shard: GroupId,
+        shard: GroupNumber,
         state: HardState,
     },
     /// The shard's replica was permanently dropped. All earlier records for the shard are void.
-    Forget(GroupId),
+    Forget(GroupNumber),
 }
 
 /// Consecutive entries of one shard and term. An index that also appeared in an earlier record replaces that entry, and
 /// truncates those after it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRun<'a> {
-    pub shard: GroupId,
+    pub shard: GroupNumber,
     pub term: Term,
     pub first: Index,
     pub count: u32,
@@ -304,7 +304,7 @@ impl<'a> Items<'a> {
 fn item_at(body: &[u8], at: usize) -> Option<(RecordItem<'_>, usize)> {
     let rest = body.get(at..)?;
     let header = rest.get(..ITEM_HEADER_BYTES)?;
-    let shard = GroupId(u16::from_le_bytes([header[2], header[3]]));
+    let shard = GroupNumber(u16::from_le_bytes([header[2], header[3]]));
     let count = u32_at(header, 4);
     let (first, second, third) = (u64_at(header, 8), u64_at(header, 16), u64_at(header, 24));
     match header[0] {
@@ -379,10 +379,10 @@ mod tests {
         let mut builder = RecordBuilder::default();
         builder.begin();
         for index in 5..8 {
-            builder.push(GroupId(2), Index(4), &entry(3, index, b"same run"));
+            builder.push(GroupNumber(2), Index(4), &entry(3, index, b"same run"));
         }
-        builder.push(GroupId(2), Index(4), &entry(4, 8, b"new term"));
-        builder.push(GroupId(9), Index(0), &entry(4, 1, b""));
+        builder.push(GroupNumber(2), Index(4), &entry(4, 8, b"new term"));
+        builder.push(GroupNumber(9), Index(0), &entry(4, 1, b""));
         let (body, items) = body(&mut builder);
         let items: Vec<RecordItem> = Items::parse(&body, items).unwrap().iter().collect();
         let runs: Vec<(u16, u64, u64, u32)> = items
@@ -409,9 +409,9 @@ mod tests {
             kind: EntryKind::Membership,
             ..entry(6, 41, b"first")
         };
-        builder.push(GroupId(1), Index(40), &first);
-        builder.push_hard_state(GroupId(1), state);
-        builder.push(GroupId(1), Index(40), &entry(6, 42, b"second"));
+        builder.push(GroupNumber(1), Index(40), &first);
+        builder.push_hard_state(GroupNumber(1), state);
+        builder.push(GroupNumber(1), Index(40), &entry(6, 42, b"second"));
         let (body, items) = body(&mut builder);
         let items = Items::parse(&body, items).unwrap();
         let mut seen = Vec::new();
@@ -421,7 +421,7 @@ mod tests {
                     seen.extend(run.entries().map(|e| (e.index.0, e.kind, e.data.to_vec())));
                 }
                 RecordItem::HardState { shard, state: read } => {
-                    assert_eq!((shard, read), (GroupId(1), state));
+                    assert_eq!((shard, read), (GroupNumber(1), state));
                     assert_eq!(seen.len(), 1);
                 }
                 RecordItem::Forget(_) => panic!("none was pushed"),
@@ -446,10 +446,10 @@ mod tests {
             data: data.into(),
             ..entry(3, 6, b"")
         };
-        builder.push(GroupId(2), Index(4), &entry(3, 5, b"before"));
-        builder.push(GroupId(2), Index(4), &large);
-        builder.push(GroupId(2), Index(4), &entry(3, 7, b"between"));
-        builder.push(GroupId(7), Index(4), &large);
+        builder.push(GroupNumber(2), Index(4), &entry(3, 5, b"before"));
+        builder.push(GroupNumber(2), Index(4), &large);
+        builder.push(GroupNumber(2), Index(4), &entry(3, 7, b"between"));
+        builder.push(GroupNumber(7), Index(4), &large);
         assert!(builder.bytes.len() < COPIED_BYTES_MAX);
         let (body, items) = body(&mut builder);
         let items = Items::parse(&body, items).unwrap();
@@ -470,7 +470,7 @@ mod tests {
         let mut builder = RecordBuilder::default();
         builder.begin();
         builder.push(
-            GroupId(1),
+            GroupNumber(1),
             Index(0),
             &entry(1, u64::MAX, b"last possible index"),
         );

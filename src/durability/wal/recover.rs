@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupId, HardState};
+use ringfort_cluster::{GroupNumber, HardState};
 
 use super::chain::{ChainReplay, FoundSegment};
 use super::error::{Damage, RecoverError};
@@ -56,7 +56,7 @@ pub struct Recovered {
     generation: u64,
     last_sequence: BTreeMap<u32, u64>,
     last_number: RecordNumber,
-    hard_states: BTreeMap<GroupId, HardState>,
+    hard_states: BTreeMap<GroupNumber, HardState>,
     old: Arc<OldSegments>,
     /// Records delivered.
     pub records: u64,
@@ -86,7 +86,7 @@ impl Recovered {
 
     /// The last hard state of every shard, with the commit index raised to that of any later entries.
     #[must_use]
-    pub fn hard_states(&self) -> &BTreeMap<GroupId, HardState> {
+    pub fn hard_states(&self) -> &BTreeMap<GroupNumber, HardState> {
         &self.hard_states
     }
 }

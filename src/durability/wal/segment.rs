@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupId, Index};
+use ringfort_cluster::{GroupNumber, Index};
 
 use super::error::WalError;
 use super::headroom::Headroom;
@@ -46,7 +46,7 @@ pub(super) struct Holdings {
 }
 
 impl Holdings {
-    pub fn note(&mut self, shard: GroupId, index: Index) {
+    pub fn note(&mut self, shard: GroupNumber, index: Index) {
         let at = usize::from(shard.0);
         if at >= self.by_shard.len() {
             self.by_shard.resize(at + 1, Index(0));
@@ -55,7 +55,7 @@ impl Holdings {
     }
 
     /// Marks the shard's entries in this segment as obsolete.
-    pub fn forget(&mut self, shard: GroupId) {
+    pub fn forget(&mut self, shard: GroupNumber) {
         if let Some(held) = self.by_shard.get_mut(usize::from(shard.0)) {
             *held = Index(0);
         }
@@ -64,9 +64,9 @@ impl Holdings {
     /// The shards that have entries here beyond the index that `covered` returns.
     pub fn uncovered<'a>(
         &'a self,
-        covered: &'a dyn Fn(GroupId) -> Index,
-    ) -> impl Iterator<Item = GroupId> + 'a {
-        let shards = (0..=u16::MAX).map(GroupId).zip(self.by_shard.iter());
+        covered: &'a dyn Fn(GroupNumber) -> Index,
+    ) -> impl Iterator<Item = GroupNumber> + 'a {
+        let shards = (0..=u16::MAX).map(GroupNumber).zip(self.by_shard.iter());
         shards
             .filter(|(shard, held)| held.0 > 0 && **held > covered(*shard))
             .map(|(shard, _)| shard)
@@ -278,13 +278,13 @@ mod tests {
     #[test]
     fn holdings_name_the_shards_beyond_their_snapshot() {
         let mut holdings = Holdings::default();
-        holdings.note(GroupId(4), Index(10));
-        holdings.note(GroupId(4), Index(7));
-        holdings.note(GroupId(1), Index(5));
-        let covered = |shard: GroupId| if shard.0 == 1 { Index(5) } else { Index(9) };
+        holdings.note(GroupNumber(4), Index(10));
+        holdings.note(GroupNumber(4), Index(7));
+        holdings.note(GroupNumber(1), Index(5));
+        let covered = |shard: GroupNumber| if shard.0 == 1 { Index(5) } else { Index(9) };
         assert_eq!(
             holdings.uncovered(&covered).collect::<Vec<_>>(),
-            [GroupId(4)]
+            [GroupNumber(4)]
         );
     }
 }

@@ -104,7 +104,7 @@ fn fresh() -> (SimDisk, SharedDisk, Wal) {
 fn put(wal: &mut Wal, shard: u16, term: u64, index: u64, len: usize) -> RecordPosition {
     wal.begin();
     wal.push(
-        GroupId(shard),
+        GroupNumber(shard),
         Index(0),
         &entry(term, index, &vec![index as u8; len]),
     );
@@ -118,6 +118,6 @@ fn fill_to(wal: &mut Wal, shard: u16, first: u64, sequence: u64) -> u64 {
         .unwrap()
 }
 
-fn all(_: GroupId) -> Index {
+fn all(_: GroupNumber) -> Index {
     Index(u64::MAX)
 }

@@ -19,6 +19,7 @@ use tokio::task::{spawn_blocking, JoinHandle};
 use tokio::time::{sleep, Instant};
 
 use ringfort_node::api::{BackupStart, OperatorError, Refusal};
+use ringfort_node::changefeed::backups::GroupNumber;
 use ringfort_node::changefeed::feed::FeedPosition;
 use ringfort_node::changefeed::feed_rpc::FeedKind;
 use ringfort_node::snapshot::catch_up::Outgoing;
@@ -180,7 +181,7 @@ pub(super) async fn snapshot(
             Ok(Ok(Some(file))) => {
                 let body = SnapshotBody {
                     node: context.node.clone(),
-                    shard: shard as u16,
+                    shard: GroupNumber(shard as u16),
                     file,
                     offset: 0,
                     reading: None,
@@ -203,7 +204,7 @@ pub(super) async fn snapshot(
 fn find(node: &Node, shard: u32, at_least: u64) -> Result<Option<Outgoing>, HttpRefusal> {
     let backups = node.backups();
     let backups = backups.ok_or_else(|| unavailable("this node is loading its data"))?;
-    match u16::try_from(shard) {
+    match u16::try_from(shard).map(GroupNumber) {
         Ok(shard) if backups.has(shard) => backups.snapshot(shard, at_least).map_err(unavailable),
         _ => Err(
             OperatorError::new(Refusal::NotFound, "this node has no replica of that shard").into(),
@@ -219,7 +220,7 @@ fn octets(body: ResponseBody) -> Response {
 /// A snapshot that is being streamed to the client.
 struct SnapshotBody {
     node: Node,
-    shard: u16,
+    shard: GroupNumber,
     file: Outgoing,
     offset: u64,
     reading: Option<JoinHandle<Result<Vec<u8>, String>>>,

@@ -1,6 +1,7 @@
 //! The connection's side of a blocking command: starts it, remembers where it waits, and unblocks
 //! it there on a timeout, a disconnect or CLIENT UNBLOCK.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::streams::{check, last_ids_query, with_last_ids};
 use ringfort_commands::{CommandError, Merge, Session};
@@ -33,7 +34,7 @@ pub(super) struct BlockedClient {
 /// Where a command waits.
 #[derive(Clone, Copy)]
 enum Location {
-    Shard(u16, WaiterId),
+    Shard(GroupId, WaiterId),
     /// Its number among this worker's multi-shard commands.
     MultiShard(u64),
     /// Its `$` stream IDs are being resolved.
@@ -107,7 +108,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
         location: Location::Resolving,
         unblocked: None,
         timeout_ms,
-        call: Forwarded::new(invocation, 0, cx.io.target_of(call)),
+        call: Forwarded::new(invocation, GroupId(0), cx.io.target_of(call)),
     };
     let is_stream = waits.kind == BlockingType::Stream;
     match is_stream.then(|| last_ids_query(&invocation.args)) {
@@ -172,7 +173,7 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
     let database = client.call.database;
     let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
     let client = BlockedClient {
-        call: Forwarded::new(&invocation, 0, target),
+        call: Forwarded::new(&invocation, GroupId(0), target),
         ..*client
     };
     start_waiting(worker, client, &invocation);
@@ -191,9 +192,9 @@ pub fn restart(worker: &mut impl BlockingHost, target: ReplyTo) {
     let client = worker.blocking().0.client(ConnKey { place: conn, uses });
     let reason = match client.map(|it| (it.unblocked, it)) {
         Some((None, client)) => {
-            let call = Forwarded::new(&client.call.invocation(), 0, target);
+            let call = Forwarded::new(&client.call.invocation(), GroupId(0), target);
             let client = BlockedClient {
-                call: Forwarded::new(&call.invocation(), 0, target),
+                call: Forwarded::new(&call.invocation(), GroupId(0), target),
                 ..*client
             };
             return start_waiting(worker, client, &call.invocation());

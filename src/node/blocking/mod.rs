@@ -21,7 +21,7 @@ mod waiters;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::{for_each_key, KeyFlags, Spread};
@@ -48,7 +48,7 @@ pub trait BlockingHost: ForwardHost + MultiKeyHost {
     fn users(&self) -> Arc<Users>;
     fn disk_worker(&self) -> &DiskWorker;
     /// Adds a command to the turn of a shard led here, once no transaction locks its keys.
-    fn run_on_leader(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    fn run_on_leader(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
 }
 
 /// Whether a reply says that the command found no data.
@@ -117,7 +117,7 @@ fn blocking_keys(invocation: &Invocation) -> Vec<Box<[u8]>> {
 pub fn enqueue(
     worker: &mut impl BlockingHost,
     invocation: &Invocation,
-    shard: u16,
+    shard: GroupId,
     waits: BlockingWait,
     id: WaiterId,
     target: ReplyTo,
@@ -136,7 +136,7 @@ pub fn enqueue(
 pub fn after_write(
     worker: &mut impl BlockingHost,
     invocation: &Invocation,
-    shard: u16,
+    shard: GroupId,
     target: &ReplyTo,
 ) {
     // A chain of BLMOVEs is followed iteratively, not recursively. The effects of a multi-shard
@@ -185,7 +185,12 @@ pub fn serve_ready(worker: &mut impl BlockingHost) {
 }
 
 /// Unblocks a command. Must be called on its shard's worker, after the command has arrived there.
-pub fn unblock(worker: &mut impl BlockingHost, shard: u16, id: WaiterId, reason: UnblockReason) {
+pub fn unblock(
+    worker: &mut impl BlockingHost,
+    shard: GroupId,
+    id: WaiterId,
+    reason: UnblockReason,
+) {
     if !with_waiters(worker, |waiters, cx| waiters.unblock(id, reason, cx)) {
         forward::unblock(worker, shard, id, reason);
     }
@@ -324,7 +329,7 @@ fn run_multi_shard_actions(worker: &mut impl BlockingHost) {
 }
 
 /// Runs on the worker of the part's shard.
-fn change_part(worker: &mut impl BlockingHost, shard: u16, change: PartChange) {
+fn change_part(worker: &mut impl BlockingHost, shard: GroupId, change: PartChange) {
     let (Blocking { waiters, .. }, cx) = worker.blocking();
     match change {
         PartChange::Enqueue(part) => drop(waiters.enqueue(*part, cx)),

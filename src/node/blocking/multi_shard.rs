@@ -11,7 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::streams::announcement;
 use ringfort_protocol::OwnedArgs;
@@ -48,7 +48,7 @@ struct MultiShardWait {
 
 /// A command's keys in one shard.
 struct Part {
-    shard: u16,
+    shard: GroupId,
     keys: Vec<Box<[u8]>>,
     /// Its probe was sent and has not replied.
     is_probing: bool,
@@ -63,7 +63,7 @@ pub(super) enum MultiShardAction {
     /// Check the user's permission and call [`MultiShardWaits::on_checked`].
     CheckPermission(u64, Arc<Forwarded>),
     /// For the worker of this shard.
-    ChangePart(u16, PartChange),
+    ChangePart(GroupId, PartChange),
     /// Send a probe and call [`MultiShardWaits::on_probe_reply`] when it replies.
     Probe(u64, Probe),
     Answer(ReplyTo, Vec<u8>),
@@ -72,7 +72,7 @@ pub(super) enum MultiShardAction {
 }
 
 pub(super) struct Probe {
-    pub shard: u16,
+    pub shard: GroupId,
     pub database: u16,
     pub args: OwnedArgs,
 }
@@ -115,7 +115,7 @@ impl MultiShardWaits {
         &mut self,
         invocation: &Invocation,
         target: ReplyTo,
-        decides_alone: impl Fn(u16) -> bool,
+        decides_alone: impl Fn(GroupId) -> bool,
     ) -> u64 {
         let (number, mut wait) = self.new_wait(invocation, target);
         wait.uses_probes = !wait.parts.iter().all(|part| decides_alone(part.shard));
@@ -148,7 +148,7 @@ impl MultiShardWaits {
     /// Divides the keys of all commands by a new map.
     pub fn set_map(&mut self, map: GroupMap) {
         let has_moved =
-            |part: &Part| (part.keys.iter()).any(|it| map.group_of_key(it).0 != part.shard);
+            |part: &Part| (part.keys.iter()).any(|it| map.group_of_key(it) != part.shard);
         let moved = self
             .waits
             .iter()
@@ -181,7 +181,7 @@ impl MultiShardWaits {
     fn new_wait(&mut self, invocation: &Invocation, target: ReplyTo) -> (u64, MultiShardWait) {
         let parts = parts_of(&self.map, invocation);
         let wait = MultiShardWait {
-            call: Arc::new(Forwarded::new(invocation, 0, target)),
+            call: Arc::new(Forwarded::new(invocation, GroupId(0), target)),
             parts,
             uses_probes: true,
             is_running: false,
@@ -242,7 +242,7 @@ impl MultiShardWaits {
     }
 
     /// A probe has found data or has failed.
-    pub fn on_probe_reply(&mut self, number: u64, shard: u16) {
+    pub fn on_probe_reply(&mut self, number: u64, shard: GroupId) {
         let wait = self.waits.get_mut(&number).filter(|it| it.uses_probes);
         let part = wait.and_then(|wait| wait.parts.iter_mut().find(|part| part.shard == shard));
         if let Some(part) = part {
@@ -307,14 +307,19 @@ impl MultiShardWaits {
         Some(wait.call)
     }
 
-    fn change_parts(&mut self, number: u64, shards: Vec<u16>, change: fn(WaiterId) -> PartChange) {
+    fn change_parts(
+        &mut self,
+        number: u64,
+        shards: Vec<GroupId>,
+        change: fn(WaiterId) -> PartChange,
+    ) {
         for shard in shards {
             let action = MultiShardAction::ChangePart(shard, change(self.part_id(number, shard)));
             self.actions.push_back(action);
         }
     }
 
-    fn part_id(&self, number: u64, shard: u16) -> WaiterId {
+    fn part_id(&self, number: u64, shard: GroupId) -> WaiterId {
         WaiterId::Part {
             worker: self.worker,
             number,
@@ -325,7 +330,7 @@ impl MultiShardWaits {
 
 impl MultiShardWait {
     /// The shards in whose wait queues it has a part that is not a probe.
-    fn queued_shards(&self) -> Vec<u16> {
+    fn queued_shards(&self) -> Vec<GroupId> {
         let parts = self.parts.iter().filter(|_| !self.uses_probes);
         parts.map(|part| part.shard).collect()
     }
@@ -334,7 +339,7 @@ impl MultiShardWait {
 fn parts_of(map: &GroupMap, invocation: &Invocation) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for key in blocking_keys(invocation) {
-        let shard = map.group_of_key(&key).0;
+        let shard = map.group_of_key(&key);
         match parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.keys.push(key),
             None => parts.push(Part {

@@ -8,6 +8,7 @@ use crate::context::Dispatcher;
 use crate::request::target::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::worker::Worker;
+use ringfort_cluster::GroupId;
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::registry;
 use ringfort_protocol::OwnedArgs;
@@ -63,7 +64,7 @@ fn a_command_started_twice_takes_one_element() {
 fn a_multi_shard_command_is_served_by_the_shard_that_gets_data() {
     let (_dir, mut alone) = start();
     let worker = &mut alone.worker;
-    let keys = [0, 1].map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let mut waiting = FakeClient::of(worker);
     waiting.send(worker, &["BLPOP", &keys[0], &keys[1], "0"]);
     worker.flush();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::streams::AwaitedStreams;
 use ringfort_commands::{Flags, Registered};
@@ -15,13 +16,13 @@ use crate::request::target::ReplyTo;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct BlockingKey {
-    pub shard: u16,
+    pub shard: GroupId,
     pub database: u16,
     pub key: Box<[u8]>,
 }
 
 impl BlockingKey {
-    pub fn new(shard: u16, database: u16, key: Box<[u8]>) -> Self {
+    pub fn new(shard: GroupId, database: u16, key: Box<[u8]>) -> Self {
         Self {
             shard,
             database,
@@ -62,7 +63,7 @@ impl BlockedCommand {
         id: WaiterId,
         invocation: &Invocation,
         kind: BlockingType,
-        shard: u16,
+        shard: GroupId,
         keys: Vec<Box<[u8]>>,
         target: ReplyTo,
     ) -> Self {
@@ -283,7 +284,7 @@ impl WaitQueues {
     }
 
     /// The commands of a shard that are not running.
-    pub fn idle_in(&self, shard: u16) -> Vec<u64> {
+    pub fn idle_in(&self, shard: GroupId) -> Vec<u64> {
         self.matching(|it| !it.is_running && it.keys.iter().any(|key| key.shard == shard))
     }
 }
@@ -295,7 +296,7 @@ mod tests {
 
     fn key(key: &str) -> BlockingKey {
         BlockingKey {
-            shard: 0,
+            shard: GroupId(0),
             database: 0,
             key: key.as_bytes().into(),
         }
@@ -337,7 +338,7 @@ mod tests {
         assert!(queues
             .next_takers(&key("b"), BlockingType::List, 2)
             .is_empty());
-        assert_eq!(queues.idle_in(0), numbers[1..]);
+        assert_eq!(queues.idle_in(GroupId(0)), numbers[1..]);
         queues.remove(numbers[0]);
         assert_eq!(queues.next_takers(&a, BlockingType::List, 9), numbers[1..]);
         numbers[1..]

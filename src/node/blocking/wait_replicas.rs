@@ -2,7 +2,7 @@
 //! applied, and whether the leader has synced it. Any node may ask; the leader answers from Raft's
 //! replication progress, or with `SYNC` from what the replicas have synced (`log_syncs`).
 
-use ringfort_cluster::Index;
+use ringfort_cluster::{GroupId, Index};
 use ringfort_commands::internal::SYNC_SINCE;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
@@ -68,10 +68,10 @@ impl ReplicationStatus {
 /// With `syncs`, only replicas that have the entry on disk count.
 pub fn query(
     worker: &mut impl Dispatcher,
-    shard: u16,
+    shard: GroupId,
     previous: ReplicationStatus,
     syncs: bool,
-    results: UnboundedSender<(u16, Option<ReplicationStatus>)>,
+    results: UnboundedSender<(GroupId, Option<ReplicationStatus>)>,
 ) {
     let target = worker.cx_mut().io.call_back(Box::new(move |reply| {
         // The client may have disconnected.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::blocking::{BlockingKeyState, BlockingType};
 use ringfort_commands::for_each_key;
 use ringfort_commands::streams::AwaitedStreams;
@@ -36,7 +36,7 @@ pub struct Waiters {
     deferred: Vec<BlockingKey>,
     pub reservations: Reservations,
     /// Shards that this node has stopped leading.
-    lost_shards: Vec<u16>,
+    lost_shards: Vec<GroupId>,
     actions: VecDeque<WaitAction>,
 }
 
@@ -67,14 +67,14 @@ impl Waiters {
     }
 
     /// Takes the shards for [`Waiters::forward_idle`] and the keys for [`Waiters::serve`].
-    pub(super) fn take_work(&mut self) -> (Vec<u16>, Vec<BlockingKey>) {
+    pub(super) fn take_work(&mut self) -> (Vec<GroupId>, Vec<BlockingKey>) {
         let lost_shards = std::mem::take(&mut self.lost_shards);
         (lost_shards, std::mem::take(&mut self.ready))
     }
 
     /// Watched keys of a shard have changed. Each comes with its database.
     #[cold]
-    pub fn on_keys_changed(&mut self, shard: u16, changed: Vec<(u16, Box<[u8]>)>) {
+    pub fn on_keys_changed(&mut self, shard: GroupId, changed: Vec<(u16, Box<[u8]>)>) {
         let keys = changed.into_iter();
         let keys = keys.map(|(database, key)| BlockingKey::new(shard, database, key));
         let blocked_on = keys.filter(|key| self.queues.has_waiters(key));
@@ -82,7 +82,7 @@ impl Waiters {
             .extend(blocked_on.filter(|_| !planted!(WakeUpLost)));
     }
 
-    pub fn on_leadership_lost(&mut self, shard: u16) {
+    pub fn on_leadership_lost(&mut self, shard: GroupId) {
         self.lost_shards.push(shard);
     }
 
@@ -93,7 +93,7 @@ impl Waiters {
     }
 
     /// Queues a new command. Its keys are watched before its first run, so no push is missed.
-    pub(super) fn begin(&mut self, command: BlockedCommand, shard: u16, cx: &mut Context) {
+    pub(super) fn begin(&mut self, command: BlockedCommand, shard: GroupId, cx: &mut Context) {
         let kind = command.kind;
         let mut states = command.keys.iter().map(|key| key_state(key, cx));
         let found = states.find(|state| *state != BlockingKeyState::Nothing);
@@ -303,7 +303,7 @@ impl Waiters {
     }
 
     /// If this node no longer leads the shard, forwards its commands that are not running.
-    pub(super) fn forward_idle(&mut self, shard: u16, cx: &mut Context) {
+    pub(super) fn forward_idle(&mut self, shard: GroupId, cx: &mut Context) {
         if planted!(BlockedAtFormerLeader) {
             return;
         }
@@ -317,7 +317,7 @@ impl Waiters {
     }
 }
 
-fn leads(shard: u16, cx: &Context) -> bool {
+fn leads(shard: GroupId, cx: &Context) -> bool {
     cx.shards[cx.place(shard)].leads()
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
+pub use ringfort_cluster::GroupNumber;
 use ringfort_cluster::Index;
 
 use super::feed::{Feed, FeedLost, FeedPosition, FeedStart};
@@ -25,10 +26,10 @@ pub struct BackupSource {
     /// By worker; set when its entry feed first starts.
     files: Vec<OnceLock<SnapshotFiles>>,
     /// By the number in its files: a worker has a place for the shard.
-    known: ShardTable<AtomicBool>,
+    known: ShardTable<AtomicBool, GroupNumber>,
     requests: Arc<SnapshotRequests>,
     /// Snapshots in transfer and when they were last read, by shard and requested index.
-    pinned: Mutex<BTreeMap<(u16, u64), (Outgoing, u64)>>,
+    pinned: Mutex<BTreeMap<(GroupNumber, u64), (Outgoing, u64)>>,
     log: Mutex<Option<BackupLogState>>,
 }
 
@@ -115,20 +116,20 @@ impl BackupSource {
     }
 
     /// Whether a shard or the meta group has this number in its files. False once a request has found no replica of it here.
-    pub fn has(&self, shard: u16) -> bool {
+    pub fn has(&self, shard: GroupNumber) -> bool {
         self.known.get(shard).is_some_and(|it| it.load(Relaxed)) && !self.requests.is_absent(shard)
     }
 
     /// A worker has a place for the shard with this number in its files.
-    pub(crate) fn add_shard(&self, shard: u16) {
+    pub(crate) fn add_shard(&self, shard: GroupNumber) {
         self.requests.add_shard(shard);
         self.known.entry(shard).store(true, Relaxed);
     }
 
     /// The shard's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
-    pub fn snapshot(&self, shard: u16, at_least: u64) -> Result<Option<Outgoing>, String> {
+    pub fn snapshot(&self, shard: GroupNumber, at_least: u64) -> Result<Option<Outgoing>, String> {
         for files in self.files.iter().filter_map(OnceLock::get) {
-            if let Some(file) = files.newest_from(files.file_number(shard), Index(at_least))? {
+            if let Some(file) = files.newest_from(files.group_of(shard), Index(at_least))? {
                 return Ok(Some(Arc::new(file)));
             }
         }
@@ -142,17 +143,17 @@ impl BackupSource {
     }
 
     /// A snapshot was read to its end. Without durability it existed only for that, and is deleted.
-    pub fn snapshot_read(&self, shard: u16) {
+    pub fn snapshot_read(&self, shard: GroupNumber) {
         let files = self.files.iter().filter_map(OnceLock::get);
-        files.for_each(|files| files.clear_sent(files.file_number(shard)));
+        files.for_each(|files| files.clear_sent(files.group_of(shard)));
     }
 
-    pub(super) fn pinned(&self, shard: u16, at_least: u64) -> Option<Outgoing> {
+    pub(super) fn pinned(&self, shard: GroupNumber, at_least: u64) -> Option<Outgoing> {
         Some(self.pinned.locked().get(&(shard, at_least))?.0.clone())
     }
 
     /// Keeps a file open for the next part of its transfer, or with `None` releases it.
-    pub(super) fn pin(&self, shard: u16, at_least: u64, file: Option<Outgoing>) {
+    pub(super) fn pin(&self, shard: GroupNumber, at_least: u64, file: Option<Outgoing>) {
         let mut pinned = self.pinned.locked();
         // Dropped after the lock: closing a deleted file can be slow.
         let _previous = match file {

@@ -469,7 +469,7 @@ mod tests {
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let mut client = FakeClient::of(worker);
-        let keys = [0, 1].map(|shard| key_in(worker, shard));
+        let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         client.send(worker, &["SET", &keys[0], "before"]);
         worker.flush();
         let shared = worker.shared.clone();

@@ -5,13 +5,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
-use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 
 use super::backups::BackupSource;
 use super::feed::{FeedLost, FeedPosition};
 use crate::api::{BackupStart, FeedView, ReachedView};
-use crate::membership::shard_numbers::file_number;
+use crate::membership::shard_numbers::{file_number, group_of_file};
 use crate::metrics::report::{ServingState, RINGFORT_VERSION};
 use crate::os::clock::wall_clock;
 use crate::state::NodeState;
@@ -172,18 +172,12 @@ pub(crate) fn try_begin(
 /// The number by which [`BackupStart`] and snapshot requests name a group: that of its files, which
 /// no split changes.
 pub fn group_number(group: GroupId, founding: u32) -> u32 {
-    match group {
-        META_GROUP => founding,
-        GroupId(shard) => file_number(shard, founding as u16).into(),
-    }
+    file_number(group, founding as u16).0.into()
 }
 
 /// The reverse of [`group_number`].
 pub fn numbered_group(number: u32, founding: u32) -> GroupId {
-    match number == founding {
-        true => META_GROUP,
-        false => GroupId(file_number(number as u16, founding as u16)),
-    }
+    group_of_file(GroupNumber(number as u16), founding as u16)
 }
 
 /// A single entry may exceed a response. It is then read alone, and returned in parts.
@@ -208,10 +202,10 @@ pub(super) fn snapshot_part(
     index: u64,
     offset: u64,
 ) -> Option<FeedResponse> {
-    if !u16::try_from(shard).is_ok_and(|shard| source.has(shard)) {
+    if !u16::try_from(shard).is_ok_and(|shard| source.has(GroupNumber(shard))) {
         return Some(FeedResponse::Lost);
     }
-    let shard = shard as u16;
+    let shard = GroupNumber(shard as u16);
     let pinned = source.pinned(shard, at_least).filter(|_| offset > 0);
     let file = match pinned {
         Some(file) => file,

@@ -44,6 +44,7 @@ impl ShardImage {
     /// Loads a snapshot. Fails if its records are invalid or of a newer version. Entries apply as
     /// they did in the cluster only if `seed` is its [hash seed](ShardImage::hash_seed).
     pub fn new(
+        group: GroupId,
         meta: SnapshotMeta,
         records: &[u8],
         databases: u32,
@@ -51,7 +52,7 @@ impl ShardImage {
     ) -> Result<Self, ImageError> {
         let loaded =
             LoadedSnapshot::of_records(meta, records, records.len() as u64, databases, seed)?;
-        let replica = placeholder(loaded.meta.shard);
+        let replica = placeholder(group);
         Ok(Self(loaded.into_shard(replica)))
     }
 

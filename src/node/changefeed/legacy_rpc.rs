@@ -79,6 +79,7 @@ impl BackupRequest {
 #[cfg(test)]
 mod tests {
     use ringfort_cluster::codec::{decode, encode};
+    use ringfort_cluster::GroupId;
 
     use super::*;
     use crate::api::BackupStart;
@@ -128,7 +129,7 @@ mod tests {
             panic!("the feed has started")
         };
         let feed = BackupStart::from_json(&start).unwrap().feeds.remove(0);
-        let key = key_in(worker, 0);
+        let key = key_in(worker, GroupId(0));
         FakeClient::of(worker).send(worker, &["SET", &key, "v"]);
         worker.flush();
 

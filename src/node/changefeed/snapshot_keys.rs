@@ -104,6 +104,7 @@ mod tests {
     use crate::changefeed::image::ShardImage;
     use crate::recovery::describe;
     use crate::testing::{Alone, FakeClient};
+    use ringfort_cluster::GroupId;
     use ringfort_store::rdb::{encode_value, put_record, Form};
 
     type Shown = Vec<(u16, Vec<u8>, Option<Timestamp>, u64, Vec<u8>)>;
@@ -143,7 +144,8 @@ mod tests {
             while !shard.databases.capture_step(usize::MAX, &mut copied) {}
             let records = copied.into_records();
             let count = shard.databases.count() as u32;
-            let image = ShardImage::new(meta.clone(), &records, count, HASH_SEED).unwrap();
+            let image =
+                ShardImage::new(GroupId(0), meta.clone(), &records, count, HASH_SEED).unwrap();
             let (mut by_table, mut by_records) = (Shown::new(), Shown::new());
             let databases = image.databases();
             for database in 0..count as u16 {

@@ -5,6 +5,7 @@ use crate::reply::io::{Forwarded, Message, Task};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::shard::KeyToRead;
+use ringfort_cluster::GroupId;
 use ringfort_store::BegunLookup;
 
 /// Whether this node may answer a linearizable read of a shard.
@@ -26,7 +27,7 @@ pub trait Dispatcher: Sized + 'static {
 
     /// Sends a command to a shard, on whatever worker or node it is led. The reply goes to
     /// `target`.
-    fn send(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    fn send(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
 
     /// Like [`Dispatcher::send`], for a command that owns its arguments.
     fn hand_over(&mut self, forwarded: Forwarded);
@@ -36,7 +37,7 @@ pub trait Dispatcher: Sized + 'static {
     fn ask(
         &mut self,
         invocation: &Invocation,
-        shard: u16,
+        shard: GroupId,
         key: Option<BegunLookup>,
         target: ReplyTo,
     );
@@ -45,7 +46,7 @@ pub trait Dispatcher: Sized + 'static {
     fn run_forwarded(&mut self, forwarded: &Forwarded);
 
     /// Whether the applied state of the shard at `place` may answer a read.
-    fn local_read(&self, place: usize, shard: u16) -> LocalRead;
+    fn local_read(&self, place: usize, shard: GroupId) -> LocalRead;
 
     /// Whether it may answer a read of one key at once. Unlike [`Dispatcher::local_read`], this can
     /// be true at a follower.

@@ -11,12 +11,12 @@ pub(crate) mod turn;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{slot_of, GroupId, Monotonic};
+use ringfort_cluster::{slot_of, GroupId, GroupNumber, Monotonic};
 use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::LiveView;
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
-use crate::membership::shard_numbers::{file_number, META_NUMBER};
+use crate::membership::shard_numbers::group_of_file;
 use crate::membership::view::ViewReader;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
@@ -104,44 +104,40 @@ impl Context {
 
     /// The index in `shards` of a shard of this worker.
     #[inline]
-    pub fn place(&self, shard: u16) -> usize {
+    pub fn place(&self, shard: GroupId) -> usize {
         self.reader.place(shard)
     }
 
     /// Like [`Context::place`], if the shard is on this worker.
     #[inline]
-    pub fn place_here(&self, shard: u16) -> Option<usize> {
+    pub fn place_here(&self, shard: GroupId) -> Option<usize> {
         (self.worker_of(shard) == self.number).then(|| self.place(shard))
     }
 
     #[inline]
-    pub fn worker_of(&self, shard: u16) -> u16 {
+    pub fn worker_of(&self, shard: GroupId) -> u16 {
         self.reader.worker_of(shard)
     }
 
     #[inline]
-    pub fn shard_of(&self, key: &[u8]) -> u16 {
-        self.reader.map.group_of(slot_of(key)).0
+    pub fn shard_of(&self, key: &[u8]) -> GroupId {
+        self.reader.map.group_of(slot_of(key))
     }
 
-    /// The group's shard number on this node, if it has a place here.
+    /// Whether a group has a place on this node. Check that for an id from another node.
     #[inline]
-    pub fn local_number(&self, group: GroupId) -> Option<u16> {
-        match group {
-            META_GROUP => Some(META_NUMBER),
-            GroupId(number) if number < self.reader.next_map.ids() => Some(number),
-            _ => None,
-        }
+    pub fn knows(&self, group: GroupId) -> bool {
+        group == META_GROUP || self.reader.next_map.knows(group)
     }
 
     /// The worker on which a group lives; `None` if there is no such group.
     pub fn worker_of_group(&self, group: GroupId) -> Option<u16> {
-        Some(self.worker_of(self.local_number(group)?))
+        self.knows(group).then(|| self.worker_of(group))
     }
 
     /// The place of a group, if it lives on this worker.
     pub fn place_of_group(&self, group: GroupId) -> Option<usize> {
-        let place = self.place_here(self.local_number(group)?);
+        let place = self.knows(group).then(|| self.place_here(group))?;
         place.filter(|&place| place < self.shards.len())
     }
 
@@ -151,9 +147,9 @@ impl Context {
         place.filter(|&place| self.shards[place].standing.is_held)
     }
 
-    /// The number in memory of a group in the log.
-    pub(crate) fn number_of_file(&self, shard: GroupId) -> u16 {
-        file_number(shard.0, self.reader.map.founding())
+    /// The group that has this number in the log.
+    pub(crate) fn group_of_file(&self, number: GroupNumber) -> GroupId {
+        group_of_file(number, self.reader.map.founding())
     }
 
     /// The shard at `place` has something to do for a split.
@@ -193,10 +189,9 @@ impl Context {
     }
 
     /// Whether a group has joined another one and has been dissolved.
-    pub(crate) fn is_retired(&self, shard: u16) -> bool {
-        self.reader.map.has_joined(GroupId(shard))
-            && (self.shared.topology.current().place(GroupId(shard)))
-                .is_some_and(|it| it.is_retired())
+    pub(crate) fn is_retired(&self, shard: GroupId) -> bool {
+        self.reader.map.has_joined(shard)
+            && (self.shared.topology.current().place(shard)).is_some_and(|it| it.is_retired())
     }
 
     /// Makes this turn process the replica's outputs.

@@ -48,7 +48,7 @@ impl FastPath {
             |at, prepared, invocation| {
                 let is_taken = run(at, prepared, invocation);
                 if is_taken {
-                    wrote |= u64::from(invocation.command.is_write) << (prepared.shard % 64);
+                    wrote |= u64::from(invocation.command.is_write) * prepared.shard.bit();
                     last = invocation.command.id;
                 }
                 is_taken

@@ -1,7 +1,7 @@
 //! The rules for when a linearizable read may be answered from this node's copy of a shard.
 //! Reads with bounded staleness have their own rule, in `worker/follower_reads.rs`.
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 
 use crate::context::LocalRead;
 use crate::forward::Forwarding;
@@ -18,7 +18,7 @@ pub(crate) fn may_read_key(
     forwarding: &Forwarding,
     now: Monotonic,
 ) -> bool {
-    match local_read(shard, shard.id.0, healing, forwarding, now) {
+    match local_read(shard, shard.id, healing, forwarding, now) {
         LocalRead::No if !shard.leads() => {
             shard.may_read_as_follower(key, now) && healing.may_serve(now)
         }
@@ -31,7 +31,7 @@ pub(crate) fn may_read_key(
 #[inline(always)]
 pub(crate) fn local_read(
     shard: &Shard,
-    number: u16,
+    number: GroupId,
     healing: &Healing,
     forwarding: &Forwarding,
     now: Monotonic,

@@ -96,7 +96,7 @@ pub(crate) fn present_keys(
         let KeyLookup { place, at, begun } = keys[number];
         let (shard, key) = (&mut cx.shards[place], args.at(at));
         if shard.may_create_keys() || shard.databases.keyspace(database).stores(begun.hash, key) {
-            let (shard, at) = (shard.id.0, at as u32);
+            let (shard, at) = (shard.id, at as u32);
             present.push(KeyPlace { shard, at });
         }
     }
@@ -121,6 +121,7 @@ pub(crate) fn present_keys(
 mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
     use crate::Worker;
+    use ringfort_cluster::GroupId;
 
     const TAKING: [&str; 12] = [
         "DEL a b c",
@@ -188,16 +189,16 @@ mod tests {
         let waiter = Waiter::Remote {
             caller: 0,
             round: 1,
-            request: SessionRequest::new(id, 0).request,
+            request: SessionRequest::new(id, GroupId(0)).request,
             session,
             report_from: Default::default(),
             is_unsharded: false,
         };
-        let args = ringfort_protocol::OwnedArgs::new(["DEL", &key_in(worker, 0)]);
+        let args = ringfort_protocol::OwnedArgs::new(["DEL", &key_in(worker, GroupId(0))]);
         let invocation = Invocation::internal(args.as_args(), 0);
         worker.send(
             &invocation,
-            0,
+            GroupId(0),
             ReplyTo {
                 waiter,
                 ..ReplyTo::NOBODY
@@ -221,10 +222,10 @@ mod tests {
         let (sender, replies) = std::sync::mpsc::channel();
         let reply_to = move |reply: &[u8]| sender.send(reply.to_vec()).unwrap();
         let target = worker.cx.io.call_back(Box::new(reply_to));
-        let args = ringfort_protocol::OwnedArgs::new(["LPOP", &key_in(worker, 0)]);
+        let args = ringfort_protocol::OwnedArgs::new(["LPOP", &key_in(worker, GroupId(0))]);
         worker.cx.flush_wanted = false;
         let invocation = Invocation::internal(args.as_args(), 0);
-        worker.send(&invocation, 0, target);
+        worker.send(&invocation, GroupId(0), target);
         assert!(worker.wants_turn() && worker.cx.shards[0].is_idle());
         assert_eq!(replies.try_recv().unwrap(), b"$-1\r\n");
         alone.stop();
@@ -236,7 +237,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");
         let worker = &mut alone.worker;
-        let [a, b] = [0, 1].map(|shard| key_in(worker, shard));
+        let [a, b] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         let [c, d] = [&b, &a].map(|key| format!("{{{key}}}"));
         let [a, b, c, d] = [&*a, &b, &c, &d];
         let mut client = FakeClient::of(worker);

@@ -2,6 +2,7 @@
 //! carries the plan out. docs/architecture.md lists the plans, and docs/benchmarks.md what each
 //! fast path saves.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Merge, Spread};
 
@@ -21,7 +22,7 @@ pub(crate) enum Plan {
     /// On the connection or the node, at once: PING, CONFIG, SUBSCRIBE.
     Node,
     /// On one shard, at whichever worker or node leads it.
-    Shard(u16),
+    Shard(GroupId),
     /// On an empty keyspace, because the command names no key.
     NoKeys,
     /// One part per shard, each with its own keys: MGET, DEL.
@@ -46,7 +47,7 @@ pub(crate) enum Plan {
         place: usize,
     },
     /// Have another worker read its follower of this shard, if it can.
-    ReadOnWorker(u16),
+    ReadOnWorker(GroupId),
     /// Read each key now: MGET.
     ReadKeys(Merge),
     /// Delete only the keys that exist: DEL.
@@ -109,7 +110,7 @@ fn plan_read(
     host: &impl OffloadHost,
     call: &ClientCall,
     prepared: &PreparedCommand,
-    shard: u16,
+    shard: GroupId,
     paths: Paths,
 ) -> Plan {
     let (cx, invocation) = (host.cx(), &call.invocation);
@@ -135,7 +136,7 @@ fn plan_read(
 pub(crate) fn plan_on_shard(
     host: &impl OffloadHost,
     call: &ClientCall,
-    shard: u16,
+    shard: GroupId,
     paths: Paths,
 ) -> Plan {
     match host.cx().place_here(shard) {
@@ -166,7 +167,7 @@ fn plan_local(
     host: &impl OffloadHost,
     call: &ClientCall,
     place: usize,
-    shard: u16,
+    shard: GroupId,
     paths: Paths,
 ) -> Plan {
     let invocation = &call.invocation;

@@ -1,6 +1,7 @@
 //! Keeps a read that follows a forwarded write on this node (docs/design.md, "Order within one
 //! group"). Only an RF.ANCHOR goes to the leader, and the read runs when the local replica applies it.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::{is_loggable_read, ANCHOR, ANCHORS_SINCE};
 use ringfort_protocol::OwnedArgs;
 
@@ -11,7 +12,12 @@ use crate::request::invocation::Invocation;
 use crate::request::target::{ConnKey, ReplyTo, Seq, Waiter};
 
 /// Takes a command that cannot run on this replica now, if it is a read that can wait for an anchor.
-pub fn take(worker: &mut impl ForwardHost, call: &Invocation, shard: u16, target: ReplyTo) -> bool {
+pub fn take(
+    worker: &mut impl ForwardHost,
+    call: &Invocation,
+    shard: GroupId,
+    target: ReplyTo,
+) -> bool {
     let cx = worker.cx_mut();
     let Some((conn, seq)) = position_of(cx, &target) else {
         return false;
@@ -49,7 +55,12 @@ fn position_of(cx: &Context, target: &ReplyTo) -> Option<(ConnKey, Seq)> {
     (is_own && cx.io.outbox_of(conn).is_some()).then_some((conn, seq))
 }
 
-fn may_anchor(cx: &Context, call: &Invocation, shard: u16, (conn, seq): (ConnKey, Seq)) -> bool {
+fn may_anchor(
+    cx: &Context,
+    call: &Invocation,
+    shard: GroupId,
+    (conn, seq): (ConnKey, Seq),
+) -> bool {
     // A read that was sent to the leader may be repeated, so no anchor may follow it directly.
     let follows_write = (cx.io.outbox_of(conn))
         .is_some_and(|it| it.order.anchorable == Some(seq.0) && it.first_unanswered() < seq.0);

@@ -43,7 +43,7 @@ pub fn accept(
     };
     let is_valid = |line: &CommandLine<OwnedArgs>| {
         let (command, args) = (line.command, &line.args);
-        head.shard < cx.reader.map.ids().max(map_version).min(SLOTS)
+        head.shard.0 < cx.reader.map.ids().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
             && command.command.name != ONCE
@@ -54,8 +54,8 @@ pub fn accept(
         return None;
     };
     let map = &cx.reader.map;
-    let is_routed = head.shard < map.ids()
-        && map.is_unchanged_since(GroupId(head.shard), map_version)
+    let is_routed = map.knows(head.shard)
+        && map.is_unchanged_since(head.shard, map_version)
         // A scan continues with the other shards of this node, so it has to know them all.
         && (line.command.command.spread != Spread::Cursor || map_version <= map.version());
     // Otherwise it may be a late copy of a write that was settled before the restart.
@@ -87,7 +87,7 @@ pub fn run_handed_over(
     let (cx, shard) = (worker.cx(), command.shard);
     // A command with keys is checked by its keys, when it joins a turn.
     let has_split = command.command.first_key.is_none()
-        && !(cx.reader.map).is_unchanged_since(GroupId(shard), map_version);
+        && !(cx.reader.map).is_unchanged_since(shard, map_version);
     match has_split || cx.shared.topology.restarted_at(shard) > restarted_at {
         true => refuse(worker, command.target, shard),
         false => worker.run_forwarded(command),
@@ -95,7 +95,7 @@ pub fn run_handed_over(
 }
 
 /// Replies that another node's command was not applied, and names the leader if it is known.
-pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
+pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: GroupId) {
     let Waiter::Remote {
         caller, request, ..
     } = target.waiter
@@ -103,7 +103,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         return;
     };
     let (forwarding, links) = worker.forwarding();
-    let place = links.cx.place_of_group(GroupId(shard));
+    let place = links.cx.place_of_group(shard);
     let leader = place.and_then(|place| links.cx.shards[place].leader_node());
     forwarding.origins.refuse(&target, shard);
     // Only the worker that received the command knows its origin.
@@ -124,7 +124,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
 }
 
 /// Tells another node who leads a shard.
-pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u64, shard: u16) {
+pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u64, shard: GroupId) {
     let (forwarding, LinkContext { cx, .. }) = worker.forwarding();
     let target = ReplyTo {
         worker: cx.number,
@@ -139,7 +139,7 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
         },
         ..ReplyTo::NOBODY
     };
-    if shard < cx.reader.map.ids() {
+    if cx.reader.map.knows(shard) {
         let owner = cx.worker_of(shard);
         worker.task(owner, move |there| refuse(there, target, shard));
     }

@@ -18,9 +18,9 @@ pub const SPLIT_APART: &str =
 
 /// Whether a command for `shard` has to be routed again.
 #[inline]
-pub fn is_misrouted(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
+pub fn is_misrouted(cx: &Context, call: &Invocation, shard: GroupId, target: &ReplyTo) -> bool {
     let map = &cx.reader.map;
-    !map.is_unchanged_since(GroupId(shard), map.founding())
+    !map.is_unchanged_since(shard, map.founding())
         // The node's own commands are planned and added to a turn in one step.
         && !target.waiter.is_nobody()
         && (is_stranded_script(cx, call, target) || concerns_others(cx, call, shard, target))
@@ -46,9 +46,9 @@ pub fn concerns_records(call: &Invocation) -> bool {
         )
 }
 
-fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
+fn concerns_others(cx: &Context, call: &Invocation, shard: GroupId, target: &ReplyTo) -> bool {
     let (command, args) = (call.command.command, &call.args);
-    if cx.reader.map.has_joined(GroupId(shard)) {
+    if cx.reader.map.has_joined(shard) {
         return !concerns_records(call) || cx.is_retired(shard);
     }
     if let Some(at) = call.command.single_key {
@@ -73,7 +73,7 @@ fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo
             return has_others && !has_own;
         }
         (_, Spread::Everywhere(merge), Waiter::Part { map_version, .. }) => {
-            let is_unchanged = (cx.reader.map).is_unchanged_since(GroupId(shard), map_version);
+            let is_unchanged = (cx.reader.map).is_unchanged_since(shard, map_version);
             return !is_unchanged && merge != Merge::Killed;
         }
         _ => _ = for_each_key(command, args, |at, _| visit(args.at(at))),

@@ -21,7 +21,7 @@ pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{Epoch, Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_commands::internal::NAMES_SINCE;
@@ -51,7 +51,7 @@ pub trait ForwardHost: Dispatcher {
     /// Runs a held command whose shard this node now leads.
     fn run_held(&mut self, command: &Forwarded);
     /// Sends on a command that [`is_misrouted`].
-    fn reroute(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    fn reroute(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
 
     /// Records that a forwarded request belongs to a NOLOOP tracking client of this worker.
     fn note_own_request(&mut self, request: u64, author: u32);
@@ -99,23 +99,23 @@ impl ForwardView for LinkContext<'_> {
         self.cx.semantics() >= NAMES_SINCE
     }
 
-    fn leads(&self, shard: u16) -> bool {
+    fn leads(&self, shard: GroupId) -> bool {
         self.cx.shards[self.cx.place(shard)].leads()
     }
 
-    fn is_deposed(&self, shard: u16) -> bool {
+    fn is_deposed(&self, shard: GroupId) -> bool {
         self.cx.shards[self.cx.place(shard)].is_deposed()
     }
 
-    fn is_drained(&self, shard: u16) -> bool {
+    fn is_drained(&self, shard: GroupId) -> bool {
         self.cx.shards[self.cx.place(shard)].is_drained() && !self.is_deposed(shard)
     }
 
-    fn leader(&self, shard: u16) -> Option<NodeId> {
+    fn leader(&self, shard: GroupId) -> Option<NodeId> {
         self.cx.shards[self.cx.place(shard)].leader_node()
     }
 
-    fn remote_replicas(&self, shard: u16) -> Option<&[(ReplicaId, NodeId)]> {
+    fn remote_replicas(&self, shard: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         let shard = &self.cx.shards[self.cx.place(shard)];
         let standing = &shard.standing;
         // A new replica learns of no leader until its group has added it.
@@ -123,11 +123,11 @@ impl ForwardView for LinkContext<'_> {
         (!standing.is_held || !has_joined).then_some(&standing.nodes)
     }
 
-    fn restarted_at(&self, shard: u16) -> Epoch {
+    fn restarted_at(&self, shard: GroupId) -> Epoch {
         self.cx.shared.topology.restarted_at(shard)
     }
 
-    fn is_retired(&self, shard: u16) -> bool {
+    fn is_retired(&self, shard: GroupId) -> bool {
         self.cx.is_retired(shard)
     }
 
@@ -139,7 +139,12 @@ impl ForwardView for LinkContext<'_> {
 
 /// Sends a command that cannot run on this replica to the leader, or holds it until there is one.
 #[cold]
-pub fn submit(worker: &mut impl ForwardHost, invocation: &Invocation, shard: u16, target: ReplyTo) {
+pub fn submit(
+    worker: &mut impl ForwardHost,
+    invocation: &Invocation,
+    shard: GroupId,
+    target: ReplyTo,
+) {
     // A command is never forwarded twice, or two nodes could bounce it. Its origin holds it.
     if matches!(target.waiter, Waiter::Remote { .. }) {
         return inbound::refuse(worker, target, shard);
@@ -240,7 +245,7 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
                 shard = worker.cx().shard_of(call.args.at(at));
             });
             let earlier: &mut Vec<_> = writes.entry((target.worker, conn, uses)).or_default();
-            let overtakes = |&(of, id): &(u16, usize)| {
+            let overtakes = |&(of, id): &(GroupId, usize)| {
                 of != shard && (is_strict || call.command.signals && id != call.command.id)
             };
             if earlier.iter().any(overtakes) && !call.command.may_wait {
@@ -257,7 +262,7 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
 }
 
 /// Unblocks a blocking command that is held here or was sent to another node.
-pub fn unblock(worker: &mut impl ForwardHost, shard: u16, id: WaiterId, reason: UnblockReason) {
+pub fn unblock(worker: &mut impl ForwardHost, shard: GroupId, id: WaiterId, reason: UnblockReason) {
     worker.forwarding().0.unblock(shard, id, reason);
     run_actions(worker);
 }
@@ -337,7 +342,7 @@ pub fn on_slow_report(worker: &mut impl ForwardHost, request: u64, commands: Vec
 /// The worker that sent a request, if it is another worker of this node.
 fn other_owner(cx: &Context, request: u64) -> Option<u16> {
     let shard = shard_of_request(request);
-    let owner = (shard < cx.reader.map.ids()).then(|| cx.worker_of(shard));
+    let owner = (cx.reader.map.knows(shard)).then(|| cx.worker_of(shard));
     owner.filter(|&owner| owner != cx.number)
 }
 

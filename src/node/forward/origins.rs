@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use ringfort_cluster::GroupId;
+
 use crate::peer::PeerWorker;
 use crate::request::target::{ReplyTo, Waiter};
 
@@ -10,7 +12,7 @@ use crate::request::target::{ReplyTo, Waiter};
 pub struct Origins {
     known: Vec<PeerWorker>,
     /// The highest refused round, by receiving worker, origin and shard.
-    refused: HashMap<(u16, u16, u16), u32>,
+    refused: HashMap<(u16, u16, GroupId), u32>,
 }
 
 impl Origins {
@@ -32,7 +34,7 @@ impl Origins {
 
     /// From now on refuses this command's round and all earlier ones, so that no later command
     /// overtakes it.
-    pub fn refuse(&mut self, target: &ReplyTo, shard: u16) {
+    pub fn refuse(&mut self, target: &ReplyTo, shard: GroupId) {
         if let Waiter::Remote { caller, round, .. } = target.waiter {
             let refused = self.refused.entry((target.worker, caller, shard));
             let refused = refused.or_default();
@@ -41,7 +43,7 @@ impl Origins {
     }
 
     /// Whether a command comes from another node and belongs to a refused round.
-    pub fn was_refused(&self, target: &ReplyTo, shard: u16) -> bool {
+    pub fn was_refused(&self, target: &ReplyTo, shard: GroupId) -> bool {
         let Waiter::Remote { caller, round, .. } = target.waiter else {
             return false;
         };

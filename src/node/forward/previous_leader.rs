@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 
 const WAIT_US: u64 = 200_000;
 /// `WAIT_US` in production ticks of 50 ms, plus one because the first may come at once.
@@ -17,26 +17,26 @@ pub struct PreviousLeaders {
     /// Raft ticks so far.
     pub ticks: u64,
     /// The time and the tick until which each is awaited.
-    until: BTreeMap<u16, (Monotonic, u64)>,
+    until: BTreeMap<GroupId, (Monotonic, u64)>,
 }
 
 impl PreviousLeaders {
     /// Starts a shard's timeout, unless it is already running.
-    pub fn wait_for(&mut self, shard: u16, now: Monotonic) {
+    pub fn wait_for(&mut self, shard: GroupId, now: Monotonic) {
         let until = (now.plus_us(WAIT_US), self.ticks + WAIT_TICKS);
         self.until.entry(shard).or_insert(until);
     }
 
-    pub fn is_awaited(&self, shard: u16) -> bool {
+    pub fn is_awaited(&self, shard: GroupId) -> bool {
         self.until.contains_key(&shard)
     }
 
-    pub fn is_late(&self, shard: u16, now: Monotonic) -> bool {
+    pub fn is_late(&self, shard: GroupId, now: Monotonic) -> bool {
         let until = self.until.get(&shard);
         until.is_none_or(|&(time, tick)| now >= time && self.ticks >= tick)
     }
 
-    pub fn forget(&mut self, shard: u16) {
+    pub fn forget(&mut self, shard: GroupId) {
         self.until.remove(&shard);
     }
 }
@@ -48,20 +48,23 @@ mod tests {
     #[test]
     fn a_local_pause_does_not_time_out_the_previous_leader() {
         let mut previous = PreviousLeaders::default();
-        previous.wait_for(3, Monotonic(0));
-        assert!(previous.is_awaited(3) && !previous.is_awaited(4));
+        previous.wait_for(GroupId(3), Monotonic(0));
+        assert!(previous.is_awaited(GroupId(3)) && !previous.is_awaited(GroupId(4)));
         let after_a_pause = Monotonic(10 * WAIT_US);
-        assert!(!previous.is_late(3, after_a_pause));
+        assert!(!previous.is_late(GroupId(3), after_a_pause));
         previous.ticks += WAIT_TICKS - 1;
-        assert!(!previous.is_late(3, after_a_pause));
+        assert!(!previous.is_late(GroupId(3), after_a_pause));
         previous.ticks += 1;
-        assert!(previous.is_late(3, after_a_pause) && !previous.is_late(3, Monotonic(WAIT_US - 1)));
-        previous.wait_for(3, after_a_pause);
         assert!(
-            previous.is_late(3, after_a_pause),
+            previous.is_late(GroupId(3), after_a_pause)
+                && !previous.is_late(GroupId(3), Monotonic(WAIT_US - 1))
+        );
+        previous.wait_for(GroupId(3), after_a_pause);
+        assert!(
+            previous.is_late(GroupId(3), after_a_pause),
             "the timeout is not restarted"
         );
-        previous.forget(3);
-        assert!(!previous.is_awaited(3));
+        previous.forget(GroupId(3));
+        assert!(!previous.is_awaited(GroupId(3)));
     }
 }

@@ -26,7 +26,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use ringfort_cluster::{Epoch, Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Rng, WriteOutcome};
@@ -85,19 +85,19 @@ pub trait ForwardView {
         false
     }
     /// Whether the local replica accepts writes.
-    fn leads(&self, shard: u16) -> bool;
+    fn leads(&self, shard: GroupId) -> bool;
     /// Whether the local replica has lost its leadership, and may yet return earlier commands.
-    fn is_deposed(&self, shard: u16) -> bool;
+    fn is_deposed(&self, shard: GroupId) -> bool;
     /// Whether the local replica has no command that it has proposed and not applied.
-    fn is_drained(&self, shard: u16) -> bool;
+    fn is_drained(&self, shard: GroupId) -> bool;
     /// The shard's leader according to the local replica.
-    fn leader(&self, shard: u16) -> Option<NodeId>;
+    fn leader(&self, shard: GroupId) -> Option<NodeId>;
     /// The shard's replicas, or `None` if one on this node takes part in the group.
-    fn remote_replicas(&self, shard: u16) -> Option<&[(ReplicaId, NodeId)]>;
+    fn remote_replicas(&self, shard: GroupId) -> Option<&[(ReplicaId, NodeId)]>;
     /// The epoch in which the shard last restarted empty; zero if it never has.
-    fn restarted_at(&self, shard: u16) -> Epoch;
+    fn restarted_at(&self, shard: GroupId) -> Epoch;
     /// Whether the group has been dissolved, so that no node will ever answer for it.
-    fn is_retired(&self, _shard: u16) -> bool {
+    fn is_retired(&self, _shard: GroupId) -> bool {
         false
     }
     /// Whether this is another node and the link to it is up.
@@ -126,7 +126,7 @@ impl Held {
         &self.command
     }
 
-    fn shard(&self) -> u16 {
+    fn shard(&self) -> GroupId {
         self.command.shard
     }
 
@@ -212,7 +212,7 @@ pub enum ForwardAction {
     Unblocked(ReplyTo, UnblockReason),
     SendUnblock(NodeId, Unblock),
     /// A command was held. This node may be the leader and only lack its lease.
-    RenewLease(u16),
+    RenewLease(GroupId),
 }
 
 /// One worker's forwarding state.
@@ -221,7 +221,7 @@ pub struct Forwarding {
     session: u64,
     /// By shard.
     shards: Vec<session::ShardSession>,
-    doubts: BTreeMap<u16, doubt::Doubt>,
+    doubts: BTreeMap<GroupId, doubt::Doubt>,
     unlogged_reads: reads::UnloggedReads,
     families: splits::Families,
     /// The numbers that commands have been given.
@@ -233,7 +233,7 @@ pub struct Forwarding {
     /// The request IDs of the blocking commands in `sent`.
     blocked: HashMap<WaiterId, u64>,
     /// By shard, in submission order. Even an empty queue makes new commands wait.
-    held: BTreeMap<u16, VecDeque<Held>>,
+    held: BTreeMap<GroupId, VecDeque<Held>>,
     held_bytes: usize,
     reply_bytes_mean: usize,
     previous_leaders: PreviousLeaders,
@@ -241,8 +241,8 @@ pub struct Forwarding {
     /// A leader or a reply has appeared, so the next turn should retry the held commands.
     pub(crate) needs_retry: bool,
     /// The number of refusals by shard. A command's round is that number plus one; see `wire`.
-    refusals: BTreeMap<u16, u32>,
-    hints: BTreeMap<u16, hints::Hint>,
+    refusals: BTreeMap<GroupId, u32>,
+    hints: BTreeMap<GroupId, hints::Hint>,
     /// The leaders that have recently fallen silent, each with the tick until which that counts.
     avoided: BTreeMap<NodeId, u64>,
     /// Nodes whose worker that serves this one has a link to this process. Any other node cannot
@@ -299,7 +299,7 @@ impl Forwarding {
 
     /// Whether commands of the shard are held. New commands must not overtake them.
     #[inline]
-    pub fn has_waiting(&self, shard: u16) -> bool {
+    pub fn has_waiting(&self, shard: GroupId) -> bool {
         !self.held.is_empty() && self.held.contains_key(&shard)
     }
 
@@ -319,7 +319,7 @@ impl Forwarding {
     pub(super) fn send_or_hold(
         &mut self,
         invocation: &Invocation,
-        shard: u16,
+        shard: GroupId,
         target: ReplyTo,
         view: &impl ForwardView,
     ) {
@@ -376,7 +376,7 @@ impl Forwarding {
     }
 
     /// The round of the shard's next command; see `wire`.
-    fn round(&self, shard: u16) -> u32 {
+    fn round(&self, shard: GroupId) -> u32 {
         1 + self.refusals.get(&shard).copied().unwrap_or(0)
     }
 
@@ -436,7 +436,7 @@ impl Forwarding {
     }
 
     /// Starts a retry pass and returns the shards that have held commands.
-    pub(super) fn begin_retry(&mut self) -> Vec<u16> {
+    pub(super) fn begin_retry(&mut self) -> Vec<GroupId> {
         self.needs_retry = false;
         self.held.keys().copied().collect()
     }
@@ -445,7 +445,7 @@ impl Forwarding {
     /// [`Forwarding::retry_first`] until the queue is empty.
     pub(super) fn take_queue(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         view: &impl ForwardView,
     ) -> Option<VecDeque<Held>> {
         if self.resolve_doubt(shard, view)
@@ -467,7 +467,7 @@ impl Forwarding {
     }
 
     /// Fails the commands that have waited too long while their queue cannot be retried.
-    fn fail_overdue(&mut self, shard: u16, view: &impl ForwardView) {
+    fn fail_overdue(&mut self, shard: GroupId, view: &impl ForwardView) {
         let (mut queue, deadline) = (VecDeque::new(), self.deadline(view.wait_us(), view));
         for mut held in self.held.remove(&shard).unwrap_or_default() {
             match self.is_past(*held.until.get_or_insert(deadline), view) {
@@ -524,7 +524,7 @@ impl Forwarding {
     }
 
     /// Whether commands of the shard are in flight to a node other than `leader`.
-    fn has_sent_elsewhere(&self, shard: u16, leader: Option<NodeId>) -> bool {
+    fn has_sent_elsewhere(&self, shard: GroupId, leader: Option<NodeId>) -> bool {
         let mut sent = self.sent.values();
         sent.any(|sent| sent.held.shard() == shard && Some(sent.to) != leader)
     }
@@ -533,7 +533,7 @@ impl Forwarding {
     /// its replies are valid. The caller must schedule a turn.
     pub fn on_leader_change(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
@@ -547,7 +547,7 @@ impl Forwarding {
     }
 
     /// Whether the shard's previous leader still owes replies. Gives up on it after a timeout.
-    fn awaits_previous_leader(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+    fn awaits_previous_leader(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
         if !self.previous_leaders.is_awaited(shard) {
             return false;
         }
@@ -651,7 +651,7 @@ impl Forwarding {
     }
 
     /// Unblocks a blocking command that is held or in flight.
-    pub(super) fn unblock(&mut self, shard: u16, id: WaiterId, reason: UnblockReason) {
+    pub(super) fn unblock(&mut self, shard: GroupId, id: WaiterId, reason: UnblockReason) {
         if let Some(&request) = self.blocked.get(&id) {
             if let Some(sent) = self.sent.get_mut(&request) {
                 // If that node refuses the command, it must not be retried.

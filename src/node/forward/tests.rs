@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 
@@ -12,7 +12,7 @@ use super::unblock::{UnblockReason, WaiterId};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Seq, Waiter};
 
-const SHARD: u16 = 3;
+const SHARD: GroupId = GroupId(3);
 const ME: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 const WAIT_US: u64 = 5_000_000;
@@ -95,27 +95,27 @@ impl ForwardView for Known {
         false
     }
 
-    fn leads(&self, _shard: u16) -> bool {
+    fn leads(&self, _shard: GroupId) -> bool {
         self.leader == Some(ME)
     }
 
-    fn is_deposed(&self, _shard: u16) -> bool {
+    fn is_deposed(&self, _shard: GroupId) -> bool {
         false
     }
 
-    fn is_drained(&self, shard: u16) -> bool {
+    fn is_drained(&self, shard: GroupId) -> bool {
         !self.is_deposed(shard)
     }
 
-    fn leader(&self, _shard: u16) -> Option<NodeId> {
+    fn leader(&self, _shard: GroupId) -> Option<NodeId> {
         self.leader.filter(|_| self.replicas.is_none())
     }
 
-    fn remote_replicas(&self, _shard: u16) -> Option<&[(ReplicaId, NodeId)]> {
+    fn remote_replicas(&self, _shard: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         self.replicas.as_deref()
     }
 
-    fn restarted_at(&self, _shard: u16) -> ringfort_cluster::Epoch {
+    fn restarted_at(&self, _shard: GroupId) -> ringfort_cluster::Epoch {
         ringfort_cluster::Epoch::ZERO
     }
 

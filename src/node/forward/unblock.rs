@@ -1,5 +1,6 @@
 //! Identifies and ends a blocked command, whether it is held here, forwarded, or in a wait queue.
 
+use ringfort_cluster::GroupId;
 use ringfort_protocol::{Proto, Reply};
 
 use crate::context::Dispatcher;
@@ -59,7 +60,7 @@ pub enum WaiterId {
     Part {
         worker: u16,
         number: u64,
-        shard: u16,
+        shard: GroupId,
     },
 }
 

@@ -41,7 +41,7 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
 //! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
 
-use ringfort_cluster::{Epoch, GroupMap, NodeId};
+use ringfort_cluster::{Epoch, GroupId, GroupMap, NodeId};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 
 use super::codec::{put_sized, take_array, take_sized};
@@ -113,7 +113,7 @@ pub enum ForwardRecord<'a> {
     Unblock(Unblock),
     Probe {
         request: u64,
-        shard: u16,
+        shard: GroupId,
     },
     MapVersion(u16),
     GoAway,
@@ -140,7 +140,7 @@ pub struct Head {
     pub round: u32,
     /// The shard's last restart, as far as the sender knows.
     pub restarted_at: Epoch,
-    pub shard: u16,
+    pub shard: GroupId,
     pub database: u16,
     pub proto: Proto,
     pub untouched: bool,
@@ -157,12 +157,12 @@ pub enum ForwardOutcome<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Unblock {
     pub request: u64,
-    pub shard: u16,
+    pub shard: GroupId,
     pub reason: UnblockReason,
 }
 
 impl Unblock {
-    pub fn new(request: u64, shard: u16, reason: UnblockReason) -> Self {
+    pub fn new(request: u64, shard: GroupId, reason: UnblockReason) -> Self {
         Self {
             request,
             shard,
@@ -223,7 +223,7 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
     }
     out.extend(head.request.to_le_bytes());
     out.extend(head.round.to_le_bytes());
-    out.extend(head.shard.to_le_bytes());
+    out.extend(head.shard.0.to_le_bytes());
     out.extend(head.database.to_le_bytes());
     out.push(u8::from(head.proto == Proto::Resp3));
     out.push(head.report_from.0 << 1 | u8::from(head.untouched));
@@ -265,14 +265,14 @@ pub fn put_slow(out: &mut Vec<u8>, request: u64, commands: &[u8]) {
 pub fn put_unblock(out: &mut Vec<u8>, unblock: Unblock) {
     out.push(UNBLOCK);
     out.extend(unblock.request.to_le_bytes());
-    out.extend(unblock.shard.to_le_bytes());
+    out.extend(unblock.shard.0.to_le_bytes());
     out.push(unblock.reason as u8);
 }
 
-pub fn put_probe(out: &mut Vec<u8>, request: u64, shard: u16) {
+pub fn put_probe(out: &mut Vec<u8>, request: u64, shard: GroupId) {
     out.push(PROBE);
     out.extend(request.to_le_bytes());
-    out.extend(shard.to_le_bytes());
+    out.extend(shard.0.to_le_bytes());
 }
 
 pub fn put_go_away(out: &mut Vec<u8>) {
@@ -326,7 +326,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         }
         PROBE => ForwardRecord::Probe {
             request: u64::from_le_bytes(take_array(bytes)?),
-            shard: u16::from_le_bytes(take_array(bytes)?),
+            shard: GroupId(u16::from_le_bytes(take_array(bytes)?)),
         },
         REPLY => {
             let request = u64::from_le_bytes(take_array(bytes)?);
@@ -345,7 +345,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         NOTIFICATIONS => ForwardRecord::Notifications(std::mem::take(bytes)),
         UNBLOCK => ForwardRecord::Unblock(Unblock {
             request: u64::from_le_bytes(take_array(bytes)?),
-            shard: u16::from_le_bytes(take_array(bytes)?),
+            shard: GroupId(u16::from_le_bytes(take_array(bytes)?)),
             reason: match take_array(bytes)? {
                 [0] => UnblockReason::Timeout,
                 [1] => UnblockReason::Unblocked,
@@ -380,7 +380,7 @@ fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<Forw
     };
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
-    let shard = u16::from_le_bytes(take_array(bytes)?);
+    let shard = GroupId(u16::from_le_bytes(take_array(bytes)?));
     let database = u16::from_le_bytes(take_array(bytes)?);
     let [proto, flags] = take_array(bytes)?;
     let head = Head {
@@ -418,7 +418,7 @@ mod tests {
             request: 7 << 48 | 9,
             session: 0,
             round: 3,
-            shard: 63,
+            shard: GroupId(63),
             database: 15,
             proto: Proto::Resp3,
             untouched: true,
@@ -441,7 +441,7 @@ mod tests {
         };
         let head = command.head;
         assert_eq!((head.request, head.round), (7 << 48 | 9, 3));
-        assert_eq!((head.shard, head.database), (63, 15));
+        assert_eq!((head.shard, head.database), (GroupId(63), 15));
         assert!(head.proto == Proto::Resp3 && head.untouched);
         assert_eq!(head.report_from, ReportFrom(15));
         let args = command.args.as_args();
@@ -469,7 +469,7 @@ mod tests {
             panic!("it begins with a command")
         };
         command.head.session = u64::MAX - 1;
-        let (mut frame, request, shard) = (Vec::new(), 5, 63);
+        let (mut frame, request, shard) = (Vec::new(), 5, GroupId(63));
         put_command(&mut frame, &command.head, &command.args.as_args());
         put_probe(&mut frame, request, shard);
         let probe = ForwardRecord::Probe { request, shard };
@@ -499,7 +499,7 @@ mod tests {
         ];
         for end in ends {
             let mut frame = Vec::new();
-            let unblock = Unblock::new(7 << 48 | 9, 63, end);
+            let unblock = Unblock::new(7 << 48 | 9, GroupId(63), end);
             put_unblock(&mut frame, unblock);
             let record = ForwardRecord::Unblock(unblock);
             assert_eq!(super::records(&frame).collect::<Vec<_>>(), [Some(record)]);

@@ -15,9 +15,9 @@ mod tests;
 use std::sync::Mutex;
 
 use ringfort_cluster::heal::restart::groups_to_refill;
+use ringfort_cluster::topology::META_GROUP;
 
 use crate::api::{AdminQueue, HealthReport, NodeProblem, Severity};
-use crate::membership::shard_numbers::META_NUMBER;
 use crate::metrics::report::ServingState;
 pub use crate::metrics::worker_health::ServerError;
 use crate::os::clock::steady_clock;
@@ -174,9 +174,9 @@ pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
         ),
         leads: (0..)
             .zip(topology.groups_of_shards())
-            .filter_map(|(shard, group)| shared.leadership.leads(group.0).then_some(shard))
+            .filter_map(|(shard, group)| shared.leadership.leads(group).then_some(shard))
             .collect(),
-        leads_meta: shared.leadership.leads(META_NUMBER),
+        leads_meta: shared.leadership.leads(META_GROUP),
         memory_bytes: load.memory_bytes,
         data_bytes: shared.stats.sum(|worker| &worker.memory_bytes),
         ops_per_sec: load.ops_per_sec,

@@ -3,6 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use ringfort_cluster::GroupId;
+
 use super::shard_numbers::ShardTable;
 
 #[derive(Default)]
@@ -21,21 +23,21 @@ struct Role {
 }
 
 impl Leadership {
-    pub fn leads(&self, shard: u16) -> bool {
+    pub fn leads(&self, shard: GroupId) -> bool {
         self.roles
             .get(shard)
             .is_some_and(|it| it.leads.load(Relaxed))
     }
 
     /// Whether this node has the shard's only replica.
-    pub fn decides_alone(&self, shard: u16) -> bool {
+    pub fn decides_alone(&self, shard: GroupId) -> bool {
         self.roles
             .get(shard)
             .is_some_and(|it| it.is_alone.load(Relaxed))
     }
 
     /// Whether this node has a replica of the shard.
-    pub fn holds(&self, shard: u16) -> bool {
+    pub fn holds(&self, shard: GroupId) -> bool {
         self.roles
             .get(shard)
             .is_some_and(|it| it.is_held.load(Relaxed))
@@ -43,7 +45,7 @@ impl Leadership {
 
     /// Whether a transaction should take its values from that replica. It holds its locks while the
     /// replica catches up.
-    pub fn holds_current(&self, shard: u16) -> bool {
+    pub fn holds_current(&self, shard: GroupId) -> bool {
         self.holds(shard) && (!self.is_lagging.load(Relaxed) || self.leads(shard))
     }
 
@@ -51,7 +53,7 @@ impl Leadership {
         self.is_lagging.store(is_lagging, Relaxed);
     }
 
-    pub fn set_holds(&self, shard: u16, is_held: bool) {
+    pub fn set_holds(&self, shard: GroupId, is_held: bool) {
         if self.holds(shard) != is_held {
             self.roles.entry(shard).is_held.store(is_held, Relaxed);
         }
@@ -66,11 +68,11 @@ impl Leadership {
         self.is_distributed.store(is_distributed, Relaxed);
     }
 
-    pub fn set_leads(&self, shard: u16, leads: bool) {
+    pub fn set_leads(&self, shard: GroupId, leads: bool) {
         self.roles.entry(shard).leads.store(leads, Relaxed);
     }
 
-    pub fn set_alone(&self, shard: u16, is_alone: bool) {
+    pub fn set_alone(&self, shard: GroupId, is_alone: bool) {
         self.roles.entry(shard).is_alone.store(is_alone, Relaxed);
     }
 }

@@ -1,57 +1,78 @@
-//! How a node numbers its groups, and tables by these numbers that grow while it runs.
+//! How a node numbers its groups in files, and tables by group that grow while it runs.
 
+use std::marker::PhantomData;
 use std::sync::OnceLock;
 
+use ringfort_cluster::group_map::GROUP_IDS_MAX;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, SLOTS};
-
-/// The meta group's number in memory. A data shard's number is its id.
-pub const META_NUMBER: u16 = SLOTS;
+use ringfort_cluster::{GroupId, GroupNumber};
 
 const CHUNK_LEN: usize = 64;
 
-/// The group that has this number in memory.
-pub fn group_of(number: u16) -> GroupId {
-    match number {
-        META_NUMBER => META_GROUP,
-        _ => GroupId(number),
+/// A group's number in the log and in snapshots. On disk the meta group follows the `founding`
+/// groups, so the first one that was divided off has the number after all others.
+pub fn file_number(group: GroupId, founding: u16) -> GroupNumber {
+    GroupNumber(match group {
+        META_GROUP => founding,
+        GroupId(id) if id == founding => GROUP_IDS_MAX,
+        GroupId(id) => id,
+    })
+}
+
+/// The inverse of [`file_number`].
+pub fn group_of_file(number: GroupNumber, founding: u16) -> GroupId {
+    match number.0 {
+        id if id == founding => META_GROUP,
+        GROUP_IDS_MAX => GroupId(founding),
+        id => GroupId(id),
     }
 }
 
-/// Converts between a number in memory and the one in the log and in snapshots, in either
-/// direction. On disk the meta group follows the `founding` shards, so it changes places with the
-/// first shard that was split off.
-pub fn file_number(number: u16, founding: u16) -> u16 {
-    match number {
-        META_NUMBER => founding,
-        _ if number == founding => META_NUMBER,
-        _ => number,
+/// What a [`ShardTable`] can be indexed by.
+pub trait TableKey: Copy {
+    fn index(self) -> usize;
+}
+
+impl TableKey for GroupId {
+    #[inline]
+    fn index(self) -> usize {
+        usize::from(if self == META_GROUP {
+            GROUP_IDS_MAX
+        } else {
+            self.0
+        })
     }
 }
 
-/// A value for each number, shared between threads. Memory is allocated as numbers are used.
-pub struct ShardTable<T>(Vec<OnceLock<Box<[T; CHUNK_LEN]>>>);
+impl TableKey for GroupNumber {
+    fn index(self) -> usize {
+        self.0.into()
+    }
+}
 
-impl<T> Default for ShardTable<T> {
+/// A value for each group, shared between threads. Memory is allocated as ids are used.
+pub struct ShardTable<T, K = GroupId>(Vec<OnceLock<Box<[T; CHUNK_LEN]>>>, PhantomData<K>);
+
+impl<T, K> Default for ShardTable<T, K> {
     fn default() -> Self {
-        let chunks = 0..=usize::from(META_NUMBER) / CHUNK_LEN;
-        Self(chunks.map(|_| OnceLock::new()).collect())
+        let chunks = 0..=META_GROUP.index() / CHUNK_LEN;
+        Self(chunks.map(|_| OnceLock::new()).collect(), PhantomData)
     }
 }
 
-impl<T: Default> ShardTable<T> {
+impl<T: Default, K: TableKey> ShardTable<T, K> {
     /// `None` stands for the default value.
     #[inline]
-    pub fn get(&self, number: u16) -> Option<&T> {
-        let chunk = self.0.get(usize::from(number) / CHUNK_LEN)?.get()?;
-        Some(&chunk[usize::from(number) % CHUNK_LEN])
+    pub fn get(&self, group: K) -> Option<&T> {
+        let chunk = self.0.get(group.index() / CHUNK_LEN)?.get()?;
+        Some(&chunk[group.index() % CHUNK_LEN])
     }
 
     /// # Panics
-    /// If no group can have this number.
-    pub fn entry(&self, number: u16) -> &T {
+    /// If no group can have this id.
+    pub fn entry(&self, group: K) -> &T {
         let new = || Box::new(std::array::from_fn(|_| T::default()));
-        &self.0[usize::from(number) / CHUNK_LEN].get_or_init(new)[usize::from(number) % CHUNK_LEN]
+        &self.0[group.index() / CHUNK_LEN].get_or_init(new)[group.index() % CHUNK_LEN]
     }
 
     /// All values that are in use, and some default ones.

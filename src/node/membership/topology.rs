@@ -116,7 +116,7 @@ impl TopologyCell {
             }
         }
         self.scripts.advance(generation_in(topology));
-        for (shard, epoch) in (0..SLOTS).zip(topology.restart_epochs()) {
+        for (shard, epoch) in (0..SLOTS).map(GroupId).zip(topology.restart_epochs()) {
             (self.restarts.entry(shard)).store(epoch.0, Ordering::Release);
         }
         self.semantics
@@ -132,7 +132,7 @@ impl TopologyCell {
 
     /// The epoch in which a shard last restarted empty; zero if it never has.
     #[inline]
-    pub fn restarted_at(&self, shard: u16) -> Epoch {
+    pub fn restarted_at(&self, shard: GroupId) -> Epoch {
         if planted!(ResetForgotten) {
             return Epoch::ZERO;
         }

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::FIELDS_SWEPT;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, Observer, Timestamp};
@@ -65,7 +66,7 @@ impl Schedule {
 pub(crate) struct Sweep {
     pub args: OwnedArgs,
     pub database: u16,
-    pub shard: u16,
+    pub shard: GroupId,
 }
 
 impl Expiry {
@@ -138,7 +139,7 @@ fn scan_keyspace(
     now: Timestamp,
     sweeps: &mut Vec<Sweep>,
 ) -> (u64, Timestamp) {
-    let number = shard.id.0;
+    let number = shard.id;
     let mut add = |args| {
         sweeps.push(Sweep {
             args,

@@ -1,6 +1,7 @@
 //! Splits an RF.EXEC whose commands each use one shard, or split by key, into the items of each
 //! shard. Such a transaction needs no values: its commands run where their keys are.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::is_stageable;
 use ringfort_commands::transactions::packed::{Item, Items, UNCOUNTED};
 use ringfort_commands::{for_each_key, Spread};
@@ -13,16 +14,19 @@ use crate::request::line::CommandLine;
 
 pub(crate) struct ExecParts {
     /// Ordered by shard.
-    pub parts: Vec<(u16, OwnedArgs)>,
+    pub parts: Vec<(GroupId, OwnedArgs)>,
     pub layout: ExecLayout,
 }
 
 /// None if the call is no RF.EXEC, or a command needs keys of several shards at once.
-pub(crate) fn split_exec(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> Option<ExecParts> {
+pub(crate) fn split_exec(
+    call: &Invocation,
+    shard_of: impl Fn(&[u8]) -> GroupId,
+) -> Option<ExecParts> {
     call.command.command.keys_within?;
-    let (args, mut parts) = (&call.args, Vec::<(u16, OwnedArgs)>::new());
+    let (args, mut parts) = (&call.args, Vec::<(GroupId, OwnedArgs)>::new());
     let (mut items, mut sources) = (Items::new(*args), Vec::new());
-    let mut add = |shard: u16, words: &mut dyn Iterator<Item = &[u8]>| {
+    let mut add = |shard: GroupId, words: &mut dyn Iterator<Item = &[u8]>| {
         let found = parts.binary_search_by_key(&shard, |part| part.0);
         if let Err(at) = found {
             parts.insert(at, (shard, OwnedArgs::with_capacity(16, 128)));
@@ -69,8 +73,8 @@ pub(crate) fn split_exec(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> 
 }
 
 fn add_piece(
-    add: &mut impl FnMut(u16, &mut dyn Iterator<Item = &[u8]>),
-    shard: u16,
+    add: &mut impl FnMut(GroupId, &mut dyn Iterator<Item = &[u8]>),
+    shard: GroupId,
     database: u16,
     piece: &Args,
     is_counted: bool,
@@ -82,7 +86,7 @@ fn add_piece(
 }
 
 /// The shard of all keys of a command, if it has keys.
-fn only_shard(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> Option<u16> {
+fn only_shard(call: &Invocation, shard_of: impl Fn(&[u8]) -> GroupId) -> Option<GroupId> {
     if let Some(at) = call.command.single_key {
         return call.args.get(at).map(shard_of);
     }

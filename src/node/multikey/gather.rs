@@ -200,6 +200,7 @@ fn fetch(
 #[cfg(test)]
 mod tests {
     use crate::testing::{key_in, settle, Alone, FakeClient};
+    use ringfort_cluster::GroupId;
 
     /// After a wall-clock correction, shards can have different offsets from the wall clock.
     #[test]
@@ -207,7 +208,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [old, new] = [0, 1].map(|shard| key_in(worker, shard));
+        let [old, new] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         worker.cx.shards[1].databases.set_wall_ahead_ms(-5_000);
         let mut caller = FakeClient::of(worker);
         let at = (worker.cx.wall().0 + 100_000).to_string();

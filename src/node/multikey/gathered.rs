@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrite};
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{Said, WantedKeys};
@@ -27,15 +28,15 @@ const STEP_BYTES: usize = 1 << 10;
 pub struct GatheredOutcome {
     pub reply: Vec<u8>,
     /// Each with its shard.
-    pub effects: Vec<(u16, Effect)>,
+    pub effects: Vec<(GroupId, Effect)>,
     /// Restore the expiry times of the keys whose effects are commands. Two-phase commit needs them:
     /// it does not keep a key from expiring, and a command would create it again without a TTL.
-    expiries: Vec<(u16, Effect)>,
+    expiries: Vec<(GroupId, Effect)>,
     /// The shard and the new value of each key whose commands may have removed or postponed an
     /// expiry time. Two-phase commit logs the value: the old one may be gone before the commands.
-    extended: BTreeMap<(u16, Vec<u8>), (u16, DetachedValue)>,
+    extended: BTreeMap<(u16, Vec<u8>), (GroupId, DetachedValue)>,
     /// The large values in `effects`, so that local shards need not decode them from the log.
-    pub values: Vec<(u16, Gathered)>,
+    pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
     /// Set if scripts accessed further keys and ran as if those were missing.
     pub assumed: Option<Box<AssumedRun>>,
@@ -187,7 +188,7 @@ impl ScratchDatabases {
         now: Timestamp,
         semantics: u16,
         reply: Vec<u8>,
-        shard_of: impl Fn(&[u8]) -> u16,
+        shard_of: impl Fn(&[u8]) -> GroupId,
     ) -> GatheredOutcome {
         let mut outcome = GatheredOutcome::without_effects(reply);
         outcome.notifications.events = self.databases.take_key_events(None).events;
@@ -267,7 +268,7 @@ impl ScratchDatabases {
         database: u16,
         key: &[u8],
         now: Timestamp,
-        shard_of: impl Fn(&[u8]) -> u16,
+        shard_of: impl Fn(&[u8]) -> GroupId,
     ) -> Option<Vec<u8>> {
         let keyspace = self.databases.keyspace(database);
         let value = keyspace.shared(key, now)?;

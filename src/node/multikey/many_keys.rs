@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::iter::Enumerate;
 use std::vec::IntoIter;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::{Call, Merge};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{hash_key, BegunLookup};
@@ -193,7 +194,7 @@ fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], cou
             snapshot.set_held(name, held, now);
         }
     }
-    let request = Forwarded::new(&call.invocation, 0, cx.io.target_of(call));
+    let request = Forwarded::new(&call.invocation, GroupId(0), cx.io.target_of(call));
     cx.io.queues.large_reads.push_back(LargeRead {
         request,
         keyspace: snapshot,
@@ -210,7 +211,7 @@ pub struct BatchedCommands(VecDeque<BatchedCommand>);
 struct BatchedCommand {
     database: u16,
     targets: PartTargets,
-    unsent: Enumerate<IntoIter<(u16, OwnedArgs)>>,
+    unsent: Enumerate<IntoIter<(GroupId, OwnedArgs)>>,
 }
 
 impl BatchedCommands {
@@ -228,9 +229,10 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
     cx.io.hold_next(&target);
     let is_snapshot = snapshot_reads::applies_to(cx, call.invocation.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {
-        let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key).0);
+        let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key));
         let (command, database) = (invocation.command, invocation.database);
-        let read = is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, 0, target)));
+        let read =
+            is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, GroupId(0), target)));
         move |host: &mut H| {
             let targets = match read {
                 Some(read) => snapshot_reads::wrap(host.cx_mut(), read, &mut parts, join),
@@ -250,7 +252,7 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
     if call.invocation.args.len() <= INLINE_SPLIT_KEYS_MAX {
         return split(&call.invocation, target)(host);
     }
-    let whole = Forwarded::new(&call.invocation, 0, target);
+    let whole = Forwarded::new(&call.invocation, GroupId(0), target);
     offload::spawn(host, move || split(&whole.invocation(), whole.target));
 }
 

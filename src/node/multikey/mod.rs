@@ -20,6 +20,7 @@ pub(crate) mod spread;
 #[cfg(test)]
 mod tests;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{KeyPredictor, Said};
 use ringfort_protocol::OwnedArgs;
 
@@ -39,7 +40,7 @@ pub trait MultiKeyHost: OffloadHost {
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);
 
     /// Sends a command to its shard's leader, and holds it until the next retry if that is here.
-    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    fn forward(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
 
     /// Adds to a script's arguments the results of the KEYS and SCAN calls that it needs. `then`
     /// gets the new arguments, or an error reply.

@@ -3,6 +3,7 @@
 //! The sizes come from the leaders, because a follower learns of a commit only with the next
 //! message, and this node may hold no replica of a shard.
 
+use ringfort_cluster::GroupId;
 use ringfort_protocol::replies::{integer, is_null};
 use ringfort_protocol::Reply;
 
@@ -16,7 +17,7 @@ use crate::request::line::CommandLine;
 pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
     let target = host.cx_mut().io.target_of(call);
     host.cx_mut().io.hold_next(&target);
-    let request = Forwarded::new(&call.invocation, 0, target);
+    let request = Forwarded::new(&call.invocation, GroupId(0), target);
     let (caller, time) = (call.invocation.caller, RoundsTime::default());
     let map_version = 0;
     start(
@@ -59,7 +60,7 @@ fn start(host: &mut impl Dispatcher, mut it: Draw) {
 }
 
 /// `sizes` lists the candidate shards with their numbers of keys.
-fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
+fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>) {
     let cx = host.cx_mut();
     cx.flush_wanted = true;
     let total: usize = sizes.iter().map(|(_, keys)| keys).sum();

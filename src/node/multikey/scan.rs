@@ -24,24 +24,24 @@ const HASH_BITS: u32 = 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
-    shard: u16,
+    shard: GroupId,
     hash: u64,
 }
 
 impl Cursor {
-    fn start_of(shard: u16) -> Self {
+    fn start_of(shard: GroupId) -> Self {
         Self { shard, hash: 0 }
     }
 
     fn decode(number: u64) -> Self {
         Self {
-            shard: (number >> HASH_BITS) as u16,
+            shard: GroupId((number >> HASH_BITS) as u16),
             hash: number << (64 - HASH_BITS),
         }
     }
 
     fn encode(self) -> u64 {
-        (u64::from(self.shard) << HASH_BITS) | (self.hash >> (64 - HASH_BITS))
+        (u64::from(self.shard.0) << HASH_BITS) | (self.hash >> (64 - HASH_BITS))
     }
 }
 
@@ -61,7 +61,7 @@ struct Scan {
     /// Keys that may still be examined, whether they match or not.
     examined_left: usize,
     /// The last shard whose prepared transactions the scan has waited for.
-    waited_for: Option<u16>,
+    waited_for: Option<GroupId>,
     took_ns: u64,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn run_for(
         Err(error) => return host.cx_mut().complete_error(target, error.text()),
     };
     let scan = Scan {
-        request: Forwarded::new(invocation, 0, target),
+        request: Forwarded::new(invocation, GroupId(0), target),
         cursor: Cursor::decode(cursor),
         led_only,
         wanted,
@@ -102,17 +102,17 @@ fn parse_arguments(cx: &Context, invocation: &Invocation) -> Result<(u64, usize)
 /// Scans this worker's shards, and passes the scan on when it reaches those of another worker.
 fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
     host.flush();
-    let shards = host.cx().reader.map.ids();
+    let end = GroupId(host.cx().reader.map.ids());
     let is_first = |scan: &Scan| {
         parse_cursor(scan.request.args.as_args().at(1)).is_ok_and(|it| it == scan.cursor.encode())
     };
-    while scan.cursor.shard < shards {
+    while scan.cursor.shard < end {
         let (cx, shard) = (host.cx(), scan.cursor.shard);
         // The client's node must know of a join before it skips the source: it may have scanned the target already.
-        if cx.reader.map.has_joined(GroupId(shard)) {
+        if cx.reader.map.has_joined(shard) {
             if is_first(&scan) || scan.led_only {
-                let mut later = cx.reader.map.serving().iter().map(|it| it.0);
-                scan.cursor = Cursor::start_of(later.find(|it| *it > shard).unwrap_or(shards));
+                let mut later = cx.reader.map.serving().iter().copied();
+                scan.cursor = Cursor::start_of(later.find(|it| *it > shard).unwrap_or(end));
             }
             break;
         }
@@ -122,7 +122,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
             });
         };
         if scan.led_only && !cx.shards[place].leads() {
-            scan.cursor = Cursor::start_of(shard + 1);
+            scan.cursor = Cursor::start_of(shard.next());
             continue;
         }
         if host.local_read(place, shard) == LocalRead::No {
@@ -142,7 +142,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
             break;
         }
     }
-    let at_end = scan.cursor.shard >= shards;
+    let at_end = scan.cursor.shard >= end;
     let cursor = if at_end { 0 } else { scan.cursor.encode() };
     let page = (cursor, &scan.found[..], scan.count);
     finish(host.cx_mut(), &scan.request, page, scan.took_ns);
@@ -196,7 +196,7 @@ impl Scan {
         let cost = if size == 0 { 0 } else { count.max(1) };
         self.budget = self.budget.saturating_sub(cost);
         match next {
-            0 => self.cursor = Cursor::start_of(self.cursor.shard + 1),
+            0 => self.cursor = Cursor::start_of(self.cursor.shard.next()),
             hash => self.cursor.hash = hash,
         }
         Ok(())
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_cursor_round_trips() {
-        for shard in [0, 1, 63, 16_383] {
+        for shard in [0, 1, 63, 16_383].map(GroupId) {
             for hash in [0, 1 << 16, 0xABCD_EF01_2345_0000, u64::MAX << 16] {
                 let cursor = Cursor { shard, hash };
                 assert_eq!(Cursor::decode(cursor.encode()), cursor);

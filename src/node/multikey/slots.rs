@@ -17,7 +17,7 @@ const SLICE_KEYS: usize = 8_192;
 /// A query about slots that runs in slices.
 pub trait SlotQuery: Send + 'static {
     /// The shard of the next slice; `None` at the end.
-    fn next_shard(&mut self, map: &GroupMap) -> Option<u16>;
+    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId>;
 
     /// Runs one slice on that shard. A key that exists throughout the walk is seen exactly once.
     fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp);
@@ -79,9 +79,9 @@ impl SlotQuery for SlotWalk {
         out
     }
 
-    fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
+    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId> {
         let is_done = self.cursor.is_none() || self.is_full();
-        (!is_done).then(|| map.group_of(Slot(self.slot)).0)
+        (!is_done).then(|| map.group_of(Slot(self.slot)))
     }
 
     fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
@@ -99,7 +99,7 @@ impl SlotQuery for SlotWalk {
 /// A walk over the keys of many slots, shard by shard.
 pub struct SlotCounts {
     query: SlotStatsQuery,
-    shard: u16,
+    shard: GroupId,
     /// The position in `shard`; `None` before its first slice.
     cursor: Option<u64>,
     /// The key count of each requested slot that this node leads.
@@ -110,7 +110,7 @@ impl SlotCounts {
     pub fn new(query: SlotStatsQuery) -> Self {
         Self {
             query,
-            shard: 0,
+            shard: GroupId(0),
             cursor: None,
             keys: BTreeMap::new(),
         }
@@ -122,27 +122,26 @@ impl SlotQuery for SlotCounts {
         self.query.answer(self.keys.into_iter().collect())
     }
 
-    fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
+    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId> {
         let query = &self.query;
         let is_requested = |shard| {
-            let mut ranges = map
-                .slots(GroupId(shard))
-                .into_iter()
-                .flat_map(|it| it.ranges());
+            let mut ranges = map.slots(shard).into_iter().flat_map(|it| it.ranges());
             ranges.any(|&(first, last)| last >= query.first && first <= query.last)
         };
-        self.shard = (self.shard..map.ids()).find(|&shard| is_requested(shard))?;
+        self.shard = (self.shard.0..map.ids())
+            .map(GroupId)
+            .find(|&shard| is_requested(shard))?;
         Some(self.shard)
     }
 
     /// Skips the shards that other nodes lead: those nodes report them.
     fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
         if !shard.leads() {
-            (self.shard, self.cursor) = (self.shard + 1, None);
+            (self.shard, self.cursor) = (self.shard.next(), None);
             return;
         }
         let (first, last) = (self.query.first, self.query.last);
-        let slots = map.slots(GroupId(self.shard));
+        let slots = map.slots(self.shard);
         if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
             let own = slots.iter().filter(|slot| (first..=last).contains(&slot.0));
             self.keys.extend(own.map(|slot| (slot.0, 0)));
@@ -156,7 +155,9 @@ impl SlotQuery for SlotCounts {
                 *count += 1;
             }
         });
-        self.shard += u16::from(self.cursor.is_none());
+        if self.cursor.is_none() {
+            self.shard = self.shard.next();
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 //! A leader also refuses an index from before its term. That is no sign of contention, so the read
 //! gets more tries: a transaction would hold a copy of each value for every reader.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{Registered, Spread};
 use ringfort_protocol::OwnedArgs;
@@ -41,7 +42,10 @@ fn is_covered(command: &Registered) -> bool {
 }
 
 pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
-    send(host, SnapshotRead::new(Forwarded::new(call, 0, target)));
+    send(
+        host,
+        SnapshotRead::new(Forwarded::new(call, GroupId(0), target)),
+    );
 }
 
 fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
@@ -67,7 +71,7 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
 pub(super) fn wrap(
     cx: &mut Context,
     read: SnapshotRead,
-    parts: &mut [(u16, OwnedArgs)],
+    parts: &mut [(GroupId, OwnedArgs)],
     join: Join,
 ) -> PartTargets {
     for (shard, args) in parts.iter_mut() {
@@ -131,7 +135,7 @@ pub(crate) fn unwrap<'a>(
     }
     let is_conflict = shard.knows_commits_since(index as u64) && cx.semantics() >= WRITTEN_SINCE;
     let cause = if is_conflict { WRITTEN } else { "" };
-    let refusal = format!("{NEWER}{} {}{cause}\r\n", shard.id.0, shard.applied().0 .0);
+    let refusal = format!("{NEWER}{} {}{cause}\r\n", shard.id, shard.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());
     None
 }

@@ -1,7 +1,7 @@
 //! Splits a command into one part per shard, by key or by broadcast. A [`Collector`] merges the
 //! replies.
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::{for_each_key, streams, Begin, Find, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
@@ -22,7 +22,7 @@ use crate::request::target::ReplyTo;
 #[derive(Clone, Copy)]
 pub enum TargetShards {
     None,
-    One(u16),
+    One(GroupId),
     Several,
 }
 
@@ -30,7 +30,7 @@ impl TargetShards {
     /// Where a script with these declared keys runs. A sole group has every key that it may use.
     pub(crate) fn for_script(self, cx: &Context) -> Self {
         match (self, cx.reader.fine_map.sole()) {
-            (Self::None, Some(sole)) => Self::One(sole.0),
+            (Self::None, Some(sole)) => Self::One(sole),
             _ => self,
         }
     }
@@ -39,7 +39,7 @@ impl TargetShards {
 /// A key's shard and argument index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyPlace {
-    pub shard: u16,
+    pub shard: GroupId,
     pub at: u32,
 }
 
@@ -51,7 +51,7 @@ type Spans = SmallVec<[Span; 32]>;
 pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShards {
     let (map, fine_map) = (&cx.reader.map, &cx.reader.fine_map);
     match shards_by(fine_map, invocation) {
-        TargetShards::One(shard) if shard >= map.ids() => shards_by(map, invocation),
+        TargetShards::One(shard) if !map.knows(shard) => shards_by(map, invocation),
         shards => shards,
     }
 }
@@ -60,7 +60,7 @@ pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShar
 pub(crate) fn shards_by(map: &GroupMap, invocation: &Invocation) -> TargetShards {
     let mut shards = TargetShards::None;
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let shard = || map.group_of_key(invocation.args.at(at)).0;
+        let shard = || map.group_of_key(invocation.args.at(at));
         match shards {
             TargetShards::None => shards = TargetShards::One(shard()),
             TargetShards::One(first) if first != shard() => shards = TargetShards::Several,
@@ -93,7 +93,7 @@ pub(crate) fn by_places<D: Dispatcher>(
     call: &ClientCall,
     keys: &[KeyPlace],
     merge: Merge,
-    send: impl Fn(&mut D, &Invocation, u16, ReplyTo),
+    send: impl Fn(&mut D, &Invocation, GroupId, ReplyTo),
 ) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let mut spans = Spans::new();
@@ -124,7 +124,7 @@ pub(crate) fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, t
 pub(crate) fn send_parts(
     host: &mut impl Dispatcher,
     invocation: &Invocation,
-    parts: Vec<(u16, OwnedArgs)>,
+    parts: Vec<(GroupId, OwnedArgs)>,
     join: Join,
     target: ReplyTo,
 ) {
@@ -153,7 +153,7 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
         host.cx_mut().io.hold_next(&target);
         return everywhere_until_joined(
             host,
-            Forwarded::new(invocation, 0, target),
+            Forwarded::new(invocation, GroupId(0), target),
             invocation.caller,
             merge,
         );
@@ -179,7 +179,7 @@ fn everywhere_until_joined<D: Dispatcher>(
     let (shared, worker, version) = (cx.shared.clone(), cx.number, cx.reader.map.version());
     let (shards, again) = (
         shards_for(cx, caller),
-        Forwarded::new(&request.invocation(), 0, request.target),
+        Forwarded::new(&request.invocation(), GroupId(0), request.target),
     );
     if shards.is_empty() {
         return cx.complete_error(request.target, SPLIT_APART);
@@ -214,13 +214,13 @@ fn everywhere_until_joined<D: Dispatcher>(
 
 /// The shards that a whole-keyspace command covers. A cluster client queries every node, so it gets
 /// only the shards that this node leads.
-pub(super) fn shards_for(cx: &Context, caller: Caller) -> Vec<u16> {
-    let is_covered = |shard: &u16| !caller.led_only || cx.shared.leadership.leads(*shard);
+pub(super) fn shards_for(cx: &Context, caller: Caller) -> Vec<GroupId> {
+    let is_covered = |shard: &GroupId| !caller.led_only || cx.shared.leadership.leads(*shard);
     cx.reader
         .map
         .serving()
         .iter()
-        .map(|it| it.0)
+        .copied()
         .filter(is_covered)
         .collect()
 }
@@ -249,7 +249,12 @@ pub(super) fn await_replies<D: Dispatcher>(
 }
 
 /// Runs DBSIZE on one shard.
-pub(super) fn send_dbsize(host: &mut impl Dispatcher, shard: u16, database: u16, target: ReplyTo) {
+pub(super) fn send_dbsize(
+    host: &mut impl Dispatcher,
+    shard: GroupId,
+    database: u16,
+    target: ReplyTo,
+) {
     let args = OwnedArgs::new(["DBSIZE"]);
     let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
     host.send(&invocation, shard, target);
@@ -266,7 +271,7 @@ fn same_shard(a: &KeyPlace, b: &KeyPlace) -> bool {
 }
 
 /// The keys of a command, sorted by shard.
-fn keys_by_shard(invocation: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> KeyPlaces {
+fn keys_by_shard(invocation: &Invocation, shard_of: impl Fn(&[u8]) -> GroupId) -> KeyPlaces {
     let mut keys = KeyPlaces::with_capacity(invocation.args.len());
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
         let (shard, at) = (shard_of(invocation.args.at(at)), at as u32);
@@ -304,8 +309,8 @@ fn join_of(invocation: &Invocation, keys: &[KeyPlace], merge: Merge) -> Join {
 /// The arguments for each shard of a command that splits by key, sorted by shard.
 pub(crate) fn split(
     invocation: &Invocation,
-    shard_of: impl Fn(&[u8]) -> u16,
-) -> Vec<(u16, OwnedArgs)> {
+    shard_of: impl Fn(&[u8]) -> GroupId,
+) -> Vec<(GroupId, OwnedArgs)> {
     split_and_join(invocation, Merge::Ok, shard_of).0
 }
 
@@ -313,8 +318,8 @@ pub(crate) fn split(
 pub(crate) fn split_and_join(
     invocation: &Invocation,
     merge: Merge,
-    shard_of: impl Fn(&[u8]) -> u16,
-) -> (Vec<(u16, OwnedArgs)>, Join) {
+    shard_of: impl Fn(&[u8]) -> GroupId,
+) -> (Vec<(GroupId, OwnedArgs)>, Join) {
     let (keys, mut spans) = (keys_by_shard(invocation, shard_of), Spans::new());
     let parts = keys.chunk_by(same_shard).map(|keys| {
         let part = part_of(invocation, keys, &mut spans);

@@ -102,6 +102,7 @@ pub(crate) fn after_all<H: OffloadHost>(host: &mut H, task: impl FnOnce(&mut H) 
 #[cfg(test)]
 mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
+    use ringfort_cluster::GroupId;
 
     /// Regression: removing half of a million-member sorted set stalled all clients for 500 ms.
     #[test]
@@ -109,7 +110,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
+        let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         let [mut caller, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
         let members: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
         for some in members.chunks(1_000) {

@@ -39,7 +39,7 @@ pub fn admit(
     if command.takes_memory && !host.admits_growth(session.database) {
         return None;
     }
-    session.wrote |= 1 << (shard % 64);
+    session.wrote |= shard.bit();
     session.last_command = command.id;
     Some(LargeWriteTarget {
         command,

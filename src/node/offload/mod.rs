@@ -5,6 +5,8 @@ pub(crate) mod large_applies;
 pub(crate) mod large_reads;
 pub mod large_writes;
 
+use ringfort_cluster::GroupId;
+
 use crate::context::{Context, Dispatcher};
 use crate::reply::io::{Message, Task};
 use crate::request::invocation::Invocation;
@@ -29,7 +31,7 @@ pub trait OffloadHost: Dispatcher {
 
     /// Whether a write can join the turn of the shard at `place` directly: this node leads the
     /// shard, and no lock, queued command or blocked client is involved.
-    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: u16) -> bool;
+    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool;
 
     /// Reserves log space for `write`, proposes it, and drives the replica.
     fn propose_large_write(&mut self, place: usize, write: LargeWrite);

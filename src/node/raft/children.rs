@@ -124,7 +124,7 @@ fn source_of(cx: &Context, place: usize) -> Option<usize> {
 /// [`ChildDisposition::Kept`], and the split must be durable. Returns its place.
 pub(crate) fn begin(host: &mut impl RaftHost, parent: usize, child: SplitChild) -> usize {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (place, now) = (cx.place(child.shard.id.0), cx.refresh_monotonic());
+    let (place, now) = (cx.place(child.shard.id), cx.refresh_monotonic());
     let parent = cx.log.wal.as_ref().map(|_| cx.shards[parent].id);
     let shard = &mut cx.shards[place];
     let before = shard.replica.hard_state();

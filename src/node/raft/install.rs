@@ -1,6 +1,7 @@
 //! Installs a snapshot that was received from the group's leader.
 
 use ringfort_cluster::replica::{IncomingSnapshot, SnapshotPlace};
+use ringfort_cluster::GroupId;
 
 use super::{leadership, RaftHost, RaftParts};
 use crate::recovery::LoadedSnapshot;
@@ -18,7 +19,7 @@ pub(super) struct Installation {
 /// replica has reached the snapshot's index. If not, the file should be removed.
 pub fn offer(
     host: &mut impl RaftHost,
-    shard: u16,
+    shard: GroupId,
     header: &Header,
     loaded: LoadedSnapshot,
 ) -> bool {
@@ -80,7 +81,7 @@ pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &In
     });
     cx.shared
         .snapshots
-        .set_covered(shard.id.0, shard.snapshot_index);
+        .set_covered(shard.id, shard.snapshot_index);
     let (group, index) = (shard.replica.shard().name(), snapshot.index);
     tracing::info!(%group, %index, "installed a snapshot from the leader");
     host.on_snapshot_installed(place);

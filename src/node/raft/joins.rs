@@ -190,9 +190,9 @@ pub(crate) fn release(host: &mut impl RaftHost, place: usize) {
             }
         }
     } else if held.commit >= held.index {
-        let (group, source) = (shard.id.0, held.source.0);
+        let (group, source) = (shard.id, held.source.0);
         tracing::info!(
-            group,
+            %group,
             source,
             "this node has missed a join; requesting a snapshot"
         );

@@ -13,7 +13,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let (now, wait_deadline) = (cx.monotonic(), cx.wait_deadline());
     cx.shards[place].standing.awaits_clock_check = !prepare_clock(cx, place);
     let shard = &mut cx.shards[place];
-    let (number, replica) = (shard.id.0, &shard.replica);
+    let (number, replica) = (shard.id, &shard.replica);
     cx.shared
         .leadership
         .set_holds(number, shard.standing.is_held);
@@ -111,7 +111,7 @@ impl RaftDriver {
         let is_alone = shard.standing.decides_alone
             && self.healing.leases_since().is_none()
             && !shard.is_closed_for_split();
-        cx.shared.leadership.set_alone(shard.id.0, is_alone);
+        cx.shared.leadership.set_alone(shard.id, is_alone);
         self.lagging_followers = None;
         cx.active.wake(place);
     }

@@ -95,16 +95,16 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
         Packet::Deferrable => return,
     };
     let cx = host.cx_mut();
-    let Some(number) = cx.local_number(group) else {
+    if !cx.knows(group) {
         // It may have been split off a moment ago.
         return tracing::debug!(node = %from, %group, "Raft message for an unknown group; dropped");
-    };
-    let number =
-        number ^ u16::from(planted!(MessageOfAnotherShard) && number < 2 && cx.rng.below(20) == 0);
-    if let Some(place) = cx.place_here(number) {
+    }
+    let is_swapped = planted!(MessageOfAnotherShard) && group.0 < 2 && cx.rng.below(20) == 0;
+    let group = GroupId(group.0 ^ u16::from(is_swapped));
+    if let Some(place) = cx.place_here(group) {
         return deliver(host, place, from, packet, now);
     }
-    pass_on(cx, cx.worker_of(number), from, packet);
+    pass_on(cx, cx.worker_of(group), from, packet);
 }
 
 /// The sender of a beat may not know yet that this node has restarted with fewer workers.

@@ -27,7 +27,7 @@ mod watch;
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::replica::support::Supports;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, Monotonic, NodeId};
+use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId};
 
 use crate::context::log::WorkerLog;
 use crate::context::{Context, Dispatcher};
@@ -103,7 +103,7 @@ pub trait RaftHost: Dispatcher {
     fn on_leadership_gained(&mut self, place: usize);
 
     /// The local replica of `shard` no longer accepts commands.
-    fn on_leadership_lost(&mut self, shard: u16);
+    fn on_leadership_lost(&mut self, shard: GroupId);
 
     /// The replica at `place` has gained or lost leadership, or leads in another term. Unless
     /// `same_term`, another replica may have led in between. `unproposed` were in its turn.
@@ -116,7 +116,7 @@ pub trait RaftHost: Dispatcher {
     );
 
     /// `shard` has a new leader, or none is known.
-    fn on_leader_changed(&mut self, shard: u16, leader: Option<NodeId>);
+    fn on_leader_changed(&mut self, shard: GroupId, leader: Option<NodeId>);
 
     /// The node's lease has expired or was acquired.
     fn on_lease_changed(&mut self);

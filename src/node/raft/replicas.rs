@@ -115,12 +115,8 @@ fn end_replica(
     leadership::refresh(host, place);
     host.on_shard_cleared(place);
     let (shared, shard) = (&host.cx().shared, &host.cx().shards[place]);
-    shared
-        .snapshots
-        .set_covered(shard.id.0, shard.snapshot_index);
-    shared
-        .snapshots
-        .set_size(shard.id.0, SnapshotSize::default());
+    shared.snapshots.set_covered(shard.id, shard.snapshot_index);
+    shared.snapshots.set_size(shard.id, SnapshotSize::default());
     Ok(place)
 }
 

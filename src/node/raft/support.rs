@@ -59,7 +59,7 @@ impl RaftDriver {
             return;
         }
         let (shard, links) = (&mut cx.shards[place], &cx.shared.links);
-        let (number, nodes, supports) = (shard.id.0, &shard.standing.nodes, &mut self.supports);
+        let (number, nodes, supports) = (shard.id, &shard.standing.nodes, &mut self.supports);
         shard.replica.fortify(|member| {
             let &(_, node) = nodes.iter().find(|(id, _)| *id == member)?;
             // Until a node has connected, its first worker stands in: it will notice the return.

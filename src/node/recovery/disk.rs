@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 use ringfort_durability::wal::{Headroom, Recovered};
 use ringfort_durability::{DiskLock, DiskWorker, Marker, SharedDisk, StateKeeper, Wal, WalOptions};
 use ringfort_settings::{Durability, Startup};
@@ -22,7 +22,7 @@ pub struct NodeStorage {
     pub(super) marker: Marker,
     pub(super) state: Arc<StateKeeper>,
     /// Shards without a replica that still have entries in the log.
-    pub(super) orphans: BTreeSet<GroupId>,
+    pub(super) orphans: BTreeSet<GroupNumber>,
     pub(super) _lock: Option<DiskLock>,
 }
 

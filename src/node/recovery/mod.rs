@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{GroupId, NodeId, ReplicaId};
+use ringfort_cluster::{GroupId, GroupNumber, NodeId, ReplicaId};
 use ringfort_durability::wal::{recover_sparing, Headroom, Recovered, WalError};
 use ringfort_durability::{
     DiskLock, DiskWorker, DurabilityMode, LastStop, Marker, RecoverOptions, SharedDisk, StateKeeper,
@@ -95,7 +95,7 @@ pub struct Loaded {
 struct RecoveredLog {
     recovered: Recovered,
     /// Shards without a replica that still have entries in the log.
-    orphans: BTreeSet<GroupId>,
+    orphans: BTreeSet<GroupNumber>,
     marker: Marker,
 }
 
@@ -267,7 +267,7 @@ fn replay(
     snapshots: &RecoveredSnapshots,
     shards: &mut [Shard],
     rebuild: &mut Rebuild,
-) -> Result<(Recovered, BTreeSet<GroupId>), StartError> {
+) -> Result<(Recovered, BTreeSet<GroupNumber>), StartError> {
     let inputs = rebuild.inputs;
     let options = RecoverOptions {
         last_stop,

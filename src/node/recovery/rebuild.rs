@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, GroupNumber, ReplicaId, ShardId};
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::DamagedLog;
 
@@ -20,7 +20,7 @@ pub(super) struct Rebuild<'a> {
     /// If other nodes lost power too, whatever is left here may be needed.
     lost_power: bool,
     /// The group and ID of each discarded replica, by the shard's number on this node.
-    pub discarded: BTreeMap<GroupId, (GroupId, ReplicaId)>,
+    pub discarded: BTreeMap<GroupNumber, (GroupId, ReplicaId)>,
 }
 
 impl<'a> Rebuild<'a> {
@@ -33,12 +33,12 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Whether this node has a replica of the shard that is not discarded.
-    pub fn keeps(&self, number: GroupId) -> bool {
+    pub fn keeps(&self, number: GroupNumber) -> bool {
         self.inputs.replica(number).is_some() && !self.discarded.contains_key(&number)
     }
 
     /// Discards a replica whose snapshot is corrupt, if that is safe. Returns whether it did.
-    pub fn corrupt_snapshot(&mut self, number: GroupId, error: &SnapshotError) -> bool {
+    pub fn corrupt_snapshot(&mut self, number: GroupNumber, error: &SnapshotError) -> bool {
         let SnapshotError::Damaged { path, offset, what } = error else {
             return false;
         };
@@ -51,14 +51,14 @@ impl<'a> Rebuild<'a> {
     /// did.
     pub fn corrupt_log(&mut self, log: &DamagedLog, replay: &mut ShardReplay) -> bool {
         // A shard that was split off after the log began is not listed, but has written to it.
-        let is_affected = |number: &GroupId| {
+        let is_affected = |number: &GroupNumber| {
             let mut lineage = std::iter::successors(Some(*number), |it| self.inputs.parent(*it));
             (log.shards.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
         };
-        let mut numbers: Vec<GroupId> = self.inputs.numbers().filter(is_affected).collect();
+        let mut numbers: Vec<GroupNumber> = self.inputs.numbers().filter(is_affected).collect();
         numbers.retain(|number| self.keeps(*number));
         let with_members =
-            |it: &GroupId| (*it, &replay.shards[self.inputs.position(*it)].membership);
+            |it: &GroupNumber| (*it, &replay.shards[self.inputs.position(*it)].membership);
         let (path, offset, what) = (
             log.damage.path.display(),
             log.damage.offset,
@@ -92,7 +92,7 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Discards all of these replicas or none. Each comes with the membership that it knows.
-    fn discard(&mut self, replicas: &[(GroupId, &Membership)], cause: &str) -> bool {
+    fn discard(&mut self, replicas: &[(GroupNumber, &Membership)], cause: &str) -> bool {
         if planted!(DamageAccepted) {
             return false;
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ringfort_cluster::entry::RegroupEntry;
-use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
+use ringfort_cluster::{GroupId, GroupNumber, HardState, Index, LogEntry};
 use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
 use ringfort_store::Databases;
@@ -20,18 +20,18 @@ use crate::shard::{PendingCommand, ReplySink, Shard};
 pub struct ShardReplay<'a> {
     pub(super) shards: &'a mut [Shard],
     /// The position of each shard, by its number in the log.
-    positions: BTreeMap<GroupId, usize>,
+    positions: BTreeMap<GroupNumber, usize>,
     /// Without them, replay ends at a split.
     inputs: Option<&'a RecoveryInputs<'a>>,
     /// The operator allows skipping missing entries.
     accept_data_loss: bool,
-    reload: &'a mut dyn FnMut(GroupId) -> Result<Shard, StartError>,
+    reload: &'a mut dyn FnMut(GroupNumber) -> Result<Shard, StartError>,
     /// Shards of which this node has no replica.
-    absent: BTreeSet<GroupId>,
+    absent: BTreeSet<GroupNumber>,
     /// The absent shards that have something in the log.
-    orphans: BTreeSet<GroupId>,
+    orphans: BTreeSet<GroupNumber>,
     /// Shards with missing entries. A gap is harmless if its replica turns out to be dropped.
-    gaps: BTreeMap<GroupId, StartError>,
+    gaps: BTreeMap<GroupNumber, StartError>,
     /// By position: the commit index of the groups whose next entry is a join, until its source has frozen.
     stalled: BTreeMap<usize, Index>,
 }
@@ -41,7 +41,7 @@ impl<'a> ShardReplay<'a> {
     pub fn new(
         shards: &'a mut [Shard],
         accept_data_loss: bool,
-        reload: &'a mut dyn FnMut(GroupId) -> Result<Shard, StartError>,
+        reload: &'a mut dyn FnMut(GroupNumber) -> Result<Shard, StartError>,
     ) -> Self {
         Self {
             positions: shards.iter().map(|it| it.file_id).zip(0..).collect(),
@@ -58,7 +58,7 @@ impl<'a> ShardReplay<'a> {
 
     /// Ignores the records of these shards.
     #[must_use]
-    pub fn without(self, absent: BTreeSet<GroupId>) -> Self {
+    pub fn without(self, absent: BTreeSet<GroupNumber>) -> Self {
         Self { absent, ..self }
     }
 
@@ -106,14 +106,14 @@ impl<'a> ShardReplay<'a> {
     }
 
     /// At the end of the log, takes the next shard that has missing entries.
-    pub(super) fn take_gap(&mut self) -> Option<(GroupId, StartError)> {
+    pub(super) fn take_gap(&mut self) -> Option<(GroupNumber, StartError)> {
         self.gaps
             .pop_first()
             .or_else(|| self.take_join_without_keys())
     }
 
     /// A group whose log has a join, although this node has lost the source (invariant 14).
-    fn take_join_without_keys(&mut self) -> Option<(GroupId, StartError)> {
+    fn take_join_without_keys(&mut self) -> Option<(GroupNumber, StartError)> {
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
             let mut joins = shard.unapplied.iter().filter_map(split_in);
@@ -147,7 +147,7 @@ impl<'a> ShardReplay<'a> {
 
     /// The position of a source that has its keys for the join to this version.
     fn frozen(&self, source: GroupId, version: u16) -> Option<usize> {
-        let number = GroupId(file_number(source.0, self.inputs?.map.founding()));
+        let number = file_number(source, self.inputs?.map.founding());
         let at = *self
             .positions
             .get(&number)
@@ -157,19 +157,19 @@ impl<'a> ShardReplay<'a> {
     }
 
     /// Stops replaying a shard whose replica is discarded. Its state is then meaningless.
-    pub(super) fn discard(&mut self, number: GroupId) {
+    pub(super) fn discard(&mut self, number: GroupNumber) {
         self.absent.insert(number);
         self.orphans.insert(number);
         self.gaps.remove(&number);
     }
 
     /// The shards without a replica whose entries must be voided, so that they are never replayed.
-    pub fn into_traces(self) -> BTreeSet<GroupId> {
+    pub fn into_traces(self) -> BTreeSet<GroupNumber> {
         self.orphans
     }
 
     /// The entries so far belonged to a dropped replica, and the snapshot belongs to its successor.
-    fn forget(&mut self, number: GroupId) -> Result<(), StartError> {
+    fn forget(&mut self, number: GroupNumber) -> Result<(), StartError> {
         self.orphans.remove(&number);
         self.gaps.remove(&number);
         let at = self.positions.get(&number);
@@ -290,7 +290,7 @@ impl<'a> ShardReplay<'a> {
         let Some(inputs) = self.inputs else {
             return unknown;
         };
-        let number = GroupId(file_number(child.0, inputs.map.founding()));
+        let number = file_number(child, inputs.map.founding());
         let found = self
             .positions
             .get(&number)
@@ -317,6 +317,7 @@ impl ReplySink for NoReplies {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_cluster::GroupNumber;
     use std::cell::RefCell;
     use std::path::Path;
     use std::sync::Arc;
@@ -386,11 +387,11 @@ mod tests {
             let mut wal = Wal::open(disk.clone(), Path::new(DIR), 0, options, &found, &[]).unwrap();
             for written in *entries {
                 if *written == FORGET {
-                    wal.forget(&[GroupId(0)]).unwrap();
+                    wal.forget(&[GroupNumber(0)]).unwrap();
                     continue;
                 }
                 wal.begin();
-                wal.push(GroupId(0), Index(written.2), &entry(*written));
+                wal.push(GroupNumber(0), Index(written.2), &entry(*written));
                 wal.write().unwrap();
             }
             sim.process_crash();

@@ -7,7 +7,8 @@ use ringfort_cluster::controller::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{
-    Config, Epoch, GroupId, GroupMap, HardState, Index, NodeId, Replica, ReplicaId, Restored, Term,
+    Config, Epoch, GroupId, GroupMap, GroupNumber, HardState, Index, NodeId, Replica, ReplicaId,
+    Restored, Term,
 };
 use ringfort_durability::wal::Recovered;
 use ringfort_durability::StateKeeper;
@@ -17,7 +18,7 @@ use ringfort_store::{Databases, Limits, Timestamp};
 use super::directory::{hash_seed, Directory};
 use super::rebuild::Rebuild;
 use super::StartError;
-use crate::membership::shard_numbers::{file_number, group_of, META_NUMBER};
+use crate::membership::shard_numbers::{file_number, group_of_file};
 use crate::os::clock::wall_clock;
 use crate::os::scaled;
 use crate::shard::split::SplitChild;
@@ -64,44 +65,44 @@ impl<'a> RecoveryInputs<'a> {
     }
 
     /// The numbers of all groups, in the order of [`Loaded::shards`](super::Loaded::shards).
-    pub fn numbers(&self) -> impl Iterator<Item = GroupId> {
-        let (founding, shards) = (self.map.founding(), self.map.ids());
-        let numbers = (0..founding).chain([META_NUMBER]).chain(founding..shards);
-        numbers.map(move |number| GroupId(file_number(number, founding)))
+    pub fn numbers(&self) -> impl Iterator<Item = GroupNumber> {
+        let (founding, all) = (self.map.founding(), self.map.ids());
+        let groups = (0..founding).chain([META_GROUP.0]).chain(founding..all);
+        groups.map(move |id| file_number(GroupId(id), founding))
     }
 
     /// The position of a number among these. It is past their end if no group has the number.
-    pub fn position(&self, number: GroupId) -> usize {
+    pub fn position(&self, number: GroupNumber) -> usize {
         match self.group(number) {
-            META_GROUP => number.as_usize(),
+            META_GROUP => number.0.into(),
             shard => shard.as_usize() + usize::from(shard.0 >= self.map.founding()),
         }
     }
 
-    pub fn group(&self, number: GroupId) -> GroupId {
-        group_of(file_number(number.0, self.map.founding()))
+    pub fn group(&self, number: GroupNumber) -> GroupId {
+        group_of_file(number, self.map.founding())
     }
 
     /// The number of the shard that this one was split off.
-    pub fn parent(&self, number: GroupId) -> Option<GroupId> {
+    pub fn parent(&self, number: GroupNumber) -> Option<GroupNumber> {
         let parent = self.map.parent(self.group(number))?;
-        Some(GroupId(file_number(parent.0, self.map.founding())))
+        Some(file_number(parent, self.map.founding()))
     }
 
     /// This node's replica of a shard, according to its cluster state.
-    pub fn replica(&self, number: GroupId) -> Option<ReplicaId> {
+    pub fn replica(&self, number: GroupNumber) -> Option<ReplicaId> {
         self.state.replica(self.group(number))
     }
 
     /// A group's founding membership, if the local replica is part of it.
-    fn initial_membership(&self, number: GroupId) -> Option<Membership> {
+    fn initial_membership(&self, number: GroupNumber) -> Option<Membership> {
         let place = self.founding.as_ref()?.place(self.group(number))?;
         let is_member = place.is_initial_member(self.replica(number)?);
         is_member.then(|| place.members.to_membership(Epoch::ZERO))
     }
 
     /// A shard as it is without a snapshot and log.
-    pub fn empty(&self, number: GroupId) -> Shard {
+    pub fn empty(&self, number: GroupNumber) -> Shard {
         let (group, initial) = (self.group(number), self.initial_membership(number));
         // Invariant 4: all initial members start with the same data, whatever their settings.
         let limits = match initial.as_ref().is_some_and(has_several) {
@@ -235,20 +236,20 @@ fn has_several(membership: &Membership) -> bool {
 }
 
 /// A shard without data or a replica, which has this number in its files.
-pub(crate) fn empty_shard(map: &GroupMap, number: GroupId, databases: Databases) -> Shard {
+pub(crate) fn empty_shard(map: &GroupMap, number: GroupNumber, databases: Databases) -> Shard {
     let (group, start) = (
-        file_number(number.0, map.founding()),
+        group_of_file(number, map.founding()),
         (Index::ZERO, Term(0)),
     );
-    let replica = placeholder(group_of(group));
-    let mut shard = Shard::new(number, databases, replica, start, Timestamp(0));
+    let mut shard = Shard::new(group, databases, placeholder(group), start, Timestamp(0));
+    shard.file_id = number;
     identify(&mut shard, map);
     shard
 }
 
-/// Gives a shard that is known by the number in its files its number in memory, and its slots.
+/// Gives a shard that is known by the number in its files its id, and its slots.
 pub(super) fn identify(shard: &mut Shard, map: &GroupMap) {
-    shard.id = GroupId(file_number(shard.file_id.0, map.founding()));
+    shard.id = group_of_file(shard.file_id, map.founding());
     shard.set_founding_slots(map.founding_slots(shard.id));
 }
 

@@ -168,7 +168,8 @@ impl LoadedSnapshot {
     pub fn into_shard(self, replica: Replica) -> Shard {
         let (meta, clock) = (self.meta, Timestamp(self.extra.last_clock_ms));
         let applied = (meta.index, meta.term);
-        let mut shard = Shard::new(meta.shard, self.databases, replica, applied, clock);
+        let mut shard = Shard::new(replica.shard(), self.databases, replica, applied, clock);
+        shard.file_id = meta.shard;
         shard.snapshot_index = meta.index;
         shard.membership = meta.membership;
         shard.use_semantics(meta.semantics);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 use ringfort_durability::snapshot::{find_snapshots, remove_snapshots, SnapshotFile};
 use ringfort_durability::{SharedDisk, SnapshotReader};
 
@@ -17,8 +17,8 @@ pub(super) struct RecoveredSnapshots {
     /// In the order of the shards.
     pub sizes: Vec<SnapshotSize>,
     /// Shards whose unreadable snapshot was skipped under `--accept-data-loss`.
-    pub skipped: Vec<GroupId>,
-    files: BTreeMap<GroupId, SnapshotFile>,
+    pub skipped: Vec<GroupNumber>,
+    files: BTreeMap<GroupNumber, SnapshotFile>,
 }
 
 impl RecoveredSnapshots {
@@ -83,7 +83,7 @@ impl RecoveredSnapshots {
         &self,
         disk: &SharedDisk,
         inputs: &RecoveryInputs,
-        number: GroupId,
+        number: GroupNumber,
     ) -> Result<Shard, StartError> {
         match self.files.get(&number) {
             Some(file) => Ok(load_shard(disk, file, inputs)?.0),
@@ -97,7 +97,7 @@ impl RecoveredSnapshots {
         disk: &SharedDisk,
         dir: &Path,
         inputs: &RecoveryInputs,
-        of: GroupId,
+        of: GroupNumber,
     ) -> Result<(), StartError> {
         self.sizes[inputs.position(of)] = SnapshotSize::default();
         remove_snapshots(disk, dir, of).map_err(StartError::from)

@@ -10,7 +10,7 @@ use ringfort_cluster::bootstrap::Founding;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::{Node, NodePorts, META_GROUP};
-use ringfort_cluster::{Epoch, HardState, Index, LogEntry, Outputs, Term};
+use ringfort_cluster::{Epoch, GroupNumber, HardState, Index, LogEntry, Outputs, Term};
 
 use super::*;
 use ringfort_durability::snapshot::find_snapshots;
@@ -85,9 +85,9 @@ fn write_entries(wal: &mut Wal, last: u64) {
     for shard in 0..=2 {
         wal.begin();
         for index in 1..=last {
-            wal.push(GroupId(shard), Index(index - 1), &empty_entry(4, index));
+            wal.push(GroupNumber(shard), Index(index - 1), &empty_entry(4, index));
         }
-        wal.push_hard_state(GroupId(shard), hard_state);
+        wal.push_hard_state(GroupNumber(shard), hard_state);
         wal.write().unwrap();
     }
     wal.sync().unwrap();
@@ -410,7 +410,7 @@ fn a_snapshot_of_a_replica_that_is_gone_is_removed() {
     let left = find_snapshots(&disk, &snapshots).unwrap();
     assert_eq!(
         left.iter().map(|file| file.shard).collect::<Vec<_>>(),
-        [ONE]
+        [GroupNumber(1)]
     );
     stop(loaded, true);
 }

@@ -119,6 +119,7 @@ impl AnchoredReads {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_cluster::GroupId;
     use ringfort_protocol::OwnedArgs;
 
     use super::*;
@@ -127,7 +128,11 @@ mod tests {
 
     fn add(reads: &mut AnchoredReads, place: u32, seq: u64, token: u64) -> bool {
         let args = OwnedArgs::new(["GET", "key"]);
-        let read = Forwarded::new(&Invocation::internal(args.as_args(), 0), 0, ReplyTo::NOBODY);
+        let read = Forwarded::new(
+            &Invocation::internal(args.as_args(), 0),
+            GroupId(0),
+            ReplyTo::NOBODY,
+        );
         reads.add((ConnKey { place, uses: 0 }, Seq(seq)), read, token)
     }
 

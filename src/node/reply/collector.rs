@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::Merge;
 use ringfort_protocol::replies::{elements, integer, is_null, Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
@@ -31,7 +32,7 @@ pub enum Join {
 /// How the replies of a transaction's shards make up that of EXEC.
 pub struct ExecLayout {
     /// The shard of each part, in ascending order.
-    pub shards: SmallVec<[u16; 8]>,
+    pub shards: SmallVec<[GroupId; 8]>,
     /// One for each command.
     pub sources: Vec<ReplySource>,
 }
@@ -39,9 +40,9 @@ pub struct ExecLayout {
 pub enum ReplySource {
     Known(Vec<u8>),
     /// The next reply of this shard.
-    Shard(u16),
+    Shard(GroupId),
     /// The next reply of each of these shards.
-    Merged(Join, Vec<u16>),
+    Merged(Join, Vec<GroupId>),
 }
 
 impl ExecLayout {
@@ -52,7 +53,7 @@ impl ExecLayout {
             .iter()
             .map(|part| Some(ReplyReader::new(split_header(part)?.1)));
         let mut parts: SmallVec<[ReplyReader; 4]> = parts.collect::<Option<_>>()?;
-        let mut next = |shard: &u16| {
+        let mut next = |shard: &GroupId| {
             parts
                 .get_mut(self.shards.binary_search(shard).ok()?)?
                 .value()
@@ -90,7 +91,7 @@ pub struct SnapshotRead {
     pub conflicts: u8,
     pub has_conflict: bool,
     /// The shards that have refused, with their indexes.
-    pub newer: Vec<(u16, u64)>,
+    pub newer: Vec<(GroupId, u64)>,
 }
 
 impl SnapshotRead {
@@ -109,7 +110,8 @@ impl SnapshotRead {
         let written = text.trim_end().strip_suffix(WRITTEN);
         self.has_conflict |= written.is_some();
         let (shard, index) = written.unwrap_or(text.trim_end()).split_once(' ')?;
-        self.newer.push((shard.parse().ok()?, index.parse().ok()?));
+        self.newer
+            .push((GroupId(shard.parse().ok()?), index.parse().ok()?));
         Some(())
     }
 }

@@ -12,6 +12,7 @@ mod slow_routing;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::tally::ScriptDenial;
 use ringfort_store::KeyEvents;
 use slab::Slab;
@@ -58,7 +59,7 @@ pub struct ReplyRouter {
     /// Closed connections with deferred commands, and how many replies they have yet to get.
     lingering: Vec<(ConnKey, usize)>,
     /// A log index that each of these shards is known to have applied.
-    pub(crate) seen_indexes: BTreeMap<u16, u64>,
+    pub(crate) seen_indexes: BTreeMap<GroupId, u64>,
     pub buffers: ReplyBuffers,
     /// Socket work that the server has not collected yet, per thread.
     pub pending_io: Vec<PendingIo>,
@@ -107,7 +108,7 @@ pub struct Queues {
     /// Reads that may have seen half a transaction.
     pub(crate) refused_reads: Vec<SnapshotRead>,
     /// Blocked commands, each with a shard that may have data for it.
-    pub(crate) wakeups: Vec<(u64, u16)>,
+    pub(crate) wakeups: Vec<(u64, GroupId)>,
     /// Replies to retries of blocked commands.
     pub(crate) retry_replies: Vec<(u64, Vec<u8>)>,
     /// Replies to [`Waiter::Settlement`].

@@ -13,6 +13,8 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
+use ringfort_cluster::GroupId;
+
 use crate::request::target::Seq;
 
 /// Beyond this many comparisons, a command is assumed to share a slot.
@@ -27,7 +29,7 @@ pub struct Footprint {
     /// Equal for the commands of a run; 0 is equal to nothing.
     pub tag: u32,
     /// The shard to which it goes as a whole.
-    pub shard: Option<u16>,
+    pub shard: Option<GroupId>,
     pub slots: SmallVec<[u16; 8]>,
     /// It may use keys of any slot.
     pub has_unknown_keys: bool,
@@ -43,7 +45,7 @@ pub struct CommandOrder {
     plain_writes_end: u64,
     /// What all unanswered writes have in common.
     tag: u32,
-    shard: Option<u16>,
+    shard: Option<GroupId>,
     /// The number after that of the last command with unknown keys.
     unknown_keys_end: u64,
     /// The slots of commands that are deferred or may be repeated, oldest first.
@@ -81,7 +83,7 @@ impl CommandOrder {
     }
 
     #[inline(always)]
-    fn may_signal(&self, answered: u64, tag: u32, shard: Option<u16>) -> bool {
+    fn may_signal(&self, answered: u64, tag: u32, shard: Option<GroupId>) -> bool {
         self.writes_end <= answered
             || tag != 0 && tag == self.tag
             || shard.is_some() && shard == self.shard
@@ -143,7 +145,7 @@ impl CommandOrder {
     }
 
     #[inline(always)]
-    pub fn note_write(&mut self, answered: u64, seq: Seq, tag: u32, shard: Option<u16>) {
+    pub fn note_write(&mut self, answered: u64, seq: Seq, tag: u32, shard: Option<GroupId>) {
         let is_first = self.writes_end <= answered;
         self.tag = if is_first || self.tag == tag { tag } else { 0 };
         self.shard = shard.filter(|_| is_first || self.shard == shard);
@@ -157,7 +159,7 @@ impl CommandOrder {
         answered: u64,
         seq: Seq,
         tag: u32,
-        shard: u16,
+        shard: GroupId,
         signals: bool,
     ) -> bool {
         let may_run = !signals || self.may_signal(answered, tag, Some(shard));
@@ -178,7 +180,7 @@ mod tests {
             is_write: true,
             signals,
             tag,
-            shard: Some(slot / 10),
+            shard: Some(GroupId(slot / 10)),
             slots: [slot].into_iter().collect(),
             ..Footprint::default()
         }

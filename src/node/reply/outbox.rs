@@ -1,6 +1,7 @@
 //! The replies of one connection, in request order. Knows no sockets: the server writes
 //! [`Outbox::backlog`] and then [`Outbox::out`].
 
+use ringfort_cluster::GroupId;
 use ringfort_store::word;
 use slab::Slab;
 
@@ -197,7 +198,7 @@ impl Outbox {
 
     /// See [`CommandOrder::try_write`].
     #[inline(always)]
-    pub(crate) fn try_write(&mut self, tag: u32, shard: u16, signals: bool) -> bool {
+    pub(crate) fn try_write(&mut self, tag: u32, shard: GroupId, signals: bool) -> bool {
         (self.order).try_write(
             self.first_unanswered(),
             self.next_place(),

@@ -2,6 +2,7 @@
 //! has to find out the outcome (docs/design.md, "A write is applied exactly once").
 
 use ringfort_cluster::slot::SLOTS;
+use ringfort_cluster::GroupId;
 use ringfort_store::WriteId;
 
 // Neither is RESP, so no script can return one. Only senders with a session get them.
@@ -25,10 +26,10 @@ pub struct SessionRequest {
 
 impl SessionRequest {
     #[inline]
-    pub fn new(id: WriteId, shard: u16) -> Self {
+    pub fn new(id: WriteId, shard: GroupId) -> Self {
         Self {
             session: id.session,
-            request: id.sequence.wrapping_add(id.session) << SHARD_BITS | u64::from(shard),
+            request: id.sequence.wrapping_add(id.session) << SHARD_BITS | u64::from(shard.0),
         }
     }
 
@@ -40,13 +41,13 @@ impl SessionRequest {
         }
     }
 
-    pub fn shard(self) -> u16 {
+    pub fn shard(self) -> GroupId {
         shard_of_request(self.request)
     }
 }
 
 /// The shard of a request that this node has sent.
 #[inline]
-pub fn shard_of_request(request: u64) -> u16 {
-    request as u16 % SLOTS
+pub fn shard_of_request(request: u64) -> GroupId {
+    GroupId(request as u16 % SLOTS)
 }

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{slot_of, GroupId, GroupMap, Slot};
 use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
-
-use crate::membership::shard_numbers::META_NUMBER;
 
 /// Prepares requests for one worker. It is immutable; a split replaces it.
 pub struct RequestReader {
@@ -57,10 +56,10 @@ impl ShardLocations {
     }
 
     #[inline]
-    pub fn of(&self, number: u16) -> ShardLocation {
+    pub fn of(&self, number: GroupId) -> ShardLocation {
         match number {
-            META_NUMBER => self.meta,
-            _ => self.shards[usize::from(number)],
+            META_GROUP => self.meta,
+            _ => self.shards[number.as_usize()],
         }
     }
 }
@@ -73,7 +72,7 @@ pub struct PreparedCommand {
     /// Whether it has exactly one key. Only then are `slot` and `shard` valid.
     has_shard: bool,
     pub(crate) slot: u16,
-    pub(crate) shard: u16,
+    pub(crate) shard: GroupId,
     /// The version of the map that `shard` is from.
     pub(crate) map_version: u16,
     /// Whether that shard is on this worker. Only then are the fields below valid.
@@ -86,7 +85,7 @@ pub struct PreparedCommand {
 
 impl PreparedCommand {
     #[inline]
-    pub(crate) fn shard(&self) -> Option<u16> {
+    pub(crate) fn shard(&self) -> Option<GroupId> {
         self.has_shard.then_some(self.shard)
     }
 
@@ -154,25 +153,25 @@ impl RequestReader {
 
     /// The index of a shard among those of its worker.
     #[inline]
-    pub(crate) fn place(&self, shard: u16) -> usize {
+    pub(crate) fn place(&self, shard: GroupId) -> usize {
         usize::from(self.locations.of(shard).place)
     }
 
     #[inline]
-    pub fn worker_of(&self, shard: u16) -> u16 {
+    pub fn worker_of(&self, shard: GroupId) -> u16 {
         self.locations.of(shard).worker
     }
 
     /// The worker of a group on a node with this many, as [`ShardLocations::new`] places it.
-    pub(crate) fn worker_among(&self, number: u16, workers: u16) -> u16 {
+    pub(crate) fn worker_among(&self, number: GroupId, workers: u16) -> u16 {
         self.worker_key(number) % workers
     }
 
     /// On every node, a group's worker is this number modulo that node's number of workers.
-    pub(crate) fn worker_key(&self, number: u16) -> u16 {
+    pub(crate) fn worker_key(&self, number: GroupId) -> u16 {
         match number {
-            META_NUMBER => self.next_map.founding(),
-            _ => self.next_map.worker_key(GroupId(number)),
+            META_GROUP => self.next_map.founding(),
+            _ => self.next_map.worker_key(number),
         }
     }
 
@@ -181,7 +180,7 @@ impl RequestReader {
     pub(crate) fn relocate(&self, prepared: &mut PreparedCommand) {
         prepared.map_version = self.map.version();
         if prepared.has_shard {
-            prepared.shard = self.map.group_of(Slot(prepared.slot)).0;
+            prepared.shard = self.map.group_of(Slot(prepared.slot));
         }
         if prepared.is_here {
             let location = self.locations.of(prepared.shard);
@@ -213,9 +212,9 @@ impl RequestReader {
         };
         if let Some(key) = command.and_then(|it| args.get(it.single_key?)) {
             let slot = slot_of(key);
-            (prepared.slot, prepared.shard) = (slot.0, self.map.group_of(slot).0);
+            (prepared.slot, prepared.shard) = (slot.0, self.map.group_of(slot));
             prepared.has_shard = true;
-            let location = self.locations.shards[usize::from(prepared.shard)];
+            let location = self.locations.shards[prepared.shard.as_usize()];
             if location.worker == self.number {
                 prepared.hash = hash_key(self.hash_seed, key);
                 (prepared.shard_place, prepared.is_here) = (location.place, true);

@@ -1,5 +1,6 @@
 //! The return address of a command: which worker gets its reply, and who waits for it there.
 
+use ringfort_cluster::GroupId;
 use ringfort_protocol::Proto;
 
 use super::caller::Caller;
@@ -47,7 +48,7 @@ pub enum Waiter {
     /// One part of a cross-shard transaction.
     Transaction { number: u32, part: u16 },
     /// A command that blocks on keys of several nodes and waits for `shard` to have data.
-    Awaited { number: u64, shard: u16 },
+    Awaited { number: u64, shard: GroupId },
     /// A blocked command that is being retried.
     Blocked(u64),
     /// This worker's own request about its session, at a shard that it now leads.

@@ -31,12 +31,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     let block = wanted.block(estimated_keys(cx, wanted.database));
     let keys = wanted.command(block);
     let version = cx.reader.map.version();
-    let parts = cx
-        .reader
-        .map
-        .serving()
-        .iter()
-        .map(|it| (it.0, keys.clone()));
+    let parts = cx.reader.map.serving().iter().map(|it| (*it, keys.clone()));
     let parts = parts.collect();
     let (keys, database) = (keys.as_args(), wanted.database);
     let (shared, worker) = (cx.shared.clone(), cx.number);

@@ -11,6 +11,7 @@ pub(crate) mod speculation;
 
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::Functions;
 
 use crate::request::invocation::ClientCall;
@@ -22,5 +23,5 @@ pub trait ScriptHost: TxnHost {
     fn functions(&self) -> Arc<Functions>;
 
     /// Runs a client's command on one shard.
-    fn run_on(&mut self, call: &ClientCall, shard: u16);
+    fn run_on(&mut self, call: &ClientCall, shard: GroupId);
 }

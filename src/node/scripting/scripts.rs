@@ -1,6 +1,7 @@
 //! Routes a script to its data. Before anything is proposed, it resolves what EVALSHA and FCALL
 //! name, and refuses scripts that must not run.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{self, PreparedEval, ScriptCaller, Terms, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{Call, CommandError, Pending, Registered, Session};
@@ -283,7 +284,7 @@ fn prepare(
 pub(crate) fn run_forwarded(
     host: &mut impl ScriptHost,
     call: &Invocation,
-    shard: u16,
+    shard: GroupId,
     target: ReplyTo,
 ) {
     let policy = match !call.command.is_write || host.admits_growth(call.database) {

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS};
 use ringfort_commands::scripting::{
     as_a_whole, try_out, with_code, Borrower, Loan, SpeculationData, SpeculationOutcome,
@@ -91,8 +92,8 @@ fn speculate<H: ScriptHost>(
 #[cold]
 pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
     for mut script in std::mem::take(&mut host.cx_mut().io.queues.deferred_scripts) {
-        // Without keys, it runs on a single shard, which has every key that it may use.
-        let (call, mut number) = (script.invocation(), 0);
+        // Without keys, it runs on the only group, which has every slot.
+        let (call, mut number) = (script.invocation(), GroupId(0));
         for_each_key(call.command.command, &call.args, |at, _| {
             number = host.cx().shard_of(call.args.at(at));
         });
@@ -121,7 +122,7 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
 }
 
 /// Lends a shard's data while it is led here. The lease is checked when the script has ended.
-fn lend(cx: &Context, shard: u16, mut pending: PendingLoan) {
+fn lend(cx: &Context, shard: GroupId, mut pending: PendingLoan) {
     let shard = &cx.shards[cx.place(shard)];
     if let Some(loan) = pending.0.take_if(|_| shard.leads()) {
         loan.lend(&shard.databases, shard.version());
@@ -168,7 +169,13 @@ pub(crate) fn start_keyless<H: ScriptHost>(host: &mut H, invocation: &Invocation
     let (mut empty, now) = (empty_databases(host.cx(), None), host.cx().wall());
     empty.set_scope(Some(Arc::new(|_| false)));
     let run = move |call: &Call, busy| try_out(call, SpeculationData::Nowhere(&mut empty), busy);
-    speculate(host, Forwarded::new(invocation, 0, target), now, run, reply);
+    speculate(
+        host,
+        Forwarded::new(invocation, GroupId(0), target),
+        now,
+        run,
+        reply,
+    );
 }
 
 /// Runs the slow script of a transaction, which works on copies. Returns a result only on failure.
@@ -196,7 +203,7 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
 #[cold]
 pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> bool {
     let (cx, invocation) = (host.cx(), &call.invocation);
-    let leads_all = (cx.reader.map.serving().iter()).all(|it| cx.shared.leadership.leads(it.0));
+    let leads_all = (cx.reader.map.serving().iter()).all(|it| cx.shared.leadership.leads(*it));
     let is_supported = Terms::of(cx.semantics()).are_known(cx.semantics());
     if leads_all || invocation.caller.led_only || !is_supported {
         return false;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringfort_cluster::{Monotonic, SlotSet};
+use ringfort_cluster::{GroupId, Monotonic, SlotSet};
 use ringfort_commands::search::{POSITION, SEARCH_PART};
 use ringfort_protocol::OwnedArgs;
 use ringfort_search::TIMED_OUT;
@@ -35,7 +35,7 @@ struct Call {
     request: Arc<Request>,
     /// Those of a query that another node has sent.
     arguments: Vec<Vec<u8>>,
-    group: u16,
+    group: GroupId,
     /// The slots that the client's node expects the group to have.
     slots: SlotSet,
     done: Done,
@@ -52,7 +52,7 @@ pub(super) struct Waiting {
 pub fn ask_here<H: SearchHost>(
     host: &mut H,
     request: Arc<Request>,
-    group: u16,
+    group: GroupId,
     slots: SlotSet,
     done: Done,
 ) {
@@ -70,7 +70,7 @@ pub fn ask_here<H: SearchHost>(
 pub fn ask_leader(
     host: &mut impl SearchHost,
     request: &Request,
-    group: u16,
+    group: GroupId,
     slots: SlotSet,
     done: Done,
 ) {
@@ -91,7 +91,7 @@ pub fn ask_leader(
 pub fn delete_keys(
     host: &mut impl SearchHost,
     database: u16,
-    group: u16,
+    group: GroupId,
     keys: &[Vec<u8>],
     done: Done,
 ) {
@@ -119,7 +119,7 @@ pub fn delete_keys(
 pub(crate) fn answer<H: SearchHost>(
     host: &mut H,
     invocation: &Invocation,
-    group: u16,
+    group: GroupId,
     target: ReplyTo,
 ) {
     let wire = match WireRequest::decode(invocation.args.at(1)) {

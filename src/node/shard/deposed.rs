@@ -144,7 +144,7 @@ impl Shard {
                 Waiter::Nobody | Waiter::Eviction => {}
                 // It has lost its RF.AFTER, so the whole read is repeated.
                 Waiter::Part { .. } if pending.is_read && pending.is_atomic => {
-                    let refusal = format!("{NEWER}{} {}\r\n", self.id.0, self.applied.0 .0);
+                    let refusal = format!("{NEWER}{} {}\r\n", self.id, self.applied.0 .0);
                     replies.answer(pending, refusal.as_bytes());
                 }
                 Waiter::Blocked(_) | Waiter::Settlement(_) => {
@@ -154,7 +154,7 @@ impl Shard {
                     replies.reply(pending, &args, NOT_PROPOSED);
                 }
                 _ => {
-                    let mut command = Forwarded::again(pending, &args, self.id.0);
+                    let mut command = Forwarded::again(pending, &args, self.id);
                     let whole = with_code(&args, &codes);
                     if let Some(args) = whole.or_else(|| with_code(&args, &self.databases)) {
                         command.line = CommandLine::of(args);

@@ -1,5 +1,6 @@
 //! A write of several megabytes whose request buffer becomes the log entry, without a copy.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::Registered;
 use ringfort_protocol::{Args, Span};
 
@@ -14,7 +15,7 @@ use crate::request::target::ReplyTo;
 pub struct LargeWriteTarget {
     pub(crate) command: &'static Registered,
     pub(crate) database: u16,
-    pub(crate) shard: u16,
+    pub(crate) shard: GroupId,
     pub(crate) target: ReplyTo,
 }
 

@@ -573,6 +573,7 @@ fn cost(command: &Forwarded) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringfort_cluster::GroupId;
     use ringfort_protocol::OwnedArgs;
 
     const NOW: Monotonic = Monotonic(0);
@@ -583,8 +584,9 @@ mod tests {
         let invocation = Invocation::internal(args.as_args(), 0);
         let target = ReplyTo::NOBODY;
         locks.try_lock(&invocation, id, &target, NOW)
-            || locks.admit(&invocation, NOW, || Forwarded::new(&invocation, 0, target))
-                == Admission::GoesOn
+            || locks.admit(&invocation, NOW, || {
+                Forwarded::new(&invocation, GroupId(0), target)
+            }) == Admission::GoesOn
     }
 
     /// Regression: a script waited for a lock on another key, and all later commands waited for it.
@@ -600,7 +602,7 @@ mod tests {
             let script = format!("return redis.call('INCR', {argument})");
             let args = OwnedArgs::new(["EVAL", &script, "1", key]);
             let call = Invocation::internal(args.as_args(), 0);
-            let copy = || Forwarded::new(&call, 0, ReplyTo::NOBODY);
+            let copy = || Forwarded::new(&call, GroupId(0), ReplyTo::NOBODY);
             assert_eq!(locks.admit(&call, NOW, copy), admission, "{script} {key}");
         }
     }
@@ -686,7 +688,7 @@ mod tests {
                 },
                 ..ReplyTo::NOBODY
             };
-            locks.admit(&call, NOW, || Forwarded::new(&call, 0, target))
+            locks.admit(&call, NOW, || Forwarded::new(&call, GroupId(0), target))
         };
         let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
         let mut locks = Locks::default();

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Replica, Stamp, Term};
+use ringfort_cluster::{BatchBuilder, GroupId, GroupNumber, Index, LogEntry, Replica, Stamp, Term};
 use ringfort_commands::{Call, CommandError, Registered};
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::Args;
@@ -111,10 +111,9 @@ pub struct Shard {
     /// The entry being built from the writes of this turn.
     writes: BatchBuilder,
     turn: Turn,
-    /// Its number on this node; see [`shard_numbers`](crate::membership::shard_numbers).
     pub id: GroupId,
     /// Its number in the log and in snapshots.
-    pub file_id: GroupId,
+    pub file_id: GroupNumber,
     /// The semantics version of new entries: the cluster's, and never below an applied entry's.
     semantics: u16,
     /// The last index that a durable snapshot covers.
@@ -180,7 +179,7 @@ impl Shard {
         databases.recall();
         let mut shard = Self {
             id,
-            file_id: id,
+            file_id: GroupNumber(id.0),
             semantics: SEMANTICS_FIRST,
             databases,
             standing: GroupStanding::default(),

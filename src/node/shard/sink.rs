@@ -1,6 +1,7 @@
 //! Connects shards to the worker's reply router: counts and delivers the replies of applied
 //! commands, and queues the reads that are too large for one turn.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, Call};
@@ -100,7 +101,7 @@ impl ReplySink for ReplyRouter {
 fn defer_script(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args) {
     io.queues
         .deferred_scripts
-        .push(Forwarded::again(pending, args, 0));
+        .push(Forwarded::again(pending, args, GroupId(0)));
 }
 
 #[inline(never)]
@@ -122,7 +123,7 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
 
 impl Forwarded {
     /// An owned copy of a command that is pending on a shard.
-    pub fn again(pending: &PendingCommand, args: &Args, shard: u16) -> Self {
+    pub fn again(pending: &PendingCommand, args: &Args, shard: GroupId) -> Self {
         Self {
             shard,
             database: pending.database(),
@@ -156,7 +157,7 @@ impl Shard {
             }
         });
         replies.queue_large_read(LargeRead {
-            request: Forwarded::again(&pending, &call.args, self.id.0),
+            request: Forwarded::again(&pending, &call.args, self.id),
             keyspace,
             now: call.now,
             seed: call.seed,
@@ -181,7 +182,7 @@ impl Shard {
         keyspace.begin_names(number, now);
         replies.walks(KeyWalk {
             number,
-            request: Forwarded::again(pending, args, self.id.0),
+            request: Forwarded::again(pending, args, self.id),
             found: Vec::new(),
             keys: 0,
             took_ns: 0,

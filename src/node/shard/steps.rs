@@ -44,7 +44,7 @@ impl Shard {
 
     /// Whether a command may join the turn. [`Shard::take_unlocked`] returns one that waits.
     pub fn admit(&mut self, call: &Invocation, target: ReplyTo, now: Monotonic) -> Admission {
-        let shard = self.id.0;
+        let shard = self.id;
         let wait =
             |locks: &mut Locks| locks.admit(call, now, || Forwarded::new(call, shard, target));
         if !call.command.command.flags.has(Flags::PROTOCOL) {

@@ -6,7 +6,7 @@ mod pieces;
 mod wire;
 
 use ringfort_cluster::replica::{SnapshotPlace, SnapshotRequest};
-use ringfort_cluster::{Index, Monotonic, NodeId, Replica, Term};
+use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, Replica, Term};
 
 use super::writer::WorkerSnapshots;
 use crate::context::Context;
@@ -23,7 +23,7 @@ const STREAMING_BYTES: usize = 1 << 20;
 /// A snapshot that a follower needs.
 pub struct WantedSnapshot {
     /// The shard's number on this node.
-    pub shard: u16,
+    pub shard: GroupId,
     /// The follower's node.
     pub to: NodeId,
     pub request: SnapshotRequest,
@@ -92,7 +92,7 @@ impl WantedSnapshot {
 ///
 /// # Errors
 /// It is not to be received; this is the response for the sender.
-pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<u16, SnapshotAnswer> {
+pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<GroupId, SnapshotAnswer> {
     let refuse = |reason: String| Err(SnapshotAnswer::refused(reason));
     let (name, sender) = (header.group.name(), header.from);
     let Some(place) = cx.place_of_group(header.group) else {
@@ -119,7 +119,7 @@ pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<u16, S
     if !cx.log.may_follow {
         return refuse("the disk of this node is nearly full".into());
     }
-    Ok(shard.id.0)
+    Ok(shard.id)
 }
 
 impl WorkerSnapshots {
@@ -145,7 +145,7 @@ impl WorkerSnapshots {
         let Some(to) = shard.node_of(request.to) else {
             return shard.replica.report_snapshot(request.to, false);
         };
-        let shard = shard.id.0;
+        let shard = shard.id;
         (self.transfers).retain(|it| (it.shard, it.request.to) != (shard, request.to));
         self.transfers.push(WantedSnapshot {
             shard,
@@ -205,12 +205,12 @@ impl WorkerSnapshots {
 
         cx.shared
             .snapshots
-            .set_covered(shard.id.0, shard.snapshot_index);
+            .set_covered(shard.id, shard.snapshot_index);
         let size = SnapshotSize {
             bytes: file_bytes,
             memory_bytes: shard.databases.bytes() as u64,
         };
-        cx.shared.snapshots.set_size(shard.id.0, size);
+        cx.shared.snapshots.set_size(shard.id, size);
         shard.replica.snapshot_is_durable(covers);
         self.release_log(cx);
     }

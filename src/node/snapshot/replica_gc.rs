@@ -5,6 +5,7 @@ use std::sync::mpsc::{sync_channel, Receiver, TryRecvError};
 use std::time::Duration;
 
 use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 use ringfort_durability::snapshot::remove_snapshots;
 use ringfort_durability::wal::{RecordNumber, WalError};
 use ringfort_durability::ReplicaError;
@@ -23,7 +24,7 @@ pub(crate) struct ReplicaGc(Vec<Cleanup>);
 struct Cleanup {
     group: GroupId,
     /// The shard's number in the log and in snapshot files.
-    number: GroupId,
+    number: GroupNumber,
     step: Step,
 }
 
@@ -44,7 +45,7 @@ impl ReplicaGc {
         self.0.iter().any(|cleanup| cleanup.group == group)
     }
 
-    pub fn add(&mut self, group: GroupId, number: GroupId) {
+    pub fn add(&mut self, group: GroupId, number: GroupNumber) {
         if !self.is_pending(group) {
             self.0.push(Cleanup {
                 group,
@@ -140,7 +141,7 @@ fn text_if_full(error: WalError) -> String {
 
 /// Queues the durable removal of a shard's snapshots after any pending work on them. `None` if
 /// the disk thread's queue is full.
-fn submit_removal(snapshots: &WorkerSnapshots, number: GroupId) -> Option<Removal> {
+fn submit_removal(snapshots: &WorkerSnapshots, number: GroupNumber) -> Option<Removal> {
     let (sender, removal) = sync_channel(1);
     let (disk, dir) = (snapshots.disk.clone(), snapshots.dir.clone());
     let job = move || {

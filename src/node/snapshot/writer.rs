@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::replica::SnapshotPlace;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::GroupNumber;
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
@@ -21,7 +21,7 @@ use ringfort_store::{AccessHistory, CapturedLargeValue, Copied, Timestamp};
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
 use crate::context::Context;
-use crate::membership::shard_numbers::file_number;
+use crate::membership::shard_numbers::group_of_file;
 use crate::os::process::system_memory_bytes;
 use crate::os::scaled;
 use crate::recovery::{describe, snapshot_reserve, NodeStorage, SnapshotSize};
@@ -206,8 +206,8 @@ impl WorkerSnapshots {
         if self.log_bytes(wal) <= self.log_bytes_max(cx) && !self.is_short_of_space {
             return;
         }
-        let oldest = wal.oldest_holders(&|it| cx.shared.snapshots.covered(cx.number_of_file(it)));
-        for place in (oldest.into_iter()).filter_map(|it| cx.place_here(cx.number_of_file(it))) {
+        let oldest = wal.oldest_holders(&|it| cx.shared.snapshots.covered(cx.group_of_file(it)));
+        for place in (oldest.into_iter()).filter_map(|it| cx.place_here(cx.group_of_file(it))) {
             self.queue(cx, place);
         }
         self.release_log(cx);
@@ -217,7 +217,7 @@ impl WorkerSnapshots {
     fn queue_if_requested(&mut self, cx: &mut Context, place: usize) {
         let shard = &mut cx.shards[place];
         let is_held = shard.standing.is_held;
-        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id.0, is_held);
+        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id, is_held);
         if !is_held {
             return;
         }
@@ -246,7 +246,7 @@ impl WorkerSnapshots {
         self.sizes.resize(cx.shards.len(), Default::default());
         for &place in cx.active.places() {
             let shard = &cx.shards[place];
-            let last = cx.shared.snapshots.size(shard.id.0);
+            let last = cx.shared.snapshots.size(shard.id);
             self.sizes[place] = (shard.databases.bytes() as u64, last);
         }
         let (stats, workers) = (&cx.io.stats, &cx.shared.stats);
@@ -293,9 +293,9 @@ impl WorkerSnapshots {
     /// Frees the log segments that durable snapshots cover.
     pub(crate) fn release_log(&self, cx: &mut Context) {
         let founding = cx.reader.map.founding();
-        let covered = |shard: GroupId| match planted!(LogFreedTooEarly) {
+        let covered = |number: GroupNumber| match planted!(LogFreedTooEarly) {
             true => ringfort_cluster::Index(u64::MAX),
-            false => cx.shared.snapshots.covered(file_number(shard.0, founding)),
+            false => cx.shared.snapshots.covered(group_of_file(number, founding)),
         };
         if let Some(old) = &self.old {
             old.release(&covered);
@@ -383,7 +383,7 @@ impl WorkerSnapshots {
                 cx.shared.joins.publish(shard, cx.clock.now);
                 cx.shared
                     .snapshots
-                    .set_covered(shard.id.0, shard.snapshot_index);
+                    .set_covered(shard.id, shard.snapshot_index);
                 // From now on, followers that lag behind this index get the snapshot.
                 shard.replica.snapshot_is_durable(running.covers);
                 cx.io.stats.snapshots_taken.add(1);
@@ -393,7 +393,7 @@ impl WorkerSnapshots {
                 };
                 cx.shared
                     .snapshots
-                    .written(shard.id.0, size, wall, &cx.shared.stats);
+                    .written(shard.id, size, wall, &cx.shared.stats);
                 self.release_log(cx);
             }
             Err(error) => {

@@ -33,7 +33,7 @@ impl JoinBoard {
     /// `now` is the steady clock.
     pub(crate) fn publish(&self, shard: &Shard, now: Timestamp) {
         let (version, [applied, saved]) =
-            (shard.ownership().version, self.versions.entry(shard.id.0));
+            (shard.ownership().version, self.versions.entry(shard.id));
         let before = applied.swap(version, Ordering::AcqRel);
         saved.store(shard.saved_version(), Ordering::Release);
         if shard.frozen_for().is_some() {
@@ -59,10 +59,10 @@ impl JoinBoard {
     }
 
     pub(crate) fn applied_version(&self, group: GroupId) -> u16 {
-        self.versions.entry(group.0)[0].load(Ordering::Acquire)
+        self.versions.entry(group)[0].load(Ordering::Acquire)
     }
 
     pub(crate) fn saved_version(&self, group: GroupId) -> u16 {
-        self.versions.entry(group.0)[1].load(Ordering::Acquire)
+        self.versions.entry(group)[1].load(Ordering::Acquire)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
-use ringfort_cluster::Index;
+use ringfort_cluster::{GroupId, GroupNumber, Index};
 use ringfort_store::Timestamp;
 
 use crate::membership::shard_numbers::ShardTable;
@@ -24,19 +24,19 @@ pub struct SnapshotSize {
 #[derive(Default)]
 pub struct SnapshotRequests {
     /// By the number in the shard's files.
-    wanted: ShardTable<AtomicBool>,
+    wanted: ShardTable<AtomicBool, GroupNumber>,
     /// A request has found no replica of the shard on this node.
-    absent: ShardTable<AtomicBool>,
+    absent: ShardTable<AtomicBool, GroupNumber>,
     /// So that workers need not search `wanted` on every cycle.
     count: AtomicU64,
 }
 
 impl SnapshotRequests {
-    pub(crate) fn add_shard(&self, shard: u16) {
+    pub(crate) fn add_shard(&self, shard: GroupNumber) {
         self.wanted.entry(shard);
     }
 
-    pub(crate) fn request(&self, shard: u16) {
+    pub(crate) fn request(&self, shard: GroupNumber) {
         if let Some(wanted) = self.wanted.get(shard) {
             wanted.store(true, Relaxed);
             self.count.fetch_add(1, Release);
@@ -48,7 +48,7 @@ impl SnapshotRequests {
         self.count.fetch_add(1, Release);
     }
 
-    pub(crate) fn is_absent(&self, shard: u16) -> bool {
+    pub(crate) fn is_absent(&self, shard: GroupNumber) -> bool {
         self.absent.get(shard).is_some_and(|it| it.load(Relaxed))
     }
 
@@ -59,7 +59,7 @@ impl SnapshotRequests {
 
     /// Whether a reader has requested a snapshot of the shard. Clears the request.
     #[inline]
-    pub(crate) fn take(&self, shard: u16, is_held: bool) -> bool {
+    pub(crate) fn take(&self, shard: GroupNumber, is_held: bool) -> bool {
         let wanted = self.wanted.entry(shard);
         let is_wanted = wanted.load(Relaxed) && wanted.swap(false, Relaxed);
         if is_held || is_wanted {
@@ -89,24 +89,24 @@ impl SnapshotStatus {
         }
     }
 
-    pub fn covered(&self, shard: u16) -> Index {
+    pub fn covered(&self, shard: GroupId) -> Index {
         Index(self.shards.entry(shard).0.load(Acquire))
     }
 
-    pub fn set_covered(&self, shard: u16, index: Index) {
+    pub fn set_covered(&self, shard: GroupId, index: Index) {
         self.shards.entry(shard).0.store(index.0, Release);
     }
 
-    pub fn size(&self, shard: u16) -> SnapshotSize {
+    pub fn size(&self, shard: GroupId) -> SnapshotSize {
         *self.shards.entry(shard).1.locked()
     }
 
-    pub fn set_size(&self, shard: u16, size: SnapshotSize) {
+    pub fn set_size(&self, shard: GroupId, size: SnapshotSize) {
         *self.shards.entry(shard).1.locked() = size;
     }
 
     /// Records a snapshot that this node has written.
-    pub fn written(&self, shard: u16, size: SnapshotSize, now: Timestamp, stats: &NodeStats) {
+    pub fn written(&self, shard: GroupId, size: SnapshotSize, now: Timestamp, stats: &NodeStats) {
         self.set_size(shard, size);
         self.last_ms.store(now.0, Relaxed);
         if self.running.load(Relaxed) == 0 {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::context::Dispatcher;
 use crate::request::caller::Caller;
+use ringfort_cluster::GroupId;
 use ringfort_commands::{registry, Session};
 use ringfort_protocol::{OwnedArgs, Span};
 use ringfort_settings::Builder;
@@ -145,7 +146,7 @@ pub fn requests(worker: &Worker, lines: &[&str]) -> (Vec<u8>, Vec<Span>, Vec<Par
 }
 
 /// A key that belongs to `shard`.
-pub fn key_in(worker: &Worker, shard: u16) -> String {
+pub fn key_in(worker: &Worker, shard: GroupId) -> String {
     let mut keys = (0..).map(|number| format!("key:{number}"));
     let is_there = |key: &String| worker.cx.shard_of(key.as_bytes()) == shard;
     keys.find(is_there).expect("there are keys in every shard")
@@ -153,7 +154,7 @@ pub fn key_in(worker: &Worker, shard: u16) -> String {
 
 /// Two keys in each of the shards of [`Alone`].
 pub fn keys_in_both(worker: &Worker) -> Vec<String> {
-    let roots = [0, 1].map(|shard| key_in(worker, shard));
+    let roots = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let more = roots.iter().map(|root| format!("{{{root}}}"));
     roots.iter().cloned().chain(more).collect()
 }

@@ -7,7 +7,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_protocol::Proto;
 
 use super::request::{Claim, TransactionRequest};
@@ -21,7 +21,10 @@ const WAIT_US_MAX: u64 = 200_000;
 pub(super) const WEIGHT_MAX: usize = 1024;
 const MSETS_WEIGHT_MAX: usize = 16 * WEIGHT_MAX;
 /// All MSETs claim this in place of their keys, so one batch of them runs at a time.
-const MSET_CLAIM: Claim = Claim { hash: 0, shard: 0 };
+const MSET_CLAIM: Claim = Claim {
+    hash: 0,
+    shard: GroupId(0),
+};
 
 /// What the members of a batch must have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +53,7 @@ struct Batch {
     kind: Kind,
     members: Vec<TransactionRequest>,
     /// See [`TransactionRequest::sealed_at`].
-    sealed_at: Option<u16>,
+    sealed_at: Option<GroupId>,
     weight: usize,
     /// The hashes of its members' claims.
     keys: Vec<u64>,

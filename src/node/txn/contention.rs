@@ -61,11 +61,11 @@ pub(super) struct Contention {
     /// By the hash of its claim.
     hot: HashMap<u64, HotKey>,
     /// Those that are not 0, by shard.
-    fences: BTreeMap<u16, u64>,
+    fences: BTreeMap<GroupId, u64>,
 }
 
 impl Contention {
-    pub fn fence(&self, shard: u16) -> u64 {
+    pub fn fence(&self, shard: GroupId) -> u64 {
         self.fences.get(&shard).copied().unwrap_or(0)
     }
 
@@ -99,7 +99,7 @@ impl Contention {
     }
 
     /// The shard whose leader should coordinate the requests, unless that is this worker.
-    fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<u16> {
+    fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
         let may_leave = !self.hot.is_empty() && cx.semantics() == Call::SEMANTICS_NEWEST;
         // A slow script must be able to leave its batch, which a delegated one would not be.
@@ -148,7 +148,7 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
     };
     let call = Invocation { line, ..*call };
     let mut request = TransactionRequest::new(cx, &call, target);
-    let place = (request.sealed_at()).and_then(|shard| cx.place_of_group(GroupId(shard)));
+    let place = (request.sealed_at()).and_then(|shard| cx.place_of_group(shard));
     request.accepted_by = place.map(|place| cx.shards[place].replica.id());
     // The shard that records its reply must take part in it, and a blind write needs no leader's help.
     let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);

@@ -15,6 +15,7 @@ mod parallel;
 mod sealing;
 mod two_phase;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::two_phase::{finish_args, Effects};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
@@ -40,7 +41,7 @@ pub type Step = (usize, OwnedArgs);
 /// What the coordinator knows about one shard.
 #[derive(Default)]
 pub struct Participant {
-    pub shard: u16,
+    pub shard: GroupId,
     /// 0, or its number among the extra, read-only participants.
     extra: u32,
     /// The arguments of RF.LOCK after the id and the mode: the database, then the keys.
@@ -84,7 +85,7 @@ pub struct Participant {
 
 impl Participant {
     /// A shard whose keys are fetched.
-    pub fn new(shard: u16, lock: OwnedArgs) -> Self {
+    pub fn new(shard: GroupId, lock: OwnedArgs) -> Self {
         Self {
             shard,
             lock,
@@ -97,7 +98,7 @@ impl Participant {
     }
 
     /// A shard whose commands are known from the start.
-    pub fn with_effects(shard: u16, effects: Effects) -> Self {
+    pub fn with_effects(shard: GroupId, effects: Effects) -> Self {
         Self {
             shard,
             effects,
@@ -195,7 +196,7 @@ pub struct Coordinator {
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
     pub ran_at: Timestamp,
     /// The shard that records the replies of its delegated writes, if it has any.
-    pub sealed_at: Option<u16>,
+    pub sealed_at: Option<GroupId>,
     /// The version of the shard map by which its keys were assigned to the participants.
     pub map_version: u16,
     /// How the shards' replies make up the client's, if they run its commands.
@@ -246,17 +247,19 @@ impl Coordinator {
     }
 
     /// Sends one command to `shard`, and passes its reply on.
-    pub fn forward(id: TransactionId, shard: u16, command: OwnedArgs) -> (Self, Vec<Step>) {
+    pub fn forward(id: TransactionId, shard: GroupId, command: OwnedArgs) -> (Self, Vec<Step>) {
         let only = Participant::new(shard, OwnedArgs::default());
         let mut coordinator = Self::new(id, vec![only], Protocol::Parallel);
         let steps = coordinator.send_to_decider(Stage::Forwarded, command);
         (coordinator, steps)
     }
 
-    /// The coordinator of an orphan. `first` is participant 0; `prepared` have logged effects.
-    fn of_orphan(id: TransactionId, first: u16, prepared: &[u16]) -> Self {
-        let shards = std::iter::once(&first).chain(prepared).enumerate();
-        let participants = shards.map(|(at, &shard)| Participant {
+    /// The coordinator of an orphan. `first` is participant 0; `prepared`, the ids in its record, have logged effects.
+    fn of_orphan(id: TransactionId, first: GroupId, prepared: &[u16]) -> Self {
+        let shards = std::iter::once(first)
+            .chain(prepared.iter().copied().map(GroupId))
+            .enumerate();
+        let participants = shards.map(|(at, shard)| Participant {
             shard,
             is_prepared: at > 0,
             ..Participant::default()
@@ -265,7 +268,7 @@ impl Coordinator {
     }
 
     /// Takes over a transaction that `shard` has committed and `others` may not have finished.
-    pub fn after_commit(id: TransactionId, shard: u16, others: &[u16]) -> (Self, Vec<Step>) {
+    pub fn after_commit(id: TransactionId, shard: GroupId, others: &[u16]) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, shard, others);
         let steps = coordinator.finish();
         (coordinator, steps)
@@ -335,7 +338,7 @@ impl Coordinator {
     }
 
     /// The command has run, with this reply and these effects on the shards of its keys.
-    pub fn executed(&mut self, reply: Vec<u8>, effects: Vec<(u16, Effects)>) -> Vec<Step> {
+    pub fn executed(&mut self, reply: Vec<u8>, effects: Vec<(GroupId, Effects)>) -> Vec<Step> {
         self.reply = reply;
         let all = &mut self.participants;
         let writable = all.partition_point(|it| it.extra == 0);

@@ -66,7 +66,7 @@ pub struct Transactions {
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,
     /// By shard, the steps that drop commit records. They wait to share another step's log entry.
-    pub(super) forgets: BTreeMap<u16, Vec<OwnedArgs>>,
+    pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,
     /// The places of its shards that have a lock table.
     pub(super) locked: Vec<usize>,
     pool: std::sync::OnceLock<ThreadPool>,
@@ -123,7 +123,7 @@ pub(super) struct RunningTransaction {
     /// The keys that its scripts derive from list elements have been predicted.
     pub has_predicted: bool,
     /// The large values of its effects, by shard. Shards of this process take them without a copy.
-    outputs: BTreeMap<u16, Vec<Gathered>>,
+    outputs: BTreeMap<GroupId, Vec<Gathered>>,
     /// The events and messages to publish after the commit.
     pub notifications: Notifications,
 }
@@ -142,8 +142,8 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     if request.callers().iter().any(is_outdated) {
         return fail_members(request, SKIPPED.to_vec(), is_outdated).carry_out(host);
     }
-    let has_left = |shard: &u16| {
-        let has_split = !cx.reader.map.is_unchanged_since(GroupId(*shard), 0);
+    let has_left = |shard: &GroupId| {
+        let has_split = !cx.reader.map.is_unchanged_since(*shard, 0);
         has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.shard_of(it) != *shard)
     };
     if request.sealed_at().as_ref().is_some_and(has_left) {
@@ -340,7 +340,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
 }
 
 /// Sends the RF.FORGET steps that wait for a shard. If one is lost, its record becomes an orphan.
-pub(super) fn send_forgets(host: &mut impl TxnHost, shard: u16) {
+pub(super) fn send_forgets(host: &mut impl TxnHost, shard: GroupId) {
     for args in host
         .transactions()
         .forgets
@@ -379,7 +379,7 @@ fn after_abort(
     match action {
         CoordinatorAction::Failed(reply) => {
             let failed = coordinator.participants.iter().filter(|it| it.has_failed);
-            let failed: Vec<u16> = failed.map(|it| it.shard).collect();
+            let failed: Vec<GroupId> = failed.map(|it| it.shard).collect();
             return fail_members(request, reply, |it| {
                 (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.shard_of(key)))
             });
@@ -521,7 +521,7 @@ fn execute(
     // Its effects are assigned to shards by the current map.
     let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
     let version = std::mem::replace(&mut coordinator.map_version, map.version());
-    let mut shards = coordinator.participants.iter().map(|it| GroupId(it.shard));
+    let mut shards = coordinator.participants.iter().map(|it| it.shard);
     if !shards.all(|shard| map.is_unchanged_since(shard, version)) {
         return coordinator.give_up(CoordinatorAction::Retry);
     }
@@ -619,7 +619,7 @@ impl RunningTransaction {
     pub fn executed(
         &mut self,
         request: &mut TransactionRequest,
-        result: Result<(GatheredOutcome, Vec<(u16, Effects)>), CommandError>,
+        result: Result<(GatheredOutcome, Vec<(GroupId, Effects)>), CommandError>,
     ) -> Vec<Step> {
         match result {
             // One script of a batch is slow.

@@ -30,7 +30,7 @@ pub(super) fn run(
     {
         return false;
     }
-    let sole = cx.reader.fine_map.sole().map(|it| it.0);
+    let sole = cx.reader.fine_map.sole();
     let sole = sole.filter(|it| cx.shared.leadership.decides_alone(*it));
     let Some(place) = sole.and_then(|it| cx.place_here(it)) else {
         return false;

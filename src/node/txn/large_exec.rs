@@ -104,6 +104,7 @@ fn plan_offloaded<H: TxnHost>(
 mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
     use crate::Worker;
+    use ringfort_cluster::GroupId;
 
     const VALUE_BYTES: usize = 1 << 20;
 
@@ -139,7 +140,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let places = [0, 1].map(|shard| key_in(worker, shard));
+        let places = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         let key = |name: &str, at: usize| format!("{{{}}}{name}{at}", places[at % 2]);
         let mut caller = FakeClient::of(worker);
         for (name, answer) in [("MSETNX", ":1 "), ("MSET", "+OK "), ("MULTI", ":1 ")] {
@@ -182,7 +183,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let mut alone = Alone::start(dir.path(), "everysec");
             let worker = &mut alone.worker;
-            let keys = shards.map(|shard| key_in(worker, shard));
+            let keys = shards.map(|shard| key_in(worker, GroupId(shard)));
             let keys = (0..6).map(|at| format!("{{{}}}{at}", keys[at % 2]));
             let keys: Vec<String> = keys.collect();
             let mut caller = FakeClient::of(worker);

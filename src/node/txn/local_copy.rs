@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{Index, Monotonic};
+use ringfort_cluster::{GroupId, Index, Monotonic};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
 use super::TxnHost;
@@ -23,7 +23,7 @@ pub(super) struct LocalCopies {
     waiting: Vec<LocalCopy>,
     /// By shard, the index that the last refused step needed. No step waits for that replica until it
     /// gets there: it may need a snapshot, and each wait blocks the locked keys on all nodes.
-    missed: BTreeMap<u16, Index>,
+    missed: BTreeMap<GroupId, Index>,
 }
 
 impl LocalCopies {
@@ -35,14 +35,14 @@ impl LocalCopies {
 
 /// A [`COPY`](super::coordinator::COPY) step.
 struct LocalCopy {
-    shard: u16,
+    shard: GroupId,
     args: OwnedArgs,
     target: ReplyTo,
     until: Monotonic,
 }
 
 /// Runs a step on the worker of its shard, now or once the replica has caught up.
-pub(super) fn start(host: &mut impl TxnHost, shard: u16, args: OwnedArgs, target: ReplyTo) {
+pub(super) fn start(host: &mut impl TxnHost, shard: GroupId, args: OwnedArgs, target: ReplyTo) {
     let copy = LocalCopy {
         shard,
         args,
@@ -66,7 +66,7 @@ pub(super) fn resume(host: &mut impl TxnHost) {
 
 impl LocalCopy {
     /// Returns false if the replica has yet to reach the state in which the keys were locked.
-    fn try_reply(&self, cx: &mut Context, missed: &mut BTreeMap<u16, Index>) -> bool {
+    fn try_reply(&self, cx: &mut Context, missed: &mut BTreeMap<GroupId, Index>) -> bool {
         let (args, place, now) = (self.args.as_args(), cx.place(self.shard), cx.now());
         let is_late = cx.monotonic() > self.until;
         let (shard, locked) = (&mut cx.shards[place], Stamps::read(args.at(2)));

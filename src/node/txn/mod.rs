@@ -27,6 +27,8 @@ pub(crate) mod steps;
 pub(crate) mod tests;
 mod timing;
 
+use ringfort_cluster::GroupId;
+
 use crate::context::Context;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::MultiKeyHost;
@@ -50,7 +52,7 @@ pub trait TxnHost: MultiKeyHost {
     fn start_slow_script(&self, number: u32, work: Box<Work>) -> Option<Worked>;
 
     /// Whether a command for a shard of this worker may run here instead of being forwarded.
-    fn runs_here(&self, invocation: &Invocation, place: usize, shard: u16) -> bool;
+    fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool;
 
     /// Adds a command to the turn of a shard that is led here, without checking its locks.
     fn join_turn(&mut self, invocation: &Invocation, place: usize, target: ReplyTo);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
@@ -186,7 +186,7 @@ pub enum Worked {
 pub struct WorkResult {
     /// Its effects have moved to `effects`.
     pub(super) outcome: GatheredOutcome,
-    pub(super) effects: Vec<(u16, Effects)>,
+    pub(super) effects: Vec<(GroupId, Effects)>,
     /// Hits and misses.
     pub(super) lookups: (u64, u64),
     pub(super) took_ns: u64,
@@ -272,10 +272,10 @@ impl Work {
 
     fn extra_participants(&self, locked: &[Vec<u8>]) -> Vec<Participant> {
         let locked: HashSet<&[u8]> = locked.iter().map(Vec::as_slice).collect();
-        let mut by_shard: BTreeMap<u16, Vec<&Vec<u8>>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<GroupId, Vec<&Vec<u8>>> = BTreeMap::new();
         let extra = self.scratch.more_keys(&self.call.invocation(), self.now);
         for key in extra.keys.iter().filter(|key| !locked.contains(&key[..])) {
-            let shard = self.map.group_of_key(key).0;
+            let shard = self.map.group_of_key(key);
             by_shard.entry(shard).or_default().push(key);
         }
         let per_step = KEYS_PER_STEP.max(extra.keys.len() / EXTRA_PARTICIPANTS_MAX);
@@ -330,7 +330,7 @@ impl Work {
         let mut outcome = if is_killed || reply.starts_with(WANTS) {
             GatheredOutcome::without_effects(reply)
         } else {
-            let shard_of = |key: &[u8]| self.map.group_of_key(key).0;
+            let shard_of = |key: &[u8]| self.map.group_of_key(key);
             let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, shard_of);
             outcome.notifications.messages = said;
             outcome
@@ -351,7 +351,7 @@ impl Work {
 pub(super) fn effects_by_shard(
     outcome: &mut GatheredOutcome,
     may_stage: bool,
-) -> Vec<(u16, Effects)> {
+) -> Vec<(GroupId, Effects)> {
     let bytes = outcome
         .effects
         .iter()
@@ -359,7 +359,7 @@ pub(super) fn effects_by_shard(
     if !may_stage || bytes.sum::<usize>() > STAGE_BYTES_MAX / 2 {
         outcome.allow_for_expiry();
     }
-    let mut by_shard: BTreeMap<u16, Vec<Effect>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<GroupId, Vec<Effect>> = BTreeMap::new();
     for (shard, effect) in std::mem::take(&mut outcome.effects) {
         by_shard.entry(shard).or_default().push(effect);
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_cluster::GroupId;
 use ringfort_store::{TransactionId, TxnRecord};
 
 use super::coordinator::Coordinator;
@@ -28,7 +29,7 @@ pub(super) const OUTCOME_KNOWN_US: u64 = 4_000_000;
 const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOME_KNOWN_US * 3 / 2);
 
 /// The number of scans that have seen each record, by shard and transaction.
-pub(super) type Orphans = BTreeMap<(u16, TransactionId), u32>;
+pub(super) type Orphans = BTreeMap<(GroupId, TransactionId), u32>;
 
 impl Transactions {
     /// Call when a shard starts to be led here.
@@ -36,7 +37,7 @@ impl Transactions {
         for (id, record) in shard.databases.txn_records() {
             if !matches!(record, TxnRecord::Committed { .. }) {
                 let scans = PREPARED_SCANS_MIN - INHERITED_SCANS_MIN;
-                self.orphans.insert((shard.id.0, id), scans);
+                self.orphans.insert((shard.id, id), scans);
             }
         }
     }
@@ -45,12 +46,12 @@ impl Transactions {
     fn find_orphans<'a>(
         &mut self,
         led: impl Iterator<Item = &'a Shard>,
-    ) -> Vec<(u16, TransactionId, TxnRecord)> {
+    ) -> Vec<(GroupId, TransactionId, TxnRecord)> {
         let (before, mut found) = (std::mem::take(&mut self.orphans), Vec::new());
         for shard in led.filter(|shard| shard.databases.has_txn_records()) {
             for (id, record) in shard.databases.txn_records() {
-                let scans = before.get(&(shard.id.0, id)).unwrap_or(&0) + 1;
-                self.orphans.insert((shard.id.0, id), scans);
+                let scans = before.get(&(shard.id, id)).unwrap_or(&0) + 1;
+                self.orphans.insert((shard.id, id), scans);
                 let (min, retry) = match record {
                     TxnRecord::Committed { .. } => (COMMITTED_SCANS_MIN, COMMITTED_RETRY_SCANS),
                     _ => (PREPARED_SCANS_MIN, PREPARED_RETRY_SCANS),
@@ -60,7 +61,7 @@ impl Transactions {
                 let is_it =
                     |it: &RunningTransaction| it.request.is_some() && it.coordinator.id == id;
                 if is_due && !self.running.values().any(is_it) {
-                    found.push((shard.id.0, id, record));
+                    found.push((shard.id, id, record));
                 }
             }
         }
@@ -89,7 +90,9 @@ pub(crate) fn recover(host: &mut impl TxnHost) {
     {
         let (coordinator, steps) = match record {
             TxnRecord::Committed { others } => Coordinator::after_commit(id, shard, &others),
-            TxnRecord::Prepared { decider, .. } => Coordinator::in_doubt(id, decider, shard),
+            TxnRecord::Prepared { decider, .. } => {
+                Coordinator::in_doubt(id, GroupId(decider), shard)
+            }
             TxnRecord::Staged { participants, .. } => {
                 Coordinator::unresolved(id, shard, &participants)
             }

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_cluster::{slot_of, Slot};
+use ringfort_cluster::{slot_of, GroupId, Slot};
 use ringfort_commands::scripting::ScriptText;
 use ringfort_commands::transactions::packed::Items;
 use ringfort_commands::{for_each_key, Flags, Merge, Session, Spread};
@@ -62,7 +62,7 @@ struct Deferred {
 /// How a command runs by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
-    Shard(u16),
+    Shard(GroupId),
     Split(Merge),
     Transaction,
 }
@@ -101,7 +101,7 @@ pub(crate) fn defers_simple(
     if !session.is_ordered && !is_strict(cx) {
         let (tag, shard) = (
             command.id as u32 + 1,
-            cx.reader.fine_map.group_of(Slot(slot)).0,
+            cx.reader.fine_map.group_of(Slot(slot)),
         );
         if !command.is_write
             || cx
@@ -197,7 +197,7 @@ pub(crate) fn defer_message(host: &mut impl TxnHost, call: &ClientCall) {
     let seq = outbox.next_place();
     outbox.note_write();
     outbox.order.has_messages = true;
-    let message = Forwarded::new(&call.invocation, 0, cx.io.target_of(call));
+    let message = Forwarded::new(&call.invocation, GroupId(0), cx.io.target_of(call));
     let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
     pipeline.weight += 1 + (call.invocation.args.payload_bytes() >> 10);
     if pipeline.weight >= WEIGHT_MAX {
@@ -261,13 +261,13 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     let mut shards = footprint
         .slots
         .iter()
-        .map(|it| cx.reader.fine_map.group_of(Slot(*it)).0);
+        .map(|it| cx.reader.fine_map.group_of(Slot(*it)));
     // A command without keys only fails, or is a script, for which any slot will do.
     let slot = Slot(footprint.slots.first().copied().unwrap_or(0));
-    let first = cx.reader.fine_map.group_of(slot).0;
+    let first = cx.reader.fine_map.group_of(slot);
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
-        _ if shards.all(|shard| shard == first) => Route::Shard(cx.reader.map.group_of(slot).0),
+        _ if shards.all(|shard| shard == first) => Route::Shard(cx.reader.map.group_of(slot)),
         Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
         _ => Route::Transaction,
     };
@@ -443,7 +443,7 @@ fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>) {
         [only] if only.claims.is_empty() && named_keys(&only.invocation()).is_empty() => {
             let (line, target) = (CommandLine::of(only.with_texts()), only.target);
             let call = Forwarded {
-                shard: 0,
+                shard: GroupId(0),
                 database: only.database,
                 target,
                 line,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
@@ -102,8 +102,8 @@ fn by_commands(
     }
     let split = split_exec(&call, |key| cx.shard_of(key))?;
     let is_small =
-        |(_, items): &(u16, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
-    let is_local = |(shard, _): &(u16, OwnedArgs)| cx.shared.leadership.holds_current(*shard);
+        |(_, items): &(GroupId, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
+    let is_local = |(shard, _): &(GroupId, OwnedArgs)| cx.shared.leadership.holds_current(*shard);
     // Reads of locked keys need no log entries, and local replicas supply their large values.
     let reads_locally = !call.command.is_write && split.parts.iter().all(is_local);
     if !split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1 {
@@ -125,8 +125,9 @@ fn of_blind_write(
     id: TransactionId,
     request: &TransactionRequest,
 ) -> Coordinator {
-    let parts = split(&request.invocation(), |key| cluster.map.group_of_key(key).0);
-    let is_small = |(_, args): &(u16, OwnedArgs)| args.as_args().payload_bytes() <= STAGE_BYTES_MAX;
+    let parts = split(&request.invocation(), |key| cluster.map.group_of_key(key));
+    let is_small =
+        |(_, args): &(GroupId, OwnedArgs)| args.as_args().payload_bytes() <= STAGE_BYTES_MAX;
     let protocol = match cluster.has_versions && parts.iter().all(is_small) {
         true => Protocol::Parallel,
         false => Protocol::TwoPhase,
@@ -143,7 +144,7 @@ pub(super) fn two_phase(
     cluster: Cluster,
     id: TransactionId,
     request: &TransactionRequest,
-    has_replica: impl Fn(u16) -> bool,
+    has_replica: impl Fn(GroupId) -> bool,
 ) -> Coordinator {
     let old = Cluster {
         has_versions: false,
@@ -189,12 +190,12 @@ fn locks<'a>(
     request: &TransactionRequest,
     keys: impl Iterator<Item = &'a [u8]> + Clone,
     bare: bool,
-    has_replica: impl Fn(u16) -> bool,
+    has_replica: impl Fn(GroupId) -> bool,
 ) -> Vec<Participant> {
     let database = (request.only_database).map_or("*".into(), |it| it.to_string());
-    let shard_of = |key: &[u8]| cluster.map.group_of_key(key).0;
+    let shard_of = |key: &[u8]| cluster.map.group_of_key(key);
     let has_replica = |shard| cluster.has_versions && has_replica(shard);
-    let mut by_shard: BTreeMap<u16, (Participant, Vec<_>)> = BTreeMap::new();
+    let mut by_shard: BTreeMap<GroupId, (Participant, Vec<_>)> = BTreeMap::new();
     let with_values = request.keys_with_values().filter(|_| cluster.has_bounds);
     let needs_value = |key: &&[u8]| {
         with_values

@@ -51,7 +51,7 @@ pub(super) fn is_blind_write(command: &Registered, args: &Args) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub hash: u64,
-    pub shard: u16,
+    pub shard: GroupId,
 }
 
 /// The state of a transaction that outlives its attempts.
@@ -74,7 +74,7 @@ pub struct TransactionRequest {
     pub(super) conflicts: u32,
     pub(super) retry_until: Monotonic,
     /// The shards at which earlier attempts have met conflicts.
-    pub(super) contended: BTreeSet<u16>,
+    pub(super) contended: BTreeSet<GroupId>,
     /// For SLOWLOG, over all attempts: the time of the command, and of the steps at the shards.
     pub(super) run_ns: u64,
     pub(super) steps_ns: u64,
@@ -248,7 +248,7 @@ impl TransactionRequest {
     }
 
     /// The shard whose sessions record its delegated writes, if it has any. All were sent to it.
-    pub(super) fn sealed_at(&self) -> Option<u16> {
+    pub(super) fn sealed_at(&self) -> Option<GroupId> {
         let mut targets = self.callers().iter().map(|it| it.target);
         targets.find_map(|it| it.waiter.session_request().map(|it| it.shard()))
     }
@@ -260,7 +260,7 @@ impl TransactionRequest {
             return false;
         };
         let topology = cx.shared.topology.current();
-        let place = topology.place_or_parents(GroupId(shard));
+        let place = topology.place_or_parents(shard);
         place.is_some_and(|it| it.replica_state(replica) == ReplicaIdState::Removed)
     }
 

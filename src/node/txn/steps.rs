@@ -1,6 +1,7 @@
 //! The participant's side of a transaction, on the worker of a shard: admits steps and commands
 //! as the shard's lock table decides, and resumes the commands that waited for locks.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::FORGOTTEN;
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::{Flags, Registered};
@@ -35,7 +36,7 @@ pub(super) struct LargeStep {
 /// Whether a command may join the turn of a shard that is led here and has locks. If not, it now
 /// waits for a lock or has been refused.
 #[cold]
-pub(crate) fn admit(cx: &mut Context, call: &Invocation, shard: u16, target: ReplyTo) -> bool {
+pub(crate) fn admit(cx: &mut Context, call: &Invocation, shard: GroupId, target: ReplyTo) -> bool {
     let (place, now) = (cx.place(shard), cx.monotonic());
     let admission = match refusal_after_restart(cx, call, shard) {
         Some(text) => Admission::Refused(text),
@@ -57,7 +58,7 @@ fn refuse(cx: &mut Context, command: &Registered, target: ReplyTo, text: &str) {
 
 /// The error for a step of a transaction that began before its shard restarted empty. The shard may
 /// have voted or decided then, so it neither does that again nor claims that it never did.
-fn refusal_after_restart(cx: &Context, step: &Invocation, shard: u16) -> Option<&'static str> {
+fn refusal_after_restart(cx: &Context, step: &Invocation, shard: GroupId) -> Option<&'static str> {
     let restarted_at = cx.shared.topology.restarted_at(shard);
     two_phase::id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
     match step.command.command.name {

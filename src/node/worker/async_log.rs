@@ -172,6 +172,7 @@ impl Worker {
 mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
     use crate::Worker;
+    use ringfort_cluster::GroupId;
 
     const LARGE: usize = 2 << 20;
 
@@ -199,7 +200,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let mut alone = Alone::start(dir.path(), durability);
             let worker = &mut alone.worker;
-            let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
+            let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
             let [mut large_one, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
             large_one.send(worker, &["SET", &here, &long]);
             worker.flush_in_rounds();
@@ -243,7 +244,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
+        let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         let long = "x".repeat(LARGE);
         let mut caller = FakeClient::of(worker);
         caller.send(worker, &["SET", &here, &long]);

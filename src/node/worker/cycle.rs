@@ -3,6 +3,7 @@
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::expire_args;
 use ringfort_commands::{limits_args, set_here, wall_args};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
@@ -136,7 +137,7 @@ impl Worker {
             let time =
                 Timestamp((shard.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
             if shard.leads() && shard.databases.sessions.has_unused_since(time) {
-                self.propose_own(&expire_args(time), 0, shard.id.0);
+                self.propose_own(&expire_args(time), 0, shard.id);
             }
         }
     }
@@ -178,7 +179,7 @@ impl Worker {
             let Some(noted) = shard.follow_clock(now, wall_ms, since_ms) else {
                 continue;
             };
-            let number = shard.id.0;
+            let number = shard.id;
             if shard.meta.is_some() {
                 // The meta group has no TTLs.
             } else if shard.semantics() < WALL_SINCE {
@@ -264,7 +265,7 @@ impl Worker {
         for shard in &self.cx.shards {
             let limits = limits.known_under(shard.semantics());
             if shard.leads() && shard.meta.is_none() && *shard.databases.limits() != limits {
-                changed.push((shard.id.0, limits));
+                changed.push((shard.id, limits));
             }
         }
         for (shard, limits) in changed {
@@ -273,7 +274,7 @@ impl Worker {
     }
 
     /// Proposes an internal command, if this node leads the shard.
-    pub(crate) fn propose_own(&mut self, args: &OwnedArgs, database: u16, shard: u16) {
+    pub(crate) fn propose_own(&mut self, args: &OwnedArgs, database: u16, shard: GroupId) {
         self.propose_for(args, database, shard, ReplyTo::NOBODY);
     }
 
@@ -281,7 +282,7 @@ impl Worker {
         &mut self,
         args: &OwnedArgs,
         database: u16,
-        shard: u16,
+        shard: GroupId,
         target: ReplyTo,
     ) {
         if !self.cx.shards[self.cx.place(shard)].leads() {

@@ -166,7 +166,7 @@ impl Worker {
         if !was_alone || !self.cx.shards[place].standing.leads {
             leadership::refresh(self, place);
         }
-        if self.forwarding.has_waiting(self.cx.shards[place].id.0) {
+        if self.forwarding.has_waiting(self.cx.shards[place].id) {
             self.serve_held_soon(place);
         }
     }
@@ -267,7 +267,7 @@ impl Worker {
             let shard = &mut self.cx.shards[place];
             self.blocking
                 .waiters
-                .on_keys_changed(shard.id.0, shard.databases.take_changed());
+                .on_keys_changed(shard.id, shard.databases.take_changed());
         }
     }
 }
@@ -286,6 +286,7 @@ fn note_disk_time(cx: &Context, event: &'static str, begun: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
+    use ringfort_cluster::GroupId;
 
     /// A turn of 8 MB had left the CPU cache before it was copied: a SET of 10 KB cost 50 % more.
     #[test]
@@ -297,7 +298,7 @@ mod tests {
             let worker = &mut alone.worker;
             let mut client = FakeClient::of(worker);
             for shard in [0, 1] {
-                let key = key_in(worker, shard);
+                let key = key_in(worker, GroupId(shard));
                 client.send(worker, &["SET", &key, &value]);
             }
             // A sync for each half megabyte would cost more than it saves.

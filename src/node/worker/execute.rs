@@ -1,5 +1,6 @@
 //! Carries out the [`Plan`] of a command, and takes commands to their shard.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_commands::search::SEARCH_PART;
@@ -50,7 +51,7 @@ impl Worker {
         let plan = plan(self, call, prepared, self.paths(), &mut keys);
         match prepared.shard().filter(|_| command.runs_on_shards) {
             Some(shard) => {
-                session.wrote |= u64::from(command.is_write) << (shard % 64);
+                session.wrote |= u64::from(command.is_write) * shard.bit();
                 let is_kept = pipeline::is_kept(&self.cx, session);
                 let seq = is_kept.then(|| self.cx.io.outbox(call.conn).next_place());
                 let is_deferred =
@@ -126,7 +127,7 @@ impl Worker {
     }
 
     /// Plans and runs a command whose keys are all in `shard`.
-    pub(crate) fn route_to_shard(&mut self, call: &ClientCall, shard: u16) {
+    pub(crate) fn route_to_shard(&mut self, call: &ClientCall, shard: GroupId) {
         let plan = plan_on_shard(self, call, shard, self.paths());
         self.execute_on_shard(plan, call, None);
     }
@@ -238,7 +239,7 @@ impl Worker {
     }
 
     #[inline(never)]
-    fn read_on_worker(&mut self, call: &ClientCall, shard: u16) {
+    fn read_on_worker(&mut self, call: &ClientCall, shard: GroupId) {
         let request = Forwarded::new(&call.invocation, shard, self.cx.io.target_of(call));
         self.task(self.cx.worker_of(shard), move |there| {
             let (invocation, at) = (request.invocation(), request.command.single_key);
@@ -250,7 +251,7 @@ impl Worker {
     }
 
     /// [`Dispatcher::send`] for a DEL of keys that are known to exist: it skips the no-op check.
-    fn send_delete(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn send_delete(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         let place = self.cx.place(shard);
         match self.accepts_writes_at_once(place, shard) {
             true => self.join_turn(invocation, place, None, target),
@@ -261,19 +262,19 @@ impl Worker {
     /// Whether a write only has to be appended to the shard's entry: the shard is led here, and
     /// there are no locks, no held commands and no blocked clients to consider.
     #[inline(always)]
-    pub(super) fn accepts_writes_at_once(&self, place: usize, shard: u16) -> bool {
+    pub(super) fn accepts_writes_at_once(&self, place: usize, shard: GroupId) -> bool {
         self.accepts_writes(place, shard)
             && !self.cx.shards[place].is_locked()
             && !self.blocking.is_used()
     }
 
     #[inline(always)]
-    fn accepts_writes(&self, place: usize, shard: u16) -> bool {
+    fn accepts_writes(&self, place: usize, shard: GroupId) -> bool {
         self.cx.shards[place].leads() && !self.forwarding.has_waiting(shard)
     }
 
     /// Whether a command for a shard of this worker runs on this node, or must be forwarded.
-    pub(super) fn runs_here(&self, invocation: &Invocation, place: usize, shard: u16) -> bool {
+    pub(super) fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
         match invocation.command.is_write {
             true => self.accepts_writes(place, shard),
             false => self.local_read(place, shard) != LocalRead::No,
@@ -281,7 +282,12 @@ impl Worker {
     }
 
     /// Runs a command on a shard that is led here, or queues it while its keys are locked.
-    pub(super) fn join_when_free(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    pub(super) fn join_when_free(
+        &mut self,
+        invocation: &Invocation,
+        shard: GroupId,
+        target: ReplyTo,
+    ) {
         let place = self.cx.place(shard);
         if invocation.command.command.flags.has(Flags::PROTOCOL) {
             steps::track_locks(self, place);
@@ -294,7 +300,7 @@ impl Worker {
 
     /// At the leader: runs a command that may block, wraps another, or reads the Raft group's state.
     #[cold]
-    pub(super) fn run_special(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    pub(super) fn run_special(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         let (command, args) = (invocation.command.command, &invocation.args);
         let waits = command.waits.filter(|waits| waits.is_wanted(args));
         match waits.zip(WaiterId::of(&target)) {
@@ -345,7 +351,7 @@ impl Worker {
             Err(error) => return self.cx.complete_error(target, error.text()),
         }
         if self.blocking.is_used() && command.is_write {
-            blocking::after_write(self, invocation, self.cx.shards[place].id.0, &target);
+            blocking::after_write(self, invocation, self.cx.shards[place].id, &target);
         }
     }
 
@@ -380,7 +386,7 @@ impl Dispatcher for Worker {
         &mut self.cx
     }
 
-    fn send(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn send(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         match self.cx.worker_of(shard) == self.cx.number {
             true => self.ask(invocation, shard, None, target),
             false => self.hand_over(Forwarded::new(invocation, shard, target)),
@@ -406,7 +412,7 @@ impl Dispatcher for Worker {
     fn ask(
         &mut self,
         invocation: &Invocation,
-        shard: u16,
+        shard: GroupId,
         key: Option<BegunLookup>,
         target: ReplyTo,
     ) {
@@ -463,7 +469,7 @@ impl Dispatcher for Worker {
     }
 
     #[inline(always)]
-    fn local_read(&self, place: usize, shard: u16) -> LocalRead {
+    fn local_read(&self, place: usize, shard: GroupId) -> LocalRead {
         let (replica, now) = (&self.cx.shards[place], self.cx.monotonic());
         local_read(replica, shard, &self.raft.healing, &self.forwarding, now)
     }

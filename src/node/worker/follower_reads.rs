@@ -3,7 +3,7 @@
 //! `follower-read-staleness-ms`, and renews that proof while there are such reads. Expired keys
 //! read as missing by this node's clock, and are not removed (invariant 3).
 
-use ringfort_cluster::{Monotonic, Slot};
+use ringfort_cluster::{GroupId, Monotonic, Slot};
 use ringfort_commands::{Flags, Session};
 
 use super::Worker;
@@ -43,7 +43,7 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
         invocation.command.reads_named_keys && !command.flags.has(Flags::CLUSTER_LIMITED);
     let shard = match Slots::of(invocation.command, &invocation.args) {
         Slots::One(slot) if is_plain_read && staleness_us(&worker.cx) > 0 => {
-            worker.cx.reader.map.group_of(Slot(slot)).0
+            worker.cx.reader.map.group_of(Slot(slot))
         }
         _ => return false,
     };
@@ -81,7 +81,7 @@ fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) 
 }
 
 /// Whether the applied state is within the staleness bound. Also keeps the proof renewed.
-fn is_fresh(worker: &mut Worker, shard: u16) -> bool {
+fn is_fresh(worker: &mut Worker, shard: GroupId) -> bool {
     let cx = &mut worker.cx;
     let (place, now) = (cx.place(shard), cx.monotonic());
     worker.follower_reads.renew_until = now.plus_us(RENEW_FOR_US);

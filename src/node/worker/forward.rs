@@ -2,7 +2,7 @@
 //! subsystem, and tells the subsystems when a link goes up or down.
 
 use ringfort_cluster::replica::support::Peer;
-use ringfort_cluster::{codec, NodeId};
+use ringfort_cluster::{codec, GroupId, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
@@ -39,7 +39,7 @@ impl ForwardHost for Worker {
         }
     }
 
-    fn reroute(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn reroute(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         Worker::reroute(self, invocation, shard, target);
     }
 
@@ -136,7 +136,7 @@ fn on_record(
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {
-    if unblock.shard < worker.cx.reader.map.ids() {
+    if worker.cx.reader.map.knows(unblock.shard) {
         let id = WaiterId::Remote {
             worker: worker.cx.number,
             origin: worker.forwarding.origins.number_of(from),

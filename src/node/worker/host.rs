@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::acl::Users;
 use ringfort_commands::Host;
 use ringfort_durability::DiskWorker;
@@ -59,7 +60,7 @@ impl BlockingHost for Worker {
         &self.snapshots.disk_worker
     }
 
-    fn run_on_leader(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn run_on_leader(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         self.join_when_free(invocation, shard, target);
     }
 }

@@ -55,7 +55,7 @@ impl Worker {
             }
         }
         let cx = &self.cx;
-        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.shards[it.0].id.0));
+        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.shards[it.0].id));
     }
 
     /// Tells the other workers that the slots or the frozen keys at `place` may have changed.
@@ -67,8 +67,7 @@ impl Worker {
     /// The worker's map has a group at `place` that has joined another one.
     pub(super) fn note_source(&mut self, place: usize) {
         let sources = &mut self.splits.joins.sources;
-        if !self.cx.is_retired(self.cx.shards[place].id.0) && sources.iter().all(|it| it.0 != place)
-        {
+        if !self.cx.is_retired(self.cx.shards[place].id) && sources.iter().all(|it| it.0 != place) {
             sources.push((place, self.cx.refresh_monotonic()));
         }
     }
@@ -128,7 +127,7 @@ impl Worker {
         let worker = self.cx.worker_of_group(source);
         if let Some(worker) = worker.filter(|_| self.cx.shards[place].begin_fetching_keys()) {
             self.task(worker, move |there| {
-                let keys = there.take_keys(there.cx.place(source.0), version);
+                let keys = there.take_keys(there.cx.place(source), version);
                 there.task(home, move |home| home.deliver_keys(target, version, keys));
             });
         }
@@ -147,7 +146,7 @@ impl Worker {
     }
 
     fn deliver_keys(&mut self, target: GroupId, version: u16, keys: Option<Databases>) {
-        let place = self.cx.place(target.0);
+        let place = self.cx.place(target);
         let shard = &mut self.cx.shards[place];
         // A snapshot may have replaced the join meanwhile.
         let Some((index, _)) = shard.delayed_split().filter(|it| it.1.version == version) else {

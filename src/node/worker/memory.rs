@@ -1,5 +1,6 @@
 //! Connects [`crate::memory`] to the worker.
 
+use ringfort_cluster::GroupId;
 use ringfort_protocol::OwnedArgs;
 
 use super::Worker;
@@ -15,7 +16,7 @@ impl MemoryHost for Worker {
         (&mut self.evictor, &mut self.cx, self.peers.as_mut())
     }
 
-    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: u16) {
+    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: GroupId) {
         self.propose_for(args, database, shard, ReplyTo::EVICTION);
     }
 }

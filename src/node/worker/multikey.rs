@@ -1,5 +1,6 @@
 //! What the worker provides to [`crate::multikey`].
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{KeyPredictor, Said};
 use ringfort_commands::{ClientReach, Host};
 use ringfort_protocol::OwnedArgs;
@@ -29,7 +30,7 @@ impl MultiKeyHost for Worker {
         large_applies::after_all(self, task);
     }
 
-    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn forward(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
         crate::forward::submit(self, invocation, shard, target);
     }
 

@@ -1,5 +1,6 @@
 //! What the worker provides to [`crate::offload`].
 
+use ringfort_cluster::GroupId;
 use ringfort_durability::wal::record_bytes;
 
 use super::Worker;
@@ -19,7 +20,7 @@ impl OffloadHost for Worker {
     }
 
     #[inline(always)]
-    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: u16) -> bool {
+    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
         let command = invocation.command;
         command.is_write && !command.is_special && self.accepts_writes_at_once(place, shard)
     }

@@ -50,7 +50,7 @@ impl RaftHost for Worker {
         notify::events::on_leadership_gained(self, place, self.feeds.propagation.is_on());
     }
 
-    fn on_leadership_lost(&mut self, shard: u16) {
+    fn on_leadership_lost(&mut self, shard: GroupId) {
         self.blocking.waiters.on_leadership_lost(shard);
     }
 
@@ -66,7 +66,7 @@ impl RaftHost for Worker {
         forward::take_back(self, unproposed);
     }
 
-    fn on_leader_changed(&mut self, shard: u16, leader: Option<NodeId>) {
+    fn on_leader_changed(&mut self, shard: GroupId, leader: Option<NodeId>) {
         let (forwarding, links) = self.forwarding();
         forwarding.on_leader_change(shard, leader, &links);
         self.cx.flush_wanted = true;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::OwnedArgs;
@@ -13,7 +14,7 @@ use crate::blocking;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
-use crate::membership::shard_numbers::{file_number, META_NUMBER};
+use crate::membership::shard_numbers::file_number;
 use crate::multikey::spread::{each_stream, send_parts, shards_by, split_and_join, TargetShards};
 use crate::multikey::{scan, snapshot_reads};
 use crate::raft::leadership;
@@ -50,7 +51,7 @@ impl Worker {
         self.cx.reader = Arc::new(old.with_maps((map.clone(), next_map.clone())));
         self.cx.io.map_version = map.version();
         if is_announced {
-            (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(it));
+            (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(GroupId(it)));
             if next_map.ids() > old.next_map.ids() {
                 self.forwarding.on_split_announced();
                 self.note_commands_in_flight();
@@ -75,7 +76,7 @@ impl Worker {
     }
 
     /// Adds the place of a shard that is being split off, if it belongs to this worker.
-    fn add_place(&mut self, number: u16) {
+    fn add_place(&mut self, number: GroupId) {
         let cx = &mut self.cx;
         let Some(place) = cx.place_here(number) else {
             return;
@@ -87,14 +88,14 @@ impl Worker {
             cx.reader.hash_seed,
             *first.databases.limits(),
         );
-        let file_id = GroupId(file_number(number, map.founding()));
+        let file_id = file_number(number, map.founding());
         let mut shard = empty_shard(map, file_id, databases);
         shard.use_semantics(first.semantics());
         if let Some(placement) = cx.shared.topology.current().place_or_parents(shard.id) {
             shard.standing.nodes = nodes_of(placement, &[]);
         }
         self.evictor.set_access_rules(&mut shard);
-        self.shared.backups.add_shard(file_id.0);
+        self.shared.backups.add_shard(file_id);
         // Shards are large, and most workers never get another one.
         cx.shards.reserve_exact(1);
         cx.shards.push(shard);
@@ -107,7 +108,7 @@ impl Worker {
         for place in 0..self.cx.shards.len() {
             let shard = &mut self.cx.shards[place];
             let was_misaligned = shard.standing.is_misaligned;
-            if shard.id.0 != META_NUMBER {
+            if shard.id != META_GROUP {
                 shard.set_routed_slots(
                     map.slots(shard.id)
                         .map(|it| (it.clone(), map.last_join_into(shard.id))),
@@ -144,7 +145,7 @@ impl Worker {
         self.cx.shared.topology.note_map_version(version);
     }
 
-    fn has_left_worker(&self, call: &Invocation, shard: u16) -> bool {
+    fn has_left_worker(&self, call: &Invocation, shard: GroupId) -> bool {
         let (cx, mut has_left) = (&self.cx, false);
         for_each_key(call.command.command, &call.args, |at, _| {
             has_left |= cx.worker_of(cx.shard_of(call.args.at(at))) != cx.worker_of(shard);
@@ -154,7 +155,7 @@ impl Worker {
 
     /// Sends on a command that is [misrouted](crate::forward::misrouted), and certainly not applied.
     #[cold]
-    pub(super) fn reroute(&mut self, call: &Invocation, shard: u16, target: ReplyTo) {
+    pub(super) fn reroute(&mut self, call: &Invocation, shard: GroupId, target: ReplyTo) {
         let command = call.command.command;
         let is_blocking = command.waits.is_some_and(|it| it.is_wanted(&call.args));
         self.cx.flush_wanted = true;
@@ -186,11 +187,10 @@ impl Worker {
             _ if self.has_left_worker(call, shard) => self.cx.complete_error(target, SPLIT_APART),
             (_, TargetShards::One(shard), _) => self.send(call, shard, target),
             (Waiter::Part { map_version, .. }, TargetShards::None, Spread::Everywhere(merge)) => {
-                let Some(shards) = self.cx.reader.map.successors(GroupId(shard), map_version)
-                else {
+                let Some(shards) = self.cx.reader.map.successors(shard, map_version) else {
                     return self.cx.complete_error(target, SPLIT_APART);
                 };
-                let part = |shard: GroupId| (shard.0, OwnedArgs::copy_of(&call.args));
+                let part = |shard: GroupId| (shard, OwnedArgs::copy_of(&call.args));
                 let parts = shards.into_iter().map(part).collect();
                 send_parts(self, call, parts, Join::Merge(merge), target);
             }

@@ -204,7 +204,7 @@ impl ThreadTurn {
         }
         let may_join = may_join && self.map_version == worker.cx.reader.map.version();
         for place in self.dirty.drain(..).map(usize::from) {
-            let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id.0);
+            let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id);
             writes.for_each_target(|target| {
                 if let Waiter::Client {
                     seq, is_unsharded, ..

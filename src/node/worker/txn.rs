@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::reply::io::Forwarded;
+use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{Functions, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{ClientReach, Host, Pending, Registered, Session, Topic};
@@ -30,7 +31,7 @@ impl TxnHost for Worker {
         speculation::start_in_transaction(self, number, work)
     }
 
-    fn runs_here(&self, invocation: &Invocation, place: usize, shard: u16) -> bool {
+    fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
         Worker::runs_here(self, invocation, place, shard)
     }
 
@@ -104,7 +105,7 @@ impl ScriptHost for Worker {
         self.host.functions()
     }
 
-    fn run_on(&mut self, call: &ClientCall, shard: u16) {
+    fn run_on(&mut self, call: &ClientCall, shard: GroupId) {
         self.route_to_shard(call, shard);
     }
 }

@@ -9,13 +9,13 @@ use ringfort_cluster::bootstrap::{Setup, Stored};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{ClusterId, Node, META_GROUP};
 use ringfort_cluster::{
-    Config, GroupId, Index, MetaCommand, NodeId, Replica, ReplicaId, Restored, Term as ClusterTerm,
+    Config, Index, MetaCommand, NodeId, Replica, ReplicaId, Restored, Term as ClusterTerm,
 };
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::shard::Shard;
-use ringfort_node::{peers_of, raft, wall_clock, LoadedNode, Shared, WorkerParts, META_NUMBER};
+use ringfort_node::{peers_of, raft, wall_clock, LoadedNode, Shared, WorkerParts};
 use ringfort_store::{Databases, Limits};
 
 use crate::lifecycle::bootstrap::{form, Formation, Formed};
@@ -34,8 +34,8 @@ fn meta_shard(voters: &[u64]) -> Shard {
     let databases = Databases::new(1, (1, 2), Limits::default());
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
-    let mut shard = Shard::new(GroupId(META_NUMBER), databases, replica, nowhere, time);
-    shard.file_id = GroupId(SHARDS);
+    let mut shard = Shard::new(META_GROUP, databases, replica, nowhere, time);
+    shard.file_id = ringfort_cluster::GroupNumber(SHARDS);
     shard.membership = Membership::of_voters(voters());
     shard.meta = Some(Box::default());
     shard.standing.is_held = true;
@@ -51,9 +51,7 @@ fn give_replicas(parts: &mut [WorkerParts], is_first: bool) {
     }
     // The node may already have an entry for the meta group.
     for parts in parts.iter_mut() {
-        parts
-            .shards
-            .retain(|shard| shard.id != GroupId(META_NUMBER));
+        parts.shards.retain(|shard| shard.id != META_GROUP);
     }
     let home = usize::from(SHARDS) % parts.len();
     let mut shard = meta_shard(&[1]);

@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 /// The replication status by shard.
-type Known = BTreeMap<u16, ReplicationStatus>;
+type Known = BTreeMap<GroupId, ReplicationStatus>;
 
 /// Waits and returns the reply.
 pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknowledged) -> Vec<u8> {
@@ -77,17 +77,12 @@ fn left(deadline: Option<Instant>) -> Duration {
 
 /// The shards that a connection may have written to. All shards if it wrote nothing: the reply then
 /// counts the replicas.
-fn shards(map: &GroupMap, wrote: u64) -> Vec<u16> {
+fn shards(map: &GroupMap, wrote: u64) -> Vec<GroupId> {
     // Its keys may have been written in another group.
     let is_written = |group: &GroupId| {
-        wrote == 0 || (map.predecessors(*group).iter()).any(|it| wrote >> (it.0 % 64) & 1 == 1)
+        wrote == 0 || (map.predecessors(*group).iter()).any(|it| wrote & it.bit() != 0)
     };
-    map.serving()
-        .iter()
-        .copied()
-        .filter(is_written)
-        .map(|it| it.0)
-        .collect()
+    map.serving().iter().copied().filter(is_written).collect()
 }
 
 async fn ask_all(local: &Local, known: &mut Known, syncs: bool, deadline: Option<Instant>) {

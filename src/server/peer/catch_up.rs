@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use ringfort_cluster::GroupId;
 use ringfort_node::os::allocator::begin_worker_memory;
 use ringfort_node::os::background::{step_back, FAR};
 use ringfort_node::peer::{
@@ -49,7 +50,7 @@ pub(crate) struct CatchUp {
     /// The shard and receiver of each outgoing transfer.
     sending: RefCell<Vec<Transfer>>,
     /// The number of the newest incoming transfer, by shard.
-    receiving: RefCell<HashMap<u16, u64>>,
+    receiving: RefCell<HashMap<GroupId, u64>>,
     numbers: Cell<u64>,
 }
 
@@ -66,7 +67,7 @@ impl CatchUp {
     }
 }
 
-type Transfer = (u16, u128);
+type Transfer = (GroupId, u128);
 
 fn transfer_of(wanted: &WantedSnapshot) -> Transfer {
     (wanted.shard, u128::from(wanted.request.to.get()))
@@ -155,7 +156,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         ..header
     };
     let worker = match planted!(SnapshotToWrongWorker) {
-        true => wanted.shard,
+        true => wanted.shard.0,
         false => wanted.worker(&local.worker.lock().cx),
     };
     let target = DialTarget {
@@ -199,7 +200,7 @@ async fn find(local: &Local, wanted: &WantedSnapshot) -> Result<Outgoing, String
             Ok(None) => {}
             // A new snapshot will replace it.
             Err(error) if !is_logged => {
-                tracing::error!(shard, %error, "cannot open the snapshot to send; writing a new one");
+                tracing::error!(shard = shard.0, %error, "cannot open the snapshot to send; writing a new one");
                 is_logged = true;
             }
             Err(_) => {}
@@ -320,12 +321,12 @@ async fn receive(state: Rc<CatchUp>, mut stream: StreamReceiver) {
 /// Registers a shard's newest incoming transfer until it is dropped.
 struct Receiving {
     state: Rc<CatchUp>,
-    shard: u16,
+    shard: GroupId,
     number: u64,
 }
 
 impl Receiving {
-    fn begin(state: &Rc<CatchUp>, shard: u16) -> Self {
+    fn begin(state: &Rc<CatchUp>, shard: GroupId) -> Self {
         let number = state.numbers.get() + 1;
         state.numbers.set(number);
         state.receiving.borrow_mut().insert(shard, number);
@@ -411,7 +412,12 @@ async fn room_to_load(local: &Local, bytes: u64) -> SnapshotPermit {
 }
 
 /// Removes the snapshot that is now redundant: the older ones, or the rejected one.
-async fn clear(files: SnapshotFiles, shard: u16, header: &Header, has: bool) -> Result<(), String> {
+async fn clear(
+    files: SnapshotFiles,
+    shard: GroupId,
+    header: &Header,
+    has: bool,
+) -> Result<(), String> {
     let index = header.index;
     blocking(move || match has && !planted!(ReceivedSnapshotRemoved) {
         true => files.clear_below(shard, index),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Config, NodeId, Replica, ReplicaId, Restored};
+use ringfort_cluster::{Config, GroupId, NodeId, Replica, ReplicaId, Restored};
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
 use ringfort_durability::{Marker, RealDisk, SharedDisk};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
@@ -212,7 +212,7 @@ impl TestNode {
     /// The shards that it leads.
     pub fn led(&self) -> Vec<u16> {
         (0..SHARDS)
-            .filter(|&shard| self.shared().leadership.leads(shard))
+            .filter(|&shard| self.shared().leadership.leads(GroupId(shard)))
             .collect()
     }
 

@@ -35,7 +35,8 @@ fn ids(members: &[TestNode]) -> Vec<NodeId> {
 
 fn is_led(member: &TestNode) -> bool {
     (0..SHARDS as u16)
-        .chain([ringfort_node::META_NUMBER])
+        .map(ringfort_cluster::GroupId)
+        .chain([ringfort_cluster::topology::META_GROUP])
         .all(|shard| member.shared().leadership.leads(shard))
 }
 
@@ -97,7 +98,8 @@ fn one_of_three_recovers_all_data_and_grows_again() {
             && why.reason.contains("start it with an empty --dir")
     });
     assert!((0..SHARDS as u16)
-        .chain([ringfort_node::META_NUMBER])
+        .map(ringfort_cluster::GroupId)
+        .chain([ringfort_cluster::topology::META_GROUP])
         .all(|shard| !members[0].shared().leadership.leads(shard)));
     drop(members);
     check_keys(&survivors);

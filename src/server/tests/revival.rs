@@ -58,7 +58,8 @@ fn after_a_power_cut_of_all_nodes_they_wait_for_each_other_and_serve_what_was_th
             let shared = member.shared();
             assert_eq!(shared.topology.doubts().suspect.len(), suspects.len());
             assert!((0..SHARDS as u16)
-                .chain([ringfort_node::META_NUMBER])
+                .map(ringfort_cluster::GroupId)
+                .chain([ringfort_cluster::topology::META_GROUP])
                 .all(|shard| !shared.leadership.leads(shard)));
         }
         std::thread::sleep(Duration::from_millis(50));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::GroupId;
 use ringfort_node::api::{
     OperatorAnswer, OperatorError, OperatorRequest, Refusal, VerifiedShard, VerifyView,
 };
@@ -29,7 +30,7 @@ impl TestNode {
     }
 
     /// Changes a key without going through the log.
-    fn corrupt(&self, shard: u16) {
+    fn corrupt(&self, shard: GroupId) {
         let (tell, told) = channel();
         self.shared().task(0, move |worker| {
             let place = worker.cx.place(shard);
@@ -136,7 +137,7 @@ fn replicas_are_equal_at_one_index_under_load() {
 #[test]
 fn only_the_corrupted_replica_is_reported() {
     let members = three();
-    members[1].corrupt(2);
+    members[1].corrupt(GroupId(2));
     let view = members[0].verify();
     let counts = (view.equal as usize, view.differ, view.incomplete);
     assert_eq!(counts, (SHARDS - 1, 1, 0), "{view:?}");

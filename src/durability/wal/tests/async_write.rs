@@ -7,7 +7,11 @@ const LARGE: usize = 3 << 20;
 /// A turn with something long in it.
 fn begin_large(wal: &mut Wal, index: u64) -> LargeWalRecord {
     wal.begin();
-    wal.push(GroupId(1), Index(0), &entry(1, index, &vec![b'x'; LARGE]));
+    wal.push(
+        GroupNumber(1),
+        Index(0),
+        &entry(1, index, &vec![b'x'; LARGE]),
+    );
     wal.hand_out().unwrap()
 }
 
@@ -17,7 +21,7 @@ fn what_is_built_while_a_long_record_is_written_comes_behind_it() {
     put(&mut wal, 1, 1, 1, 100);
     let mut large = begin_large(&mut wal, 2);
     assert!(wal.is_record_empty());
-    wal.push(GroupId(2), Index(0), &entry(1, 1, b"meanwhile"));
+    wal.push(GroupNumber(2), Index(0), &entry(1, 1, b"meanwhile"));
     let written = std::thread::spawn(move || {
         large.write(true).unwrap();
         large

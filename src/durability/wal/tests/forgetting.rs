@@ -8,8 +8,8 @@ fn replayed(disk: &SharedDisk, last_stop: LastStop) -> (Recovered, Vec<(u64, u64
     let recovered = recover(disk, dir(), after(last_stop), |view| {
         for item in view.items.iter() {
             match item {
-                RecordItem::Forget(GroupId(1)) => entries.clear(),
-                RecordItem::Entries(run) if run.shard == GroupId(1) => {
+                RecordItem::Forget(GroupNumber(1)) => entries.clear(),
+                RecordItem::Entries(run) if run.shard == GroupNumber(1) => {
                     entries.extend(run.entries().map(|entry| (run.term.0, entry.index.0)));
                 }
                 _ => {}
@@ -22,7 +22,7 @@ fn replayed(disk: &SharedDisk, last_stop: LastStop) -> (Recovered, Vec<(u64, u64
 
 fn put_state(wal: &mut Wal, shard: u16, state: HardState) {
     wal.begin();
-    wal.push_hard_state(GroupId(shard), state);
+    wal.push_hard_state(GroupNumber(shard), state);
     wal.write().unwrap();
 }
 
@@ -34,7 +34,7 @@ fn nothing_of_a_forgotten_shard_comes_back_and_all_of_its_successor_does() {
     for index in 1..4 {
         put(&mut wal, 1, 7, index, 10);
     }
-    wal.forget(&[GroupId(1)]).unwrap();
+    wal.forget(&[GroupNumber(1)]).unwrap();
     put(&mut wal, 1, 2, 2, 10);
     disk.process_crash();
     let (recovered, entries) = replayed(&shared, LastStop::Crash);
@@ -65,26 +65,26 @@ fn nothing_of_a_forgotten_shard_comes_back_and_all_of_its_successor_does() {
 fn a_checkpoint_says_nothing_of_a_forgotten_shard() {
     let (disk, shared, mut wal) = fresh();
     put_state(&mut wal, 1, state(7, 3));
-    wal.forget(&[GroupId(1)]).unwrap();
+    wal.forget(&[GroupNumber(1)]).unwrap();
     let end = wal.sequence() + 2;
     fill_to(&mut wal, 2, 1, end);
     wal.sync().unwrap();
     assert!(wal.release(&all) > 0);
     disk.process_crash();
     let (recovered, _) = replayed(&shared, LastStop::Crash);
-    assert!(!recovered.hard_states().contains_key(&GroupId(1)));
+    assert!(!recovered.hard_states().contains_key(&GroupNumber(1)));
 }
 
 /// No snapshot ever covers the entries of a shard that is gone.
 #[test]
 fn a_forgotten_shard_keeps_no_segment_alive() {
-    let none = |_: GroupId| Index(0);
+    let none = |_: GroupNumber| Index(0);
     let (disk, shared, mut wal) = fresh();
     fill_to(&mut wal, 1, 1, 3);
     wal.sync().unwrap();
     assert_eq!(wal.release(&none), 0);
-    assert_eq!(wal.oldest_holders(&none), [GroupId(1)]);
-    wal.forget(&[GroupId(1)]).unwrap();
+    assert_eq!(wal.oldest_holders(&none), [GroupNumber(1)]);
+    wal.forget(&[GroupNumber(1)]).unwrap();
     assert_eq!(wal.release(&none), 2);
     disk.process_crash();
 
@@ -99,7 +99,7 @@ fn a_forgotten_shard_keeps_no_segment_alive() {
     let old = recovered.old_segments();
     let mut wal = open(&shared, &recovered);
     assert_eq!(old.release(&none), 0);
-    wal.forget(&[GroupId(1)]).unwrap();
+    wal.forget(&[GroupNumber(1)]).unwrap();
     assert_eq!(old.release(&none), 3);
 }
 
@@ -114,13 +114,13 @@ fn a_crash_or_power_cut_anywhere_brings_back_all_of_a_replica_or_nothing_and_nev
         let last = fill_to(&mut wal, 1, 1, 2);
         wal.sync().unwrap();
         disk.stop_at_call(1 + seed % 12);
-        let forgotten = wal.forget(&[GroupId(1)]).is_ok();
+        let forgotten = wal.forget(&[GroupNumber(1)]).is_ok();
         let mut later = 0;
         if forgotten {
             wal.release(&|_| Index(0));
             for index in 1..4 {
                 wal.begin();
-                wal.push(GroupId(1), Index(0), &entry(2, index, b"later"));
+                wal.push(GroupNumber(1), Index(0), &entry(2, index, b"later"));
                 // One that fails may be there all the same.
                 later += 1;
                 let _ = wal.write();
@@ -140,7 +140,7 @@ fn a_crash_or_power_cut_anywhere_brings_back_all_of_a_replica_or_nothing_and_nev
         let is_old = entries.len() as u64 == last && entries.iter().all(|(term, _)| *term == 1);
         let is_new = entries.len() as u64 <= later && entries.iter().all(|(term, _)| *term == 2);
         assert!(is_new || (is_old && !forgotten), "seed {seed}: {entries:?}");
-        let state = recovered.hard_states().get(&GroupId(1));
+        let state = recovered.hard_states().get(&GroupNumber(1));
         let term = state.map_or(0, |state| state.term.0);
         assert_eq!(term, if is_old { 7 } else { 0 }, "seed {seed}");
     }

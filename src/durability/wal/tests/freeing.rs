@@ -112,7 +112,7 @@ fn a_power_cut_while_a_file_is_recycled_does_no_harm() {
         wal.release(&all);
         for index in index + 1..index + 20 {
             wal.begin();
-            wal.push(GroupId(1), Index(0), &entry(1, index, &[0; 2_000]));
+            wal.push(GroupNumber(1), Index(0), &entry(1, index, &[0; 2_000]));
             if wal.write().is_err() {
                 break;
             }
@@ -134,9 +134,12 @@ fn segments_are_freed_oldest_first_so_that_replaced_entries_stay_dead() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, filled + 1, 3);
     wal.sync().unwrap();
-    let covered = |shard: GroupId| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
+    let covered = |shard: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
     assert_eq!(wal.release(&covered), 0);
-    assert_eq!(wal.oldest_holders(&covered), [GroupId(1), GroupId(2)]);
+    assert_eq!(
+        wal.oldest_holders(&covered),
+        [GroupNumber(1), GroupNumber(2)]
+    );
     disk.process_crash();
     let (_, seen) = read(&shared, dir());
     let of_shard: Vec<(u64, u64)> = seen
@@ -165,13 +168,16 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, 1, 5);
     wal.sync().unwrap();
-    let covered = |shard: GroupId| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
+    let covered = |shard: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (0, 0)
     );
-    assert_eq!(wal.oldest_holders(&covered), [GroupId(1), GroupId(2)]);
-    let covered = |shard: GroupId| Index([0, 2, 1, u64::MAX][usize::from(shard.0)]);
+    assert_eq!(
+        wal.oldest_holders(&covered),
+        [GroupNumber(1), GroupNumber(2)]
+    );
+    let covered = |shard: GroupNumber| Index([0, 2, 1, u64::MAX][usize::from(shard.0)]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (1, 3)
@@ -183,7 +189,7 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
 fn votes_outlive_the_segments_they_were_written_in() {
     let (disk, shared, mut wal) = fresh();
     wal.begin();
-    wal.push_hard_state(GroupId(9), state(5, 3));
+    wal.push_hard_state(GroupNumber(9), state(5, 3));
     wal.write().unwrap();
     fill_to(&mut wal, 1, 1, 4);
     assert_eq!(
@@ -195,7 +201,7 @@ fn votes_outlive_the_segments_they_were_written_in() {
     assert_eq!(wal.release(&all), 3);
     disk.power_cut();
     let (recovered, _) = try_read(&shared, dir(), after(LastStop::PowerCut)).unwrap();
-    assert_eq!(recovered.hard_states()[&GroupId(9)], state(5, 3));
+    assert_eq!(recovered.hard_states()[&GroupNumber(9)], state(5, 3));
 }
 
 #[test]
@@ -230,7 +236,7 @@ fn another_number_of_workers_takes_over_the_old_logs() {
     }
     let old = recovered.old_segments();
     assert!(old.bytes() > 0);
-    let covered = |shard: GroupId| Index(if shard.0 == 5 { 0 } else { 99 });
+    let covered = |shard: GroupNumber| Index(if shard.0 == 5 { 0 } else { 99 });
     assert_eq!(old.oldest_holders(&covered), []);
     assert_eq!(
         old.release(&covered),

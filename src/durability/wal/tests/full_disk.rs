@@ -128,7 +128,7 @@ fn a_record_is_written_although_more_was_refused() {
     disk.set_capacity(disk.used());
     wal.begin();
     wal.reserve_more(output(large)).unwrap();
-    wal.push(GroupId(1), Index(0), &entry(1, 2, &vec![0; large]));
+    wal.push(GroupNumber(1), Index(0), &entry(1, 2, &vec![0; large]));
     assert!(wal.reserve_more(output(large)).unwrap_err().is_full());
     wal.write().unwrap();
 }
@@ -205,8 +205,8 @@ fn a_large_segment_that_is_the_whole_log_is_freed_too() {
     disk.set_capacity(disk.used() + headroom);
     index = fill(&mut wal, index);
     assert_eq!(wal.sequence(), 1);
-    let none = |_: GroupId| Index(0);
-    assert_eq!(wal.oldest_holders(&none), [GroupId(1)]);
+    let none = |_: GroupNumber| Index(0);
+    assert_eq!(wal.oldest_holders(&none), [GroupNumber(1)]);
     assert_eq!(wal.release(&none), 0);
     snapshot(&shared, 1);
     wal.release(&all);

@@ -10,7 +10,7 @@ fn entries_and_hard_states_survive_restarts_on_real_files() {
     for round in 1..=3u64 {
         let (recovered, seen) = read(&disk, dir.path());
         assert_eq!(seen, expected);
-        let states: Vec<(GroupId, HardState)> = recovered
+        let states: Vec<(GroupNumber, HardState)> = recovered
             .hard_states()
             .iter()
             .map(|(shard, state)| (*shard, *state))
@@ -22,10 +22,14 @@ fn entries_and_hard_states_survive_restarts_on_real_files() {
         for index in (round * 1000)..(round * 1000 + 150) {
             let data = vec![index as u8; 300];
             wal.begin();
-            wal.push(GroupId(3), Index(index - 1), &entry(round, index, &data));
-            wal.push(GroupId(5), Index(index - 1), &entry(round, index, b"x"));
+            wal.push(
+                GroupNumber(3),
+                Index(index - 1),
+                &entry(round, index, &data),
+            );
+            wal.push(GroupNumber(5), Index(index - 1), &entry(round, index, b"x"));
             if index % 100 == 0 {
-                wal.push_hard_state(GroupId(3), state(round, 1));
+                wal.push_hard_state(GroupNumber(3), state(round, 1));
             }
             wal.write().unwrap();
             expected.push((3, round, index, data));
@@ -39,8 +43,8 @@ fn a_torn_record_vanishes_for_all_its_shards() {
     let (disk, shared, mut wal) = fresh();
     put(&mut wal, 1, 1, 1, 100);
     wal.begin();
-    wal.push(GroupId(1), Index(1), &entry(1, 2, &[2; 400]));
-    wal.push(GroupId(2), Index(0), &entry(1, 1, &[2; 400]));
+    wal.push(GroupNumber(1), Index(1), &entry(1, 2, &[2; 400]));
+    wal.push(GroupNumber(2), Index(0), &entry(1, 1, &[2; 400]));
     let torn = wal.write().unwrap();
     let path = dir().join("wal-0-000001.log");
     // As if the process had died with most of the record written.
@@ -246,7 +250,7 @@ fn a_record_longer_than_a_segment_gets_one_of_its_size() {
 fn a_failed_write_may_be_tried_again() {
     let (disk, shared, mut wal) = fresh();
     wal.begin();
-    wal.push(GroupId(1), Index(0), &entry(1, 1, b"first"));
+    wal.push(GroupNumber(1), Index(0), &entry(1, 1, b"first"));
     disk.fail(DiskCall::Write, 0, io::ErrorKind::Other);
     let error = wal.write().unwrap_err();
     assert!(
@@ -254,7 +258,7 @@ fn a_failed_write_may_be_tried_again() {
         "{error}"
     );
     assert!(!wal.is_record_empty());
-    wal.push(GroupId(1), Index(0), &entry(1, 2, b"and one more"));
+    wal.push(GroupNumber(1), Index(0), &entry(1, 2, b"and one more"));
     wal.write().unwrap();
     disk.process_crash();
     assert_eq!(read(&shared, dir()).1.len(), 2);

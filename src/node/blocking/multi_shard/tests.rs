@@ -36,7 +36,7 @@ fn waits_for_a_leader_unless_the_node_was_removed() {
     let (mut waits, number) = begun(false);
     waits.on_reply(number, b"-CLUSTERDOWN no leader\r\n".into());
     assert_eq!(done(&mut waits), "run, probe 0, probe 1");
-    waits.on_probe_reply(number, 0);
+    waits.on_probe_reply(number, GroupId(0));
     waits.on_reply(number, format!("-{REMOVED}").into());
     assert_eq!(done(&mut waits), format!("run, end 1, -{REMOVED}"));
 }
@@ -62,10 +62,10 @@ fn replicated_shards_get_one_probe_at_a_time() {
     let (mut waits, number) = begun(false);
     waits.on_reply(number, b"-CLUSTERDOWN no leader".into());
     assert_eq!(done(&mut waits), "run, probe 0, probe 1");
-    waits.on_probe_reply(number, 1);
+    waits.on_probe_reply(number, GroupId(1));
     waits.on_reply(number, NOTHING.into());
     assert_eq!(done(&mut waits), "run, probe 1");
-    waits.on_probe_reply(number, 0);
+    waits.on_probe_reply(number, GroupId(0));
     waits.unblock(number, UnblockReason::Gone);
     waits.on_reply(number, NOTHING.into());
     assert_eq!(done(&mut waits), "run, end 1, Gone");
@@ -96,7 +96,7 @@ fn a_probe_is_sent_again_with_the_keys_that_a_join_brings() {
     };
     waits.set_map(GroupMap::new(2).unwrap().with_changes(&[join]).unwrap());
     assert_eq!(done(&mut waits), "end 1, later");
-    waits.on_probe_reply(number, 1);
+    waits.on_probe_reply(number, GroupId(1));
     waits.on_reply(number, NOTHING.into());
     assert!(matches!(
         waits.take_action(),

@@ -1,5 +1,6 @@
 //! The short way takes nothing that the worker refuses.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::cluster::{SlotRange, ViewNode};
 
 use super::*;
@@ -30,7 +31,7 @@ fn heard(prepare: fn(&mut Session), lines: &[&str]) -> Vec<(String, bool)> {
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
     lead_first_shard(worker);
-    let (here, there) = (key_in(worker, 0), key_in(worker, 1));
+    let (here, there) = (key_in(worker, GroupId(0)), key_in(worker, GroupId(1)));
     let mut client = FakeClient::of(worker);
     prepare(&mut client.session);
     let mut heard = Vec::new();
@@ -98,7 +99,7 @@ fn what_holds_for_a_row_of_commands_ends_with_one_that_changes_the_session() {
     let mut client = FakeClient::of(worker);
     client.session.is_cluster = true;
     lead_first_shard(worker);
-    let incr = format!("INCR {}", key_in(worker, 0));
+    let incr = format!("INCR {}", key_in(worker, GroupId(0)));
     client.send_part(worker, &[&incr, &incr, "MULTI", &incr]);
     worker.flush();
     assert_eq!(client.heard(worker), ":1 :2 +OK +QUEUED ");

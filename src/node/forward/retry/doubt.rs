@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_cluster::{GroupId, Monotonic, NodeId};
 use ringfort_commands::internal::sessions::{read_settlement, settle_args};
 use ringfort_store::WriteOutcome;
 
@@ -46,7 +46,7 @@ impl Doubt {
 
 impl Forwarding {
     /// Puts a shard in doubt, unless it is. The caller must schedule a turn.
-    pub(super) fn doubt(&mut self, shard: u16, view: &impl ForwardView) -> &mut Doubt {
+    pub(super) fn doubt(&mut self, shard: GroupId, view: &impl ForwardView) -> &mut Doubt {
         let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
         self.needs_retry = true;
         self.held.entry(shard).or_default();
@@ -63,7 +63,7 @@ impl Forwarding {
     /// `leader` is the shard's new leader, as far as is known.
     pub(super) fn doubt_previous_leader(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
@@ -89,7 +89,7 @@ impl Forwarding {
     /// Whether a request is a read that has run without an earlier write, which was skipped. Its
     /// reply is then treated as lost, so that it is repeated after that write.
     #[inline]
-    pub(super) fn has_missed_a_write(&self, shard: u16, request: u64) -> bool {
+    pub(super) fn has_missed_a_write(&self, shard: GroupId, request: u64) -> bool {
         let skipped = self.doubts.get(&shard).and_then(|it| it.first_skipped);
         skipped.is_some_and(|skipped| {
             (self.sent.get(&request))
@@ -98,7 +98,7 @@ impl Forwarding {
     }
 
     /// Takes the next step for a shard that may be in doubt. Returns whether it still is.
-    pub(super) fn resolve_doubt(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+    pub(super) fn resolve_doubt(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
         let Some(doubt) = self.doubts.get(&shard) else {
             return false;
         };
@@ -127,7 +127,7 @@ impl Forwarding {
         true
     }
 
-    fn settle(&mut self, shard: u16, wanted: Vec<u64>, view: &impl ForwardView) {
+    fn settle(&mut self, shard: GroupId, wanted: Vec<u64>, view: &impl ForwardView) {
         let to = self.next_node(shard, view);
         if !view.leads(shard) && (to.is_none() || !self.count_retry(shard)) {
             return;
@@ -149,7 +149,7 @@ impl Forwarding {
     }
 
     /// Takes the request that is to settle a shard, if it is this one. Returns its node.
-    pub(super) fn take_settling(&mut self, shard: u16, request: u64) -> Option<Option<NodeId>> {
+    pub(super) fn take_settling(&mut self, shard: GroupId, request: u64) -> Option<Option<NodeId>> {
         let doubt = self.doubts.get_mut(&shard)?;
         Some(doubt.request.take_if(|it| it.0 == request)?.1)
     }
@@ -157,7 +157,7 @@ impl Forwarding {
     /// The request that [`Forwarding::take_settling`] has taken was refused by `to`.
     pub(super) fn on_settling_refused(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         to: Option<NodeId>,
         leader: Option<NodeId>,
         view: &impl ForwardView,
@@ -173,7 +173,7 @@ impl Forwarding {
     /// Handles the reply to the request that [`Forwarding::take_settling`] has taken.
     pub(super) fn on_settled(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         leader: Option<NodeId>,
         reply: &[u8],
         view: &impl ForwardView,
@@ -216,7 +216,8 @@ impl Forwarding {
                 && (!sent.held.may_block() || ticks % BLOCKED_PROBE_TICKS == 0)
         };
         let silent = self.sent.values().filter(is_silent);
-        let mut silent: BTreeMap<u16, NodeId> = silent.map(|it| (it.held.shard(), it.to)).collect();
+        let mut silent: BTreeMap<GroupId, NodeId> =
+            silent.map(|it| (it.held.shard(), it.to)).collect();
         for (&shard, doubt) in &self.doubts {
             match doubt.request {
                 Some((_, Some(to))) => silent.insert(shard, to),
@@ -237,7 +238,7 @@ impl Forwarding {
     /// Handles a refusal if it answers a probe, and returns whether it does.
     pub(super) fn on_probed(
         &mut self,
-        shard: u16,
+        shard: GroupId,
         request: u64,
         leader: Option<NodeId>,
         view: &impl ForwardView,

@@ -1,7 +1,7 @@
 //! Chooses the node for a shard's commands. Without a local replica, that follows the hints in the
 //! refusals of other nodes.
 
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{GroupId, NodeId};
 
 use super::{ForwardView, Forwarding, Sent};
 use crate::request::identity::shard_of_request;
@@ -39,7 +39,7 @@ impl Forwarding {
     }
 
     /// The reachable node that should get the shard's commands.
-    pub(super) fn next_node(&self, shard: u16, view: &impl ForwardView) -> Option<NodeId> {
+    pub(super) fn next_node(&self, shard: GroupId, view: &impl ForwardView) -> Option<NodeId> {
         let is_usable = |node: &NodeId| self.is_usable(*node, view);
         let Some(replicas) = view.remote_replicas(shard) else {
             return view.leader(shard).filter(is_usable);
@@ -58,7 +58,7 @@ impl Forwarding {
     }
 
     /// Another replica has named `leader`, while the node that has the shard's commands is silent.
-    pub(super) fn replace_silent_leader(&mut self, shard: u16, leader: NodeId) {
+    pub(super) fn replace_silent_leader(&mut self, shard: GroupId, leader: NodeId) {
         let silent = self.hints.entry(shard).or_default().leader.replace(leader);
         if let Some(silent) = silent.filter(|it| *it != leader) {
             let ticks = self.previous_leaders.ticks;
@@ -98,11 +98,11 @@ impl Forwarding {
     }
 
     /// Counts a retry of a shard without a local replica. False if it exceeds this tick's limit.
-    pub(super) fn count_redirect(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+    pub(super) fn count_redirect(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
         view.remote_replicas(shard).is_none() || self.count_retry(shard)
     }
 
-    pub(super) fn count_retry(&mut self, shard: u16) -> bool {
+    pub(super) fn count_retry(&mut self, shard: GroupId) -> bool {
         let tick = self.previous_leaders.ticks;
         let retries = &mut self.hints.entry(shard).or_default().retries;
         *retries = (tick, if retries.0 == tick { retries.1 + 1 } else { 1 });
@@ -113,7 +113,7 @@ impl Forwarding {
     ///
     /// These need not come. A leader that closes for a moment returns the commands that wait for locks, but goes on with
     /// a delegated transaction. That may in turn need one of the held commands, so the wait ends with a settlement.
-    pub(super) fn awaits_refusals(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+    pub(super) fn awaits_refusals(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
         let (is_expected, ticks) = (
             self.expects_refusals(shard, view),
             self.previous_leaders.ticks,
@@ -133,7 +133,7 @@ impl Forwarding {
     /// first. That holds for all that were sent before the last refusal arrived. Without a local
     /// replica to report leader changes, it also holds for those not sent to the next node.
     /// Blocking commands do not count: the leader may have accepted them, and never reply.
-    fn expects_refusals(&self, shard: u16, view: &impl ForwardView) -> bool {
+    fn expects_refusals(&self, shard: GroupId, view: &impl ForwardView) -> bool {
         let refusals = self.refusals.get(&shard).copied().unwrap_or(0);
         let next = view.remote_replicas(shard);
         let next = next.map(|_| self.next_node(shard, view));

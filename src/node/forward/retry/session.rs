@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::acknowledge_args;
 use ringfort_protocol::replies::is_null;
 use ringfort_protocol::Proto;
@@ -50,21 +51,25 @@ struct Needed {
 
 impl Forwarding {
     #[inline]
-    pub(super) fn shard_session(&mut self, shard: u16) -> &mut ShardSession {
-        let at = usize::from(shard);
+    pub(super) fn shard_session(&mut self, shard: GroupId) -> &mut ShardSession {
+        let at = shard.as_usize();
         if at >= self.shards.len() {
             self.shards.resize_with(at + 1, ShardSession::default);
         }
         &mut self.shards[at]
     }
 
-    pub(super) fn request_of(&self, shard: u16, sequence: u64) -> SessionRequest {
+    pub(super) fn request_of(&self, shard: GroupId, sequence: u64) -> SessionRequest {
         let session = self.session;
         SessionRequest::new(WriteId { session, sequence }, shard)
     }
 
     #[inline]
-    pub(super) fn next_request(&mut self, shard: u16, view: &impl ForwardView) -> SessionRequest {
+    pub(super) fn next_request(
+        &mut self,
+        shard: GroupId,
+        view: &impl ForwardView,
+    ) -> SessionRequest {
         // Whatever the clock shows, numbers must remain for the commands.
         let clock = (view.wall_ms().saturating_mul(SEQUENCE_PER_MS)).min(SEQUENCE_MAX / 16 * 15);
         let last = &mut self.shard_session(shard).sequence;
@@ -110,7 +115,7 @@ impl Forwarding {
     }
 
     #[inline]
-    pub(super) fn acknowledge_if_large(&mut self, shard: u16, view: &impl ForwardView) {
+    pub(super) fn acknowledge_if_large(&mut self, shard: GroupId, view: &impl ForwardView) {
         if self.shard_session(shard).answered_bytes >= ACK_AT_ONCE_BYTES {
             self.acknowledge(Some(shard), view);
         }
@@ -118,14 +123,16 @@ impl Forwarding {
 
     /// Sends the acknowledgements that are due, to one shard or to all.
     #[cold]
-    pub(super) fn acknowledge(&mut self, only: Option<u16>, view: &impl ForwardView) {
-        let all = only.map_or(0..self.shards.len() as u16, |it| it..it + 1);
-        let is_due = |shard: &u16| {
-            let bytes = self.shards[usize::from(*shard)].answered_bytes;
+    pub(super) fn acknowledge(&mut self, only: Option<GroupId>, view: &impl ForwardView) {
+        let all = only
+            .map_or(0..self.shards.len() as u16, |it| it.0..it.0 + 1)
+            .map(GroupId);
+        let is_due = |shard: &GroupId| {
+            let bytes = self.shards[shard.as_usize()].answered_bytes;
             bytes >= scaled(ACK_BYTES) && !self.has_waiting(*shard)
         };
-        let none_needed = |shard: u16| {
-            let below = self.shards[usize::from(shard)].sequence + 1;
+        let none_needed = |shard: GroupId| {
+            let below = self.shards[shard.as_usize()].sequence + 1;
             let blocking_below = below;
             Needed {
                 below,
@@ -133,13 +140,13 @@ impl Forwarding {
             }
         };
         let due = all.filter(is_due).map(|it| (it, none_needed(it)));
-        let mut due: BTreeMap<u16, Needed> = due.collect();
+        let mut due: BTreeMap<GroupId, Needed> = due.collect();
         let kept_alive_ms = view.wall_ms().saturating_sub(KEEP_ALIVE_MS);
         for sent in self.sent.values().filter(|_| only.is_none()) {
             let shard = sent.held.shard();
             let is_old = |sequence| sequence / SEQUENCE_PER_MS < kept_alive_ms;
             if sent.record.is_some_and(is_old)
-                && self.shards[usize::from(shard)].acknowledged_ms < kept_alive_ms
+                && self.shards[shard.as_usize()].acknowledged_ms < kept_alive_ms
             {
                 due.insert(shard, none_needed(shard));
             }
@@ -162,7 +169,7 @@ impl Forwarding {
     }
 
     /// It may get lost, because the next one covers the same records.
-    fn send_acknowledgement(&mut self, shard: u16, needed: Needed, view: &impl ForwardView) {
+    fn send_acknowledgement(&mut self, shard: GroupId, needed: Needed, view: &impl ForwardView) {
         let to = self.next_node(shard, view);
         if to.is_none() && !view.leads(shard) {
             // Not at once again, with every reply.

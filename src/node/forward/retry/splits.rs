@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{GroupMap, Regroup};
+use ringfort_cluster::{GroupId, GroupMap, Regroup};
 
 use super::{ForwardView, Forwarding, Held};
 use crate::reply::io::Forwarded;
 use crate::request::target::Waiter;
 
 /// One member of its family, for each shard whose commands are held.
-pub(super) type Families = BTreeMap<u16, u16>;
+pub(super) type Families = BTreeMap<GroupId, GroupId>;
 
 /// A held command that is to be routed again.
 pub struct Released {
@@ -30,18 +30,18 @@ impl Forwarding {
     }
 
     /// The worker's map has changed from `version` to `map`.
-    pub fn on_split(&mut self, map: &GroupMap, version: u16, is_here: impl Fn(u16) -> bool) {
-        let mut child = map.as_of(version).ids();
+    pub fn on_split(&mut self, map: &GroupMap, version: u16, is_here: impl Fn(GroupId) -> bool) {
+        let mut child = GroupId(map.as_of(version).ids());
         for (_, change) in map.changes_since(version) {
             let (from, to) = match *change {
-                Regroup::Join { source, target } => (source.0, target.0),
+                Regroup::Join { source, target } => (source, target),
                 Regroup::Divide { parent, .. } => {
-                    child += 1;
-                    let leader = self.hints.get(&parent.0).and_then(|hint| hint.leader);
-                    if is_here(parent.0) {
-                        self.hints.entry(child - 1).or_default().leader = leader;
+                    child = child.next();
+                    let leader = self.hints.get(&parent).and_then(|hint| hint.leader);
+                    if is_here(parent) {
+                        self.hints.entry(child.previous()).or_default().leader = leader;
                     }
-                    (parent.0, child - 1)
+                    (parent, child.previous())
                 }
             };
             if is_here(from) && is_here(to) && !planted!(SplitOvertakes) {
@@ -51,7 +51,7 @@ impl Forwarding {
         self.needs_retry = true;
     }
 
-    fn unite_families(&mut self, one: u16, other: u16) {
+    fn unite_families(&mut self, one: GroupId, other: GroupId) {
         let [kept, ended] = [one, other].map(|shard| {
             self.held.entry(shard).or_default();
             *self.families.entry(shard).or_insert(shard)
@@ -74,7 +74,7 @@ impl Forwarding {
         let shards = self.families.keys().copied();
         let undecided = shards.filter(|it| self.doubts.contains_key(it) || !view.is_drained(*it));
         let awaited = sent.map(|it| it.shard).chain(undecided);
-        let waiting: Vec<u16> = awaited
+        let waiting: Vec<GroupId> = awaited
             .filter_map(|it| self.families.get(&it).copied())
             .collect();
 

@@ -29,27 +29,27 @@ impl ForwardView for View {
         true
     }
 
-    fn leads(&self, _: u16) -> bool {
+    fn leads(&self, _: GroupId) -> bool {
         false
     }
 
-    fn is_deposed(&self, _: u16) -> bool {
+    fn is_deposed(&self, _: GroupId) -> bool {
         false
     }
 
-    fn is_drained(&self, _: u16) -> bool {
+    fn is_drained(&self, _: GroupId) -> bool {
         true
     }
 
-    fn leader(&self, _: u16) -> Option<NodeId> {
+    fn leader(&self, _: GroupId) -> Option<NodeId> {
         Some(LEADER)
     }
 
-    fn remote_replicas(&self, _: u16) -> Option<&[(ReplicaId, NodeId)]> {
+    fn remote_replicas(&self, _: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         self.remote_replicas.as_deref()
     }
 
-    fn restarted_at(&self, _: u16) -> Epoch {
+    fn restarted_at(&self, _: GroupId) -> Epoch {
         self.restarted_at
     }
 
@@ -79,12 +79,17 @@ fn submit_from(forwarding: &mut Forwarding, conn: u32, line: &str, view: &View) 
         },
         ..ReplyTo::NOBODY
     };
-    forwarding.send_or_hold(&Invocation::internal(args.as_args(), 0), 0, target, view);
+    forwarding.send_or_hold(
+        &Invocation::internal(args.as_args(), 0),
+        GroupId(0),
+        target,
+        view,
+    );
 }
 
 /// Retries the held commands. Returns the last request that was sent, or the error for the client.
 fn next_request(forwarding: &mut Forwarding, view: &View) -> Result<Option<u64>, &'static str> {
-    let mut queue = forwarding.take_queue(0, view).unwrap_or_default();
+    let mut queue = forwarding.take_queue(GroupId(0), view).unwrap_or_default();
     forwarding.retry_first(&mut queue, false, view);
     let mut last = None;
     while let Some(action) = forwarding.take_action() {
@@ -165,7 +170,7 @@ fn a_read_that_ran_after_a_skipped_write_is_repeated_after_it() {
     assert!(forwarding.on_reply(after, b"$-1\r\n", &view).is_none());
     let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
     forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0", &view);
-    let queue = forwarding.take_queue(0, &view).unwrap();
+    let queue = forwarding.take_queue(GroupId(0), &view).unwrap();
     let names = queue.iter().map(|it| it.command.command.command.name);
     assert_eq!(names.collect::<Vec<_>>(), ["INCR", "GET"]);
 }
@@ -211,14 +216,14 @@ fn a_leader_that_has_fallen_silent_is_not_guessed_again() {
     submit(&mut forwarding, "SET key value", &view);
     let request = next_request(&mut forwarding, &view).unwrap().unwrap();
     assert_eq!(forwarding.sent[&request].to, nodes[0]);
-    let probe = forwarding.request_of(0, PROBE).request;
+    let probe = forwarding.request_of(GroupId(0), PROBE).request;
     forwarding.on_not_leader(probe, Some(nodes[2]), &view);
     let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
     forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0N", &view);
     let request = next_request(&mut forwarding, &view).unwrap().unwrap();
     assert_eq!(forwarding.sent[&request].to, nodes[2]);
     forwarding.on_not_leader(request, None, &view);
-    assert_eq!(forwarding.next_node(0, &view), Some(nodes[1]));
+    assert_eq!(forwarding.next_node(GroupId(0), &view), Some(nodes[1]));
 }
 
 /// Regression: a leader closed for a join and refused a command, but kept the delegated transaction after it. That one
@@ -237,7 +242,7 @@ fn held_commands_do_not_wait_indefinitely_for_a_refusal() {
     });
     let settle = settle.expect("the session is settled");
     forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0N", &view);
-    let queue = forwarding.take_queue(0, &view).unwrap();
+    let queue = forwarding.take_queue(GroupId(0), &view).unwrap();
     let names = queue.iter().map(|it| it.command.command.command.name);
     assert_eq!(names.collect::<Vec<_>>(), ["SET", "RF.DELEGATE"]);
 }

@@ -1,7 +1,7 @@
 //! Connects the [`Evictor`] to a worker: admits writes, proposes evictions or sends them to the
 //! leader, and exchanges access reports with the other replicas.
 
-use ringfort_cluster::{Index, NodeId};
+use ringfort_cluster::{GroupId, Index, NodeId};
 use ringfort_protocol::OwnedArgs;
 
 use super::{Body, EvictionHost, EvictionMessage, Evictor, EVICTION_SINCE};
@@ -18,7 +18,7 @@ pub(crate) trait MemoryHost: Dispatcher {
     fn eviction_parts(&mut self) -> (&mut Evictor, &mut Context, Option<&mut PeerOutbox>);
 
     /// Adds an eviction command to the turn of `shard`, if it is led here.
-    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: u16);
+    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: GroupId);
 }
 
 struct Replicas<'a>(&'a Context, Option<&'a PeerOutbox>);
@@ -41,7 +41,7 @@ impl EvictionHost for Replicas<'_> {
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
         let may_send = shard.semantics() >= EVICTION_SINCE;
         // The meta group has no keys.
-        shard.id.0 < cx.reader.map.ids()
+        cx.reader.map.knows(shard.id)
             && shard.frozen_for().is_none()
             && (shard.leads() || may_send && shard.leader_node().is_some_and(is_linked))
     }
@@ -105,7 +105,7 @@ fn evict(host: &mut impl MemoryHost) {
     }
 }
 
-fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, shard: u16) {
+fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, shard: GroupId) {
     let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
     for args in commands {
         host.propose_eviction(args, database, shard);
@@ -119,7 +119,7 @@ pub(crate) fn receive(host: &mut impl MemoryHost, from: NodeId, bytes: &[u8]) ->
         return false;
     };
     // The sender has applied a division before this node. Any message may be lost.
-    if message.shard >= host.cx().reader.map.ids() {
+    if !host.cx().reader.map.knows(message.shard) {
         return true;
     }
     let worker = host.cx().worker_of(message.shard);

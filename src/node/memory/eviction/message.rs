@@ -9,6 +9,7 @@
 //!
 //! Numbers are little-endian. Flags: 1, only keys with a TTL; 2, spare keys that were used since.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::evict_args;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
@@ -30,7 +31,7 @@ const PAGE_KEYS: usize = 4096;
 /// A message about one database of one shard.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EvictionMessage {
-    pub shard: u16,
+    pub shard: GroupId,
     pub database: u16,
     pub(super) body: Body,
 }
@@ -65,7 +66,7 @@ pub struct EvictionResponse {
 impl EvictionMessage {
     pub(super) fn new(shard: &Shard, database: u16, body: Body) -> Self {
         Self {
-            shard: shard.id.0,
+            shard: shard.id,
             database,
             body,
         }
@@ -114,7 +115,7 @@ impl EvictionMessage {
             Body::FetchHistory(from) => (FETCH_HISTORY, &from.to_le_bytes(), &[]),
             Body::History(next, reports) => (HISTORY, &next.to_le_bytes(), reports),
         };
-        let (shard, database) = (self.shard.to_le_bytes(), self.database.to_le_bytes());
+        let (shard, database) = (self.shard.0.to_le_bytes(), self.database.to_le_bytes());
         let mut bytes = [&[kind][..], &shard, &database, head].concat();
         if let Body::Evict(victims) = &self.body {
             bytes.extend(&victims.encoded);
@@ -147,7 +148,7 @@ impl EvictionMessage {
             _ => return None,
         };
         Some(Self {
-            shard,
+            shard: GroupId(shard),
             database,
             body,
         })
@@ -232,7 +233,7 @@ mod tests {
             ),
         ] {
             let message = EvictionMessage {
-                shard: 63,
+                shard: GroupId(63),
                 database: 15,
                 body,
             };

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringfort_cluster::GroupId;
 use ringfort_store::{AccessHistory, Keyspace};
 use tempfile::TempDir;
 
@@ -370,7 +371,7 @@ fn writes_are_admitted_while_only_other_leaders_could_free_memory() {
     cache.configure("maxmemory", &(BASE_BYTES + ROOM_BYTES / 8).to_string());
     settle(cache.worker());
     assert!(cache.left("key:", 0..900) > 300);
-    let key = crate::testing::key_in(cache.worker(), 1);
+    let key = crate::testing::key_in(cache.worker(), GroupId(1));
     assert_eq!(cache.run(&["SET", &key, "v"]), "+OK ");
 }
 

@@ -55,7 +55,7 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
         error.write(&mut Reply::new(&mut reply, Proto::Resp2));
         return (String::from_utf8(reply).expect("text"), Vec::new());
     }
-    let outcome = table.outcome(writes, now, shard.semantics, reply, |_| 0);
+    let outcome = table.outcome(writes, now, shard.semantics, reply, |_| GroupId(0));
     for (_, value) in outcome.values.into_iter().filter(|_| gives) {
         let keyspace = shard.databases.keyspace_mut(0);
         keyspace.give(value.key, value.held);
@@ -169,7 +169,7 @@ fn a_small_change_has_small_effects() {
         });
         result.expect("it fits");
         let effects = table
-            .outcome(writes, shard.now, shard.semantics, reply, |_| 0)
+            .outcome(writes, shard.now, shard.semantics, reply, |_| GroupId(0))
             .effects;
         let bytes = effects
             .iter()

@@ -106,7 +106,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         progress.runs = (cx.scan_runs.1 * 3 / 2).clamp(1, RUNS_MAX);
     }
     let scan = ClientScan {
-        request: Forwarded::new(invocation, 0, target),
+        request: Forwarded::new(invocation, GroupId(0), target),
         led_only: invocation.caller.led_only,
         count,
         shards: cx.reader.map.ids(),
@@ -173,13 +173,13 @@ fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
         Ok(_) => answer(host.cx_mut(), &scan),
         Err(error) => host.cx_mut().io.complete(scan.request.target, error),
     });
-    send_dbsize(host, parent.0, database, probe.of(0));
+    send_dbsize(host, parent, database, probe.of(0));
 }
 
 fn answer(cx: &mut Context, scan: &ClientScan) {
     let (progress, nanos) = (&scan.progress, scan.time.nanos());
     let cursor = match progress.cursor {
-        0 if cx.reader.map.ids() > scan.shards => Cursor::start_of(scan.shards).encode(),
+        0 if cx.reader.map.ids() > scan.shards => Cursor::start_of(GroupId(scan.shards)).encode(),
         cursor => cursor,
     };
     cx.scan_runs = (scan.count, progress.taken);
@@ -201,9 +201,7 @@ fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
     };
     let (current, later) = (Cursor::decode(cursor).shard, (1..map.ids()).map(GroupId));
     // A run ends at a group that has joined another one, and the next skips all such groups in a row.
-    let changes = later
-        .filter(|it| it.0 > current && leader(*it) != leader(it.previous()))
-        .map(|it| it.0);
+    let changes = later.filter(|it| *it > current && leader(*it) != leader(it.previous()));
     let starts = changes.map(|shard| Cursor::start_of(shard).encode());
     std::iter::once(cursor).chain(starts).take(runs).collect()
 }
@@ -212,7 +210,7 @@ fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    fn at(shard: u16) -> u64 {
+    fn at(shard: GroupId) -> u64 {
         Cursor { shard, hash: 0 }.encode()
     }
 
@@ -231,27 +229,37 @@ mod tests {
     #[test]
     fn runs_that_overlap_or_follow_a_gap_are_dropped() {
         let mut progress = Progress::new(0, 100);
-        let overlap = [(0, at(3), "a"), (at(2), at(3), "x"), (at(3), at(4), "b")];
+        let overlap = [
+            (0, at(GroupId(3)), "a"),
+            (at(GroupId(2)), at(GroupId(3)), "x"),
+            (at(GroupId(3)), at(GroupId(4)), "b"),
+        ];
         take(&mut progress, &overlap);
-        take(&mut progress, &[(at(4), at(5), "c"), (at(6), 0, "y")]);
+        take(
+            &mut progress,
+            &[
+                (at(GroupId(4)), at(GroupId(5)), "c"),
+                (at(GroupId(6)), 0, "y"),
+            ],
+        );
         assert_eq!(progress.keys, b"$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n");
-        assert_eq!((progress.cursor, progress.is_done), (at(5), false));
-        take(&mut progress, &[(at(5), 0, "d")]);
+        assert_eq!((progress.cursor, progress.is_done), (at(GroupId(5)), false));
+        take(&mut progress, &[(at(GroupId(5)), 0, "d")]);
         assert_eq!((progress.count, progress.is_done), (4, true));
     }
 
     #[test]
     fn a_scan_ends_when_count_is_used_up_or_a_run_does_not_advance() {
-        let within_shard = at(1) + 7;
+        let within_shard = at(GroupId(1)) + 7;
         for (count, next, is_done) in [
-            (1, at(2), true),
-            (2, at(2), false),
-            (100, at(1), true),
+            (1, at(GroupId(2)), true),
+            (2, at(GroupId(2)), false),
+            (100, at(GroupId(1)), true),
             (100, within_shard, true),
             (COUNT_MAX + 1, within_shard, false),
         ] {
-            let mut progress = Progress::new(at(1), count);
-            take(&mut progress, &[(at(1), next, "a")]);
+            let mut progress = Progress::new(at(GroupId(1)), count);
+            take(&mut progress, &[(at(GroupId(1)), next, "a")]);
             assert_eq!(progress.is_done, is_done, "COUNT {count}, cursor {next}");
         }
     }

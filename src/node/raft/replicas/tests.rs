@@ -70,13 +70,13 @@ fn a_replica_that_was_dropped_leaves_nothing_behind() {
     alone.snapshot_all();
     alone.set(0, 10..15);
     assert_eq!((alone.keys(0), snapshots(dir.path())), (15, vec![0, 1, 2]));
-    assert!(alone.node.shared.leadership.leads(0));
+    assert!(alone.node.shared.leadership.leads(GroupId(0)));
     alone.drop_now(ZERO, FIRST);
     // Dropping is idempotent.
     alone.drop_now(ZERO, FIRST);
     assert_eq!((alone.keys(0), alone.keys(1)), (0, 20));
     assert_eq!(snapshots(dir.path()), [1, 2]);
-    assert!(!alone.node.shared.leadership.leads(0) && !alone.worker.cx.shards[0].leads());
+    assert!(!alone.node.shared.leadership.leads(GroupId(0)) && !alone.worker.cx.shards[0].leads());
     alone.worker.tick_groups();
     alone.worker.cycle();
     alone.snapshot_all();

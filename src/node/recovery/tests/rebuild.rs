@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, META_GROUP};
-use ringfort_cluster::{Epoch, HardState, Index, Term};
+use ringfort_cluster::{Epoch, GroupNumber, HardState, Index, Term};
 
 use super::{applied, empty_entry, held, node, wal_of, ONE, ZERO};
 use crate::recovery::directory::open_directory_on;
@@ -108,8 +108,8 @@ fn damaged_node(groups: &[GroupId], voters: &[u64]) -> (SimDisk, u64) {
         };
         for shard in 0..=2 {
             wal.begin();
-            wal.push(GroupId(shard), Index(index), &empty_entry(4, index));
-            wal.push_hard_state(GroupId(shard), hard_state);
+            wal.push(GroupNumber(shard), Index(index), &empty_entry(4, index));
+            wal.push_hard_state(GroupNumber(shard), hard_state);
             places.push(wal.write().unwrap().offset);
         }
     }
@@ -121,7 +121,7 @@ fn damaged_node(groups: &[GroupId], voters: &[u64]) -> (SimDisk, u64) {
         vote: FIRST,
         commit: Index(6),
     };
-    wal.push_hard_state(ZERO, vote);
+    wal.push_hard_state(GroupNumber(ZERO.0), vote);
     wal.write().unwrap();
     let founding = loaded.state.state().founding.unwrap();
     let grown = grown(&Topology::decode(&founding).unwrap(), groups, voters);
@@ -323,7 +323,7 @@ fn a_replica_with_a_hole_in_its_history_is_rebuilt() {
     let mut wal = wal_of(&loaded, &startup);
     for index in [1, 5] {
         wal.begin();
-        wal.push(ONE, Index(index), &empty_entry(1, index));
+        wal.push(GroupNumber(ONE.0), Index(index), &empty_entry(1, index));
         wal.write().unwrap();
     }
     let founding = Topology::decode(&loaded.state.state().founding.unwrap()).unwrap();

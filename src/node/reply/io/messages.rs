@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::replica::wire::Packet;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_commands::Topic;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::DetachedValue;
@@ -50,7 +50,7 @@ impl Task {
 
 /// A command that owns its arguments, so that it can wait or move to another thread.
 pub struct Forwarded {
-    pub shard: u16,
+    pub shard: GroupId,
     pub database: u16,
     pub target: ReplyTo,
     pub line: CommandLine<OwnedArgs>,
@@ -66,7 +66,7 @@ impl Deref for Forwarded {
 }
 
 impl Forwarded {
-    pub fn new(invocation: &Invocation, shard: u16, target: ReplyTo) -> Self {
+    pub fn new(invocation: &Invocation, shard: GroupId, target: ReplyTo) -> Self {
         Self {
             shard,
             database: invocation.database,

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::testing::{key_in, Alone, FakeClient};
+use ringfort_cluster::GroupId;
 use ringfort_commands::{Call, Host};
 
 /// Takes a job from one list and puts it into another.
@@ -159,7 +160,9 @@ fn slowlog_shows_the_commands_of_a_transaction() {
 #[test]
 fn slowlog_shows_a_command_over_several_shards_once() {
     let mut client = Client::new();
-    let keys = [0, 1].map(|shard| key_in(&client.alone.worker, shard));
+    let keys = [0, 1]
+        .map(GroupId)
+        .map(|shard| key_in(&client.alone.worker, shard));
     let [one, other] = keys.each_ref().map(String::as_str);
     client.set("slowlog-log-slower-than", "0");
     for (words, shown) in [
@@ -237,7 +240,9 @@ fn deferred_script_completes() {
 #[test]
 fn a_script_over_several_shards_is_killed_though_it_has_written() {
     let mut client = Client::new();
-    let [one, other] = [0, 1].map(|shard| key_in(&client.alone.worker, shard));
+    let [one, other] = [0, 1]
+        .map(GroupId)
+        .map(|shard| key_in(&client.alone.worker, shard));
     client.ask(&["SET", &one, "as it was"]);
     let writes = "redis.call('set', KEYS[1], 'x') while true do redis.call('incr', KEYS[2]) end";
     let mut waits = FakeClient::of(&mut client.alone.worker);
@@ -258,7 +263,9 @@ fn a_script_over_several_shards_is_killed_though_it_has_written() {
 #[test]
 fn slow_multi_shard_script_completes() {
     let mut client = Client::new();
-    let [one, other] = [0, 1].map(|shard| key_in(&client.alone.worker, shard));
+    let [one, other] = [0, 1]
+        .map(GroupId)
+        .map(|shard| key_in(&client.alone.worker, shard));
     let script = "redis.call('publish', 'channel', 'once') for i = 1, 12000 do redis.call('incr', KEYS[1 + i % 2]) end return redis.call('get', KEYS[1])";
     for round in 1..=2 {
         let count = 6000 * round;
@@ -282,7 +289,9 @@ fn slow_multi_shard_script_completes() {
 #[test]
 fn deferred_script_publishes_once() {
     let mut client = Client::new();
-    let [one, other] = [0, 1].map(|shard| key_in(&client.alone.worker, shard));
+    let [one, other] = [0, 1]
+        .map(GroupId)
+        .map(|shard| key_in(&client.alone.worker, shard));
     let mut listener = FakeClient::of(&mut client.alone.worker);
     listener.send(&mut client.alone.worker, &["SUBSCRIBE", "channel"]);
     listener.heard(&mut client.alone.worker);

@@ -4,14 +4,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupId, Index, ReplicaId};
+use ringfort_cluster::{GroupId, GroupNumber, Index, ReplicaId};
 use ringfort_durability::snapshot::{
     remove_older, remove_snapshot, IncomingFile, OutgoingFile, SnapshotError,
 };
 use ringfort_durability::{SharedDisk, SnapshotReader};
 
 use super::wire::Header;
-use crate::membership::shard_numbers::file_number;
+use crate::membership::shard_numbers::{file_number, group_of_file};
 use crate::recovery::{read_snapshot, LoadedSnapshot};
 
 /// A handle to a worker's snapshot files.
@@ -34,14 +34,17 @@ pub type Outgoing = Arc<OutgoingFile>;
 /// A snapshot that is being received.
 pub struct ReceivedSnapshot {
     files: SnapshotFiles,
-    shard: GroupId,
+    shard: GroupNumber,
     header: Header,
     file: IncomingFile,
 }
 
 impl SnapshotFiles {
-    /// See [`file_number`]. All other methods take numbers in memory.
-    pub fn file_number(&self, shard: u16) -> u16 {
+    pub fn group_of(&self, number: GroupNumber) -> GroupId {
+        group_of_file(number, self.founding)
+    }
+
+    fn file_number(&self, shard: GroupId) -> GroupNumber {
         file_number(shard, self.founding)
     }
 
@@ -51,7 +54,7 @@ impl SnapshotFiles {
     /// The file cannot be read.
     pub fn newest(
         &self,
-        shard: u16,
+        shard: GroupId,
         at_least: Index,
         to: ReplicaId,
     ) -> Result<Option<Outgoing>, String> {
@@ -64,8 +67,12 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn newest_from(&self, shard: u16, at_least: Index) -> Result<Option<OutgoingFile>, String> {
-        let newest = OutgoingFile::newest(&self.disk, &self.dir, GroupId(self.file_number(shard)));
+    pub fn newest_from(
+        &self,
+        shard: GroupId,
+        at_least: Index,
+    ) -> Result<Option<OutgoingFile>, String> {
+        let newest = OutgoingFile::newest(&self.disk, &self.dir, self.file_number(shard));
         let newest = newest.map_err(|error| error.to_string())?;
         Ok(newest.filter(|file| file.meta().index >= at_least))
     }
@@ -76,11 +83,11 @@ impl SnapshotFiles {
     /// The disk is full or failing.
     pub fn begin(
         &self,
-        shard: u16,
+        shard: GroupId,
         header: &Header,
         number: u64,
     ) -> Result<ReceivedSnapshot, String> {
-        let shard = GroupId(self.file_number(shard));
+        let shard = self.file_number(shard);
         let to = (shard, header.index);
         let file = IncomingFile::begin(&self.disk, &self.dir, to, number, header.bytes);
         Ok(ReceivedSnapshot {
@@ -93,37 +100,27 @@ impl SnapshotFiles {
 
     /// Removes the snapshots that the one installed at `index` supersedes; on a diskless node,
     /// that one too.
-    pub fn clear_below(&self, shard: u16, index: Index) {
+    pub fn clear_below(&self, shard: GroupId, index: Index) {
         let below = if self.is_durable { index } else { index.next() };
-        remove_older(
-            &self.disk,
-            &self.dir,
-            GroupId(self.file_number(shard)),
-            below,
-        );
+        remove_older(&self.disk, &self.dir, self.file_number(shard), below);
     }
 
     /// On a diskless node, frees the snapshots of a shard after they have been sent.
-    pub fn clear_sent(&self, shard: u16) {
+    pub fn clear_sent(&self, shard: GroupId) {
         if !self.is_durable {
             remove_older(
                 &self.disk,
                 &self.dir,
-                GroupId(self.file_number(shard)),
+                self.file_number(shard),
                 Index(u64::MAX),
             );
         }
     }
 
     /// Removes a received snapshot that the replica has rejected.
-    pub fn remove(&self, shard: u16, index: Index) {
-        if let Err(error) = remove_snapshot(
-            &self.disk,
-            &self.dir,
-            GroupId(self.file_number(shard)),
-            index,
-        ) {
-            tracing::warn!(shard, %error, "cannot remove a rejected snapshot");
+    pub fn remove(&self, shard: GroupId, index: Index) {
+        if let Err(error) = remove_snapshot(&self.disk, &self.dir, self.file_number(shard), index) {
+            tracing::warn!(shard = shard.0, %error, "cannot remove a rejected snapshot");
         }
     }
 }

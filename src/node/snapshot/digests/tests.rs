@@ -384,11 +384,11 @@ fn replacing_the_data_cancels_a_walk_but_not_an_awaited_mark() {
 fn only_a_local_data_shard_has_a_digest() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
-    for shard in [2, 700, u16::MAX] {
+    for shard in [2, 700, u16::MAX].map(GroupId) {
         let answer = alone.worker.snapshots.answer_digest(
             &mut alone.worker.cx,
             DigestRequest {
-                shard: GroupId(shard),
+                shard,
                 token: 1,
                 ask: DigestAsk::Await,
             },

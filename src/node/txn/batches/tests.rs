@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::testing::{key_in, FakeClient};
 use crate::txn::tests::worker::start_shared;
 use crate::Worker;
+use ringfort_cluster::GroupId;
 use ringfort_commands::acl::User;
 use ringfort_protocol::replies::elements;
 
@@ -63,7 +64,7 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
-    let [key, other] = [0, 1].map(|shard| key_in(worker, shard));
+    let [key, other] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let mut callers = [(); 3].map(|()| FakeClient::of(worker));
     for _ in 0..3 {
         callers[0].send(worker, &["EVAL", COUNT, "1", &key, ":all"]);
@@ -207,7 +208,7 @@ fn slow_script_leaves_its_batch_but_keeps_its_position() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
-    let key = key_in(worker, 0);
+    let key = key_in(worker, GroupId(0));
     let mut caller = FakeClient::of(worker);
     for script in [COUNT, LONG, COUNT] {
         caller.send(worker, &["EVAL", script, "1", &key, ":all"]);
@@ -228,7 +229,7 @@ fn scripts_in_a_batch_have_the_rights_of_their_own_callers() {
     let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     allow_adding_locks(worker);
-    let key = key_in(worker, 0);
+    let key = key_in(worker, GroupId(0));
     let [mut limited, mut free] = [(); 2].map(|()| FakeClient::of(worker));
     let rules = format!("on nopass ~{key} +eval +incr");
     let user = User::from_rules(b"u", rules.as_bytes());

@@ -12,6 +12,7 @@
 //! coordinator. If a vote was lost with a shard that has restarted empty, and no other shard knows
 //! the outcome, the transaction is voided.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::{
     resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, FORGOTTEN, STAGED, TENTATIVE, WATCHED,
 };
@@ -27,7 +28,11 @@ const STAGED_READERS_MAX: usize = 2;
 
 impl Coordinator {
     /// Takes over a transaction that `shard` has staged.
-    pub fn unresolved(id: TransactionId, shard: u16, participants: &[u16]) -> (Self, Vec<Step>) {
+    pub fn unresolved(
+        id: TransactionId,
+        shard: GroupId,
+        participants: &[u16],
+    ) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, shard, participants);
         if participants.ends_with(&[TENTATIVE]) {
             // This shard has not voted, so it may abort. An earlier RF.SEAL makes the step a no-op.
@@ -84,7 +89,7 @@ impl Coordinator {
             ran_at: self.ran_at,
             is_locked: false,
             wants_replies: self.layout.is_some(),
-            participants: all.iter().map(|it| it.shard).collect(),
+            participants: all.iter().map(|it| it.shard.0).collect(),
         };
         let sealer = self.sealer();
         self.broadcast(Stage::Staging, Self::all_voted, |at, it| {

@@ -5,6 +5,7 @@
 //! transaction and records the replies. In two-phase commit that entry is the RF.COMMIT. In parallel
 //! commit the shard stages tentatively, and votes with RF.SEAL once all the replies are known.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::staged::{ABORTED, COMMITTED, SETTLED};
 use ringfort_protocol::OwnedArgs;
@@ -20,7 +21,7 @@ impl Coordinator {
     }
 
     /// The shard whose locks are about to end with RF.SEAL, while the other shards keep theirs.
-    pub(in crate::txn) fn sealing_shard(&self) -> Option<u16> {
+    pub(in crate::txn) fn sealing_shard(&self) -> Option<GroupId> {
         self.sealed_at
             .filter(|_| matches!(self.stage, Stage::Sealing { .. }))
     }

@@ -13,6 +13,7 @@
 //! retried. If the reply to 2 is lost, the decider is queried (RF.OUTCOME). If it has not
 //! committed, it never will, and the transaction is retried without the client noticing.
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::staged::{FORGOTTEN, SETTLED};
 use ringfort_commands::internal::two_phase::{
@@ -27,8 +28,8 @@ use crate::shard::locks::{LOST, TAKEN};
 
 impl Coordinator {
     /// Takes over a transaction that `shard` has prepared. The query forces `decider` to decide.
-    pub fn in_doubt(id: TransactionId, decider: u16, shard: u16) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, decider, &[shard]);
+    pub fn in_doubt(id: TransactionId, decider: GroupId, shard: GroupId) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, decider, &[shard.0]);
         let steps = coordinator.send_to_decider(Stage::InDoubt, id_args("RF.OUTCOME", id));
         (coordinator, steps)
     }
@@ -69,7 +70,7 @@ impl Coordinator {
     pub(super) fn prepare(&mut self, decider: usize) -> Vec<Step> {
         self.decider = decider;
         let (id, shard) = (self.id, self.participants.get(decider));
-        let shard = shard.map_or(0, |it| it.shard);
+        let shard = shard.map_or(0, |it| it.shard.0);
         self.broadcast(Stage::Preparing, Self::all_prepared, |at, it| {
             it.effect_args = it.effects.words();
             if at == decider {
@@ -121,7 +122,7 @@ impl Coordinator {
     pub(super) fn commit(&mut self, receipts: Receipts) -> Vec<Step> {
         let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
-        let others: Vec<u16> = prepared.map(|it| it.shard).collect();
+        let others: Vec<u16> = prepared.map(|it| it.shard.0).collect();
         let step = commit_args(self.id, &others, receipts, effects);
         self.send_to_decider(Stage::Committing, step)
     }

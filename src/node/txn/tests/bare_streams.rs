@@ -8,6 +8,7 @@ use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol};
 use crate::Worker;
+use ringfort_cluster::GroupId;
 use ringfort_commands::testing::TestShard;
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Proto};
@@ -55,7 +56,7 @@ fn bare_stream_is_much_smaller_than_the_whole() {
 #[test]
 fn old_leader_is_asked_for_whole_values() {
     let args = lock(&wanted::bare("*"));
-    let part = Participant::new(0, OwnedArgs::new(args.as_args().from(3)));
+    let part = Participant::new(GroupId(0), OwnedArgs::new(args.as_args().from(3)));
     let mut coordinator = Coordinator::new(TransactionId([7; 16]), vec![part], Protocol::TwoPhase);
     let (_, asked) = coordinator.begin().remove(0);
     assert_eq!(asked.as_args().at(3), b"~*");
@@ -76,7 +77,7 @@ fn fill(worker: &mut Worker, caller: &mut FakeClient) -> [String; 2] {
     caller.send(worker, &groups);
     finish(worker);
     caller.heard(worker);
-    let number = [0, 1].map(|shard| key_in(worker, shard));
+    let number = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let other = number.into_iter();
     let events = worker.cx.shard_of(b"events");
     let mut other = other.filter(|key| worker.cx.shard_of(key.as_bytes()) != events);

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::{
     for_each_key, registry, Call, CommandFamily, Flags, Registered, Run, Spread,
 };
@@ -172,7 +173,7 @@ impl Node {
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
         let call = ClientCall::of(&client.session, client.conn, args.as_args());
-        worker.route_to_shard(&call, 0);
+        worker.route_to_shard(&call, GroupId(0));
     }
 
     /// The replies since the last call.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -103,9 +103,9 @@ impl Model {
                 let args = OwnedArgs::new(["MSET", &own, &number, &last, &number]);
                 let effect = Effect { database: 0, args };
                 let effects = || Effects::new(vec![effect.clone()]);
-                shards.map(|shard| Participant::with_effects(shard as u16, effects()))
+                shards.map(|shard| Participant::with_effects(GroupId(shard as u16), effects()))
             }
-            false => shards.map(|shard| Participant::new(shard as u16, lock())),
+            false => shards.map(|shard| Participant::new(GroupId(shard as u16), lock())),
         };
         parts.iter_mut().for_each(|it| it.is_contended = waits);
         let mut coordinator = Coordinator::new(TransactionId(id), parts.into(), Protocol::TwoPhase);
@@ -133,7 +133,7 @@ impl Model {
                 .extend(steps.drain(..).map(|(part, args)| InFlight {
                     of: at,
                     part,
-                    shard: usize::from(parts[part].shard),
+                    shard: parts[part].shard.as_usize(),
                     args,
                 }));
             let Some(action) = running.coordinator.take_action() else {
@@ -298,13 +298,13 @@ impl Model {
             let (coordinator, steps) = match share {
                 TxnRecord::Committed { .. } if is_alive => continue,
                 TxnRecord::Committed { others } => {
-                    Coordinator::after_commit(id, at as u16, &others)
+                    Coordinator::after_commit(id, GroupId(at as u16), &others)
                 }
                 TxnRecord::Prepared { decider, .. } => {
-                    Coordinator::in_doubt(id, decider, at as u16)
+                    Coordinator::in_doubt(id, GroupId(decider), GroupId(at as u16))
                 }
                 TxnRecord::Staged { participants, .. } => {
-                    Coordinator::unresolved(id, at as u16, &participants)
+                    Coordinator::unresolved(id, GroupId(at as u16), &participants)
                 }
             };
             self.run(None, coordinator, steps);

@@ -1,6 +1,8 @@
 //! The order of a connection's commands, and what they cost, on a worker whose two shards count as
 //! replicated.
 
+use ringfort_cluster::GroupId;
+
 use super::worker::start_upgraded;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
@@ -18,7 +20,9 @@ impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let alone = start_upgraded(dir.path());
-        let tags = [0, 1].map(|shard| format!("{{{}}}", key_in(&alone.worker, shard)));
+        let tags = [0, 1]
+            .map(GroupId)
+            .map(|shard| format!("{{{}}}", key_in(&alone.worker, shard)));
         Self {
             alone,
             tags,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::Epoch;
+use ringfort_cluster::{Epoch, GroupId};
 use ringfort_commands::internal::staged::StageHead;
 use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
 use ringfort_protocol::OwnedArgs;
@@ -36,7 +36,7 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
-    let (key, mut client) = (key_in(worker, 0), FakeClient::of(worker));
+    let (key, mut client) = (key_in(worker, GroupId(0)), FakeClient::of(worker));
     client.send(worker, &["SET", &key, "old"]);
     finish(worker);
 
@@ -56,7 +56,11 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
         true => take_args(id, 1, effects),
         false => stage_args(id, &head, effects, &OwnedArgs::default().as_args()),
     };
-    worker.send(&Invocation::internal(step.as_args(), 0), 0, ReplyTo::NOBODY);
+    worker.send(
+        &Invocation::internal(step.as_args(), 0),
+        GroupId(0),
+        ReplyTo::NOBODY,
+    );
     run_turns(worker, 3);
     assert!(worker.cx.shards[0].databases.is_undecided(id));
 
@@ -88,7 +92,7 @@ fn a_transaction_from_before_a_restart_releases_the_locks_that_it_took_after_it(
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
-    let keys = [0, 1].map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let mut client = FakeClient::of(worker);
     // Every attempt is older than this, also those that lock.
     restart_shard_1(worker, 1000);
@@ -107,13 +111,13 @@ fn forwarded(args: OwnedArgs) -> Forwarded {
     let waiter = Waiter::Remote {
         caller: 0,
         round: 1,
-        request: SessionRequest::new(WriteId { session, sequence }, 1).request,
+        request: SessionRequest::new(WriteId { session, sequence }, GroupId(1)).request,
         session,
         report_from: Default::default(),
         is_unsharded: false,
     };
     Forwarded {
-        shard: 1,
+        shard: GroupId(1),
         database: 0,
         target: ReplyTo {
             waiter,
@@ -135,7 +139,7 @@ fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start_upgraded(dir.path());
         let worker = &mut alone.worker;
-        let keys = [0, 1].map(|shard| key_in(worker, shard));
+        let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
         let args = ["RF.DELEGATE", "MSETNX", &keys[0], "old", &keys[1], "old"];
         let write = forwarded(OwnedArgs::new(args));
         contention::accept(worker, &write.invocation(), write.target);
@@ -157,7 +161,7 @@ fn a_write_from_another_worker_is_refused_if_its_shard_has_restarted_meanwhile()
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start_upgraded(dir.path());
         let worker = &mut alone.worker;
-        let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, 1), "old"]));
+        let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, GroupId(1)), "old"]));
         restart_shard_1(worker, 5);
         inbound::run_handed_over(worker, &write, 2, Epoch(known_restart));
         run_turns(worker, 3);

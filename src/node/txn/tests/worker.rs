@@ -1,7 +1,7 @@
 //! Transactions on a real worker. `model` covers the order of their steps.
 
 use crate::request::line::CommandLine;
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{GroupId, Monotonic};
 
 use crate::context::Dispatcher;
 use crate::reply::io::Forwarded;
@@ -26,7 +26,7 @@ fn script_publishes_once_despite_retries() {
     listener.heard(worker);
     let mut caller = FakeClient::of(worker);
     let script = "redis.call('publish', 'news', 'moved') redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
-    let keys = [0, 1].map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     caller.send(worker, &["EVAL", script, "2", &keys[0], &keys[1]]);
     // The script runs when both shards have answered.
     while worker
@@ -83,7 +83,7 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let id = TransactionId([7; 16]);
     let step = |args| Forwarded {
-        shard: 0,
+        shard: GroupId(0),
         database: 0,
         target: ReplyTo::NOBODY,
         line: CommandLine::of(args),
@@ -137,7 +137,9 @@ fn is_free(alone: &Alone) -> bool {
 pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
     let mut alone = Alone::start(dir, "everysec");
     alone.worker.cx.turn.is_distributed = true;
-    (0..2).for_each(|shard| alone.worker.cx.shared.leadership.set_alone(shard, false));
+    (0..2)
+        .map(GroupId)
+        .for_each(|shard| alone.worker.cx.shared.leadership.set_alone(shard, false));
     alone
 }
 
@@ -161,7 +163,7 @@ fn concurrent_msets_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
-    let [first, second] = [0, 1].map(|shard| key_in(worker, shard));
+    let [first, second] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let mut callers = [FakeClient::of(worker), FakeClient::of(worker)];
     callers[0].send(worker, &["MSET", &first, "1", &second, "1"]);
     callers[0].send(worker, &["MSET", &first, "2", &second, "2"]);
@@ -192,7 +194,7 @@ fn scan_waits_only_for_prepared_transactions() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
-    let key = key_in(worker, 1);
+    let key = key_in(worker, GroupId(1));
     let mut caller = FakeClient::of(worker);
     caller.send(worker, &["SET", &key, "1"]);
     worker.flush();

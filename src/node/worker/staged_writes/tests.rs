@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::acl::User;
 
 use super::*;
@@ -54,7 +55,7 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     let [mut ann, mut ben, mut eve] = [(); 3].map(|()| FakeClient::of(worker));
     let mut async_write = AsyncWrite::of(worker);
     // Writes to two shards; commands that need the worker are not staged.
-    let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
+    let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let [set, add, get] = [
         format!("SET {here} 1"),
         format!("INCR {there}"),

@@ -1,7 +1,7 @@
 //! Fuzzes the Forward link: no frame from another node, of whatever version and however corrupt,
 //! may crash this one.
 
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{GroupId, NodeId};
 
 use ringfort_commands::{registry, Registered};
 use ringfort_protocol::{OwnedArgs, Proto};
@@ -99,7 +99,7 @@ fn head(rng: &mut Rng) -> Head {
         request: rng.next_u64(),
         session: 0,
         round: rng.below(3) as u32,
-        shard: rng.below(4) as u16,
+        shard: GroupId(rng.below(4) as u16),
         database: [0, 0, 0, 1, 15, 16, u16::MAX][rng.below(7)],
         proto: [Proto::Resp2, Proto::Resp3][rng.below(2)],
         untouched: rng.below(2) == 0,
@@ -157,7 +157,11 @@ fn damaged_frames_do_no_harm() {
             ),
             1 => put_unblock(
                 &mut frame,
-                Unblock::new(rng.next_u64(), rng.below(5) as u16, UnblockReason::Gone),
+                Unblock::new(
+                    rng.next_u64(),
+                    GroupId(rng.below(5) as u16),
+                    UnblockReason::Gone,
+                ),
             ),
             2 => {
                 put_notifications(&mut frame);

@@ -1,6 +1,8 @@
 //! Reads that take long, whatever the length of their answers: each is answered as of its turn, and
 //! the worker does other things meanwhile.
 
+use ringfort_cluster::GroupId;
+
 use crate::multikey::many_keys;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::multi;
@@ -148,7 +150,7 @@ fn sort_that_stores_nothing_is_a_read() {
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     fill(worker, &mut caller, &["LPUSH", "l"], |n| vec![member(n)]);
-    let place = usize::from(worker.cx.shard_of(b"l"));
+    let place = worker.cx.shard_of(b"l").as_usize();
     for command in ["SORT", "SORT_RO"] {
         let before = worker.cx.shards[place].applied();
         let words = [command, "l", "ALPHA"];
@@ -180,7 +182,7 @@ fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
-    let far = [0, 1].map(|shard| key_in(worker, shard));
+    let far = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     for [a, b] in [["{k}a", "{k}b"], [&far[0], &far[1]]] {
         caller.send(worker, &["SET", a, &"ab".repeat(1_000)]);
         caller.send(worker, &["SET", b, &"ba".repeat(1_000)]);
@@ -200,7 +202,7 @@ fn long_elements_are_copied_beside_the_worker() {
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
-    let [a, b] = [0, 1].map(|shard| key_in(worker, shard));
+    let [a, b] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
     let long = "x".repeat(900_000);
     for words in [
         ["HSET", "h", "f", &long].as_slice(),

@@ -81,7 +81,7 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
 async fn ask(local: &Local, request: &Arc<Request>, map: &GroupMap, group: GroupId) -> Outcome {
     let slots = || map.slots(group).cloned().unwrap_or_default();
     match outcome_of(local, |worker, done| {
-        ask_here(worker, request.clone(), group.0, slots(), done)
+        ask_here(worker, request.clone(), group, slots(), done)
     })
     .await
     {
@@ -89,7 +89,7 @@ async fn ask(local: &Local, request: &Arc<Request>, map: &GroupMap, group: Group
         outcome => return outcome,
     }
     let outcome = outcome_of(local, |worker, done| {
-        ask_leader(worker, request, group.0, slots(), done)
+        ask_leader(worker, request, group, slots(), done)
     })
     .await;
     let bytes = if let Outcome::Encoded(reply) = &outcome {
@@ -161,10 +161,10 @@ pub async fn touch(local: &Local, keys: Vec<Vec<u8>>, request: impl Fn(Vec<Vec<u
                 // For another worker's group this is unknown, and its leader is asked.
                 match (worker.cx.held_place(group), request(keys), Box::new(drop)) {
                     (Some(_), request, done) => {
-                        ask_here(worker, Arc::new(request), group.0, Default::default(), done)
+                        ask_here(worker, Arc::new(request), group, Default::default(), done)
                     }
                     (None, request, done) => {
-                        ask_leader(worker, &request, group.0, Default::default(), done)
+                        ask_leader(worker, &request, group, Default::default(), done)
                     }
                 }
             }
@@ -179,7 +179,7 @@ pub async fn delete(local: &Local, database: u16, keys: Vec<Vec<u8>>) -> Result<
     let lists = by_group(&map_of(local), keys).into_iter();
     let sent = lists.map(|(group, keys)| {
         outcome_of(local, move |worker, done| {
-            delete_keys(worker, database, group.0, &keys, done)
+            delete_keys(worker, database, group, &keys, done)
         })
     });
     join_all(sent)

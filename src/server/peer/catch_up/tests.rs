@@ -193,7 +193,7 @@ impl Fixture {
         WantedSnapshot {
             at_least: Index(at_least),
             since: Default::default(),
-            shard: 0,
+            shard: GroupId(0),
             to: FOLLOWER,
             request: SnapshotRequest {
                 to: ReplicaId(2),
@@ -303,7 +303,7 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
             if durability == "none" {
                 let gone = |fixture: &Fixture| {
                     let files = super::snapshot_files(&fixture.local);
-                    let newest = files.newest(0, Index::ZERO, ReplicaId(2));
+                    let newest = files.newest(GroupId(0), Index::ZERO, ReplicaId(2));
                     newest.unwrap().is_none()
                 };
                 until("the memory", || gone(&leader) && gone(&follower)).await;
