@@ -1,4 +1,4 @@
-//! A turn of a shard that has no copies on other nodes: what was asked is made an entry, written to the log and applied: `cargo bench --bench turn`.
+//! A turn of a group that has no copies on other nodes: what was asked is made an entry, written to the log and applied: `cargo bench --bench turn`.
 
 #[path = "../src/bin/ringfort/allocator.rs"]
 mod allocator;

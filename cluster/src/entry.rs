@@ -1,4 +1,4 @@
-//! The format of a shard's log entry: the leader's stamp and the argv of every command of one turn. Independent of what
+//! The format of a group's log entry: the leader's stamp and the argv of every command of one turn. Independent of what
 //! the commands mean, and of the log that carries them.
 //!
 //! ```text
@@ -59,7 +59,7 @@ pub type EntrySpan = (u32, u32);
 /// The leader's time and random seed, with which every replica applies the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 pub struct Stamp {
-    /// The shard's time in milliseconds. It counts from the Unix epoch, unless a leader's wall clock has been
+    /// The group's time in milliseconds. It counts from the Unix epoch, unless a leader's wall clock has been
     /// corrected. Never decreases along a log (invariant 2).
     pub clock_ms: u64,
     /// The seed for all random choices of the entry's commands.

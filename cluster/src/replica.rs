@@ -1,4 +1,4 @@
-//! One replica of a shard: a Raft state machine that performs no I/O. Its driver sends the messages, writes the log,
+//! One replica of a group: a Raft state machine that performs no I/O. Its driver sends the messages, writes the log,
 //! applies committed entries and reports when each step is done.
 //!
 //! # The driver's contract
@@ -107,9 +107,9 @@ pub enum ProposeError {
     NotLeader,
 }
 
-/// One replica of a shard.
+/// One replica of a group.
 pub struct Replica {
-    shard: GroupId,
+    group: GroupId,
     raw: RawNode<LogStore>,
     /// The config from which `raw` was created. Its `applied` is the value at startup.
     raft_config: raft::Config,
@@ -211,7 +211,7 @@ impl Replica {
             raw.raft.pending_request_snapshot = 1;
         }
         let mut replica = Self {
-            shard: config.shard,
+            group: config.group,
             raw,
             raft_config,
             solo: None,
@@ -274,7 +274,7 @@ impl Replica {
         }
     }
 
-    /// Appends an entry to the shard's log, to be written with the next `ready`. `data` must not be empty.
+    /// Appends an entry to the group's log, to be written with the next `ready`. `data` must not be empty.
     ///
     /// # Errors
     /// [`ProposeError`]; nothing was appended.
@@ -485,7 +485,7 @@ impl Replica {
         assert!(
             self.committed() >= known_commit,
             "invariant 1: {} wrote commit {known_commit} and has {}",
-            self.shard.name(),
+            self.group.name(),
             self.committed()
         );
         self.take_in_held();
@@ -522,14 +522,14 @@ impl Replica {
         assert!(
             self.applied <= index && index <= self.delivered,
             "invariant 9: {} applied {index} after {} with {} handed out",
-            self.shard.name(),
+            self.group.name(),
             self.applied,
             self.delivered
         );
         assert!(
             self.changes_due.front().is_none_or(|&due| index < due),
             "invariant 9: {} applied {index} without its membership change",
-            self.shard.name()
+            self.group.name()
         );
         self.applied = index;
         if let Some(solo) = &mut self.solo {
@@ -575,7 +575,7 @@ impl Replica {
         assert!(
             place.index >= self.delivered,
             "invariant 9: {} got a snapshot at {} with {} handed out",
-            self.shard.name(),
+            self.group.name(),
             place.index,
             self.delivered
         );
@@ -622,7 +622,7 @@ impl Replica {
     #[inline]
     fn deliver(&mut self, entry: raft::eraftpb::Entry, outputs: &mut Outputs) {
         let entry = LogEntry::from_raft(entry);
-        self.delivered = next_delivered(self.shard, self.delivered, entry.index);
+        self.delivered = next_delivered(self.group, self.delivered, entry.index);
         self.note_delivered(&entry);
         outputs.committed.push(entry);
     }
@@ -633,7 +633,7 @@ impl Replica {
         assert!(
             term >= self.term,
             "invariant 5: {} went from term {} back to {term}",
-            self.shard.name(),
+            self.group.name(),
             self.term
         );
         self.term = term;
@@ -642,11 +642,11 @@ impl Replica {
 
 /// Invariant 9: entries are delivered without gaps or repeats. Returns the new delivered index.
 #[inline]
-fn next_delivered(shard: GroupId, delivered: Index, index: Index) -> Index {
+fn next_delivered(group: GroupId, delivered: Index, index: Index) -> Index {
     assert!(
         index == delivered.next(),
         "invariant 9: {} would apply {index} after {delivered}",
-        shard.name()
+        group.name()
     );
     index
 }

@@ -27,7 +27,7 @@ use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The id of the meta group. No shard can have it, because there are at most 16,384 shards.
+/// The id of the meta group. No other group can have it, because there are at most 16,384 of them.
 pub const META_GROUP: GroupId = GroupId(u16::MAX);
 
 /// Displays a group as `shard 17` or `the meta group`.

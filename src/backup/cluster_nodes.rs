@@ -224,7 +224,7 @@ impl Nodes for ClusterNodes {
             nodes: self.clone(),
             node: parse_id(node)?,
             next: Some(FeedRequest::Snapshot {
-                shard,
+                group: shard,
                 at_least: from,
                 index: 0,
                 offset: 0,

@@ -16,7 +16,7 @@ use ringfort_cluster::entry::{Ownership, RegroupEntry};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{slot_of, SlotSet};
 use ringfort_cluster::{GroupId, GroupMap, SLOTS};
-use ringfort_node::changefeed::image::{summarize, ShardImage};
+use ringfort_node::changefeed::image::{summarize, GroupImage};
 use ringfort_node::changefeed::saved_config::SavedConfig;
 use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
 use ringfort_node::changefeed::split_record::SplitRecord;
@@ -72,7 +72,7 @@ pub struct PointInTime<'v> {
     checked: Mutex<BTreeMap<usize, LoadedPart>>,
 }
 
-type ShardImages = BTreeMap<GroupId, ShardImage>;
+type ShardImages = BTreeMap<GroupId, GroupImage>;
 
 /// Shards that are in memory.
 enum LoadedPart {
@@ -149,7 +149,7 @@ pub fn restore<'v>(
     let meta = meta.transpose()?;
     let shared = meta
         .as_ref()
-        .and_then(ShardImage::topology)
+        .and_then(GroupImage::topology)
         .filter(|it| it.sharing.is_some());
     let founding = shared.and_then(Topology::group_map).map_or_else(
         || GroupMap::new(catalog.head.shards),
@@ -157,7 +157,7 @@ pub fn restore<'v>(
     );
     let mut point_in_time = PointInTime {
         store,
-        hash_seed: meta.as_ref().and_then(ShardImage::hash_seed).unwrap_or(0),
+        hash_seed: meta.as_ref().and_then(GroupImage::hash_seed).unwrap_or(0),
         joins,
         shares_groups: shared.is_some(),
         splits,
@@ -217,7 +217,7 @@ fn ancestor_with_snapshot(splits: &BTreeMap<GroupId, SplitRecord>, mut shard: Gr
 
 /// Shows the keys of a shard that are not due, with deadlines by the wall clock.
 fn show_keys(
-    image: &ShardImage,
+    image: &GroupImage,
     visit: &mut impl FnMut(u16, &[u8], KeyMarks, ValueRef<'_>) -> io::Result<()>,
 ) -> Result<(), BackupError> {
     let databases = image.databases();
@@ -391,7 +391,7 @@ impl PointInTime<'_> {
             return Ok(topology);
         }
         let images = self.images(&[META_GROUP].into(), &mut Vec::new())?;
-        let topology = images.get(&META_GROUP).and_then(ShardImage::topology);
+        let topology = images.get(&META_GROUP).and_then(GroupImage::topology);
         Ok((self.topology).get_or_init(|| topology.cloned().unwrap_or_default()))
     }
 
@@ -574,7 +574,7 @@ mod tests {
     fn shards_that_have_changed_are_in_memory_together_and_others_alone() {
         let group = |group, bytes| {
             let meta = SnapshotMeta {
-                shard: ringfort_cluster::GroupNumber(group),
+                group: ringfort_cluster::GroupNumber(group),
                 index: Index(5),
                 term: Term(1),
                 membership: Membership::default(),

@@ -160,7 +160,7 @@ mod tests {
 
     fn add_backup(store: &dyn BackupStore, hour: u64, names: &[&str]) {
         let meta = SnapshotMeta {
-            shard: ringfort_cluster::GroupNumber(0),
+            group: ringfort_cluster::GroupNumber(0),
             index: Index(1),
             term: Term(1),
             membership: Membership::default(),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfort_cluster::GroupId;
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_durability::{RealDisk, SharedDisk, SnapshotReader};
-use ringfort_node::changefeed::image::ShardImage;
+use ringfort_node::changefeed::image::GroupImage;
 use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
 
 use super::format::GroupBackup;
@@ -112,10 +112,10 @@ pub(super) fn load(
     databases: u32,
     hash_seed: u64,
     buffer: &mut Vec<u8>,
-) -> Result<ShardImage, BackupError> {
+) -> Result<GroupImage, BackupError> {
     let meta = meta_of(store, backup)?;
     let records = pieces::join(store, &backup.pieces, backup.sum.as_deref(), buffer)?;
-    ShardImage::new(GroupId(backup.group), meta, records, databases, hash_seed)
+    GroupImage::new(GroupId(backup.group), meta, records, databases, hash_seed)
         .map_err(|error| unusable(store, backup, &error))
 }
 

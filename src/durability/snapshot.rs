@@ -1,4 +1,4 @@
-//! Snapshot files, each with the state of one shard at one index. A snapshot is written to a temporary file and renamed
+//! Snapshot files, each with the state of one group at one index. A snapshot is written to a temporary file and renamed
 //! atomically, and is fully verified before it is used. Its contents are opaque here.
 
 mod format;
@@ -26,7 +26,7 @@ pub use writer::{BackgroundSnapshot, SnapshotInfo, SnapshotWriter, CHUNKS_WAITIN
 /// A snapshot's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SnapshotMeta {
-    pub shard: GroupNumber,
+    pub group: GroupNumber,
     /// The last index whose effects are in it.
     pub index: Index,
     /// The term of that index.
@@ -102,23 +102,23 @@ impl SnapshotError {
 /// A snapshot file in the directory, whose contents have not been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    pub shard: GroupNumber,
+    pub group: GroupNumber,
     pub index: Index,
     pub path: PathBuf,
 }
 
-/// Durably removes all snapshots of a shard, except those still being written.
+/// Durably removes all snapshots of a group, except those still being written.
 ///
 /// # Errors
 /// A failing disk; some may remain.
 pub fn remove_snapshots(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupNumber,
+    group: GroupNumber,
 ) -> Result<(), SnapshotError> {
     let names = disk.list(dir);
     for name in names.map_err(|error| SnapshotError::io("list", dir, error))? {
-        if format::parse_name(&name).is_some_and(|(of, _)| of == shard) {
+        if format::parse_name(&name).is_some_and(|(of, _)| of == group) {
             let path = dir.join(name);
             disk.remove(&path)
                 .map_err(|error| SnapshotError::io("remove", &path, error))?;
@@ -128,7 +128,7 @@ pub fn remove_snapshots(
         .map_err(|error| SnapshotError::io("sync the directory of", dir, error))
 }
 
-/// The newest snapshot of every shard, in shard order. Removes the leftovers of a crash: partly written files, and
+/// The newest snapshot of every group, in group order. Removes the leftovers of a crash: partly written files, and
 /// snapshots that a newer one has replaced.
 ///
 /// # Errors
@@ -147,18 +147,18 @@ pub fn find_snapshots(disk: &SharedDisk, dir: &Path) -> Result<Vec<SnapshotFile>
     let mut files: Vec<SnapshotFile> = names
         .iter()
         .filter_map(|name| {
-            let (shard, index) = format::parse_name(name)?;
+            let (group, index) = format::parse_name(name)?;
             Some(SnapshotFile {
-                shard,
+                group,
                 index,
                 path: dir.join(name),
             })
         })
         .collect();
-    files.sort_by_key(|file| (file.shard, std::cmp::Reverse(file.index)));
+    files.sort_by_key(|file| (file.group, std::cmp::Reverse(file.index)));
     let mut newest: Vec<SnapshotFile> = Vec::new();
     for file in files {
-        if newest.last().is_some_and(|last| last.shard == file.shard) {
+        if newest.last().is_some_and(|last| last.group == file.group) {
             // The newer snapshot has its final name, so it is complete and durable.
             remove(&file.path)?;
         } else {

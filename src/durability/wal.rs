@@ -1,8 +1,8 @@
-//! The write-ahead log of one worker: one record per turn for all its shards, in preallocated and recycled segment
+//! The write-ahead log of one worker: one record per turn for all its groups, in preallocated and recycled segment
 //! files. Entries are opaque here, and the caller decides when to sync and when to snapshot.
 //!
 //! Each turn calls, in order: `reserve` (which detects a full disk before anything is proposed), `begin`, then
-//! `reserve_more`, `push` and `push_hard_state` for each shard, `write`, and in mode `always`, `sync`. A record is
+//! `reserve_more`, `push` and `push_hard_state` for each group, `write`, and in mode `always`, `sync`. A record is
 //! atomic: it is recovered completely or not at all.
 
 mod async_write;
@@ -151,7 +151,7 @@ pub struct Wal {
 
 impl Wal {
     /// Opens a new generation of the worker's log, after the recovered ones. `hard_states` are those of this worker's
-    /// shards. They are durable when this returns, so older generations are needed only for their entries.
+    /// groups. They are durable when this returns, so older generations are needed only for their entries.
     ///
     /// # Errors
     /// If there is no room for a segment, or the disk fails.
@@ -164,8 +164,8 @@ impl Wal {
         hard_states: &[(GroupNumber, HardState)],
     ) -> Result<Self, WalError> {
         let mut table = HardStates::default();
-        for (shard, state) in hard_states {
-            table.set(*shard, *state);
+        for (group, state) in hard_states {
+            table.set(*group, *state);
         }
         let generation = recovered.generation() + 1;
         let header = SegmentHeader {
@@ -250,7 +250,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Ensures that there is room for the record that is being built, with one more shard's output.
+    /// Ensures that there is room for the record that is being built, with one more group's output.
     ///
     /// # Errors
     /// `Full`: that output must not be pushed. The record still fits without it.
@@ -277,15 +277,15 @@ impl Wal {
         }
     }
 
-    /// Adds an entry. `commit` is the commit index that holds once it is written. Push a shard's consecutive entries
+    /// Adds an entry. `commit` is the commit index that holds once it is written. Push a group's consecutive entries
     /// together, so that they share a header.
-    pub fn push(&mut self, shard: GroupNumber, commit: Index, entry: &LogEntry) {
-        self.builder.push(shard, commit, entry);
+    pub fn push(&mut self, group: GroupNumber, commit: Index, entry: &LogEntry) {
+        self.builder.push(group, commit, entry);
     }
 
-    /// Adds a shard's term, vote and commit index.
-    pub fn push_hard_state(&mut self, shard: GroupNumber, state: HardState) {
-        self.builder.push_hard_state(shard, state);
+    /// Adds a group's term, vote and commit index.
+    pub fn push_hard_state(&mut self, group: GroupNumber, state: HardState) {
+        self.builder.push_hard_state(group, state);
     }
 
     /// Whether nothing was pushed since `begin` or the last `write`.
@@ -365,7 +365,7 @@ impl Wal {
         self.closed.len() as u64 + 1
     }
 
-    /// Frees the oldest segments as far as `covered` (the index of each shard's durable snapshot) allows, and returns
+    /// Frees the oldest segments as far as `covered` (the index of each group's durable snapshot) allows, and returns
     /// how many. Segments are always freed oldest first (see `OldSegments::release`), so all older generations must be
     /// gone.
     pub fn release(&mut self, covered: &dyn Fn(GroupNumber) -> Index) -> usize {
@@ -424,8 +424,8 @@ impl Wal {
             .remove_unneeded(segment_bytes, || self.room(), remove);
     }
 
-    /// The shards that pin the oldest segment, including those of older generations. Snapshot them to free it. Empty if
-    /// there is only the current segment. May include shards of other workers.
+    /// The groups that pin the oldest segment, including those of older generations. Snapshot them to free it. Empty if
+    /// there is only the current segment. May include groups of other workers.
     #[must_use]
     pub fn oldest_holders(&self, covered: &dyn Fn(GroupNumber) -> Index) -> Vec<GroupNumber> {
         if !self.old.is_empty() {
@@ -499,8 +499,8 @@ impl Wal {
     /// Writes all hard states as the first record of a segment, which makes those in older segments obsolete.
     fn write_checkpoint(&mut self) -> Result<(), WalError> {
         self.own_builder.begin();
-        for (shard, state) in self.hard_states.iter() {
-            self.own_builder.push_hard_state(shard, state);
+        for (group, state) in self.hard_states.iter() {
+            self.own_builder.push_hard_state(group, state);
         }
         self.append(RecordKind::Data, true)?;
         Ok(())
@@ -567,15 +567,15 @@ fn note_written(
     hard_states: &mut HardStates,
     current: &mut WalSegment,
 ) {
-    for shard in record.forgotten.drain(..) {
-        hard_states.forget(shard);
+    for group in record.forgotten.drain(..) {
+        hard_states.forget(group);
     }
-    for (shard, state) in record.hard_states.drain(..) {
-        hard_states.set(shard, state);
+    for (group, state) in record.hard_states.drain(..) {
+        hard_states.set(group, state);
     }
-    for (shard, index, commit) in record.runs.drain(..) {
-        current.holdings.note(shard, index);
-        hard_states.raise_commit(shard, commit);
+    for (group, index, commit) in record.runs.drain(..) {
+        current.holdings.note(group, index);
+        hard_states.raise_commit(group, commit);
     }
 }
 

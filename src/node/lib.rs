@@ -1,4 +1,4 @@
-//! A node's workers, shards and subsystems. Client sockets belong to the server crate.
+//! A node's workers, groups and subsystems. Client sockets belong to the server crate.
 //! docs/architecture.md lists the folders in the order of their dependencies.
 
 /// Whether the simulator has switched on the deliberate bug of this name, to show that it finds it
@@ -17,6 +17,7 @@ pub mod clients;
 mod context;
 pub mod dispatch;
 pub mod forward;
+pub mod group;
 pub mod handle;
 pub mod health;
 mod host;
@@ -34,7 +35,6 @@ pub mod reply;
 pub mod request;
 pub mod scripting;
 pub mod search;
-pub mod shard;
 mod shared;
 pub mod snapshot;
 pub mod state;
@@ -90,7 +90,7 @@ pub use ringfort_store::rdb::for_older_redis;
 use metrics::slowlog::Slow;
 use recovery::{Directory, NodeStorage};
 use reply::io::ReplyRouter;
-use request::reader::ShardLocations;
+use request::reader::GroupLocations;
 use snapshot::writer::WorkerSnapshots;
 
 /// The most outstanding commands per connection. Beyond this, the connection is not read.
@@ -115,7 +115,7 @@ impl LoadedNode {
     ) -> Result<Self, StartError> {
         let settings = shared.settings.clone();
         let startup = settings.startup().clone();
-        // Older nodes may come to lead the new shards.
+        // Older nodes may come to lead the new groups.
         let limits = worker::cycle::limits(&settings.live()).known_under(SEMANTICS_FIRST);
         let loaded = recovery::load(directory, &startup, known, limits)?;
         shared.set_node_id(loaded.node_id);
@@ -134,30 +134,31 @@ impl LoadedNode {
         let workers = startup.workers as u16;
         let maps = (known.group_map().zip(known.next_group_map()))
             .ok_or_else(|| StartError("the stored topology has no shards".into()))?;
-        for (shard, present) in loaded.shards.iter().zip(&loaded.snapshots) {
-            shared.snapshots.set_size(shard.id, *present);
+        for (group, present) in loaded.groups.iter().zip(&loaded.snapshots) {
+            shared.snapshots.set_size(group.id, *present);
         }
-        for shard in &loaded.shards {
-            shared.backups.add_shard(shard.file_id);
+        for group in &loaded.groups {
+            shared.backups.add_group(group.file_id);
             // Before any worker serves, because the other workers read this.
-            shared.leadership.set_alone(shard.id, shard.decides_alone());
+            shared.leadership.set_alone(group.id, group.decides_alone());
             shared
                 .leadership
-                .set_holds(shard.id, shard.standing.is_held);
-            shared.snapshots.set_covered(shard.id, shard.snapshot_index);
+                .set_holds(group.id, group.standing.is_held);
+            shared.snapshots.set_covered(group.id, group.snapshot_index);
         }
-        let mut by_worker: Vec<Vec<shard::Shard>> = (0..workers).map(|_| Vec::new()).collect();
-        let locations = ShardLocations::new(&maps.1, workers);
-        for shard in loaded.shards {
-            by_worker[usize::from(locations.of(shard.id).worker)].push(shard);
+        let mut by_worker: Vec<Vec<group::GroupReplica>> =
+            (0..workers).map(|_| Vec::new()).collect();
+        let locations = GroupLocations::new(&maps.1, workers);
+        for group in loaded.groups {
+            by_worker[usize::from(locations.of(group.id).worker)].push(group);
         }
         let mut parts = Vec::new();
-        for (number, mut shards) in by_worker.into_iter().enumerate() {
-            shards.shrink_to_fit();
+        for (number, mut groups) in by_worker.into_iter().enumerate() {
+            groups.shrink_to_fit();
             let number = number as u16;
             let wal = match &loaded.disk {
                 Some(disk) => {
-                    Some(disk.open_wal(number, &shards.iter().collect::<Vec<_>>(), &startup)?)
+                    Some(disk.open_wal(number, &groups.iter().collect::<Vec<_>>(), &startup)?)
                 }
                 None => None,
             };
@@ -174,7 +175,7 @@ impl LoadedNode {
                 number,
                 workers,
                 maps: maps.clone(),
-                shards,
+                groups,
                 io,
                 shared: shared.clone(),
                 live,

@@ -12,8 +12,8 @@ use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::psync::{RdbFile, ReplicationStream};
 use ringfort_node::changefeed::split_record::SplitRecord;
+use ringfort_node::group::propagation::{writes_in, PropagatedWrite};
 use ringfort_node::scripting::functions::codes_in;
-use ringfort_node::shard::propagation::{writes_in, PropagatedWrite};
 use ringfort_node::steady_clock;
 
 use super::copy::{make, without_keys, FullCopy};

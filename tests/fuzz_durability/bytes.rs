@@ -79,13 +79,13 @@ pub fn a_log(seed: u64) -> Files {
             let worker = random.below(2) as usize;
             let wal = &mut wals[worker];
             wal.begin();
-            for shard in [worker, worker + 2] {
+            for group in [worker, worker + 2] {
                 id += 1;
-                last[shard] += 1;
+                last[group] += 1;
                 let len = 8 + random.below(900) as usize;
                 let mut data = random.bytes(len);
                 data[..8].copy_from_slice(&u64::to_le_bytes(id));
-                let (index, term) = (Index(last[shard]), Term(life + 1));
+                let (index, term) = (Index(last[group]), Term(life + 1));
                 let (kind, data) = (EntryKind::Commands, Bytes::from(data));
                 let entry = LogEntry {
                     index,
@@ -93,7 +93,7 @@ pub fn a_log(seed: u64) -> Files {
                     kind,
                     data,
                 };
-                wal.push(GroupNumber(shard as u16), Index(last[shard] - 1), &entry);
+                wal.push(GroupNumber(group as u16), Index(last[group] - 1), &entry);
             }
             if random.one_in(10) {
                 let (vote, commit) = (ReplicaId(1), Index(0));
@@ -110,7 +110,7 @@ pub fn a_log(seed: u64) -> Files {
             }
             if life == 1 && turn == 40 {
                 // So that later segments have old records behind their own.
-                let covered = |shard: GroupNumber| Index(last[usize::from(shard.0)]);
+                let covered = |group: GroupNumber| Index(last[usize::from(group.0)]);
                 wal.old_segments().release(&covered);
                 wal.release(&covered);
             }
@@ -240,7 +240,7 @@ proptest! {
     ) {
         let disk: SharedDisk = Arc::new(SimDisk::new(1));
         let meta = SnapshotMeta {
-            shard: GroupNumber(3),
+            group: GroupNumber(3),
             index: Index(77),
             term: Term(2),
             membership: Membership::of_voters([ReplicaId(1)]),

@@ -18,9 +18,9 @@ use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry, NodeId, ReplicaI
 use crate::model::{read, replay, Chain, Read, RecordContent};
 use crate::random::FuzzRandom;
 
-/// What the shard's replica would have in memory.
+/// What the group's replica would have in memory.
 #[derive(Clone, Copy, Default)]
-struct Shard {
+struct GroupReplica {
     last: u64,
     commit: u64,
     term: u64,
@@ -33,7 +33,7 @@ struct Run {
     disk: SimDisk,
     shared: SharedDisk,
     dir: PathBuf,
-    shards: Vec<Shard>,
+    groups: Vec<GroupReplica>,
     /// Chains of all lives in replay order.
     history: Vec<Chain>,
     /// Where the present life's chains begin.
@@ -51,12 +51,12 @@ struct Stopped;
 pub fn run(seed: u64) {
     let mut random = FuzzRandom(seed);
     let disk = SimDisk::new(random.next());
-    let shards = 1 + random.below(6) as usize;
+    let groups = 1 + random.below(6) as usize;
     let mut run = Run {
         shared: Arc::new(disk.clone()),
         disk,
         dir: Path::new("/data").to_owned(),
-        shards: vec![Shard::default(); shards],
+        groups: vec![GroupReplica::default(); groups],
         history: Vec::new(),
         present: 0,
         boot: 0,
@@ -135,8 +135,8 @@ impl Run {
                 .recovered
                 .hard_states()
                 .iter()
-                .filter(|(shard, _)| u64::from(shard.0) % threads == u64::from(worker))
-                .map(|(shard, state)| (*shard, *state))
+                .filter(|(group, _)| u64::from(group.0) % threads == u64::from(worker))
+                .map(|(group, state)| (*group, *state))
                 .collect();
             wals.push(self.io(Wal::open(
                 self.shared.clone(),
@@ -182,8 +182,8 @@ impl Run {
                 .position(|attempt| attempt.content.id() == next);
             let start = start.unwrap_or(required);
             for gone in &chain.attempts[..start] {
-                for (shard, _, entry) in &gone.content.entries {
-                    let covered = self.shards[usize::from(shard.0)].covered;
+                for (group, _, entry) in &gone.content.entries {
+                    let covered = self.groups[usize::from(group.0)].covered;
                     assert!(
                         entry.index.0 <= covered,
                         "an entry that no snapshot covers is gone"
@@ -231,44 +231,44 @@ impl Run {
                 (attempt.written, attempt.synced) = (true, true);
             }
         }
-        self.compare_shards(found);
+        self.compare_groups(found);
         self.present = self.history.len();
         self.power_cut = false;
     }
 
     /// Logs, votes and commit indexes must be what all records together make of them, whatever segments are gone.
-    fn compare_shards(&mut self, found: &Read) {
-        let shards = self.shards.len() as u16;
+    fn compare_groups(&mut self, found: &Read) {
+        let groups = self.groups.len() as u16;
         let all = || {
             self.history
                 .iter()
                 .flat_map(|chain| &chain.attempts)
                 .map(|a| &a.content)
         };
-        let expected = replay(shards, all());
-        let actual = replay(shards, found.records.iter());
+        let expected = replay(groups, all());
+        let actual = replay(groups, found.records.iter());
         let mut states: BTreeMap<GroupNumber, HardState> = BTreeMap::new();
-        let mut commits = vec![0; self.shards.len()];
+        let mut commits = vec![0; self.groups.len()];
         for content in all() {
-            for (shard, state) in &content.hard_states {
-                states.insert(*shard, *state);
+            for (group, state) in &content.hard_states {
+                states.insert(*group, *state);
             }
             let named = content
                 .entries
                 .iter()
-                .map(|(shard, commit, _)| (shard, commit.0));
-            for (shard, commit) in
+                .map(|(group, commit, _)| (group, commit.0));
+            for (group, commit) in
                 named.chain(content.hard_states.iter().map(|(s, h)| (s, h.commit.0)))
             {
-                let known = &mut commits[usize::from(shard.0)];
+                let known = &mut commits[usize::from(group.0)];
                 *known = commit.max(*known);
             }
         }
-        for (at, shard) in self.shards.iter_mut().enumerate() {
+        for (at, group) in self.groups.iter_mut().enumerate() {
             let id = GroupNumber(at as u16);
             assert_eq!(
-                actual[at].above(shard.covered),
-                expected[at].above(shard.covered),
+                actual[at].above(group.covered),
+                expected[at].above(group.covered),
                 "shard {at}"
             );
             let state = found
@@ -283,18 +283,18 @@ impl Run {
                 (known.term, known.vote),
                 "shard {at} forgot its vote"
             );
-            shard.last = actual[at].last().max(shard.covered);
+            group.last = actual[at].last().max(group.covered);
             assert!(
-                state.commit.0 <= shard.last,
+                state.commit.0 <= group.last,
                 "shard {at} knows a commit beyond its log"
             );
-            shard.commit = state.commit.0.max(shard.covered);
+            group.commit = state.commit.0.max(group.covered);
             let last_term = actual[at]
                 .entries
                 .values()
                 .next_back()
                 .map_or(0, |entry| entry.term.0);
-            shard.term = shard.term.max(last_term).max(state.term.0);
+            group.term = group.term.max(last_term).max(state.term.0);
         }
     }
 
@@ -328,9 +328,9 @@ impl Run {
         Ok(())
     }
 
-    /// One turn of a worker: entries for some of its shards, one record.
+    /// One turn of a worker: entries for some of its groups, one record.
     fn turn(&mut self, wals: &mut [Wal], worker: usize) -> Result<(), Stopped> {
-        let before = self.shards.clone();
+        let before = self.groups.clone();
         let content = self.content(wals.len(), worker);
         let wal = &mut wals[worker];
         let Some(content) = content else {
@@ -350,17 +350,17 @@ impl Run {
             };
             let bytes = record_bytes(items, content.entries.len(), payload);
             if let Err(error) = wal.reserve(bytes, purpose) {
-                self.shards = before;
+                self.groups = before;
                 return self.failed(&error);
             }
         }
         wal.begin();
         let mut states = content.hard_states.iter();
-        for (shard, commit, entry) in &content.entries {
-            wal.push(*shard, *commit, entry);
+        for (group, commit, entry) in &content.entries {
+            wal.push(*group, *commit, entry);
         }
-        for (shard, state) in states.by_ref() {
-            wal.push_hard_state(*shard, *state);
+        for (group, state) in states.by_ref() {
+            wal.push_hard_state(*group, *state);
         }
         let chain = self.present + worker;
         self.history[chain].attempt(content);
@@ -372,7 +372,7 @@ impl Run {
                     if error.is_full() {
                         self.history[chain].drop_failed();
                     }
-                    self.shards = before;
+                    self.groups = before;
                     return self.failed(&error);
                 }
             }
@@ -391,25 +391,25 @@ impl Run {
         let mut content = RecordContent::default();
         self.ids += 1;
         let random = &mut self.random;
-        for (at, shard) in self.shards.iter_mut().enumerate() {
+        for (at, group) in self.groups.iter_mut().enumerate() {
             if at % workers != worker || random.one_in(3) {
                 continue;
             }
             let id = GroupNumber(at as u16);
             if random.one_in(8) {
                 // A new leader may replace what is not committed.
-                shard.term += 1;
-                if shard.last > shard.commit && random.one_in(2) {
-                    shard.last = shard.commit + random.below(shard.last - shard.commit);
+                group.term += 1;
+                if group.last > group.commit && random.one_in(2) {
+                    group.last = group.commit + random.below(group.last - group.commit);
                 }
                 let vote = ReplicaId(1 + random.below(3));
-                let (term, commit) = (Term(shard.term), Index(shard.commit));
+                let (term, commit) = (Term(group.term), Index(group.commit));
                 content
                     .hard_states
                     .push((id, HardState { term, vote, commit }));
             }
             for _ in 0..1 + random.below(3) {
-                shard.last += 1;
+                group.last += 1;
                 let len = if random.one_in(40) {
                     30_000
                 } else {
@@ -418,16 +418,16 @@ impl Run {
                 let mut data = random.bytes(len);
                 data[..8].copy_from_slice(&self.ids.to_le_bytes());
                 let kind = EntryKind::Commands;
-                let (index, term) = (Index(shard.last), Term(shard.term));
+                let (index, term) = (Index(group.last), Term(group.term));
                 let entry = LogEntry {
                     index,
                     term,
                     kind,
                     data: Bytes::from(data),
                 };
-                content.entries.push((id, Index(shard.commit), entry));
+                content.entries.push((id, Index(group.commit), entry));
             }
-            shard.commit += random.below(shard.last - shard.commit + 1);
+            group.commit += random.below(group.last - group.commit + 1);
         }
         (!content.entries.is_empty()).then_some(content)
     }
@@ -455,21 +455,21 @@ impl Run {
     }
 
     fn snapshot(&mut self, wals: &mut [Wal]) {
-        let shard = self.random.below(self.shards.len() as u64) as usize;
+        let group = self.random.below(self.groups.len() as u64) as usize;
         let all = self.random.one_in(4);
-        for (at, state) in self.shards.iter_mut().enumerate() {
-            if at == shard || all {
+        for (at, state) in self.groups.iter_mut().enumerate() {
+            if at == group || all {
                 state.covered = state.covered.max(state.commit);
             }
         }
-        let covered = self.shards.clone();
-        let covered = |shard: GroupNumber| Index(covered[usize::from(shard.0)].covered);
+        let covered = self.groups.clone();
+        let covered = |group: GroupNumber| Index(covered[usize::from(group.0)].covered);
         for wal in wals {
             let bytes = wal.bytes();
             let holders = wal.oldest_holders(&covered);
             assert!(holders
                 .iter()
-                .all(|holder| usize::from(holder.0) < self.shards.len()));
+                .all(|holder| usize::from(holder.0) < self.groups.len()));
             wal.old_segments().release(&covered);
             let freed = wal.release(&covered);
             assert!(freed == 0 || wal.bytes() < bytes);
@@ -503,7 +503,7 @@ impl Run {
                 DurabilityMode::Everysec
             },
             threads: 1,
-            shards: self.shards.len() as u32,
+            shards: self.groups.len() as u32,
             databases: 16,
             hash_seed: 0,
             node_id: NodeId(1),

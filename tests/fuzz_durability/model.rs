@@ -83,13 +83,13 @@ pub fn read(
         let mut content = RecordContent::default();
         for item in view.items.iter() {
             match item {
-                RecordItem::HardState { shard, state } => content.hard_states.push((shard, state)),
-                RecordItem::Forget(shard) => panic!("nobody forgot shard {shard}"),
+                RecordItem::HardState { group, state } => content.hard_states.push((group, state)),
+                RecordItem::Forget(group) => panic!("nobody forgot shard {group}"),
                 RecordItem::Entries(run) => content.entries.extend(run.entries().map(|entry| {
                     let data = Bytes::copy_from_slice(entry.data);
                     let (index, kind) = (entry.index, entry.kind);
                     (
-                        run.shard,
+                        run.group,
                         run.commit,
                         LogEntry {
                             index,
@@ -107,13 +107,13 @@ pub fn read(
     Ok(Read { recovered, records })
 }
 
-/// The log of one shard by index, as replaying the records makes it.
+/// The log of one group by index, as replaying the records makes it.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub struct ShardLog {
+pub struct GroupLog {
     pub entries: BTreeMap<u64, LogEntry>,
 }
 
-impl ShardLog {
+impl GroupLog {
     /// An index that comes again replaces the entry and cuts off those after it, whether the snapshot covers it or not.
     pub fn put(&mut self, entry: &LogEntry) {
         self.entries.split_off(&entry.index.0);
@@ -132,12 +132,12 @@ impl ShardLog {
     }
 }
 
-/// All shards' logs.
-pub fn replay<'a>(shards: u16, records: impl Iterator<Item = &'a RecordContent>) -> Vec<ShardLog> {
-    let mut logs = vec![ShardLog::default(); usize::from(shards)];
+/// All groups' logs.
+pub fn replay<'a>(groups: u16, records: impl Iterator<Item = &'a RecordContent>) -> Vec<GroupLog> {
+    let mut logs = vec![GroupLog::default(); usize::from(groups)];
     for record in records {
-        for (shard, _, entry) in &record.entries {
-            logs[usize::from(shard.0)].put(entry);
+        for (group, _, entry) in &record.entries {
+            logs[usize::from(group.0)].put(entry);
         }
     }
     logs

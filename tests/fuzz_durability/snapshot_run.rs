@@ -1,4 +1,4 @@
-//! One shard's snapshots through several lives: stopped at any call, on full and failing disks, with power cuts.
+//! One group's snapshots through several lives: stopped at any call, on full and failing disks, with power cuts.
 
 use std::io::{ErrorKind, Read};
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::random::FuzzRandom;
 
 fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        shard: GroupNumber(2),
+        group: GroupNumber(2),
         index: Index(index),
         term: Term(index / 3),
         membership: Membership {

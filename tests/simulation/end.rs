@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfort::node::shard::Shard;
+use ringfort::node::group::GroupReplica;
 use ringfort::store::Timestamp;
 use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
@@ -36,9 +36,9 @@ impl Simulation {
         }
         for (queue, key) in self.clients.awaited_queues() {
             // A push to a list that has elements could hide a lost wake-up.
-            let has_key = |shard: &Shard| {
-                let keyspace = shard.databases.keyspace(0);
-                shard.leads() && keyspace.contains(key.as_bytes(), Timestamp(0))
+            let has_key = |group: &GroupReplica| {
+                let keyspace = group.databases.keyspace(0);
+                group.leads() && keyspace.contains(key.as_bytes(), Timestamp(0))
             };
             if !self.map_replicas(has_key).contains(&true) {
                 self.clients.push_once(queue, &mut self.context);
@@ -55,9 +55,9 @@ impl Simulation {
             Some(problem) => self.context.check(Err(format!("no progress: {problem}"))),
             None => {
                 let probe = self.context.probe;
-                self.map_replicas(|shard| {
-                    if shard.applied().0 > Index::ZERO {
-                        probe.state().oracle.check_complete(shard);
+                self.map_replicas(|group| {
+                    if group.applied().0 > Index::ZERO {
+                        probe.state().oracle.check_complete(group);
                     }
                 });
                 let violation = probe.state().oracle.violation.take();
@@ -141,9 +141,9 @@ impl Simulation {
     /// Compares the leaders' data with that of the swarm's reference.
     fn compare_final_data(&mut self) {
         let compared = self.clients.swarm.reference.compare(|key| {
-            let found = self.map_replicas(|shard| {
-                let keyspace = shard.leads().then(|| shard.databases.keyspace(0))?;
-                contents(keyspace, key, shard.applied_clock())
+            let found = self.map_replicas(|group| {
+                let keyspace = group.leads().then(|| group.databases.keyspace(0))?;
+                contents(keyspace, key, group.applied_clock())
             });
             found.into_iter().flatten().collect()
         });
@@ -151,7 +151,7 @@ impl Simulation {
         self.context.check(counted);
     }
 
-    pub fn map_replicas<T>(&self, read: impl Fn(&Shard) -> T) -> Vec<T> {
+    pub fn map_replicas<T>(&self, read: impl Fn(&GroupReplica) -> T) -> Vec<T> {
         let processes = self.processes();
         processes.flat_map(|it| it.map_replicas(&read)).collect()
     }
@@ -216,11 +216,11 @@ impl Simulation {
         topology.is_some_and(|all| all.places().any(|it| self.is_too_large(it.0)))
     }
 
-    /// A shard's cache can outgrow the smallest quota while that machine is away. It then stays
+    /// A group's cache can outgrow the smallest quota while that machine is away. It then stays
     /// under-replicated, and the controller must report that.
     fn is_too_large(&self, group: GroupId) -> bool {
         let sizes = self.map_replicas(|it| {
-            (it.replica.shard() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
+            (it.replica.group() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
         });
         sizes.into_iter().flatten().max() > Some(cache_quota_bytes(0) / 2)
             && self.processes().any(|it| it.reports_lack_of_room())
@@ -232,8 +232,8 @@ impl Simulation {
         group: GroupId,
         placement: Option<&GroupPlacement>,
     ) -> Option<String> {
-        let replicas = self.map_replicas(|shard| {
-            (shard.replica.shard() == group).then(|| (shard.replica.id(), shard.applied().0))
+        let replicas = self.map_replicas(|local| {
+            (local.replica.group() == group).then(|| (local.replica.id(), local.applied().0))
         });
         let replicas: Vec<(ReplicaId, Index)> = replicas.into_iter().flatten().collect();
         let replicas_wanted = self.context.plan.replicas;
@@ -243,12 +243,12 @@ impl Simulation {
         } else {
             (replicas_wanted - 1) | 1
         };
-        let leaders = self.map_replicas(|shard| {
-            let leads = shard.replica.shard() == group && shard.leads();
+        let leaders = self.map_replicas(|local| {
+            let leads = local.replica.group() == group && local.leads();
             leads.then(|| {
                 (
-                    shard.replica.term(),
-                    unsettled_at(shard, placement, &replicas, voters),
+                    local.replica.term(),
+                    unsettled_at(local, placement, &replicas, voters),
                 )
             })
         });
@@ -262,7 +262,7 @@ impl Simulation {
 
 /// `replicas`: all that run, with their applied indexes.
 fn unsettled_at(
-    leader: &Shard,
+    leader: &GroupReplica,
     placement: Option<&GroupPlacement>,
     replicas: &[(ReplicaId, Index)],
     voters: usize,

@@ -282,12 +282,12 @@ impl Simulation {
         let (node, rng) = (&self.nodes[machine], &mut self.context.rng);
         let mut has_ordered = false;
         let order_all = |worker: &mut ringfort::node::Worker| {
-            for shard in worker.cx.shards.iter().filter(|it| it.leads()) {
+            for shard in worker.cx.groups.iter().filter(|it| it.leads()) {
                 let (replica, voters) = (&shard.replica, &shard.membership.voters);
                 let to = voters[rng.index(voters.len())];
                 let order = Order {
                     to: node.id(),
-                    shard: replica.shard(),
+                    shard: replica.group(),
                     term: replica.term(),
                     based_on: replica.epoch(),
                     task: Task::TransferLeader(to),

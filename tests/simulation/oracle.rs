@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
-use ringfort::node::shard::Shard;
+use ringfort::node::group::GroupReplica;
 use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
 use ringfort::store::{KeyState, Timestamp};
@@ -18,7 +18,7 @@ struct Applied {
     term: Term,
     entry_hash: u64,
     digest: u64,
-    /// Every record of the shard, if [`Oracle::keeps_keys`].
+    /// Every record of the group, if [`Oracle::keeps_keys`].
     records: Vec<String>,
 }
 
@@ -29,9 +29,9 @@ pub struct Oracle {
     applied: BTreeMap<(GroupId, Index), Applied>,
     /// Digests of states that were recovered before any replica had applied that far.
     restored: BTreeMap<(GroupId, Index), u64>,
-    /// The highest applied index of each shard.
+    /// The highest applied index of each group.
     committed: BTreeMap<GroupId, Index>,
-    /// The index and the timestamp of each shard's newest entry with commands.
+    /// The index and the timestamp of each group's newest entry with commands.
     stamps: BTreeMap<GroupId, (Index, u64)>,
     /// The keys of `clients/once.rs`.
     pub written_once: Vec<String>,
@@ -39,7 +39,7 @@ pub struct Oracle {
     versions: BTreeMap<(usize, Vec<u8>), KeyState>,
     /// Keep what is needed to say in which key replicas differ.
     pub keeps_keys: bool,
-    /// The logs are not checked. A shard that restarts empty, for example, uses its terms and indexes again.
+    /// The logs are not checked. A group that restarts empty, for example, uses its terms and indexes again.
     pub is_suspended: bool,
     /// Voters without a disk restart the meta group if it loses its quorum, and its log begins again.
     pub may_restart_meta: bool,
@@ -57,30 +57,30 @@ pub fn hash(bytes: &[u8]) -> u64 {
 }
 
 impl Oracle {
-    pub fn elected(&mut self, shard: GroupId, term: Term, replica: ReplicaId) {
+    pub fn elected(&mut self, group: GroupId, term: Term, replica: ReplicaId) {
         self.elections += 1;
-        let known = *self.leaders.entry((shard, term)).or_insert(replica);
+        let known = *self.leaders.entry((group, term)).or_insert(replica);
         if known != replica {
             self.fail(format!(
-                "shard {shard} has two leaders in term {term}: replicas {known} and {replica}"
+                "shard {group} has two leaders in term {term}: replicas {known} and {replica}"
             ));
         }
     }
 
     /// A voter that has nothing left to write has persisted its term.
-    pub fn note_term(&mut self, shard: &Shard) {
-        let replica = &shard.replica;
-        let is_voter = shard.standing.is_held && shard.membership.voters.contains(&replica.id());
-        if is_voter && is_persisted(shard) {
+    pub fn note_term(&mut self, group: &GroupReplica) {
+        let replica = &group.replica;
+        let is_voter = group.standing.is_held && group.membership.voters.contains(&replica.id());
+        if is_voter && is_persisted(group) {
             self.persisted_terms
-                .insert((shard.id, replica.id()), replica.term());
+                .insert((group.id, replica.id()), replica.term());
         }
     }
 
     /// A voter that has forgotten its term could vote twice in it.
-    pub fn restarted(&mut self, shard: &Shard) {
-        self.restored(shard);
-        let (id, replica, term) = (shard.id, shard.replica.id(), shard.replica.term());
+    pub fn restarted(&mut self, group: &GroupReplica) {
+        self.restored(group);
+        let (id, replica, term) = (group.id, group.replica.id(), group.replica.term());
         let persisted = self.persisted_terms.get(&(id, replica));
         if let Some(persisted) = persisted.filter(|it| **it > term) {
             self.fail(format!(
@@ -90,31 +90,31 @@ impl Oracle {
     }
 
     /// Invariant 6: a replica that holds a leader's lease in `term` has no successor.
-    pub fn holds_lease(&mut self, shard: GroupId, term: Term) {
+    pub fn holds_lease(&mut self, group: GroupId, term: Term) {
         let mut later = self
             .leaders
-            .range((shard, Term(term.0 + 1))..=(shard, Term(u64::MAX)));
+            .range((group, Term(term.0 + 1))..=(group, Term(u64::MAX)));
         if let Some((&(_, next), _)) = later.next() {
             self.fail(format!(
-                "shard {shard} has a lease of term {term} and a leader of term {next}"
+                "shard {group} has a lease of term {term} and a leader of term {next}"
             ));
         }
     }
 
-    /// A replica has applied an entry; `shard` is its state afterwards.
-    pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
-        self.check_applied_once(shard);
-        if !self.checks_log_of(shard) {
-            self.entries += u64::from(shard.leads());
+    /// A replica has applied an entry; `group` is its state afterwards.
+    pub fn applied(&mut self, group: &GroupReplica, entry: &LogEntry) {
+        self.check_applied_once(group);
+        if !self.checks_log_of(group) {
+            self.entries += u64::from(group.leads());
             return;
         }
-        let key = (shard.id, entry.index);
+        let key = (group.id, entry.index);
         let applied = Applied {
             term: entry.term,
             entry_hash: hash(&entry.data),
-            digest: digest(shard),
+            digest: digest(group),
             records: if self.keeps_keys {
-                records(shard)
+                records(group)
             } else {
                 Vec::new()
             },
@@ -125,11 +125,11 @@ impl Oracle {
             .get(&key)
             .is_some_and(|it| *it != applied.digest)
         {
-            return self.fail(restored_differently(shard));
+            return self.fail(restored_differently(group));
         }
         if let Some(known) = self.applied.get(&key) {
             if let Some(difference) = known.difference(&applied) {
-                let (id, replica, index) = (shard.id, shard.replica.id(), entry.index);
+                let (id, replica, index) = (group.id, group.replica.id(), entry.index);
                 self.fail(format!(
                     "shard {id}, index {index}: replica {replica} {difference}"
                 ));
@@ -138,45 +138,45 @@ impl Oracle {
         }
         self.entries += 1;
         self.applied.insert(key, applied);
-        let committed = self.committed.entry(shard.id).or_default();
+        let committed = self.committed.entry(group.id).or_default();
         *committed = entry.index.max(*committed);
         if entry.kind == EntryKind::Commands {
-            self.check_stamp(shard.id, entry);
+            self.check_stamp(group.id, entry);
         }
     }
 
     /// A replica has got its state from a snapshot or from its log.
-    pub fn restored(&mut self, shard: &Shard) {
-        let key = (shard.id, shard.applied().0);
+    pub fn restored(&mut self, group: &GroupReplica) {
+        let key = (group.id, group.applied().0);
         // Before its first entry a replica has nothing, or its group's initial state.
-        if key.1 == Index::ZERO || !self.checks_log_of(shard) {
+        if key.1 == Index::ZERO || !self.checks_log_of(group) {
             return;
         }
-        let digest = digest(shard);
+        let digest = digest(group);
         let known = match self.applied.get(&key) {
             Some(applied) => applied.digest,
             None => *self.restored.entry(key).or_insert(digest),
         };
         if known != digest {
-            self.fail(restored_differently(shard));
+            self.fail(restored_differently(group));
         }
     }
 
     /// At the end every replica has all that any replica has ever applied.
-    pub fn check_complete(&mut self, shard: &Shard) {
-        let (id, applied) = (shard.id, shard.applied().0);
+    pub fn check_complete(&mut self, group: &GroupReplica) {
+        let (id, applied) = (group.id, group.applied().0);
         let committed = self.committed.get(&id).copied().unwrap_or_default();
-        if applied < committed && self.checks_log_of(shard) {
+        if applied < committed && self.checks_log_of(group) {
             self.fail(format!(
                 "shard {id}: entry {committed} was committed, but the log ends at {applied}"
             ));
         }
-        self.restored(shard);
+        self.restored(group);
     }
 
     /// A write that is repeated gives its key another version. This also holds across a reset.
-    fn check_applied_once(&mut self, shard: &Shard) {
-        let keyspace = shard.databases.keyspace(0);
+    fn check_applied_once(&mut self, group: &GroupReplica) {
+        let keyspace = group.databases.keyspace(0);
         for (number, key) in self.written_once.iter().enumerate() {
             let Ok(Some(value)) = keyspace.peek_str(key.as_bytes(), Timestamp(0)) else {
                 continue;
@@ -191,21 +191,21 @@ impl Oracle {
         }
     }
 
-    fn checks_log_of(&self, shard: &Shard) -> bool {
-        !(self.is_suspended || self.may_restart_meta && shard.id == META_GROUP)
+    fn checks_log_of(&self, group: &GroupReplica) -> bool {
+        !(self.is_suspended || self.may_restart_meta && group.id == META_GROUP)
     }
 
-    fn check_stamp(&mut self, shard: GroupId, entry: &LogEntry) {
+    fn check_stamp(&mut self, group: GroupId, entry: &LogEntry) {
         let batch = Batch::decode(&entry.data).expect("it was applied");
         let (index, stamp) = (entry.index, batch.stamp().clock_ms);
-        let (last_index, last) = self.stamps.get(&shard).copied().unwrap_or_default();
+        let (last_index, last) = self.stamps.get(&group).copied().unwrap_or_default();
         if index <= last_index {
             return;
         }
-        self.stamps.insert(shard, (index, stamp));
+        self.stamps.insert(group, (index, stamp));
         if stamp < last {
             self.fail(format!(
-                "invariant 2: shard {shard} stamps entry {index} with {stamp} after {last}"
+                "invariant 2: shard {group} stamps entry {index} with {stamp} after {last}"
             ));
         }
     }
@@ -233,23 +233,23 @@ impl Applied {
     }
 }
 
-fn restored_differently(shard: &Shard) -> String {
-    let (id, index) = (shard.id, shard.applied().0);
+fn restored_differently(group: &GroupReplica) -> String {
+    let (id, index) = (group.id, group.applied().0);
     format!("shard {id} was restored at index {index} with other data than its peers had there")
 }
 
-fn digest(shard: &Shard) -> u64 {
-    match &shard.meta {
+fn digest(group: &GroupReplica) -> u64 {
+    match &group.meta {
         Some(topology) => hash(&topology.encode().expect("a topology")),
         // The replicas of a join's source give up their keys at different entries.
-        None if shard.slots().is_empty() => 0,
-        None => shard.databases.digest().sum as u64,
+        None if group.slots().is_empty() => 0,
+        None => group.databases.digest().sum as u64,
     }
 }
 
-fn records(shard: &Shard) -> Vec<String> {
+fn records(group: &GroupReplica) -> Vec<String> {
     let mut records = Vec::new();
-    for keyspace in shard.databases.iter() {
+    for keyspace in group.databases.iter() {
         keyspace.for_each_marked(Timestamp(0), |key, value, marks| {
             let mut bytes = Vec::new();
             put_record(0, key, marks, value, &mut bytes);

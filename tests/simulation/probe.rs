@@ -6,9 +6,9 @@ use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use ringfort::node::group::GroupReplica;
 use ringfort::node::os::reached;
 use ringfort::node::os::simulated::PLANTED_BUG;
-use ringfort::node::shard::Shard;
 use ringfort::node::testing::{Observer, OBSERVER};
 use ringfort::node::{monotonic_clock, raft, Shared, Worker};
 use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused};
@@ -94,30 +94,30 @@ impl Observer for Probe {
     fn started(&self, worker: &mut Worker) {
         kernel::with(|it| it.mark_worker());
         let state = &mut *self.state();
-        let held = worker.cx.shards.iter().filter(|it| it.standing.is_held);
-        held.for_each(|shard| state.oracle.restarted(shard));
+        let held = worker.cx.groups.iter().filter(|it| it.standing.is_held);
+        held.for_each(|group| state.oracle.restarted(group));
         state.notes.push(Note::Loaded(worker.shared.clone()));
     }
 
     fn before_turn(&self, worker: &mut Worker) {
         reached("turns", 1);
         plant_flaw(self.bug, &mut worker.raft.supports);
-        for shard in &mut worker.cx.shards {
-            forget_read_leases(self.bug, &mut shard.replica);
-            self.state().oracle.note_term(shard);
+        for group in &mut worker.cx.groups {
+            forget_read_leases(self.bug, &mut group.replica);
+            self.state().oracle.note_term(group);
         }
     }
 
-    fn applied(&self, shard: &Shard, entry: &LogEntry) {
+    fn applied(&self, group: &GroupReplica, entry: &LogEntry) {
         let state = &mut *self.state();
-        state.oracle.applied(shard, entry);
+        state.oracle.applied(group, entry);
         let is_join = RegroupEntry::of(&entry.data).is_some_and(|it| it.source().is_some());
         state.joins_applied += u64::from(is_join);
     }
 
-    fn installed(&self, shard: &Shard) {
+    fn installed(&self, group: &GroupReplica) {
         reached("snapshots received", 1);
-        self.state().oracle.restored(shard);
+        self.state().oracle.restored(group);
     }
 
     fn intercepts(&self, worker: u16, from: NodeId, bytes: &Bytes) -> bool {

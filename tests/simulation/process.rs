@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort::daemon::{self, StopSignals};
+use ringfort::node::group::GroupReplica;
 use ringfort::node::metrics::report::ServingState;
 use ringfort::node::os::simulated::Machine;
 use ringfort::node::peer::PeerWorker;
 use ringfort::node::raft::meta;
-use ringfort::node::shard::Shard;
 use ringfort::node::{monotonic_clock, testing, Shared, Worker};
 use ringfort::settings::Builder;
 use ringfort_cluster::sim::Clock;
@@ -123,10 +123,10 @@ impl Process {
     }
 
     /// Reads every replica that takes part in its group.
-    pub fn map_replicas<T>(&self, mut read: impl FnMut(&Shard) -> T) -> Vec<T> {
+    pub fn map_replicas<T>(&self, mut read: impl FnMut(&GroupReplica) -> T) -> Vec<T> {
         let mut all = Vec::new();
         self.map_workers(|worker| {
-            let held = worker.cx.shards.iter().filter(|it| it.standing.is_held);
+            let held = worker.cx.groups.iter().filter(|it| it.standing.is_held);
             all.extend(held.map(&mut read));
         });
         all
@@ -153,18 +153,18 @@ impl Process {
                 meta_leader = meta::leader_term(cx).map(|_| cx.number);
             }
             let seen = seen.entry(cx.number).or_default();
-            seen.resize(cx.shards.len(), ReplicaState::default());
-            for (shard, seen) in cx.shards.iter().zip(seen) {
-                let origin = cx.reader.next_map.parent(shard.id);
+            seen.resize(cx.groups.len(), ReplicaState::default());
+            for (group, seen) in cx.groups.iter().zip(seen) {
+                let origin = cx.reader.next_map.parent(group.id);
                 if origin
-                    .is_some_and(|parent| context.losses.split(parent, shard.id, &shard.membership))
+                    .is_some_and(|parent| context.losses.split(parent, group.id, &group.membership))
                 {
                     context.count("shards split", 1);
                 }
-                if shard.recovered_from().is_some() {
+                if group.recovered_from().is_some() {
                     crash_during_split(self.machine, context);
                 }
-                seen.update(shard, self.machine, context);
+                seen.update(group, self.machine, context);
             }
         });
         (self.seen, self.meta_leader) = (seen, meta_leader);
@@ -174,14 +174,14 @@ impl Process {
     pub fn check_leases(&self, context: &mut Context) {
         self.map_workers(|Worker { cx, .. }| {
             let now = monotonic_clock();
-            for (place, shard) in cx.shards.iter().enumerate() {
-                let (replica, is_holder) = (&shard.replica, shard.holds_read_lease(now));
+            for (place, group) in cx.groups.iter().enumerate() {
+                let (replica, is_holder) = (&group.replica, group.holds_read_lease(now));
                 context.count("ticks with a read lease", is_holder.into());
                 if replica.lease_end() > Some(now) {
-                    (context.probe.state().oracle).holds_lease(replica.shard(), replica.term());
+                    (context.probe.state().oracle).holds_lease(replica.group(), replica.term());
                 }
-                if !shard.standing.decides_alone && !cx.active.places().contains(&place) {
-                    context.count("ticks of idle leaders", shard.may_read(now).into());
+                if !group.standing.decides_alone && !cx.active.places().contains(&place) {
+                    context.count("ticks of idle leaders", group.may_read(now).into());
                     context.count("ticks of idle lease holders", is_holder.into());
                 }
             }
@@ -190,12 +190,12 @@ impl Process {
 }
 
 impl ReplicaState {
-    fn update(&mut self, shard: &Shard, machine: usize, context: &mut Context) {
-        let (replica, group) = (&shard.replica, shard.replica.shard());
+    fn update(&mut self, local: &GroupReplica, machine: usize, context: &mut Context) {
+        let (replica, group) = (&local.replica, local.replica.group());
         let now = Self {
-            id: shard.standing.is_held.then(|| replica.id()),
+            id: local.standing.is_held.then(|| replica.id()),
             leads_in: replica.is_leader().then(|| replica.term()),
-            membership: shard.membership.epoch,
+            membership: local.membership.epoch,
         };
         let before = std::mem::replace(self, now);
         if now == before {
@@ -208,7 +208,7 @@ impl ReplicaState {
         let Some(id) = now.id else {
             return;
         };
-        let (applied, membership) = (shard.applied().0, &shard.membership);
+        let (applied, membership) = (local.applied().0, &local.membership);
         let role = now
             .leads_in
             .map_or("follows".into(), |term| format!("leads in term {term}"));

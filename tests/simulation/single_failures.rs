@@ -1,7 +1,7 @@
 //! One machine or link fails at a time. The clients of all other machines must get no error, keep
 //! their connections, and wait at most two seconds.
 
-use ringfort::node::shard::Shard;
+use ringfort::node::group::GroupReplica;
 use ringfort_cluster::sim::{Micros, Shape};
 
 use crate::context::{Context, Event};
@@ -108,7 +108,7 @@ impl Simulation {
     }
 }
 
-fn has_lagging_voter(shard: &Shard) -> bool {
+fn has_lagging_voter(shard: &GroupReplica) -> bool {
     let (replica, mut voters) = (&shard.replica, shard.membership.voters.iter());
     replica.is_leader() && voters.any(|&id| id != replica.id() && !replica.has_caught_up(id))
 }

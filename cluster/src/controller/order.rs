@@ -105,7 +105,7 @@ impl Order {
 /// # Errors
 /// [`OrderRefused`].
 pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
-    if replica.shard() != order.shard {
+    if replica.group() != order.shard {
         return Err(OrderRefused::OtherShard(order.shard));
     }
     if !replica.is_leader() || replica.term() != order.term {

@@ -74,7 +74,7 @@ impl GroupReport {
     pub fn of(replica: &Replica, bytes: u64) -> Self {
         let leads = replica.is_leader() && replica.has_applied_own_term();
         Self {
-            shard: replica.shard(),
+            shard: replica.group(),
             replica: replica.id(),
             term: replica.term(),
             bytes,

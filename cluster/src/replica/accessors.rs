@@ -5,10 +5,10 @@ use crate::types::{Epoch, GroupId, Index, Monotonic, ReplicaId, Term};
 use raft::{StateRole, INVALID_ID};
 
 impl Replica {
-    /// The shard it belongs to.
+    /// The group it belongs to.
     #[must_use]
-    pub fn shard(&self) -> GroupId {
-        self.shard
+    pub fn group(&self) -> GroupId {
+        self.group
     }
 
     /// Its id.
@@ -17,14 +17,14 @@ impl Replica {
         ReplicaId(self.raw.raft.id)
     }
 
-    /// Whether it leads the shard, as far as it knows.
+    /// Whether it leads the group, as far as it knows.
     #[inline]
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// The shard's leader, as far as this replica knows.
+    /// The group's leader, as far as this replica knows.
     #[must_use]
     pub fn leader(&self) -> Option<ReplicaId> {
         match self.raw.raft.leader_id {
@@ -138,7 +138,7 @@ impl Replica {
         self.raw.raft.store().membership().clone()
     }
 
-    /// Whether this replica is a member of the shard. The driver destroys one that is not. A replica that does not know
+    /// Whether this replica is a member of the group. The driver destroys one that is not. A replica that does not know
     /// the membership yet counts as a member.
     #[must_use]
     pub fn is_member(&self) -> bool {

@@ -142,7 +142,7 @@ impl Replica {
         assert!(
             self.changes_due.front() == Some(&entry.index) && entry.index > self.applied,
             "invariant 9: {} would carry out the membership change at {} out of its turn",
-            self.shard.name(),
+            self.group.name(),
             entry.index
         );
         let unreadable = |source| UnreadableChange {
@@ -174,7 +174,7 @@ impl Replica {
         assert!(
             before.after(&change).as_ref().unwrap_or(&before) == &membership,
             "invariant 8: {} has {membership:?} after {change:?} on {before:?}",
-            self.shard.name()
+            self.group.name()
         );
         Ok(membership)
     }
@@ -311,7 +311,7 @@ impl Replica {
     }
 
     /// Whether a member is replicating normally. This includes a probed member whose log is complete: after a snapshot,
-    /// `raft` keeps probing until there is a new entry, and an idle shard has none.
+    /// `raft` keeps probing until there is a new entry, and an idle group has none.
     fn follows(&self, progress: &Progress) -> bool {
         let is_at_end = progress.matched == self.raw.raft.raft_log.last_index();
         match progress.state {

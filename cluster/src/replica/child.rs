@@ -1,4 +1,4 @@
-//! The replica of a shard that was split off another one.
+//! The replica of a group that was split off another one.
 //!
 //! Its log continues after the parent's split entry, in the next term. So every replica that has the
 //! child's data is in that term already, and none can be a candidate in it. That leaves the term to

@@ -15,11 +15,11 @@ pub const APPENDS_INFLIGHT_MAX: usize = 256;
 /// Maximum size of the committed entries delivered at once, in bytes. Bounds memory use during a long replay.
 pub const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// The settings of a replica. All replicas of a shard must agree on those that are marked "agreed".
+/// The settings of a replica. All replicas of a group must agree on those that are marked "agreed".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The shard, for log and error messages.
-    pub shard: GroupId,
+    /// The group, for log and error messages.
+    pub group: GroupId,
     /// This replica's id; never 0.
     pub id: ReplicaId,
     /// How often the driver calls [`tick`](super::Replica::tick), in microseconds. Agreed.
@@ -52,7 +52,7 @@ pub struct Config {
     pub tail_bytes_max: usize,
     /// How long a silent follower is expected to return, in microseconds: about the duration of a process restart.
     /// Catching up from the log is cheaper than a snapshot for both sides, as long as the log is smaller than the
-    /// shard's data.
+    /// group's data.
     pub absence_us: u64,
     /// Applied entries kept in memory while no follower is behind, in bytes. Small enough to stay in the CPU cache,
     /// because writing to recently used memory is much cheaper than writing to cold memory.
@@ -73,16 +73,16 @@ impl Config {
     /// is 50 ms rather than 100 so that the waits spread over eight values, which makes split votes rare. With shorter
     /// waits, a pause on a busy machine would trigger an election.
     #[must_use]
-    pub fn new(shard: GroupId, id: ReplicaId) -> Self {
+    pub fn new(group: GroupId, id: ReplicaId) -> Self {
         Self {
-            shard,
+            group,
             id,
             tick_us: 50_000,
             heartbeat_ticks: 2,
             election_ticks: 10,
             election_ticks_own: 14,
             election_jitter_ticks: 7,
-            seed: u64::from(shard.get()) << 48 ^ id.get(),
+            seed: u64::from(group.get()) << 48 ^ id.get(),
             drift_margin_us: 50_000,
             lease_interval_us: 20_000,
             snapshot_timeout_us: 600_000_000,
@@ -184,7 +184,7 @@ pub struct Restored {
 }
 
 impl Restored {
-    /// The state of a new shard, which consists only of its voters. Every replica must be given the same voters.
+    /// The state of a new group, which consists only of its voters. Every replica must be given the same voters.
     #[must_use]
     pub fn fresh(voters: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self {

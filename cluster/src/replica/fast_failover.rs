@@ -92,7 +92,7 @@ impl Replica {
         }
     }
 
-    /// This replica's position in the order in which the remaining voters campaign. The order varies by shard, so that
+    /// This replica's position in the order in which the remaining voters campaign. The order varies by group, so that
     /// a failed node's leaderships are spread over the other nodes.
     fn place_in_line(&self) -> usize {
         let gone = self
@@ -107,6 +107,6 @@ impl Replica {
             .iter()
             .position(|id| *id == raft.id)
             .unwrap_or_default();
-        (place + self.shard.0 as usize) % line.len().max(1)
+        (place + self.group.0 as usize) % line.len().max(1)
     }
 }

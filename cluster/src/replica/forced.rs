@@ -122,7 +122,7 @@ impl Replica {
         assert!(
             applied.as_ref() == Some(&membership),
             "invariant 8: {} was forced to {membership:?} and comes to {applied:?}",
-            self.shard.name()
+            self.group.name()
         );
         self.note_membership();
         Some(membership)

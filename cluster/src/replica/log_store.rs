@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// The capacity, in entries, that is kept when the log becomes empty.
 const CAPACITY_KEPT: usize = 16;
 
-/// The tail of a shard's log.
+/// The tail of a group's log.
 #[derive(Debug, Default)]
 pub(super) struct LogStore {
     hard_state: HardState,

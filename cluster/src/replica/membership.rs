@@ -1,4 +1,4 @@
-//! A shard's membership and changes to it: the value types, their encoding and their validation. Independent of the log
+//! A group's membership and changes to it: the value types, their encoding and their validation. Independent of the log
 //! that carries them.
 
 use super::config::ReplicaStartError;
@@ -10,7 +10,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
-/// Maximum number of replicas of one shard, including learners.
+/// Maximum number of replicas of one group, including learners.
 pub const MEMBERS_MAX: usize = 64;
 
 /// Marks the versioned encoding. It takes the place of the old encoding's voter count, which was never this large.
@@ -272,7 +272,7 @@ pub enum MembershipChange {
     Promote(ReplicaId),
     /// A voter becomes a learner.
     Demote(ReplicaId),
-    /// A learner leaves the shard. A voter is demoted first.
+    /// A learner leaves the group. A voter is demoted first.
     Remove(ReplicaId),
     /// Atomically promotes learners that have caught up and demotes voters. Enters a joint membership, which the leader
     /// then leaves on its own.

@@ -30,7 +30,7 @@ pub enum LeaseMessage {
     /// A follower wants a lease, or a longer one.
     Request { asked: Monotonic },
     /// For `length_us` from now, the leader commits no entry after `base` that the follower lacks.
-    /// `clock_ms` is the shard's time; the driver fills it in with [`LeaseMessage::stamp`].
+    /// `clock_ms` is the group's time; the driver fills it in with [`LeaseMessage::stamp`].
     Grant {
         asked: Monotonic,
         base: Index,
@@ -48,7 +48,7 @@ pub enum LeaseMessage {
     /// The follower has done so.
     Accept { token: u64 },
     /// Follows a grant, which is renewed with the support from now on. `clock_ms` and `steady_ms` are
-    /// the shard's time and the leader's steady clock at one moment; the driver fills them in.
+    /// the group's time and the leader's steady clock at one moment; the driver fills them in.
     Standing {
         asked: Monotonic,
         token: u64,
@@ -86,7 +86,7 @@ impl LeaseMessage {
         }
     }
 
-    /// Puts the shard's time and the steady clock into an outgoing message, if that is a grant.
+    /// Puts the group's time and the steady clock into an outgoing message, if that is a grant.
     #[inline]
     pub fn stamp(message: &mut Message, steady_ms: u64, clock_ms: impl FnOnce() -> u64) {
         match Self::of(message) {

@@ -149,7 +149,7 @@ impl Replica {
         assert!(
             before <= written,
             "invariant 1: {} had commit {before} and has written {written}",
-            self.shard.name()
+            self.group.name()
         );
         if solo.uncommitted_bytes as u64 <= COMMITTED_BYTES_MAX {
             let all = solo.written;
@@ -168,7 +168,7 @@ impl Replica {
             return;
         };
         for entry in &solo.pending[..count] {
-            self.delivered = next_delivered(self.shard, self.delivered, entry.index);
+            self.delivered = next_delivered(self.group, self.delivered, entry.index);
             solo.uncommitted_bytes -= entry.data.len();
         }
         solo.written -= count;
@@ -245,7 +245,7 @@ impl Replica {
             assert!(
                 taken && place == (entry.index, entry.term),
                 "invariant 9: {} would move entry {}",
-                self.shard.name(),
+                self.group.name(),
                 entry.index
             );
         }
@@ -259,7 +259,7 @@ impl Replica {
         assert!(
             !store.note_hard_state(state) && state.term == self.term && state.vote == self.id(),
             "invariant 5: {} would go on with {state:?} in term {}",
-            self.shard.name(),
+            self.group.name(),
             self.term
         );
         let raft = self.renew_raft(store);

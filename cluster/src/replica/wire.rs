@@ -1,4 +1,4 @@
-//! The wire format of Raft messages. One frame carries messages from one node to another, for any number of shards.
+//! The wire format of Raft messages. One frame carries messages from one node to another, for any number of groups.
 //! Performs no I/O, and avoids protobuf, whose parser never sees external input.
 //!
 //! ```text
@@ -8,13 +8,13 @@
 //!          Snapshot  length varint | place (codec) | length varint | token
 //! ```
 //!
-//! A Beat record is a ping or a pong between two workers, and belongs to no shard.
+//! A Beat record is a ping or a pong between two workers, and belongs to no group.
 //!
 //! A Patient record has no fields. It ends a frame whose responses may be delayed for batching.
 //!
 //! Each field is encoded as its difference from the same field of the previous record, and omitted if that is zero;
-//! `changed` has a bit for each field that is present. The shard is predicted to be the next one. The heartbeats of
-//! many shards between two nodes therefore cost a few bytes each, if they are added in shard order. Differences wrap
+//! `changed` has a bit for each field that is present. The group is predicted to be the next one. The heartbeats of
+//! many groups between two nodes therefore cost a few bytes each, if they are added in group order. Differences wrap
 //! around, so every value can be encoded. A varint is LEB128; a signed one has its sign in the lowest bit.
 //!
 //! The transport delimits frames and protects them against corruption. Whatever it misses is rejected here or by
@@ -57,7 +57,7 @@ pub const TOKEN_BYTES_MAX: usize = 4096;
 /// The addressing information of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Envelope {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The epoch of the sender's membership.
     pub epoch: Epoch,
     pub from: ReplicaId,
@@ -71,7 +71,7 @@ pub enum Packet {
     /// A message from replica to replica.
     Message(Envelope, Message),
     /// Notifies another node that a replica has been permanently removed (invariant 7).
-    Gone { shard: GroupId, replica: ReplicaId },
+    Gone { group: GroupId, replica: ReplicaId },
     /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
     /// The responses to this frame are not urgent, and may be batched with later messages. See
@@ -109,7 +109,7 @@ pub enum WireError {
 
 /// The numeric fields of a record, each with its own bit in `changed`. Heartbeats use the first seven, which fit into
 /// one byte.
-const SHARD: usize = 0;
+const GROUP: usize = 0;
 const EPOCH: usize = 1;
 const FROM: usize = 2;
 const TO: usize = 3;
@@ -182,16 +182,16 @@ impl Kind {
     const fn fields(self) -> &'static [usize] {
         match self {
             Self::Deferrable => &[],
-            Self::Gone => &[SHARD, FROM],
+            Self::Gone => &[GROUP, FROM],
             Self::Beat => &[EPOCH, FROM, TO, TERM, COMMIT, CONTEXT, INDEX],
             Self::Heartbeat | Self::HeartbeatResponse => {
-                &[SHARD, EPOCH, FROM, TO, TERM, COMMIT, CONTEXT]
+                &[GROUP, EPOCH, FROM, TO, TERM, COMMIT, CONTEXT]
             }
-            Self::ReadIndex => &[SHARD, EPOCH, FROM, TO, TERM, CONTEXT],
-            Self::ReadIndexResponse => &[SHARD, EPOCH, FROM, TO, TERM, CONTEXT, INDEX],
-            Self::Append => &[SHARD, EPOCH, FROM, TO, TERM, COMMIT, INDEX, LOG_TERM],
+            Self::ReadIndex => &[GROUP, EPOCH, FROM, TO, TERM, CONTEXT],
+            Self::ReadIndexResponse => &[GROUP, EPOCH, FROM, TO, TERM, CONTEXT, INDEX],
+            Self::Append => &[GROUP, EPOCH, FROM, TO, TERM, COMMIT, INDEX, LOG_TERM],
             Self::AppendResponse => &[
-                SHARD,
+                GROUP,
                 EPOCH,
                 FROM,
                 TO,
@@ -203,7 +203,7 @@ impl Kind {
                 REQUEST_SNAPSHOT,
             ],
             Self::RequestVote | Self::RequestPreVote => &[
-                SHARD,
+                GROUP,
                 EPOCH,
                 FROM,
                 TO,
@@ -214,10 +214,10 @@ impl Kind {
                 COMMIT_TERM,
             ],
             Self::RequestVoteResponse | Self::RequestPreVoteResponse => {
-                &[SHARD, EPOCH, FROM, TO, TERM, COMMIT, COMMIT_TERM]
+                &[GROUP, EPOCH, FROM, TO, TERM, COMMIT, COMMIT_TERM]
             }
             Self::ReadLease => &[
-                SHARD,
+                GROUP,
                 EPOCH,
                 FROM,
                 TO,
@@ -229,7 +229,7 @@ impl Kind {
                 REJECT_HINT,
                 REQUEST_SNAPSHOT,
             ],
-            Self::TimeoutNow | Self::Snapshot => &[SHARD, EPOCH, FROM, TO, TERM],
+            Self::TimeoutNow | Self::Snapshot => &[GROUP, EPOCH, FROM, TO, TERM],
         }
     }
 
@@ -246,17 +246,17 @@ impl Kind {
     }
 }
 
-/// A field's predicted value: its value in the previous record, plus one for the shard.
+/// A field's predicted value: its value in the previous record, plus one for the group.
 fn expected(field: usize, last: &Fields) -> u64 {
     match field {
-        SHARD => last[SHARD].wrapping_add(1),
+        GROUP => last[GROUP].wrapping_add(1),
         _ => last[field],
     }
 }
 
-/// The fields before the first record, so that shard 0 is the expected one.
+/// The fields before the first record, so that group 0 is the expected one.
 const fn first_expectation() -> Fields {
     let mut fields = [0; FIELDS];
-    fields[SHARD] = u64::MAX;
+    fields[GROUP] = u64::MAX;
     fields
 }

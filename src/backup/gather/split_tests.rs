@@ -97,7 +97,7 @@ impl Nodes for SplittingNodes {
             _ => 7,
         };
         let meta = SnapshotMeta {
-            shard: ringfort_cluster::GroupNumber(0),
+            group: ringfort_cluster::GroupNumber(0),
             index: Index(index),
             term: Term(1),
             membership: Membership::default(),

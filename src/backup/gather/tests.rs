@@ -83,7 +83,7 @@ impl Nodes for FakeNode {
         self.asked_ms.store(self.clock_ms.load(Relaxed), Relaxed);
         let index = self.applied.load(Relaxed) * u64::from(shard == 0);
         let meta = SnapshotMeta {
-            shard: ringfort_cluster::GroupNumber(0),
+            group: ringfort_cluster::GroupNumber(0),
             index: Index(index),
             term: Term(1),
             membership: Membership::default(),

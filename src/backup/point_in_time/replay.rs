@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::GroupId;
-use ringfort_node::changefeed::image::ShardImage;
+use ringfort_node::changefeed::image::GroupImage;
 
 use super::{ancestor_with_snapshot, PointInTime, ShardImages};
 use crate::continuity::LogCursor;
@@ -120,7 +120,7 @@ impl PointInTime<'_> {
             // The target of a join says whether it has the frozen keys.
             let targets = images.values().filter_map(|it| it.ownership().frozen_for);
             // Others may have to say what has become of a transaction.
-            let undecided = images.values().flat_map(ShardImage::undecided);
+            let undecided = images.values().flat_map(GroupImage::undecided);
             let deciders: BTreeSet<GroupId> = undecided
                 .flat_map(|(_, deciders)| deciders)
                 .map(GroupId)
@@ -171,7 +171,7 @@ fn settle(store: &dyn BackupStore, images: &mut ShardImages) -> Result<(), Backu
     });
     for (group, id, deciders) in undecided.collect::<Vec<_>>() {
         let deciders = deciders.into_iter().map(|it| images.get(&GroupId(it)));
-        let takes_place = ShardImage::has_committed(id, deciders);
+        let takes_place = GroupImage::has_committed(id, deciders);
         if let Some(image) = images.get_mut(&group) {
             let settled = image.settle(id, takes_place);
             settled.map_err(|error| BackupError::damaged(store, "log", error))?;

@@ -20,17 +20,17 @@ pub(super) const CHUNK_HEADER_BYTES: usize = 8;
 /// A chunk header with length 0, then the counts of chunks, bytes and records, eight bytes each.
 pub(super) const FOOTER_BYTES: usize = CHUNK_HEADER_BYTES + 24;
 
-pub(super) fn name(shard: GroupNumber, index: Index) -> String {
-    format!("shard-{shard}-{index}.snap")
+pub(super) fn name(group: GroupNumber, index: Index) -> String {
+    format!("shard-{group}-{index}.snap")
 }
 
-pub(super) fn temp_name(shard: GroupNumber, index: Index) -> String {
-    format!("shard-{shard}-{index}.snap.tmp")
+pub(super) fn temp_name(group: GroupNumber, index: Index) -> String {
+    format!("shard-{group}-{index}.snap.tmp")
 }
 
 /// The name of a snapshot that is being received. `number` distinguishes concurrent transfers.
-pub(super) fn part_name(shard: GroupNumber, index: Index, number: u64) -> String {
-    format!("shard-{shard}-{index}.snap.{number}.part")
+pub(super) fn part_name(group: GroupNumber, index: Index, number: u64) -> String {
+    format!("shard-{group}-{index}.snap.{number}.part")
 }
 
 pub(super) fn is_leftover(name: &str) -> bool {
@@ -40,13 +40,13 @@ pub(super) fn is_leftover(name: &str) -> bool {
         .is_some_and(|name| parse_name(name).is_some())
 }
 
-/// Shard and index of a snapshot's file name.
+/// Group and index of a snapshot's file name.
 pub(super) fn parse_name(text: &str) -> Option<(GroupNumber, Index)> {
-    let (shard, index) = text
+    let (group, index) = text
         .strip_prefix("shard-")?
         .strip_suffix(".snap")?
         .split_once('-')?;
-    let parsed = (GroupNumber(shard.parse().ok()?), Index(index.parse().ok()?));
+    let parsed = (GroupNumber(group.parse().ok()?), Index(index.parse().ok()?));
     // Accept only the canonical form, so that two files cannot claim to be the same snapshot.
     (name(parsed.0, parsed.1) == text).then_some(parsed)
 }

@@ -36,7 +36,7 @@ impl SnapshotReader {
     /// Corruption (with the byte offset), an unknown version, or a failing disk.
     pub fn open(disk: &SharedDisk, file: &SnapshotFile) -> Result<Self, SnapshotError> {
         let reader = Self::open_any(disk, &file.path)?;
-        if (reader.meta.shard, reader.meta.index) != (file.shard, file.index) {
+        if (reader.meta.group, reader.meta.index) != (file.group, file.index) {
             let what = "the header does not match the file name";
             return Err(SnapshotError::Damaged {
                 path: reader.path,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use super::*;
 use crate::{DiskWorker, RealDisk};
 
-pub(super) fn meta(shard: u16, index: u64) -> SnapshotMeta {
+pub(super) fn meta(group: u16, index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        shard: GroupNumber(shard),
+        group: GroupNumber(group),
         index: Index(index),
         term: Term(3),
         membership: Membership {

@@ -26,18 +26,18 @@ pub struct OutgoingFile {
 }
 
 impl OutgoingFile {
-    /// Opens a shard's newest snapshot in `dir`. Only its header is verified, because the receiver verifies all of it.
+    /// Opens a group's newest snapshot in `dir`. Only its header is verified, because the receiver verifies all of it.
     ///
     /// # Errors
     /// A corrupt header, an unknown version, or a failing disk.
     pub fn newest(
         disk: &SharedDisk,
         dir: &Path,
-        shard: GroupNumber,
+        group: GroupNumber,
     ) -> Result<Option<Self>, SnapshotError> {
         let mut attempts = 0;
         loop {
-            let Some(path) = newest_path(disk, dir, shard)? else {
+            let Some(path) = newest_path(disk, dir, group)? else {
                 return Ok(None);
             };
             attempts += 1;
@@ -94,16 +94,16 @@ impl OutgoingFile {
 fn newest_path(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupNumber,
+    group: GroupNumber,
 ) -> Result<Option<PathBuf>, SnapshotError> {
     let names = disk
         .list(dir)
         .map_err(|error| SnapshotError::io("list", dir, error))?;
-    let of_shard = names.into_iter().filter_map(|name| {
+    let of_group = names.into_iter().filter_map(|name| {
         let (of, index) = format::parse_name(&name)?;
-        (of == shard).then_some((index, name))
+        (of == group).then_some((index, name))
     });
-    Ok(of_shard.max().map(|(_, name)| dir.join(name)))
+    Ok(of_group.max().map(|(_, name)| dir.join(name)))
 }
 
 /// A snapshot that is being received. If it is dropped before `put_in_place`, its file is removed.
@@ -120,18 +120,18 @@ pub struct IncomingFile {
 }
 
 impl IncomingFile {
-    /// Creates a temporary file with room for `bytes`. `number` distinguishes concurrent transfers of a shard.
+    /// Creates a temporary file with room for `bytes`. `number` distinguishes concurrent transfers of a group.
     ///
     /// # Errors
     /// A full or failing disk.
     pub fn begin(
         disk: &SharedDisk,
         dir: &Path,
-        (shard, index): (GroupNumber, Index),
+        (group, index): (GroupNumber, Index),
         number: u64,
         bytes: u64,
     ) -> Result<Self, SnapshotError> {
-        let path = dir.join(format::part_name(shard, index, number));
+        let path = dir.join(format::part_name(group, index, number));
         let free = disk
             .free(dir)
             .map_err(|error| SnapshotError::io("reserve space for", &path, error))?;
@@ -144,7 +144,7 @@ impl IncomingFile {
         let incoming = Self {
             disk: disk.clone(),
             dir: dir.to_owned(),
-            temp: SnapshotFile { shard, index, path },
+            temp: SnapshotFile { group, index, path },
             file,
             bytes,
             written: 0,
@@ -187,7 +187,7 @@ impl IncomingFile {
         Ok(&self.temp)
     }
 
-    /// Durably renames the snapshot to its final name. Call it after verifying the file. The shard's older snapshots
+    /// Durably renames the snapshot to its final name. Call it after verifying the file. The group's older snapshots
     /// are kept.
     ///
     /// # Errors
@@ -195,7 +195,7 @@ impl IncomingFile {
     pub fn put_in_place(mut self) -> Result<(), SnapshotError> {
         let path = self
             .dir
-            .join(format::name(self.temp.shard, self.temp.index));
+            .join(format::name(self.temp.group, self.temp.index));
         let renamed = self.disk.rename(&self.temp.path, &path);
         renamed.map_err(|error| self.failed("install", error))?;
         self.in_place = true;
@@ -231,32 +231,32 @@ impl Drop for IncomingFile {
     }
 }
 
-/// Removes a shard's snapshots below an index, which a newer, durable one has replaced. What cannot be removed now is removed
+/// Removes a group's snapshots below an index, which a newer, durable one has replaced. What cannot be removed now is removed
 /// at the next start.
-pub fn remove_older(disk: &SharedDisk, dir: &Path, shard: GroupNumber, below: Index) {
+pub fn remove_older(disk: &SharedDisk, dir: &Path, group: GroupNumber, below: Index) {
     let Ok(names) = disk.list(dir) else {
         return;
     };
     for name in names {
         let older =
-            format::parse_name(&name).is_some_and(|(of, index)| of == shard && index < below);
+            format::parse_name(&name).is_some_and(|(of, index)| of == group && index < below);
         if older && disk.remove(&dir.join(&name)).is_err() {
             tracing::warn!(%name, "cannot remove an old snapshot; it will be removed at the next start");
         }
     }
 }
 
-/// Removes a shard's snapshot at `index`.
+/// Removes a group's snapshot at `index`.
 ///
 /// # Errors
 /// A failing disk, or no such snapshot.
 pub fn remove_snapshot(
     disk: &SharedDisk,
     dir: &Path,
-    shard: GroupNumber,
+    group: GroupNumber,
     index: Index,
 ) -> Result<(), SnapshotError> {
-    let path = dir.join(format::name(shard, index));
+    let path = dir.join(format::name(group, index));
     disk.remove(&path)
         .and_then(|()| disk.sync_dir(dir))
         .map_err(|error| SnapshotError::io("remove", &path, error))

@@ -15,7 +15,7 @@ use super::{SnapshotError, SnapshotMeta};
 use crate::disk::{SharedDisk, BLOCK_BYTES};
 use crate::worker::{DiskWorker, QueueFull};
 
-/// The maximum number of one snapshot's chunks that may be queued for the disk. At the limit, the shard stops producing
+/// The maximum number of one snapshot's chunks that may be queued for the disk. At the limit, the group stops producing
 /// chunks until there is room.
 pub const CHUNKS_WAITING_MAX: usize = 8;
 
@@ -49,7 +49,7 @@ impl SnapshotWriter {
     /// # Errors
     /// A full or failing disk, or metadata that is too large.
     pub fn begin(disk: SharedDisk, dir: &Path, meta: SnapshotMeta) -> Result<Self, SnapshotError> {
-        let temp = dir.join(format::temp_name(meta.shard, meta.index));
+        let temp = dir.join(format::temp_name(meta.group, meta.index));
         let encoded = codec::encode(&meta).map_err(|error| SnapshotError::Meta {
             path: temp.clone(),
             what: error.to_string(),
@@ -109,7 +109,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Syncs the snapshot, renames it, and only then removes the shard's older ones. `records` is a count of the
+    /// Syncs the snapshot, renames it, and only then removes the group's older ones. `records` is a count of the
     /// caller's choice, which the reader returns.
     ///
     /// # Errors
@@ -125,7 +125,7 @@ impl SnapshotWriter {
         written.map_err(|error| SnapshotError::io("write", &self.temp, error))?;
         let path = self
             .dir
-            .join(format::name(self.meta.shard, self.meta.index));
+            .join(format::name(self.meta.group, self.meta.index));
         self.disk
             .rename(&self.temp, &path)
             .map_err(|error| SnapshotError::io("install", &path, error))?;
@@ -134,7 +134,7 @@ impl SnapshotWriter {
         self.disk
             .sync_dir(&self.dir)
             .map_err(|error| SnapshotError::io("install", &path, error))?;
-        remove_older(&self.disk, &self.dir, self.meta.shard, self.meta.index);
+        remove_older(&self.disk, &self.dir, self.meta.group, self.meta.index);
         Ok(SnapshotInfo {
             meta: self.meta.clone(),
             path,

@@ -8,7 +8,7 @@ use super::error::{Damage, RecoverError};
 use super::hard_states::HardStates;
 use super::layout::{RecordKind, SegmentHeader, SEGMENT_HEADER_BYTES};
 use super::marks::Marks;
-use super::reach::{DamagedLog, LoggedShards};
+use super::reach::{DamagedLog, LoggedGroups};
 use super::record::{Items, RecordItem};
 use super::recover::{Loss, RecordView, RecoverOptions};
 use super::scan::{Evidence, ReadBuffer, ScannedRecord, SegmentReader};
@@ -54,7 +54,7 @@ pub(super) struct ChainReplay<'c> {
     buffer: ReadBuffer,
     /// This field and the next describe the current chain.
     marks: Marks,
-    reach: LoggedShards,
+    reach: LoggedGroups,
     /// Set when data loss was accepted. Later generations may depend on the dropped records, so they are dropped too.
     cut_generation: Option<u64>,
     pub outcome: ReplayOutcome,
@@ -104,7 +104,7 @@ impl<'c> ChainReplay<'c> {
             spares,
             buffer: ReadBuffer::default(),
             marks: Marks::default(),
-            reach: LoggedShards::default(),
+            reach: LoggedGroups::default(),
             cut_generation: None,
             outcome: ReplayOutcome::default(),
         }
@@ -117,7 +117,7 @@ impl<'c> ChainReplay<'c> {
             return self.drop_chain(chain);
         }
         self.marks.clear();
-        self.reach = LoggedShards::default();
+        self.reach = LoggedGroups::default();
         self.read(chain)?;
         if generation == self.newest {
             self.plan_resync(chain);
@@ -374,11 +374,11 @@ impl<'c> ChainReplay<'c> {
 
     /// Whether the consumer agrees to discard a corrupt log.
     fn is_spared(&mut self, chain: &[FoundSegment], damage: &Damage) -> bool {
-        // An unreadable segment could equally belong to another generation, which had other shards.
+        // An unreadable segment could equally belong to another generation, which had other groups.
         let is_whole = chain.iter().all(|segment| segment.header.is_ok());
         let damaged = DamagedLog {
             damage: damage.clone(),
-            shards: self.reach.shards().filter(|_| is_whole),
+            groups: self.reach.groups().filter(|_| is_whole),
         };
         (self.spares)(&damaged)
     }
@@ -481,14 +481,14 @@ fn note(items: &Items<'_>, holdings: &mut Holdings, outcome: &mut ReplayOutcome)
     for item in items.iter() {
         match item {
             RecordItem::Entries(run) => {
-                holdings.note(run.shard, run.last());
-                hard_states.raise_commit(run.shard, run.commit);
+                holdings.note(run.group, run.last());
+                hard_states.raise_commit(run.group, run.commit);
             }
-            RecordItem::HardState { shard, state } => hard_states.set(shard, state),
-            RecordItem::Forget(shard) => {
-                holdings.forget(shard);
-                kept.iter_mut().for_each(|kept| kept.holdings.forget(shard));
-                hard_states.forget(shard);
+            RecordItem::HardState { group, state } => hard_states.set(group, state),
+            RecordItem::Forget(group) => {
+                holdings.forget(group);
+                kept.iter_mut().for_each(|kept| kept.holdings.forget(group));
+                hard_states.forget(group);
             }
         }
     }

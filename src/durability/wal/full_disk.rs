@@ -8,17 +8,17 @@ use super::segment::SEGMENT_BYTES_MIN;
 use super::{first_bytes, opening_bytes, Purpose, RecordNumber, Wal, WalError};
 
 /// The space at the end of each segment that is reserved for records that free memory: a fixed part, and a part per
-/// shard.
+/// group.
 const FREEING_BYTES: usize = 4 << 10;
-const FREEING_BYTES_SHARD: usize = 128;
+const FREEING_BYTES_GROUP: usize = 128;
 
-/// The reserved space for a log with this many shards.
-pub(super) fn freeing_bytes(shards: usize) -> usize {
-    FREEING_BYTES + shards * FREEING_BYTES_SHARD
+/// The reserved space for a log with this many groups.
+pub(super) fn freeing_bytes(groups: usize) -> usize {
+    FREEING_BYTES + groups * FREEING_BYTES_GROUP
 }
 
 impl Wal {
-    /// The space at the end of each segment that only `Purpose::Frees` may use. It fits a FLUSHALL on all shards, and a
+    /// The space at the end of each segment that only `Purpose::Frees` may use. It fits a FLUSHALL on all groups, and a
     /// little more.
     pub(super) fn freeing_bytes(&self) -> usize {
         freeing_bytes(self.hard_states.len())

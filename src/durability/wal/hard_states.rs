@@ -1,51 +1,51 @@
-//! Tracks the latest hard state of every shard across successive records.
+//! Tracks the latest hard state of every group across successive records.
 
 use ringfort_cluster::{GroupNumber, HardState, Index};
 
 #[derive(Debug, Default)]
 pub(super) struct HardStates {
-    by_shard: Vec<Option<HardState>>,
+    by_group: Vec<Option<HardState>>,
     known: usize,
 }
 
 impl HardStates {
     /// Replaces the term and the vote. The commit index only increases.
-    pub fn set(&mut self, shard: GroupNumber, state: HardState) {
-        let slot = self.slot(shard);
+    pub fn set(&mut self, group: GroupNumber, state: HardState) {
+        let slot = self.slot(group);
         let commit = state.commit.max(slot.commit);
         *slot = HardState { commit, ..state };
     }
 
     /// Keeps the commit index from a run of entries after their segment is freed. Without it, their loss could not be
     /// detected.
-    pub fn raise_commit(&mut self, shard: GroupNumber, commit: Index) {
-        let slot = self.slot(shard);
+    pub fn raise_commit(&mut self, group: GroupNumber, commit: Index) {
+        let slot = self.slot(group);
         slot.commit = slot.commit.max(commit);
     }
 
-    /// The shard's next replica starts from nothing.
-    pub fn forget(&mut self, shard: GroupNumber) {
-        let slot = self.by_shard.get_mut(usize::from(shard.0));
+    /// The group's next replica starts from nothing.
+    pub fn forget(&mut self, group: GroupNumber) {
+        let slot = self.by_group.get_mut(usize::from(group.0));
         if slot.and_then(Option::take).is_some() {
             self.known -= 1;
         }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (GroupNumber, HardState)> + '_ {
-        let shards = (0..=u16::MAX).map(GroupNumber).zip(&self.by_shard);
-        shards.filter_map(|(shard, state)| state.map(|state| (shard, state)))
+        let groups = (0..=u16::MAX).map(GroupNumber).zip(&self.by_group);
+        groups.filter_map(|(group, state)| state.map(|state| (group, state)))
     }
 
     pub fn len(&self) -> usize {
         self.known
     }
 
-    fn slot(&mut self, shard: GroupNumber) -> &mut HardState {
-        let at = usize::from(shard.0);
-        if at >= self.by_shard.len() {
-            self.by_shard.resize(at + 1, None);
+    fn slot(&mut self, group: GroupNumber) -> &mut HardState {
+        let at = usize::from(group.0);
+        if at >= self.by_group.len() {
+            self.by_group.resize(at + 1, None);
         }
-        let slot = &mut self.by_shard[at];
+        let slot = &mut self.by_group[at];
         self.known += usize::from(slot.is_none());
         slot.get_or_insert_default()
     }

@@ -17,7 +17,7 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = 512;
 pub const RECORD_HEADER_BYTES: usize = 48;
 /// Records start at multiples of this, so that a search for them after corruption has few offsets to try.
 pub(crate) const RECORD_ALIGN: usize = 8;
-/// The longest record: a batch of every shard's entries, each up to the largest accepted argument.
+/// The longest record: a batch of every group's entries, each up to the largest accepted argument.
 pub const RECORD_BYTES_MAX: usize = 1 << 30;
 /// The size of an end record. Every segment reserves this much for it.
 pub(crate) const END_RECORD_BYTES: usize = RECORD_HEADER_BYTES;

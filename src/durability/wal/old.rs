@@ -1,5 +1,5 @@
 //! The segments of earlier generations. They are read at startup, never written again, and removed once snapshots cover
-//! them. They belong to the node rather than to a worker, because a restart may distribute the shards differently.
+//! them. They belong to the node rather than to a worker, because a restart may distribute the groups differently.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +44,7 @@ impl OldSegments {
         self.lock().len() as u64
     }
 
-    /// The shards that pin the oldest segment. Snapshot them to free it.
+    /// The groups that pin the oldest segment. Snapshot them to free it.
     #[must_use]
     pub fn oldest_holders(&self, covered: &dyn Fn(GroupNumber) -> Index) -> Vec<GroupNumber> {
         self.lock()
@@ -53,14 +53,14 @@ impl OldSegments {
             .unwrap_or_default()
     }
 
-    /// Marks the shard's entries here as obsolete. The current log must have durably recorded that.
-    pub(super) fn forget(&self, shard: GroupNumber) {
+    /// Marks the group's entries here as obsolete. The current log must have durably recorded that.
+    pub(super) fn forget(&self, group: GroupNumber) {
         for segment in self.lock().iter_mut() {
-            segment.holdings.forget(shard);
+            segment.holdings.forget(group);
         }
     }
 
-    /// Removes the oldest segments as far as `covered` (the index of each shard's durable snapshot, for the shards of
+    /// Removes the oldest segments as far as `covered` (the index of each group's durable snapshot, for the groups of
     /// all workers) allows, and returns how many. A segment after one that must stay is never removed: it may overwrite
     /// entries of the earlier one, which would then reappear.
     pub fn release(&self, covered: &dyn Fn(GroupNumber) -> Index) -> usize {

@@ -1,4 +1,4 @@
-//! Determines from a log's readable records which shards it can contain, and thus which shards its corruption may
+//! Determines from a log's readable records which groups it can contain, and thus which groups its corruption may
 //! affect.
 
 use std::collections::BTreeSet;
@@ -12,36 +12,36 @@ use super::record::{Items, RecordItem};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedLog {
     pub damage: Damage,
-    /// The shards that the log can contain; `None` if it could be any.
-    pub shards: Option<BTreeSet<GroupNumber>>,
+    /// The groups that the log can contain; `None` if it could be any.
+    pub groups: Option<BTreeSet<GroupNumber>>,
 }
 
 /// What the records of one log have shown so far.
 #[derive(Default)]
-pub(super) struct LoggedShards {
-    shards: Option<BTreeSet<GroupNumber>>,
-    /// A record mentioned a shard that the first record did not, so the first record's list is incomplete.
+pub(super) struct LoggedGroups {
+    groups: Option<BTreeSet<GroupNumber>>,
+    /// A record mentioned a group that the first record did not, so the first record's list is incomplete.
     exceeded: bool,
 }
 
-impl LoggedShards {
-    /// Records the next record. The first record of a log lists every shard of its worker.
+impl LoggedGroups {
+    /// Records the next record. The first record of a log lists every group of its worker.
     pub fn note(&mut self, items: &Items<'_>) {
         let named = items.iter().map(|item| match item {
-            RecordItem::Entries(run) => run.shard,
-            RecordItem::HardState { shard, .. } | RecordItem::Forget(shard) => shard,
+            RecordItem::Entries(run) => run.group,
+            RecordItem::HardState { group, .. } | RecordItem::Forget(group) => group,
         });
-        match &self.shards {
-            None => self.shards = Some(named.collect()),
+        match &self.groups {
+            None => self.groups = Some(named.collect()),
             Some(known) => {
                 let mut named = named;
-                self.exceeded |= named.any(|shard| !known.contains(&shard));
+                self.exceeded |= named.any(|group| !known.contains(&group));
             }
         }
     }
 
-    /// The shards that the log can contain, if known.
-    pub fn shards(&self) -> Option<BTreeSet<GroupNumber>> {
-        self.shards.clone().filter(|_| !self.exceeded)
+    /// The groups that the log can contain, if known.
+    pub fn groups(&self) -> Option<BTreeSet<GroupNumber>> {
+        self.groups.clone().filter(|_| !self.exceeded)
     }
 }

@@ -1,4 +1,4 @@
-//! The body of a record: runs of entries, hard states, and shards to forget. Builds records in a reusable buffer, and
+//! The body of a record: runs of entries, hard states, and groups to forget. Builds records in a reusable buffer, and
 //! reads them in place. Knows nothing of segments and files.
 
 use ringfort_cluster::replica::EntryKind;
@@ -36,7 +36,7 @@ pub fn record_bytes(items: usize, entries: usize, payload_bytes: usize) -> usize
 /// The run that the next entry may still join.
 struct OpenRun {
     at: usize,
-    shard: GroupNumber,
+    group: GroupNumber,
     term: Term,
     last: Index,
     commit: Index,
@@ -75,7 +75,7 @@ pub(super) struct RecordBuilder {
     pub(super) runs: Vec<(GroupNumber, Index, Index)>,
     /// What the WAL must remember once this record is written.
     pub(super) hard_states: Vec<(GroupNumber, HardState)>,
-    /// The shards whose earlier records this one invalidates.
+    /// The groups whose earlier records this one invalidates.
     pub(super) forgotten: Vec<GroupNumber>,
 }
 
@@ -108,20 +108,20 @@ impl RecordBuilder {
             .next_multiple_of(RECORD_ALIGN)
     }
 
-    pub fn push(&mut self, shard: GroupNumber, commit: Index, entry: &LogEntry) {
+    pub fn push(&mut self, group: GroupNumber, commit: Index, entry: &LogEntry) {
         let (term, index) = (entry.term, entry.index);
         let follows = self.run.as_ref().is_some_and(|run| {
-            run.shard == shard
+            run.group == group
                 && run.term == term
                 && run.last.0.checked_add(1) == Some(index.0)
                 && run.commit == commit
         });
         if !follows {
             self.close_run();
-            let at = self.item(ITEM_ENTRIES, shard, term.0, index.0, commit.0);
+            let at = self.item(ITEM_ENTRIES, group, term.0, index.0, commit.0);
             self.run = Some(OpenRun {
                 at,
-                shard,
+                group,
                 term,
                 last: index,
                 commit,
@@ -145,23 +145,23 @@ impl RecordBuilder {
         }
     }
 
-    pub fn push_hard_state(&mut self, shard: GroupNumber, state: HardState) {
+    pub fn push_hard_state(&mut self, group: GroupNumber, state: HardState) {
         self.close_run();
         self.item(
             ITEM_HARD_STATE,
-            shard,
+            group,
             state.term.0,
             state.vote.0,
             state.commit.0,
         );
-        self.hard_states.push((shard, state));
+        self.hard_states.push((group, state));
     }
 
-    /// Must precede any other item for the shard in this record.
-    pub fn push_forget(&mut self, shard: GroupNumber) {
+    /// Must precede any other item for the group in this record.
+    pub fn push_forget(&mut self, group: GroupNumber) {
         self.close_run();
-        self.item(ITEM_FORGET, shard, 0, 0, 0);
-        self.forgotten.push(shard);
+        self.item(ITEM_FORGET, group, 0, 0, 0);
+        self.forgotten.push(group);
     }
 
     /// Closes the record and fills in its header. May be repeated with other numbers.
@@ -190,7 +190,7 @@ impl RecordBuilder {
         RecordPieces::new(&self.bytes, &self.large)
     }
 
-    fn item(&mut self, kind: u8, shard: GroupNumber, first: u64, second: u64, third: u64) -> usize {
+    fn item(&mut self, kind: u8, group: GroupNumber, first: u64, second: u64, third: u64) -> usize {
         // If `finish` was called for a write that failed, remove the padding that it added.
         if let Some(unpadded) = self.unpadded.take() {
             self.bytes.truncate(unpadded);
@@ -198,7 +198,7 @@ impl RecordBuilder {
         let at = self.bytes.len();
         let mut header = [0; ITEM_HEADER_BYTES];
         header[0] = kind;
-        header[2..4].copy_from_slice(&shard.0.to_le_bytes());
+        header[2..4].copy_from_slice(&group.0.to_le_bytes());
         header[8..16].copy_from_slice(&first.to_le_bytes());
         header[16..24].copy_from_slice(&second.to_le_bytes());
         header[24..32].copy_from_slice(&third.to_le_bytes());
@@ -210,7 +210,7 @@ impl RecordBuilder {
     fn close_run(&mut self) {
         if let Some(run) = self.run.take() {
             self.bytes[run.at + 4..run.at + 8].copy_from_slice(&run.count.to_le_bytes());
-            self.runs.push((run.shard, run.last, run.commit));
+            self.runs.push((run.group, run.last, run.commit));
         }
     }
 }
@@ -220,18 +220,18 @@ impl RecordBuilder {
 pub enum RecordItem<'a> {
     Entries(EntryRun<'a>),
     HardState {
-        shard: GroupNumber,
+        group: GroupNumber,
         state: HardState,
     },
-    /// The shard's replica was permanently dropped. All earlier records for the shard are void.
+    /// The group's replica was permanently dropped. All earlier records for the group are void.
     Forget(GroupNumber),
 }
 
-/// Consecutive entries of one shard and term. An index that also appeared in an earlier record replaces that entry, and
+/// Consecutive entries of one group and term. An index that also appeared in an earlier record replaces that entry, and
 /// truncates those after it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRun<'a> {
-    pub shard: GroupNumber,
+    pub group: GroupNumber,
     pub term: Term,
     pub first: Index,
     pub count: u32,
@@ -304,7 +304,7 @@ impl<'a> Items<'a> {
 fn item_at(body: &[u8], at: usize) -> Option<(RecordItem<'_>, usize)> {
     let rest = body.get(at..)?;
     let header = rest.get(..ITEM_HEADER_BYTES)?;
-    let shard = GroupNumber(u16::from_le_bytes([header[2], header[3]]));
+    let group = GroupNumber(u16::from_le_bytes([header[2], header[3]]));
     let count = u32_at(header, 4);
     let (first, second, third) = (u64_at(header, 8), u64_at(header, 16), u64_at(header, 24));
     match header[0] {
@@ -314,15 +314,15 @@ fn item_at(body: &[u8], at: usize) -> Option<(RecordItem<'_>, usize)> {
                 vote: ReplicaId(second),
                 commit: Index(third),
             };
-            Some((RecordItem::HardState { shard, state }, ITEM_HEADER_BYTES))
+            Some((RecordItem::HardState { group, state }, ITEM_HEADER_BYTES))
         }
-        ITEM_FORGET => Some((RecordItem::Forget(shard), ITEM_HEADER_BYTES)),
+        ITEM_FORGET => Some((RecordItem::Forget(group), ITEM_HEADER_BYTES)),
         ITEM_ENTRIES => {
             second.checked_add(u64::from(count.checked_sub(1)?))?;
             let frames = &rest[ITEM_HEADER_BYTES..];
             let len = frames_len(frames, count)?;
             let run = EntryRun {
-                shard,
+                group,
                 term: Term(first),
                 first: Index(second),
                 count,
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_entries_of_a_shard_and_term_share_a_run() {
+    fn consecutive_entries_of_a_group_and_term_share_a_run() {
         let mut builder = RecordBuilder::default();
         builder.begin();
         for index in 5..8 {
@@ -388,7 +388,7 @@ mod tests {
         let runs: Vec<(u16, u64, u64, u32)> = items
             .iter()
             .map(|item| match item {
-                RecordItem::Entries(run) => (run.shard.0, run.term.0, run.first.0, run.count),
+                RecordItem::Entries(run) => (run.group.0, run.term.0, run.first.0, run.count),
                 _ => panic!("nothing else was pushed"),
             })
             .collect();
@@ -420,8 +420,8 @@ mod tests {
                 RecordItem::Entries(run) => {
                     seen.extend(run.entries().map(|e| (e.index.0, e.kind, e.data.to_vec())));
                 }
-                RecordItem::HardState { shard, state: read } => {
-                    assert_eq!((shard, read), (GroupNumber(1), state));
+                RecordItem::HardState { group, state: read } => {
+                    assert_eq!((group, read), (GroupNumber(1), state));
                     assert_eq!(seen.len(), 1);
                 }
                 RecordItem::Forget(_) => panic!("none was pushed"),

@@ -84,7 +84,7 @@ impl Recovered {
         self.old.clone()
     }
 
-    /// The last hard state of every shard, with the commit index raised to that of any later entries.
+    /// The last hard state of every group, with the commit index raised to that of any later entries.
     #[must_use]
     pub fn hard_states(&self) -> &BTreeMap<GroupNumber, HardState> {
         &self.hard_states

@@ -39,37 +39,37 @@ pub(super) fn is_leftover(name: &str) -> bool {
     name.starts_with("wal-") && (name.ends_with(".tmp") || name.ends_with(".spare"))
 }
 
-/// The highest index of each shard that a segment contains.
+/// The highest index of each group that a segment contains.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
-    by_shard: Vec<Index>,
+    by_group: Vec<Index>,
 }
 
 impl Holdings {
-    pub fn note(&mut self, shard: GroupNumber, index: Index) {
-        let at = usize::from(shard.0);
-        if at >= self.by_shard.len() {
-            self.by_shard.resize(at + 1, Index(0));
+    pub fn note(&mut self, group: GroupNumber, index: Index) {
+        let at = usize::from(group.0);
+        if at >= self.by_group.len() {
+            self.by_group.resize(at + 1, Index(0));
         }
-        self.by_shard[at] = self.by_shard[at].max(index);
+        self.by_group[at] = self.by_group[at].max(index);
     }
 
-    /// Marks the shard's entries in this segment as obsolete.
-    pub fn forget(&mut self, shard: GroupNumber) {
-        if let Some(held) = self.by_shard.get_mut(usize::from(shard.0)) {
+    /// Marks the group's entries in this segment as obsolete.
+    pub fn forget(&mut self, group: GroupNumber) {
+        if let Some(held) = self.by_group.get_mut(usize::from(group.0)) {
             *held = Index(0);
         }
     }
 
-    /// The shards that have entries here beyond the index that `covered` returns.
+    /// The groups that have entries here beyond the index that `covered` returns.
     pub fn uncovered<'a>(
         &'a self,
         covered: &'a dyn Fn(GroupNumber) -> Index,
     ) -> impl Iterator<Item = GroupNumber> + 'a {
-        let shards = (0..=u16::MAX).map(GroupNumber).zip(self.by_shard.iter());
-        shards
-            .filter(|(shard, held)| held.0 > 0 && **held > covered(*shard))
-            .map(|(shard, _)| shard)
+        let groups = (0..=u16::MAX).map(GroupNumber).zip(self.by_group.iter());
+        groups
+            .filter(|(group, held)| held.0 > 0 && **held > covered(*group))
+            .map(|(group, _)| group)
     }
 }
 
@@ -276,12 +276,12 @@ mod tests {
     }
 
     #[test]
-    fn holdings_name_the_shards_beyond_their_snapshot() {
+    fn holdings_name_the_groups_beyond_their_snapshot() {
         let mut holdings = Holdings::default();
         holdings.note(GroupNumber(4), Index(10));
         holdings.note(GroupNumber(4), Index(7));
         holdings.note(GroupNumber(1), Index(5));
-        let covered = |shard: GroupNumber| if shard.0 == 1 { Index(5) } else { Index(9) };
+        let covered = |group: GroupNumber| if group.0 == 1 { Index(5) } else { Index(9) };
         assert_eq!(
             holdings.uncovered(&covered).collect::<Vec<_>>(),
             [GroupNumber(4)]

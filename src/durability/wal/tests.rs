@@ -53,7 +53,7 @@ fn state(term: u64, vote: u64) -> HardState {
     }
 }
 
-/// Shard, term, index, data.
+/// Group, term, index, data.
 type Seen = Vec<(u16, u64, u64, Vec<u8>)>;
 
 fn try_read(
@@ -65,10 +65,10 @@ fn try_read(
     let recovered = recover(disk, dir, options, |view| {
         for item in view.items.iter() {
             if let RecordItem::Entries(run) = item {
-                let (shard, term) = (run.shard.0, run.term.0);
+                let (group, term) = (run.group.0, run.term.0);
                 seen.extend(
                     run.entries()
-                        .map(|e| (shard, term, e.index.0, e.data.to_vec())),
+                        .map(|e| (group, term, e.index.0, e.data.to_vec())),
                 );
             }
         }
@@ -101,10 +101,10 @@ fn fresh() -> (SimDisk, SharedDisk, Wal) {
 }
 
 /// One record with one entry.
-fn put(wal: &mut Wal, shard: u16, term: u64, index: u64, len: usize) -> RecordPosition {
+fn put(wal: &mut Wal, group: u16, term: u64, index: u64, len: usize) -> RecordPosition {
     wal.begin();
     wal.push(
-        GroupNumber(shard),
+        GroupNumber(group),
         Index(0),
         &entry(term, index, &vec![index as u8; len]),
     );
@@ -112,9 +112,9 @@ fn put(wal: &mut Wal, shard: u16, term: u64, index: u64, len: usize) -> RecordPo
 }
 
 /// Writes 2,000-byte entries until the log is in its `sequence`-th segment; says the last index.
-fn fill_to(wal: &mut Wal, shard: u16, first: u64, sequence: u64) -> u64 {
+fn fill_to(wal: &mut Wal, group: u16, first: u64, sequence: u64) -> u64 {
     (first..)
-        .find(|index| put(wal, shard, 1, *index, 2_000).sequence == sequence)
+        .find(|index| put(wal, group, 1, *index, 2_000).sequence == sequence)
         .unwrap()
 }
 

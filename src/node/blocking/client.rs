@@ -8,12 +8,12 @@ use ringfort_commands::{CommandError, Merge, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
-use super::{run_multi_shard_actions, with_multi_shard};
+use super::{run_multi_group_actions, with_multi_group};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::multikey::scratch;
-use crate::multikey::spread::{send_parts, split_and_join, target_shards, TargetShards};
+use crate::multikey::spread::{send_parts, split_and_join, target_groups, TargetGroups};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
@@ -23,20 +23,20 @@ use crate::request::target::{ConnKey, ReplyTo, Waiter};
 pub(super) struct BlockedClient {
     conn: ConnKey,
     location: Location,
-    /// Why it is to be unblocked. The request can miss a command that is moving to another shard.
+    /// Why it is to be unblocked. The request can miss a command that is moving to another group.
     unblocked: Option<UnblockReason>,
     /// `None` blocks indefinitely.
     timeout_ms: Option<u64>,
-    /// Kept because the user may lose the permission to run it. Its `shard` is unused.
+    /// Kept because the user may lose the permission to run it. Its `group` is unused.
     call: Forwarded,
 }
 
 /// Where a command waits.
 #[derive(Clone, Copy)]
 enum Location {
-    Shard(GroupId, WaiterId),
-    /// Its number among this worker's multi-shard commands.
-    MultiShard(u64),
+    Group(GroupId, WaiterId),
+    /// Its number among this worker's multi-group commands.
+    MultiGroup(u64),
     /// Its `$` stream IDs are being resolved.
     Resolving,
 }
@@ -70,8 +70,8 @@ impl Blocking {
     ) -> Result<Option<u64>, CommandError> {
         let call = invocation.call(cx.now());
         if waits.kind == BlockingType::Stream {
-            let shards = target_shards(cx, invocation);
-            check(&call, matches!(shards, TargetShards::Several))?;
+            let groups = target_groups(cx, invocation);
+            check(&call, matches!(groups, TargetGroups::Several))?;
         } else {
             let empty = || scratch::empty_databases(cx, None);
             let databases = self.scratch.get_or_insert_with(empty);
@@ -121,20 +121,20 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
 fn start_waiting(worker: &mut impl BlockingHost, client: BlockedClient, invocation: &Invocation) {
     let (conn, target) = (client.conn, client.call.target);
     let (blocking, cx) = worker.blocking();
-    let location = match target_shards(cx, invocation) {
-        TargetShards::One(shard) => {
-            Location::Shard(shard, WaiterId::of(&target).expect("a client can block"))
+    let location = match target_groups(cx, invocation) {
+        TargetGroups::One(group) => {
+            Location::Group(group, WaiterId::of(&target).expect("a client can block"))
         }
         _ => {
-            let decides_alone = |shard| cx.shared.leadership.decides_alone(shard);
-            let waits = &mut blocking.multi_shard;
-            Location::MultiShard(waits.begin(invocation, target, decides_alone))
+            let decides_alone = |group| cx.shared.leadership.decides_alone(group);
+            let waits = &mut blocking.multi_group;
+            Location::MultiGroup(waits.begin(invocation, target, decides_alone))
         }
     };
     blocking.add_client(cx, BlockedClient { location, ..client });
     match location {
-        Location::Shard(shard, _) => worker.send(invocation, shard, target),
-        _ => run_multi_shard_actions(worker),
+        Location::Group(group, _) => worker.send(invocation, group, target),
+        _ => run_multi_group_actions(worker),
     }
     let (blocking, cx) = worker.blocking();
     blocking.on_answered(cx, conn);
@@ -153,7 +153,7 @@ fn resolve_last_ids<W: BlockingHost>(worker: &mut W, client: BlockedClient, quer
         });
     }));
     let query = Invocation::internal(query.as_args(), database);
-    let (parts, join) = split_and_join(&query, Merge::InKeyOrder, |key| cx.shard_of(key));
+    let (parts, join) = split_and_join(&query, Merge::InKeyOrder, |key| cx.group_of(key));
     send_parts(worker, &query, parts, join, callback);
 }
 
@@ -184,7 +184,7 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
     worker.cx_mut().flush_wanted = true;
 }
 
-/// Starts a command again whose shard has split, and which has taken nothing.
+/// Starts a command again whose group has split, and which has taken nothing.
 pub fn restart(worker: &mut impl BlockingHost, target: ReplyTo) {
     let Waiter::Client { conn, uses, .. } = target.waiter else {
         return;
@@ -222,16 +222,16 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
         return;
     }
     match *location {
-        Location::MultiShard(number) => blocking.multi_shard.revoke(number),
+        Location::MultiGroup(number) => blocking.multi_group.revoke(number),
         Location::Resolving => {}
-        Location::Shard(..) => {
+        Location::Group(..) => {
             // Replace it by probes, which take nothing. Its reply is redirected to the new wait.
-            let waits = &mut blocking.multi_shard;
+            let waits = &mut blocking.multi_group;
             let number = waits.begin_revoked(&call.invocation(), call.target);
             cx.io.redirect(call.target.waiter, number);
             unblock_client(worker, conn, UnblockReason::Unblocked);
             if let Some(client) = worker.blocking().0.client(conn) {
-                client.location = Location::MultiShard(number);
+                client.location = Location::MultiGroup(number);
             }
         }
     }
@@ -244,10 +244,10 @@ pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: Unb
     };
     client.unblocked.get_or_insert(reason);
     match client.location {
-        Location::Shard(shard, id) => worker.task(worker.cx().worker_of(shard), move |there| {
-            super::unblock(there, shard, id, reason);
+        Location::Group(group, id) => worker.task(worker.cx().worker_of(group), move |there| {
+            super::unblock(there, group, id, reason);
         }),
-        Location::MultiShard(number) => with_multi_shard(worker, |it| it.unblock(number, reason)),
+        Location::MultiGroup(number) => with_multi_group(worker, |it| it.unblock(number, reason)),
         Location::Resolving => {}
     }
     worker.cx_mut().flush_wanted = true;

@@ -55,10 +55,10 @@ pub struct LogSyncs {
 /// The others are asked to.
 pub(super) fn synced_followers(host: &mut impl BlockingHost, place: usize, index: Index) -> u64 {
     let (blocking, cx) = host.blocking();
-    let (replica, now) = (&cx.shards[place].replica, cx.monotonic());
-    let (group, followers) = (replica.shard(), &mut blocking.syncs.followers);
+    let (replica, now) = (&cx.groups[place].replica, cx.monotonic());
+    let (group, followers) = (replica.group(), &mut blocking.syncs.followers);
     let (mut count, mut requests) = (0, Vec::new());
-    for &(id, node) in &cx.shards[place].standing.nodes {
+    for &(id, node) in &cx.groups[place].standing.nodes {
         let matched = replica.matched(id).filter(|_| id != replica.id());
         let Some(written) = matched.map(|it| it.index.min(replica.committed())) else {
             continue;
@@ -111,7 +111,7 @@ pub(crate) fn receive<H: BlockingHost>(host: &mut H, from: NodeId, message: Sync
 
 fn on_request(host: &mut impl BlockingHost, leader: NodeId, entry: ReplicaEntry) {
     let (blocking, cx) = host.blocking();
-    let replica = cx.held_place(entry.group).map(|it| &cx.shards[it].replica);
+    let replica = cx.held_place(entry.group).map(|it| &cx.groups[it].replica);
     let has_entry = replica
         .is_some_and(|it| it.id() == entry.replica && it.has_persisted(entry.index, entry.term));
     if has_entry && cx.log.wal.is_some() {

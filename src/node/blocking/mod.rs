@@ -1,15 +1,15 @@
 //! Blocking commands (BLPOP and the like).
 //!
-//! A command blocks on the leader of its shard, which watches its keys (`waiters`). When a key has
+//! A command blocks on the leader of its group, which watches its keys (`waiters`). When a key has
 //! data, the earliest commands run again, through the log like any other command, before the worker
 //! does anything else. After a push they run in the same log entry, so no other command can take
 //! the data first and they cost no extra replication round.
 //!
-//! `client` is the connection's side, and `multi_shard` handles keys in several shards.
+//! `client` is the connection's side, and `multi_group` handles keys in several groups.
 
 mod client;
 pub(crate) mod log_syncs;
-mod multi_shard;
+mod multi_group;
 mod reservations;
 mod revoked;
 #[cfg(test)]
@@ -38,7 +38,7 @@ use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 use client::BlockedClient;
 pub use client::{begin, on_disconnect, recheck_permissions, restart, unblock_client};
-use multi_shard::{MultiShardAction, MultiShardWaits, PartChange};
+use multi_group::{MultiGroupAction, MultiGroupWaits, PartChange};
 use wait_queues::{BlockedCommand, BlockingKey};
 use waiters::{WaitAction, Waiters};
 
@@ -47,8 +47,8 @@ pub trait BlockingHost: ForwardHost + MultiKeyHost {
     fn blocking(&mut self) -> (&mut Blocking, &mut Context);
     fn users(&self) -> Arc<Users>;
     fn disk_worker(&self) -> &DiskWorker;
-    /// Adds a command to the turn of a shard led here, once no transaction locks its keys.
-    fn run_on_leader(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
+    /// Adds a command to the turn of a group led here, once no transaction locks its keys.
+    fn run_on_leader(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo);
 }
 
 /// Whether a reply says that the command found no data.
@@ -63,11 +63,11 @@ fn is_retryable(reply: &[u8]) -> bool {
 
 /// The blocking commands of one worker.
 pub struct Blocking {
-    /// Commands blocked on this worker's shards.
+    /// Commands blocked on this worker's groups.
     pub waiters: Waiters,
     /// This worker's blocked connections, by place. Their commands may wait on any node.
     clients: HashMap<u32, BlockedClient>,
-    multi_shard: MultiShardWaits,
+    multi_group: MultiGroupWaits,
     /// Empty databases, on which a command runs once to validate its arguments.
     scratch: Option<Databases>,
     syncs: log_syncs::LogSyncs,
@@ -78,13 +78,13 @@ impl Blocking {
         Self {
             waiters: Waiters::default(),
             clients: HashMap::new(),
-            multi_shard: MultiShardWaits::new(worker, map),
+            multi_group: MultiGroupWaits::new(worker, map),
             scratch: None,
             syncs: Default::default(),
         }
     }
 
-    /// Whether any command is blocked on this worker's shards.
+    /// Whether any command is blocked on this worker's groups.
     #[inline]
     pub fn is_used(&self) -> bool {
         !self.waiters.is_empty()
@@ -112,12 +112,12 @@ fn blocking_keys(invocation: &Invocation) -> Vec<Box<[u8]>> {
     keys
 }
 
-/// Queues a blocking command on its shard, which this node leads.
+/// Queues a blocking command on its group, which this node leads.
 #[cold]
 pub fn enqueue(
     worker: &mut impl BlockingHost,
     invocation: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     waits: BlockingWait,
     id: WaiterId,
     target: ReplyTo,
@@ -125,21 +125,21 @@ pub fn enqueue(
     let keys = blocking_keys(invocation);
     let command = BlockedCommand {
         args: Arc::new(OwnedArgs::copy_of(&invocation.args)),
-        ..BlockedCommand::new(id, invocation, waits.kind, shard, keys, target)
+        ..BlockedCommand::new(id, invocation, waits.kind, group, keys, target)
     };
-    with_waiters(worker, |waiters, cx| waiters.begin(command, shard, cx));
+    with_waiters(worker, |waiters, cx| waiters.begin(command, group, cx));
 }
 
-/// To be called after a write has joined a shard's turn. The commands that it may unblock run
+/// To be called after a write has joined a group's turn. The commands that it may unblock run
 /// directly after it.
 #[cold]
 pub fn after_write(
     worker: &mut impl BlockingHost,
     invocation: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     target: &ReplyTo,
 ) {
-    // A chain of BLMOVEs is followed iteratively, not recursively. The effects of a multi-shard
+    // A chain of BLMOVEs is followed iteratively, not recursively. The effects of a multi-group
     // command are noticed when they are applied, because nothing may run between them.
     if matches!(target.waiter, Waiter::Blocked(_) | Waiter::Nobody) {
         return;
@@ -151,7 +151,7 @@ pub fn after_write(
     with_waiters(worker, |waiters, _| {
         for_each_key(command, args, |at, flags| {
             if flags.writes() && !flags.has(KeyFlags::DELETE) {
-                let key = BlockingKey::new(shard, invocation.database, args.at(at).into());
+                let key = BlockingKey::new(group, invocation.database, args.at(at).into());
                 // No command adds more elements than it has arguments.
                 waiters.expect_elements(&key, kind, args.len());
             }
@@ -166,17 +166,17 @@ pub fn serve_ready(worker: &mut impl BlockingHost) {
     // A turn is already ending, and everything that runs here belongs in one entry.
     let was_held = std::mem::replace(&mut worker.cx_mut().turn.is_held, true);
     for (number, reply) in std::mem::take(&mut worker.cx_mut().io.queues.retry_replies) {
-        match multi_shard::is_multi_shard(number) {
-            true => with_multi_shard(worker, |waits| waits.on_reply(number, reply)),
+        match multi_group::is_multi_group(number) {
+            true => with_multi_group(worker, |waits| waits.on_reply(number, reply)),
             false => with_waiters(worker, |waiters, cx| waiters.on_reply(number, reply, cx)),
         }
     }
-    for (number, shard) in std::mem::take(&mut worker.cx_mut().io.queues.wakeups) {
-        with_multi_shard(worker, |waits| waits.on_probe_reply(number, shard));
+    for (number, group) in std::mem::take(&mut worker.cx_mut().io.queues.wakeups) {
+        with_multi_group(worker, |waits| waits.on_probe_reply(number, group));
     }
-    let (lost_shards, ready_keys) = worker.blocking().0.waiters.take_work();
-    for shard in lost_shards {
-        with_waiters(worker, |waiters, cx| waiters.forward_idle(shard, cx));
+    let (lost_groups, ready_keys) = worker.blocking().0.waiters.take_work();
+    for group in lost_groups {
+        with_waiters(worker, |waiters, cx| waiters.forward_idle(group, cx));
     }
     for key in ready_keys {
         with_waiters(worker, |waiters, cx| waiters.serve(&key, cx));
@@ -184,21 +184,21 @@ pub fn serve_ready(worker: &mut impl BlockingHost) {
     worker.cx_mut().turn.is_held = was_held;
 }
 
-/// Unblocks a command. Must be called on its shard's worker, after the command has arrived there.
+/// Unblocks a command. Must be called on its group's worker, after the command has arrived there.
 pub fn unblock(
     worker: &mut impl BlockingHost,
-    shard: GroupId,
+    group: GroupId,
     id: WaiterId,
     reason: UnblockReason,
 ) {
     if !with_waiters(worker, |waiters, cx| waiters.unblock(id, reason, cx)) {
-        forward::unblock(worker, shard, id, reason);
+        forward::unblock(worker, group, id, reason);
     }
 }
 
-/// A shard has split, and `map` is the worker's new map.
+/// A group has split, and `map` is the worker's new map.
 pub fn on_split(worker: &mut impl BlockingHost, map: GroupMap) {
-    with_multi_shard(worker, |waits| waits.set_map(map));
+    with_multi_group(worker, |waits| waits.set_map(map));
 }
 
 /// Returns the commands of a remote worker that has disconnected or is silent, so that they take no
@@ -238,55 +238,55 @@ fn run_again(worker: &mut impl BlockingHost, number: u64) {
     };
     if let Some(whole) = blocked.part_of {
         let owner = blocked.target.worker;
-        return after_turn(worker, owner, whole, MultiShardWaits::try_run);
+        return after_turn(worker, owner, whole, MultiGroupWaits::try_run);
     }
     let Some(key) = blocked.keys.first() else {
         return;
     };
-    let (shard, args) = (key.shard, blocked.args.clone());
+    let (group, args) = (key.group, blocked.args.clone());
     let target = ReplyTo {
         worker: cx.number,
         waiter: Waiter::Blocked(number),
         ..blocked.target
     };
     let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), key.database);
-    worker.run_on_leader(&invocation, shard, target);
+    worker.run_on_leader(&invocation, group, target);
 }
 
-/// Moves a command that has certainly taken nothing here to its shard's next leader.
+/// Moves a command that has certainly taken nothing here to its group's next leader.
 fn forward_blocked(worker: &mut impl BlockingHost, blocked: &BlockedCommand) {
     let (target, args) = (blocked.target, blocked.args.as_args());
     if let Some(whole) = blocked.part_of {
-        return after_turn(worker, target.worker, whole, MultiShardWaits::use_probes);
+        return after_turn(worker, target.worker, whole, MultiGroupWaits::use_probes);
     }
     let key = &blocked.keys[0];
     let invocation = Invocation::for_reply(&target, CommandLine::of(args), key.database);
-    forward::submit(worker, &invocation, key.shard, target);
+    forward::submit(worker, &invocation, key.group, target);
 }
 
-/// Applies `change` to multi-shard command `number` of worker `owner` after this turn. It cannot be
+/// Applies `change` to multi-group command `number` of worker `owner` after this turn. It cannot be
 /// done at once, because it may end a turn and the caller is already ending one.
 fn after_turn<W: BlockingHost>(
     worker: &mut W,
     owner: u16,
     number: u64,
-    change: fn(&mut MultiShardWaits, u64),
+    change: fn(&mut MultiGroupWaits, u64),
 ) {
-    let task = move |there: &mut W| with_multi_shard(there, |waits| change(waits, number));
+    let task = move |there: &mut W| with_multi_group(there, |waits| change(waits, number));
     worker.task_after_turn(owner, task);
 }
 
-/// Applies `change` to the multi-shard commands and executes the resulting actions. May end turns.
-fn with_multi_shard(worker: &mut impl BlockingHost, change: impl FnOnce(&mut MultiShardWaits)) {
-    change(&mut worker.blocking().0.multi_shard);
-    run_multi_shard_actions(worker);
+/// Applies `change` to the multi-group commands and executes the resulting actions. May end turns.
+fn with_multi_group(worker: &mut impl BlockingHost, change: impl FnOnce(&mut MultiGroupWaits)) {
+    change(&mut worker.blocking().0.multi_group);
+    run_multi_group_actions(worker);
 }
 
-fn run_multi_shard_actions(worker: &mut impl BlockingHost) {
+fn run_multi_group_actions(worker: &mut impl BlockingHost) {
     let here = worker.cx().number;
-    while let Some(action) = worker.blocking().0.multi_shard.take_action() {
+    while let Some(action) = worker.blocking().0.multi_group.take_action() {
         match action {
-            MultiShardAction::Run(number, call) => {
+            MultiGroupAction::Run(number, call) => {
                 let target = ReplyTo {
                     worker: here,
                     waiter: Waiter::Blocked(number),
@@ -297,29 +297,29 @@ fn run_multi_shard_actions(worker: &mut impl BlockingHost) {
                     _ => gather::run_for(worker, &call.invocation(), target),
                 }
             }
-            MultiShardAction::RunLater(number) => {
-                after_turn(worker, here, number, MultiShardWaits::try_run);
+            MultiGroupAction::RunLater(number) => {
+                after_turn(worker, here, number, MultiGroupWaits::try_run);
             }
-            MultiShardAction::CheckPermission(number, call) => {
+            MultiGroupAction::CheckPermission(number, call) => {
                 let denial = revoked::deny(&call, &worker.users(), worker.cx());
-                worker.blocking().0.multi_shard.on_checked(number, denial);
+                worker.blocking().0.multi_group.on_checked(number, denial);
             }
-            MultiShardAction::ChangePart(shard, change) => {
-                let owner = worker.cx().worker_of(shard);
-                worker.task(owner, move |there| change_part(there, shard, change));
+            MultiGroupAction::ChangePart(group, change) => {
+                let owner = worker.cx().worker_of(group);
+                worker.task(owner, move |there| change_part(there, group, change));
             }
-            MultiShardAction::Probe(number, probe) => {
-                let shard = probe.shard;
+            MultiGroupAction::Probe(number, probe) => {
+                let group = probe.group;
                 let target = ReplyTo {
                     worker: here,
-                    waiter: Waiter::Awaited { number, shard },
+                    waiter: Waiter::Awaited { number, group },
                     ..ReplyTo::NOBODY
                 };
                 let invocation = Invocation::internal(probe.args.as_args(), probe.database);
-                worker.send(&invocation, shard, target);
+                worker.send(&invocation, group, target);
             }
-            MultiShardAction::Answer(target, reply) => answer_blocked(worker, target, &reply),
-            MultiShardAction::Unblocked(call, reason) => {
+            MultiGroupAction::Answer(target, reply) => answer_blocked(worker, target, &reply),
+            MultiGroupAction::Unblocked(call, reason) => {
                 worker.cx().io.stats.called_often(call.command.id, 1, 0);
                 answer_blocked(worker, call.target, &reason.reply(call.target.proto));
             }
@@ -328,14 +328,14 @@ fn run_multi_shard_actions(worker: &mut impl BlockingHost) {
     }
 }
 
-/// Runs on the worker of the part's shard.
-fn change_part(worker: &mut impl BlockingHost, shard: GroupId, change: PartChange) {
+/// Runs on the worker of the part's group.
+fn change_part(worker: &mut impl BlockingHost, group: GroupId, change: PartChange) {
     let (Blocking { waiters, .. }, cx) = worker.blocking();
     match change {
         PartChange::Enqueue(part) => drop(waiters.enqueue(*part, cx)),
         PartChange::Keep(id) => waiters.keep_part(id),
         PartChange::Remove(id) => waiters.remove_part(id, cx),
-        PartChange::CancelProbe(id) => unblock(worker, shard, id, UnblockReason::Gone),
+        PartChange::CancelProbe(id) => unblock(worker, group, id, UnblockReason::Gone),
     }
     run_wait_actions(worker);
 }

@@ -22,13 +22,13 @@ pub fn start() -> (tempfile::TempDir, Alone) {
 /// Pushes to a list without running the blocked commands after the push.
 fn push_unseen(worker: &mut Worker, key: &str, elements: &[&str]) {
     let args = OwnedArgs::new(["RPUSH", key].iter().chain(elements));
-    let place = worker.cx.place(worker.cx.shard_of(key.as_bytes()));
-    let (push, shard) = (
+    let place = worker.cx.place(worker.cx.group_of(key.as_bytes()));
+    let (push, group) = (
         registry().find(b"RPUSH").unwrap(),
-        &mut worker.cx.shards[place],
+        &mut worker.cx.groups[place],
     );
-    let was_idle = shard.is_idle();
-    let asked = shard.queue_write(0, &args.as_args(), push, None, ReplyTo::NOBODY);
+    let was_idle = group.is_idle();
+    let asked = group.queue_write(0, &args.as_args(), push, None, ReplyTo::NOBODY);
     worker.mark_dirty(place, was_idle, asked.unwrap());
 }
 
@@ -40,9 +40,9 @@ fn a_command_started_twice_takes_one_element() {
     let mut waiting = FakeClient::of(worker);
     waiting.send(worker, &["BLPOP", "queue", "0"]);
     worker.flush();
-    let shard = worker.cx.shard_of(b"queue");
+    let group = worker.cx.group_of(b"queue");
     let at = BlockingKey {
-        shard,
+        group,
         database: 0,
         key: (*b"queue").into(),
     };
@@ -61,18 +61,18 @@ fn a_command_started_twice_takes_one_element() {
 }
 
 #[test]
-fn a_multi_shard_command_is_served_by_the_shard_that_gets_data() {
+fn a_multi_group_command_is_served_by_the_group_that_gets_data() {
     let (_dir, mut alone) = start();
     let worker = &mut alone.worker;
-    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut waiting = FakeClient::of(worker);
     waiting.send(worker, &["BLPOP", &keys[0], &keys[1], "0"]);
     worker.flush();
-    let first = super::multi_shard::MULTI_SHARD_BIT | 1;
-    super::with_multi_shard(worker, |waits| waits.try_run(first));
+    let first = super::multi_group::MULTI_GROUP_BIT | 1;
+    super::with_multi_group(worker, |waits| waits.try_run(first));
     worker.flush();
     push_unseen(worker, &keys[1], &["a"]);
-    // The shard notifies the connection's worker, which runs the whole command.
+    // The group notifies the connection's worker, which runs the whole command.
     for _ in 0..3 {
         worker.flush();
         worker.receive();

@@ -1,4 +1,4 @@
-//! Per-key FIFO queues of the commands blocked on one worker's shards. Does not read the keyspace.
+//! Per-key FIFO queues of the commands blocked on one worker's groups. Does not read the keyspace.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::request::target::ReplyTo;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct BlockingKey {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub database: u16,
     pub key: Box<[u8]>,
 }
 
 impl BlockingKey {
-    pub fn new(shard: GroupId, database: u16, key: Box<[u8]>) -> Self {
+    pub fn new(group: GroupId, database: u16, key: Box<[u8]>) -> Self {
         Self {
-            shard,
+            group,
             database,
             key,
         }
@@ -35,14 +35,14 @@ pub(super) struct BlockedCommand {
     pub id: WaiterId,
     pub target: ReplyTo,
     pub command: &'static Registered,
-    /// Empty for a part of a multi-shard command, which never runs by itself.
+    /// Empty for a part of a multi-group command, which never runs by itself.
     pub args: Arc<OwnedArgs>,
     pub kind: BlockingType,
     /// For stream reads: which entries are new to the command.
     pub streams: Option<AwaitedStreams>,
-    /// All in one shard and one database.
+    /// All in one group and one database.
     pub keys: Vec<BlockingKey>,
-    /// For a part: the number of its multi-shard command, on the worker of `target`.
+    /// For a part: the number of its multi-group command, on the worker of `target`.
     pub part_of: Option<u64>,
     /// It is running again and has not replied yet.
     pub is_running: bool,
@@ -58,16 +58,16 @@ impl BlockedCommand {
         matches!(self.id, WaiterId::Remote { worker, origin, .. } if (worker, origin) == (receiver, sender))
     }
 
-    /// A command that blocks on `keys` of `shard`. Leaves `args` empty.
+    /// A command that blocks on `keys` of `group`. Leaves `args` empty.
     pub fn new(
         id: WaiterId,
         invocation: &Invocation,
         kind: BlockingType,
-        shard: GroupId,
+        group: GroupId,
         keys: Vec<Box<[u8]>>,
         target: ReplyTo,
     ) -> Self {
-        let in_shard = |key| BlockingKey::new(shard, invocation.database, key);
+        let in_group = |key| BlockingKey::new(group, invocation.database, key);
         Self {
             id,
             target,
@@ -75,7 +75,7 @@ impl BlockedCommand {
             args: Arc::default(),
             kind,
             streams: (kind == BlockingType::Stream).then(|| AwaitedStreams::of(&invocation.args)),
-            keys: keys.into_iter().map(in_shard).collect(),
+            keys: keys.into_iter().map(in_group).collect(),
             part_of: None,
             is_running: false,
             guessed_key: None,
@@ -83,7 +83,7 @@ impl BlockedCommand {
         }
     }
 
-    /// A probe takes nothing and only reports that there is data; see [`super::multi_shard`].
+    /// A probe takes nothing and only reports that there is data; see [`super::multi_group`].
     pub fn is_probe(&self) -> bool {
         self.command.command.flags.has(Flags::INTERNAL)
     }
@@ -224,7 +224,7 @@ impl WaitQueues {
         let lane = queue.and_then(|queue| queue.lanes.get(&Lane::Takers(kind)));
         let mut takers = Vec::new();
         for &(_, number) in lane.into_iter().flatten().take(count) {
-            // A multi-shard command takes longer, so it runs alone.
+            // A multi-group command takes longer, so it runs alone.
             let command = &self.commands[&number];
             if command.part_of.is_some() || command.is_probe() {
                 takers.extend(takers.is_empty().then_some(number));
@@ -283,9 +283,9 @@ impl WaitQueues {
         numbers
     }
 
-    /// The commands of a shard that are not running.
-    pub fn idle_in(&self, shard: GroupId) -> Vec<u64> {
-        self.matching(|it| !it.is_running && it.keys.iter().any(|key| key.shard == shard))
+    /// The commands of a group that are not running.
+    pub fn idle_in(&self, group: GroupId) -> Vec<u64> {
+        self.matching(|it| !it.is_running && it.keys.iter().any(|key| key.group == group))
     }
 }
 
@@ -296,7 +296,7 @@ mod tests {
 
     fn key(key: &str) -> BlockingKey {
         BlockingKey {
-            shard: GroupId(0),
+            group: GroupId(0),
             database: 0,
             key: key.as_bytes().into(),
         }
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_multi_shard_command_runs_alone() {
+    fn a_multi_group_command_runs_alone() {
         let mut queues = WaitQueues::default();
         let parts = [None, Some(7), None, None];
         let numbers: Vec<u64> = (0..4)

@@ -1,4 +1,4 @@
-//! RF.COPIES, the basis of WAIT and WAITAOF: how many replicas have what a shard's leader has
+//! RF.COPIES, the basis of WAIT and WAITAOF: how many replicas have what a group's leader has
 //! applied, and whether the leader has synced it. Any node may ask; the leader answers from Raft's
 //! replication progress, or with `SYNC` from what the replicas have synced (`log_syncs`).
 
@@ -13,7 +13,7 @@ use crate::context::Dispatcher;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
-/// How far one entry of a shard has been replicated.
+/// How far one entry of a group has been replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStatus {
     /// The last entry that was applied at the time of the first query.
@@ -63,32 +63,32 @@ impl ReplicationStatus {
     }
 }
 
-/// Queries the leader of a shard. `previous` is its last answer, or the default for a first query.
-/// `results` gets `None` if the query fails, for example because the shard has no leader.
+/// Queries the leader of a group. `previous` is its last answer, or the default for a first query.
+/// `results` gets `None` if the query fails, for example because the group has no leader.
 /// With `syncs`, only replicas that have the entry on disk count.
 pub fn query(
     worker: &mut impl Dispatcher,
-    shard: GroupId,
+    group: GroupId,
     previous: ReplicationStatus,
     syncs: bool,
     results: UnboundedSender<(GroupId, Option<ReplicationStatus>)>,
 ) {
     let target = worker.cx_mut().io.call_back(Box::new(move |reply| {
         // The client may have disconnected.
-        let _ = results.send((shard, ReplicationStatus::read(reply)));
+        let _ = results.send((group, ReplicationStatus::read(reply)));
     }));
     let args = previous.args(syncs && worker.cx().shared.topology.semantics() >= SYNC_SINCE);
-    worker.send(&Invocation::internal(args.as_args(), 0), shard, target);
+    worker.send(&Invocation::internal(args.as_args(), 0), group, target);
     worker.cx_mut().flush_wanted = true;
 }
 
-/// Answers a [`query`] for the shard at `place`, which this node leads.
+/// Answers a [`query`] for the group at `place`, which this node leads.
 pub(crate) fn answer(host: &mut impl BlockingHost, args: &Args, place: usize, target: ReplyTo) {
     let cx = host.cx();
     let number = |at: usize| args.get(at).and_then(parse_i64).unwrap_or(0);
-    let (me, wal, shard) = (cx.shared.node_id().0 as i64, &cx.log.wal, &cx.shards[place]);
+    let (me, wal, group) = (cx.shared.node_id().0 as i64, &cx.log.wal, &cx.groups[place]);
     let index = match number(1) {
-        0 => shard.applied().0 .0,
+        0 => group.applied().0 .0,
         index => index as u64,
     };
     // Another leader's record number means nothing in this node's WAL.
@@ -96,9 +96,9 @@ pub(crate) fn answer(host: &mut impl BlockingHost, args: &Args, place: usize, ta
         true => number(3) as u64,
         false => wal.as_ref().map_or(0, |wal| wal.written().0),
     };
-    let others = shard.standing.nodes.iter().map(|(id, _)| *id);
-    let others = others.filter(|id| *id != shard.replica.id());
-    let progress = others.filter_map(|id| shard.replica.matched(id));
+    let others = group.standing.nodes.iter().map(|(id, _)| *id);
+    let others = others.filter(|id| *id != group.replica.id());
+    let progress = others.filter_map(|id| group.replica.matched(id));
     let mut status = ReplicationStatus {
         index,
         leader: me,

@@ -1,4 +1,4 @@
-//! The commands blocked on one worker's shards: decides which of them run again and what their
+//! The commands blocked on one worker's groups: decides which of them run again and what their
 //! replies mean. Runs no command itself; it emits [`WaitAction`]s.
 
 use std::collections::VecDeque;
@@ -13,20 +13,20 @@ use super::wait_queues::{BlockedCommand, BlockingKey, WaitQueues};
 use super::{is_nothing, is_retryable};
 use crate::context::Context;
 use crate::forward::unblock::{UnblockReason, WaiterId};
+use crate::group::LEADER_LOST;
 use crate::request::identity::IN_DOUBT;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::LEADER_LOST;
 
 /// What the worker has to do.
 pub(super) enum WaitAction {
     /// Run this command again and pass its reply to [`Waiters::on_reply`].
     Run(u64),
     Answer(ReplyTo, Vec<u8>),
-    /// This node lost the shard's leadership. The command took nothing and moves to the new leader.
+    /// This node lost the group's leadership. The command took nothing and moves to the new leader.
     Forward(Box<BlockedCommand>),
 }
 
-/// The commands blocked on one worker's shards.
+/// The commands blocked on one worker's groups.
 #[derive(Default)]
 pub struct Waiters {
     pub(super) queues: WaitQueues,
@@ -35,8 +35,8 @@ pub struct Waiters {
     /// The same, but not to be checked before the next cycle: the key was reserved or locked.
     deferred: Vec<BlockingKey>,
     pub reservations: Reservations,
-    /// Shards that this node has stopped leading.
-    lost_shards: Vec<GroupId>,
+    /// Groups that this node has stopped leading.
+    lost_groups: Vec<GroupId>,
     actions: VecDeque<WaitAction>,
 }
 
@@ -58,7 +58,7 @@ impl Waiters {
 
     #[inline]
     pub(super) fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.lost_shards.is_empty()
+        !self.ready.is_empty() || !self.lost_groups.is_empty()
     }
 
     /// Who waits for a blocked command.
@@ -66,24 +66,24 @@ impl Waiters {
         Some(self.queues.get(number)?.target.waiter)
     }
 
-    /// Takes the shards for [`Waiters::forward_idle`] and the keys for [`Waiters::serve`].
+    /// Takes the groups for [`Waiters::forward_idle`] and the keys for [`Waiters::serve`].
     pub(super) fn take_work(&mut self) -> (Vec<GroupId>, Vec<BlockingKey>) {
-        let lost_shards = std::mem::take(&mut self.lost_shards);
-        (lost_shards, std::mem::take(&mut self.ready))
+        let lost_groups = std::mem::take(&mut self.lost_groups);
+        (lost_groups, std::mem::take(&mut self.ready))
     }
 
-    /// Watched keys of a shard have changed. Each comes with its database.
+    /// Watched keys of a group have changed. Each comes with its database.
     #[cold]
-    pub fn on_keys_changed(&mut self, shard: GroupId, changed: Vec<(u16, Box<[u8]>)>) {
+    pub fn on_keys_changed(&mut self, group: GroupId, changed: Vec<(u16, Box<[u8]>)>) {
         let keys = changed.into_iter();
-        let keys = keys.map(|(database, key)| BlockingKey::new(shard, database, key));
+        let keys = keys.map(|(database, key)| BlockingKey::new(group, database, key));
         let blocked_on = keys.filter(|key| self.queues.has_waiters(key));
         self.ready
             .extend(blocked_on.filter(|_| !planted!(WakeUpLost)));
     }
 
-    pub fn on_leadership_lost(&mut self, shard: GroupId) {
-        self.lost_shards.push(shard);
+    pub fn on_leadership_lost(&mut self, group: GroupId) {
+        self.lost_groups.push(group);
     }
 
     pub fn on_cycle(&mut self, now: Monotonic) {
@@ -93,12 +93,12 @@ impl Waiters {
     }
 
     /// Queues a new command. Its keys are watched before its first run, so no push is missed.
-    pub(super) fn begin(&mut self, command: BlockedCommand, shard: GroupId, cx: &mut Context) {
+    pub(super) fn begin(&mut self, command: BlockedCommand, group: GroupId, cx: &mut Context) {
         let kind = command.kind;
         let mut states = command.keys.iter().map(|key| key_state(key, cx));
         let found = states.find(|state| *state != BlockingKeyState::Nothing);
-        let shard = &cx.shards[cx.place(shard)];
-        let is_all_applied = shard.is_idle() && shard.is_drained();
+        let group = &cx.groups[cx.place(group)];
+        let is_all_applied = group.is_idle() && group.is_drained();
         let number = self.enqueue(command, cx);
         match found {
             // As in Redis, a stream read always runs once before it blocks: it may fail, return
@@ -121,8 +121,8 @@ impl Waiters {
     /// Queues a command without running it, and returns its number.
     pub(super) fn enqueue(&mut self, command: BlockedCommand, cx: &mut Context) -> u64 {
         for key in &command.keys {
-            let place = cx.place(key.shard);
-            cx.shards[place].databases.watch(key.database, &key.key);
+            let place = cx.place(key.group);
+            cx.groups[place].databases.watch(key.database, &key.key);
         }
         self.queues.push(command)
     }
@@ -130,8 +130,8 @@ impl Waiters {
     fn remove(&mut self, number: u64, cx: &mut Context) -> Option<BlockedCommand> {
         let command = self.queues.remove(number)?;
         for key in &command.keys {
-            let place = cx.place(key.shard);
-            cx.shards[place].databases.unwatch(key.database, &key.key);
+            let place = cx.place(key.group);
+            cx.groups[place].databases.unwatch(key.database, &key.key);
         }
         Some(command)
     }
@@ -150,7 +150,7 @@ impl Waiters {
         }
     }
 
-    /// A multi-shard command found nothing, so its part keeps its position in the queue.
+    /// A multi-group command found nothing, so its part keeps its position in the queue.
     pub(super) fn keep_part(&mut self, id: WaiterId) {
         if let Some(number) = self.queues.find(id) {
             self.queues.set_running(number, false);
@@ -158,7 +158,7 @@ impl Waiters {
         }
     }
 
-    /// Removes a part of a multi-shard command. Any data that it left goes to the next commands.
+    /// Removes a part of a multi-group command. Any data that it left goes to the next commands.
     pub(super) fn remove_part(&mut self, id: WaiterId, cx: &mut Context) {
         if let Some(number) = self.queues.find(id) {
             self.mark_ready(number);
@@ -180,8 +180,8 @@ impl Waiters {
 
     /// Runs the earliest commands for the data at a key, if there is any.
     pub(super) fn serve(&mut self, key: &BlockingKey, cx: &mut Context) {
-        if !leads(key.shard, cx) {
-            return self.forward_idle(key.shard, cx);
+        if !leads(key.group, cx) {
+            return self.forward_idle(key.group, cx);
         }
         let has_data = |streams: &AwaitedStreams| has_new_entries(key, streams, cx);
         for number in self.queues.stream_readers(key, has_data) {
@@ -229,7 +229,7 @@ impl Waiters {
         } else if let Some(reason) = command.pending_unblock {
             self.unblock_when_idle(number, reason, cx);
         }
-        match is_retryable && keys.iter().any(|key| leads(key.shard, cx)) {
+        match is_retryable && keys.iter().any(|key| leads(key.group, cx)) {
             true => self.deferred.extend(keys),
             // Any data that it left goes to the next command.
             false => self.ready.extend(keys),
@@ -240,7 +240,7 @@ impl Waiters {
         let Some(command) = self.remove(number, cx) else {
             return;
         };
-        // A probe's multi-shard command will now come to take the data.
+        // A probe's multi-group command will now come to take the data.
         for key in command.keys.iter().filter(|_| command.is_probe()) {
             match key_state(key, cx) {
                 BlockingKeyState::Elements(kind, count) if kind == command.kind && count > 0 => {
@@ -262,7 +262,7 @@ impl Waiters {
         // A short timeout can expire before the command's keys were ever checked.
         let keys = self.queues.get(number).map(|command| command.keys.clone());
         for key in keys.iter().flatten() {
-            if leads(key.shard, cx) {
+            if leads(key.group, cx) {
                 self.serve(key, cx);
             }
         }
@@ -302,36 +302,36 @@ impl Waiters {
         }
     }
 
-    /// If this node no longer leads the shard, forwards its commands that are not running.
-    pub(super) fn forward_idle(&mut self, shard: GroupId, cx: &mut Context) {
+    /// If this node no longer leads the group, forwards its commands that are not running.
+    pub(super) fn forward_idle(&mut self, group: GroupId, cx: &mut Context) {
         if planted!(BlockedAtFormerLeader) {
             return;
         }
-        if leads(shard, cx) {
+        if leads(group, cx) {
             return;
         }
-        for number in self.queues.idle_in(shard) {
+        for number in self.queues.idle_in(group) {
             let command = self.remove(number, cx).map(Box::new);
             self.actions.extend(command.map(WaitAction::Forward));
         }
     }
 }
 
-fn leads(shard: GroupId, cx: &Context) -> bool {
-    cx.shards[cx.place(shard)].leads()
+fn leads(group: GroupId, cx: &Context) -> bool {
+    cx.groups[cx.place(group)].leads()
 }
 
 /// What the key holds in the applied state.
 fn key_state(key: &BlockingKey, cx: &Context) -> BlockingKeyState {
-    let shard = &cx.shards[cx.place(key.shard)];
-    let keyspace = shard.databases.keyspace(key.database);
-    BlockingKeyState::at(keyspace, &key.key, shard.read_clock(cx.now()))
+    let group = &cx.groups[cx.place(key.group)];
+    let keyspace = group.databases.keyspace(key.database);
+    BlockingKeyState::at(keyspace, &key.key, group.read_clock(cx.now()))
 }
 
 fn has_new_entries(key: &BlockingKey, streams: &AwaitedStreams, cx: &Context) -> bool {
-    let shard = &cx.shards[cx.place(key.shard)];
-    let keyspace = shard.databases.keyspace(key.database);
-    streams.is_ready(keyspace, &key.key, shard.read_clock(cx.now()))
+    let group = &cx.groups[cx.place(key.group)];
+    let keyspace = group.databases.keyspace(key.database);
+    streams.is_ready(keyspace, &key.key, group.read_clock(cx.now()))
 }
 
 fn is_wrong_type(command: &BlockedCommand, key: &BlockingKey, cx: &Context) -> bool {
@@ -348,7 +348,7 @@ fn has_wrong_destination(command: &BlockedCommand, cx: &Context) -> bool {
     let (args, source) = (command.args.as_args(), &command.keys[0]);
     let mut is_wrong = false;
     for_each_key(command.command.command, &args, |at, flags| {
-        let key = BlockingKey::new(source.shard, source.database, args.at(at).into());
+        let key = BlockingKey::new(source.group, source.database, args.at(at).into());
         is_wrong |=
             flags.writes() && !command.keys.contains(&key) && is_wrong_type(command, &key, cx);
     });

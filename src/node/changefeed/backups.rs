@@ -11,7 +11,7 @@ use ringfort_cluster::Index;
 
 use super::feed::{Feed, FeedLost, FeedPosition, FeedStart};
 use super::feed_rpc::FeedKind;
-use crate::membership::shard_numbers::ShardTable;
+use crate::membership::group_numbers::GroupTable;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
 use crate::snapshot::catch_up::{Outgoing, SnapshotFiles};
@@ -25,10 +25,10 @@ pub struct BackupSource {
     feeds: Vec<[Feed; 2]>,
     /// By worker; set when its entry feed first starts.
     files: Vec<OnceLock<SnapshotFiles>>,
-    /// By the number in its files: a worker has a place for the shard.
-    known: ShardTable<AtomicBool, GroupNumber>,
+    /// By the number in its files: a worker has a place for the group.
+    known: GroupTable<AtomicBool, GroupNumber>,
     requests: Arc<SnapshotRequests>,
-    /// Snapshots in transfer and when they were last read, by shard and requested index.
+    /// Snapshots in transfer and when they were last read, by group and requested index.
     pinned: Mutex<BTreeMap<(GroupNumber, u64), (Outgoing, u64)>>,
     log: Mutex<Option<BackupLogState>>,
 }
@@ -57,7 +57,7 @@ impl BackupSource {
         Self {
             feeds: (0..workers).map(|_| Default::default()).collect(),
             files: (0..workers).map(|_| OnceLock::new()).collect(),
-            known: ShardTable::default(),
+            known: GroupTable::default(),
             requests,
             pinned: Mutex::default(),
             log: Mutex::default(),
@@ -115,50 +115,50 @@ impl BackupSource {
         let _ = self.files[usize::from(worker)].set(files);
     }
 
-    /// Whether a shard or the meta group has this number in its files. False once a request has found no replica of it here.
-    pub fn has(&self, shard: GroupNumber) -> bool {
-        self.known.get(shard).is_some_and(|it| it.load(Relaxed)) && !self.requests.is_absent(shard)
+    /// Whether a group has this number in its files. False once a request has found no replica of it here.
+    pub fn has(&self, group: GroupNumber) -> bool {
+        self.known.get(group).is_some_and(|it| it.load(Relaxed)) && !self.requests.is_absent(group)
     }
 
-    /// A worker has a place for the shard with this number in its files.
-    pub(crate) fn add_shard(&self, shard: GroupNumber) {
-        self.requests.add_shard(shard);
-        self.known.entry(shard).store(true, Relaxed);
+    /// A worker has a place for the group with this number in its files.
+    pub(crate) fn add_group(&self, group: GroupNumber) {
+        self.requests.add_group(group);
+        self.known.entry(group).store(true, Relaxed);
     }
 
-    /// The shard's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
-    pub fn snapshot(&self, shard: GroupNumber, at_least: u64) -> Result<Option<Outgoing>, String> {
+    /// The group's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
+    pub fn snapshot(&self, group: GroupNumber, at_least: u64) -> Result<Option<Outgoing>, String> {
         for files in self.files.iter().filter_map(OnceLock::get) {
-            if let Some(file) = files.newest_from(files.group_of(shard), Index(at_least))? {
+            if let Some(file) = files.newest_from(files.group_of(group), Index(at_least))? {
                 return Ok(Some(Arc::new(file)));
             }
         }
-        self.requests.request(shard);
+        self.requests.request(group);
         Ok(None)
     }
 
-    /// Requests snapshots of all shards at once, which is faster than one after the other.
+    /// Requests snapshots of all groups at once, which is faster than one after the other.
     pub fn want_all(&self) {
         self.requests.request_all();
     }
 
     /// A snapshot was read to its end. Without durability it existed only for that, and is deleted.
-    pub fn snapshot_read(&self, shard: GroupNumber) {
+    pub fn snapshot_read(&self, group: GroupNumber) {
         let files = self.files.iter().filter_map(OnceLock::get);
-        files.for_each(|files| files.clear_sent(files.group_of(shard)));
+        files.for_each(|files| files.clear_sent(files.group_of(group)));
     }
 
-    pub(super) fn pinned(&self, shard: GroupNumber, at_least: u64) -> Option<Outgoing> {
-        Some(self.pinned.locked().get(&(shard, at_least))?.0.clone())
+    pub(super) fn pinned(&self, group: GroupNumber, at_least: u64) -> Option<Outgoing> {
+        Some(self.pinned.locked().get(&(group, at_least))?.0.clone())
     }
 
     /// Keeps a file open for the next part of its transfer, or with `None` releases it.
-    pub(super) fn pin(&self, shard: GroupNumber, at_least: u64, file: Option<Outgoing>) {
+    pub(super) fn pin(&self, group: GroupNumber, at_least: u64, file: Option<Outgoing>) {
         let mut pinned = self.pinned.locked();
         // Dropped after the lock: closing a deleted file can be slow.
         let _previous = match file {
-            Some(file) => pinned.insert((shard, at_least), (file, steady_clock().0)),
-            None => pinned.remove(&(shard, at_least)),
+            Some(file) => pinned.insert((group, at_least), (file, steady_clock().0)),
+            None => pinned.remove(&(group, at_least)),
         };
         drop(pinned);
     }

@@ -16,8 +16,8 @@ use super::feed_rpc::FeedKind;
 use super::feed_wire::{put_entry, FedHeads};
 use super::split_record::SplitRecord;
 use crate::context::Context;
+use crate::group::GroupReplica;
 use crate::os::lock::Lock;
-use crate::shard::Shard;
 
 /// A reader that falls further behind must start again.
 const RETAINED_BYTES_MAX: usize = 32 << 20;
@@ -28,11 +28,11 @@ const COPIED_ENTRY_BYTES_MAX: usize = 256 << 10;
 /// A feed stops after this long without a read.
 const READER_TIMEOUT_MS: u64 = 15_000;
 
-/// An entry of a shard's log. In the effects feed its data is the entry's effects, in the format of
-/// `shard/propagation.rs`; they are the same on every replica.
+/// An entry of a group's log. In the effects feed its data is the entry's effects, in the format of
+/// `group/propagation.rs`; they are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FedEntry {
-    /// Entries applied in one turn share this number, so a command that spans shards of one worker
+    /// Entries applied in one turn share this number, so a command that spans groups of one worker
     /// lies within one turn.
     pub turn: u64,
     /// The cluster-wide group number.
@@ -48,7 +48,7 @@ pub struct FeedStart {
     /// The numbers of the oldest retained entry and of the next one.
     pub first: u64,
     pub next: u64,
-    /// Each shard's last entry before `next`.
+    /// Each group's last entry before `next`.
     pub reached: Vec<(GroupId, Index)>,
 }
 
@@ -127,7 +127,7 @@ struct Retained {
     reached: ReachedEntries,
 }
 
-/// Each shard's last entry. A vector, because it is updated for every entry.
+/// Each group's last entry. A vector, because it is updated for every entry.
 #[derive(Default)]
 struct ReachedEntries(Vec<Option<Index>>);
 
@@ -335,7 +335,7 @@ impl FeedWriter {
     /// Starts the feed as run `run` if it has a reader, and stops it if not. True if it has
     /// started.
     fn poll_reader(&mut self, feed: &Feed, now_ms: u64, run: u64, cx: &Context) -> bool {
-        let (shards, map) = (&cx.shards, &cx.reader.next_map);
+        let (groups, map) = (&cx.groups, &cx.reader.next_map);
         let is_wanted = feed.is_wanted(now_ms);
         if !is_wanted && !self.is_on {
             return false;
@@ -346,15 +346,16 @@ impl FeedWriter {
             return false;
         }
         // Entries that wait for a large apply are already committed, and would be missed.
-        if !self.is_on && shards.iter().any(Shard::is_paused) {
+        if !self.is_on && groups.iter().any(GroupReplica::is_paused) {
             return false;
         }
         // The replica of a child exists before the split that gives it its data.
-        let is_unborn = |it: &Shard| it.applied().0 == Index::ZERO && map.parent(it.id).is_some();
-        let held = shards
+        let is_unborn =
+            |it: &GroupReplica| it.applied().0 == Index::ZERO && map.parent(it.id).is_some();
+        let held = groups
             .iter()
             .filter(|it| it.standing.is_held && !is_unborn(it));
-        let held = held.map(|shard| (shard.replica.shard(), shard.applied().0));
+        let held = held.map(|local| (local.replica.group(), local.applied().0));
         let mut retained = feed.retained.locked();
         let before = std::mem::take(&mut retained.reached);
         for (group, applied) in held {
@@ -403,14 +404,14 @@ impl WorkerFeeds {
 
     /// Announces the child that an entry has just split off `parent`, if it has.
     #[inline]
-    pub(crate) fn note_child(&mut self, parent: &Shard, index: Index) {
+    pub(crate) fn note_child(&mut self, parent: &GroupReplica, index: Index) {
         if !self.feed.is_on && !self.propagation.is_on {
             return;
         }
         if let Some(child) = parent.child_of_entry(index) {
             let record = SplitRecord {
                 parent: parent.id,
-                child: child.shard.id,
+                child: child.group.id,
                 index,
                 term: child.start.1,
             };
@@ -432,9 +433,9 @@ impl WorkerFeeds {
         let has_started = self.feed.poll_reader(entries, now, run, cx);
         if self.propagation.poll_reader(effects, now, run, cx) {
             // Left over from a large write that began under an earlier reader.
-            cx.shards
+            cx.groups
                 .iter_mut()
-                .for_each(|shard| drop(shard.take_propagated()));
+                .for_each(|group| drop(group.take_propagated()));
         }
         has_started
     }
@@ -469,7 +470,7 @@ mod tests {
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let mut client = FakeClient::of(worker);
-        let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         client.send(worker, &["SET", &keys[0], "before"]);
         worker.flush();
         let shared = worker.shared.clone();
@@ -478,7 +479,7 @@ mod tests {
         assert_eq!(feed.start(now), None);
         worker.cycle();
         let start = feed.start(now).expect("it is kept now");
-        let before = worker.cx.shards[0].applied().0;
+        let before = worker.cx.groups[0].applied().0;
         assert!(start.reached.contains(&(GroupId(0), before)), "{start:?}");
         client.send(worker, &["MSET", &keys[0], "a", &keys[1], "b"]);
         worker.flush();

@@ -11,7 +11,7 @@ use ringfort_cluster::GroupNumber;
 use super::backups::BackupSource;
 use super::feed::{FeedLost, FeedPosition};
 use crate::api::{BackupStart, FeedView, ReachedView};
-use crate::membership::shard_numbers::{file_number, group_of_file};
+use crate::membership::group_numbers::{file_number, group_of_file};
 use crate::metrics::report::{ServingState, RINGFORT_VERSION};
 use crate::os::clock::wall_clock;
 use crate::state::NodeState;
@@ -48,7 +48,7 @@ pub enum FeedRequest {
     },
     /// A part of a snapshot that covers `at_least`. `index` is that of the previous part, or 0.
     Snapshot {
-        shard: u32,
+        group: u32,
         at_least: u64,
         index: u64,
         offset: u64,
@@ -101,12 +101,12 @@ impl FeedRequest {
                 }
             }
             Self::Snapshot {
-                shard,
+                group,
                 at_least,
                 index,
                 offset,
             } => {
-                let part = || snapshot_part(source, shard, at_least, index, offset);
+                let part = || snapshot_part(source, group, at_least, index, offset);
                 poll(BUSY_AFTER, POLL_INTERVAL * 10, part)
                     .unwrap_or_else(|| busy("the snapshot is still being written"))
             }
@@ -197,21 +197,21 @@ fn entries_part(all: Vec<u8>, offset: u64) -> FeedResponse {
 /// pinned between parts, so a newer snapshot does not interrupt the transfer.
 pub(super) fn snapshot_part(
     source: &BackupSource,
-    shard: u32,
+    group: u32,
     at_least: u64,
     index: u64,
     offset: u64,
 ) -> Option<FeedResponse> {
-    if !u16::try_from(shard).is_ok_and(|shard| source.has(GroupNumber(shard))) {
+    if !u16::try_from(group).is_ok_and(|group| source.has(GroupNumber(group))) {
         return Some(FeedResponse::Lost);
     }
-    let shard = GroupNumber(shard as u16);
-    let pinned = source.pinned(shard, at_least).filter(|_| offset > 0);
+    let group = GroupNumber(group as u16);
+    let pinned = source.pinned(group, at_least).filter(|_| offset > 0);
     let file = match pinned {
         Some(file) => file,
         // Without its index, an unpinned snapshot cannot be identified.
         None if offset > 0 && index == 0 => return Some(FeedResponse::Lost),
-        None => match source.snapshot(shard, at_least) {
+        None => match source.snapshot(group, at_least) {
             Ok(file) => file?,
             Err(reason) => return Some(FeedResponse::Busy(reason)),
         },
@@ -225,9 +225,9 @@ pub(super) fn snapshot_part(
         Err(error) => return Some(FeedResponse::Busy(error.to_string())),
     };
     let is_last = offset + part.len() as u64 >= bytes;
-    source.pin(shard, at_least, (!is_last).then_some(file));
+    source.pin(group, at_least, (!is_last).then_some(file));
     if is_last {
-        source.snapshot_read(shard);
+        source.snapshot_read(group);
     }
     Some(FeedResponse::Part {
         index: found,

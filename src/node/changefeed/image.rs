@@ -1,4 +1,4 @@
-//! Rebuilds a shard offline from a backup: a snapshot and the entries after it.
+//! Rebuilds a group offline from a backup: a snapshot and the entries after it.
 
 use ringfort_cluster::entry::Batch;
 use ringfort_cluster::entry::Ownership;
@@ -14,10 +14,10 @@ use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId, TxnRecord};
 
+use crate::group::split::split_in;
+use crate::group::GroupReplica;
 use crate::recovery::replay::NoReplies;
 use crate::recovery::{hash_seed, placeholder, BadRecords, LoadedSnapshot};
-use crate::shard::split::split_in;
-use crate::shard::Shard;
 
 /// For keyspaces that serve no clients.
 pub(crate) const HASH_SEED: u64 = 0x5AFE;
@@ -37,12 +37,12 @@ fn bad_entry(index: Index, error: impl ToString) -> ImageError {
     ImageError::Entry { index, reason }
 }
 
-/// A shard's data as of one log entry.
-pub struct ShardImage(Shard);
+/// A group's data as of one log entry.
+pub struct GroupImage(GroupReplica);
 
-impl ShardImage {
+impl GroupImage {
     /// Loads a snapshot. Fails if its records are invalid or of a newer version. Entries apply as
-    /// they did in the cluster only if `seed` is its [hash seed](ShardImage::hash_seed).
+    /// they did in the cluster only if `seed` is its [hash seed](GroupImage::hash_seed).
     pub fn new(
         group: GroupId,
         meta: SnapshotMeta,
@@ -53,7 +53,7 @@ impl ShardImage {
         let loaded =
             LoadedSnapshot::of_records(meta, records, records.len() as u64, databases, seed)?;
         let replica = placeholder(group);
-        Ok(Self(loaded.into_shard(replica)))
+        Ok(Self(loaded.into_group(replica)))
     }
 
     /// Sets the slots that it has unless a split has set others. Scripts and splits depend on them.
@@ -69,13 +69,13 @@ impl ShardImage {
         self.0.ownership()
     }
 
-    /// The source and the version of the join in an entry, if this image must be [given](ShardImage::give_keys) its keys first.
+    /// The source and the version of the join in an entry, if this image must be [given](GroupImage::give_keys) its keys first.
     pub fn lacks_keys_for(&self, entry: &LogEntry) -> Option<(GroupId, u16)> {
         let join = split_in(entry)?;
         Some((self.0.lacks_keys_for(&join)?, join.version))
     }
 
-    /// See [`Shard::take_frozen_keys`].
+    /// See [`GroupReplica::take_frozen_keys`].
     pub fn take_frozen_keys(&mut self, version: u16) -> Option<Databases> {
         self.0.take_frozen_keys(version)
     }
@@ -84,14 +84,14 @@ impl ShardImage {
         self.0.give_keys(keys);
     }
 
-    /// The shard that the last entry has split off, with its id.
+    /// The group that the last entry has split off, with its id.
     pub fn take_child(&mut self) -> Option<(GroupId, Self)> {
         let child = self.0.take_child()?;
-        let (id, start) = (child.shard.id, (Index::ZERO, Term(0)));
+        let (id, start) = (child.group.id, (Index::ZERO, Term(0)));
         let empty = Databases::new(0, self.0.databases.seed(), *self.0.databases.limits());
-        let mut shard = Shard::new(id, empty, placeholder(id), start, self.clock());
-        shard.begin_as(child, None);
-        Some((id, Self(shard)))
+        let mut group = GroupReplica::new(id, empty, placeholder(id), start, self.clock());
+        group.begin_as(child, None);
+        Some((id, Self(group)))
     }
 
     /// The last applied entry.
@@ -103,7 +103,7 @@ impl ShardImage {
         &self.0.databases
     }
 
-    /// The shard's wall-clock time. Keys that expire before it are gone.
+    /// The group's wall-clock time. Keys that expire before it are gone.
     pub fn clock(&self) -> ringfort_store::Timestamp {
         self.0.applied_clock()
     }
@@ -147,7 +147,7 @@ impl ShardImage {
         Ok(())
     }
 
-    /// The prepared and staged transactions, each with the shards that know its outcome.
+    /// The prepared and staged transactions, each with the groups that know its outcome.
     pub fn undecided(&self) -> Vec<(TransactionId, Vec<u16>)> {
         let records = self.0.databases.txn_records().into_iter();
         let undecided = records.filter_map(|(id, record)| match record {
@@ -163,7 +163,7 @@ impl ShardImage {
         undecided.collect()
     }
 
-    /// Whether a transaction has committed, given the images of the shards that know its outcome.
+    /// Whether a transaction has committed, given the images of the groups that know its outcome.
     pub fn has_committed<'a>(
         id: TransactionId,
         images: impl Iterator<Item = Option<&'a Self>>,
@@ -174,7 +174,7 @@ impl ShardImage {
             || (records.iter()).all(|it| it.as_ref().is_some_and(is_vote))
     }
 
-    /// Commits or aborts a prepared transaction, as the shard's leader would have.
+    /// Commits or aborts a prepared transaction, as the group's leader would have.
     pub fn settle(&mut self, id: TransactionId, takes_place: bool) -> Result<(), ImageError> {
         let (index, term) = self.0.applied();
         let (args, mut entry) = (finish_args(id, takes_place), BatchBuilder::new());
@@ -195,7 +195,7 @@ impl ShardImage {
     }
 }
 
-/// A step of a transaction in the log. A step starts only after all shards took the previous
+/// A step of a transaction in the log. A step starts only after all groups took the previous
 /// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransactionStep {
@@ -221,7 +221,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
         let step = match args.at(0) {
             b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
             b"RF.COMMIT" | b"RF.SEAL" => TransactionStep::Commit,
-            // An abort waits for no other shard, so it implies nothing about them.
+            // An abort waits for no other group, so it implies nothing about them.
             b"RF.FINISH" if args.get(2) != Some(b"1") => continue,
             b"RF.FINISH" => TransactionStep::Finish,
             b"RF.FORGET" => TransactionStep::Forget,
@@ -237,7 +237,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntrySummary {
-    /// The shard's time; `None` for an entry without commands.
+    /// The group's time; `None` for an entry without commands.
     pub clock_ms: Option<u64>,
     pub steps: Vec<(TransactionId, TransactionStep)>,
     /// It holds a FLUSHALL, FLUSHDB or SWAPDB.
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    /// A stage step can be logged, and refused, long after the other shards have aborted. A restore
+    /// A stage step can be logged, and refused, long after the other groups have aborted. A restore
     /// must not extend to it.
     #[test]
     fn an_abort_is_not_a_step_that_implies_others() {

@@ -17,7 +17,7 @@ pub enum BackupRequest {
         offset: u64,
     },
     Snapshot {
-        shard: u32,
+        group: u32,
         from: u64,
         offset: u64,
     },
@@ -60,10 +60,10 @@ impl BackupRequest {
                 .answer(node, source),
             ),
             Self::Snapshot {
-                shard,
+                group,
                 from,
                 offset,
-            } => snapshot_part(source, shard, from, 0, offset),
+            } => snapshot_part(source, group, from, 0, offset),
         };
         match response {
             None => BackupResponse::NotYet,
@@ -97,7 +97,7 @@ mod tests {
             skipped: u64,
         },
         Snapshot {
-            shard: u32,
+            group: u32,
             from: u64,
             skipped: u64,
         },
@@ -150,7 +150,7 @@ mod tests {
 
         let snapshot = |skipped| {
             send(OldRequest::Snapshot {
-                shard: 0,
+                group: 0,
                 from: 1,
                 skipped,
             })

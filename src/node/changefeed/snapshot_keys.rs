@@ -6,11 +6,11 @@ use ringfort_store::rdb::{KeyRecord, KeyRecords};
 use ringfort_store::{Databases, KeyMarks, Timestamp, ValueRef};
 
 use super::image::HASH_SEED;
+use crate::group::split::ownership_in;
 use crate::recovery::{new_databases, BadRecords, SnapshotExtra};
-use crate::shard::split::ownership_in;
 
-/// A snapshot without open transactions. Those depend on other shards, and need a
-/// [`ShardImage`](super::image::ShardImage).
+/// A snapshot without open transactions. Those depend on other groups, and need a
+/// [`GroupImage`](super::image::GroupImage).
 pub struct SnapshotKeys {
     records: Vec<u8>,
     /// The valid length of `records`.
@@ -101,7 +101,7 @@ impl SnapshotKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::changefeed::image::ShardImage;
+    use crate::changefeed::image::GroupImage;
     use crate::recovery::describe;
     use crate::testing::{Alone, FakeClient};
     use ringfort_cluster::GroupId;
@@ -136,16 +136,16 @@ mod tests {
         }
         node.worker.flush();
         let mut seen = 0;
-        for shard in &mut node.worker.cx.shards {
-            shard.databases.set_wall_ahead_ms(5000);
-            let meta = describe(shard);
+        for group in &mut node.worker.cx.groups {
+            group.databases.set_wall_ahead_ms(5000);
+            let meta = describe(group);
             let mut copied = ringfort_store::Copied::default();
-            shard.databases.begin_capture(put_record);
-            while !shard.databases.capture_step(usize::MAX, &mut copied) {}
+            group.databases.begin_capture(put_record);
+            while !group.databases.capture_step(usize::MAX, &mut copied) {}
             let records = copied.into_records();
-            let count = shard.databases.count() as u32;
+            let count = group.databases.count() as u32;
             let image =
-                ShardImage::new(GroupId(0), meta.clone(), &records, count, HASH_SEED).unwrap();
+                GroupImage::new(GroupId(0), meta.clone(), &records, count, HASH_SEED).unwrap();
             let (mut by_table, mut by_records) = (Shown::new(), Shown::new());
             let databases = image.databases();
             for database in 0..count as u16 {

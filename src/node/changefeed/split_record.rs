@@ -1,4 +1,4 @@
-//! The record with which a feed announces a new shard. It follows the parent's entry that caused the
+//! The record with which a feed announces a new group. It follows the parent's entry that caused the
 //! split, and precedes the child's entries, so a reader needs no topology to follow a split.
 //!
 //! It is an empty entry of the child, with the index and term at which the child begins:
@@ -14,7 +14,7 @@ use super::feed::FedEntry;
 
 const PREFIX: &[u8] = b"split of";
 
-/// A shard was split off its parent.
+/// A group was split off its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitRecord {
     pub parent: GroupId,

@@ -3,8 +3,8 @@
 use ringfort_cluster::Monotonic;
 use ringfort_store::Timestamp;
 
+use crate::group::time::SettledWall;
 use crate::os::clock::{monotonic_clock, steady_at};
-use crate::shard::time::SettledWall;
 
 /// The most that a cached reading may lag, well below the millisecond resolution of TTLs.
 const CLOCK_STEP_NS: u64 = 200_000;
@@ -16,7 +16,7 @@ pub struct WorkerClock {
     pub monotonic: Monotonic,
     /// The reading of `ReplyRouter::ticks` when the system clock was last read.
     read_at: u64,
-    /// When the shards' clocks were last adjusted to the wall clock.
+    /// When the groups' clocks were last adjusted to the wall clock.
     pub followed_at: Timestamp,
     /// How far the wall clock was ahead of the steady one then.
     pub followed_ahead_ms: i64,

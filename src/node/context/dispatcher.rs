@@ -1,18 +1,18 @@
 //! What a subsystem may ask of the worker that runs it.
 
 use super::Context;
+use crate::group::KeyToRead;
 use crate::reply::io::{Forwarded, Message, Task};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::KeyToRead;
 use ringfort_cluster::GroupId;
 use ringfort_store::BegunLookup;
 
-/// Whether this node may answer a linearizable read of a shard.
+/// Whether this node may answer a linearizable read of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalRead {
     Now,
-    /// A transaction has locked keys of the shard. Reads of these keys must wait.
+    /// A transaction has locked keys of the group. Reads of these keys must wait.
     UnlessLocked,
     /// The read must be forwarded, or held until this node can prove that it is the leader.
     No,
@@ -25,19 +25,19 @@ pub trait Dispatcher: Sized + 'static {
 
     fn cx_mut(&mut self) -> &mut Context;
 
-    /// Sends a command to a shard, on whatever worker or node it is led. The reply goes to
+    /// Sends a command to a group, on whatever worker or node it is led. The reply goes to
     /// `target`.
-    fn send(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
+    fn send(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo);
 
     /// Like [`Dispatcher::send`], for a command that owns its arguments.
     fn hand_over(&mut self, forwarded: Forwarded);
 
-    /// Runs a command on a shard of this worker, or forwards it to the shard's leader. `key` is its
+    /// Runs a command on a group of this worker, or forwards it to the group's leader. `key` is its
     /// only key, if the lookup has begun.
     fn ask(
         &mut self,
         invocation: &Invocation,
-        shard: GroupId,
+        group: GroupId,
         key: Option<BegunLookup>,
         target: ReplyTo,
     );
@@ -45,14 +45,14 @@ pub trait Dispatcher: Sized + 'static {
     /// Runs a command that another worker or node has sent here.
     fn run_forwarded(&mut self, forwarded: &Forwarded);
 
-    /// Whether the applied state of the shard at `place` may answer a read.
-    fn local_read(&self, place: usize, shard: GroupId) -> LocalRead;
+    /// Whether the applied state of the group at `place` may answer a read.
+    fn local_read(&self, place: usize, group: GroupId) -> LocalRead;
 
     /// Whether it may answer a read of one key at once. Unlike [`Dispatcher::local_read`], this can
     /// be true at a follower.
     fn may_read_key(&self, place: usize, key: KeyToRead) -> bool;
 
-    /// Records that `bytes` were added to the turn of the shard at `place`. May end the turn.
+    /// Records that `bytes` were added to the turn of the group at `place`. May end the turn.
     fn mark_dirty(&mut self, place: usize, was_idle: bool, bytes: usize);
 
     /// Ends the turn and waits until it is written. False if the log had no room for it.

@@ -89,7 +89,7 @@ pub(crate) type Written = Result<LargeWalRecord, WalError>;
 
 /// What waits for the record that is being written.
 pub(crate) struct AsyncWrite {
-    /// The places of the shards with entries in it.
+    /// The places of the groups with entries in it.
     pub places: Vec<usize>,
     /// Those with entries in the next record.
     pub behind: Vec<usize>,

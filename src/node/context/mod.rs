@@ -16,46 +16,46 @@ use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::LiveView;
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
-use crate::membership::shard_numbers::group_of_file;
+use crate::group::GroupReplica;
+use crate::membership::group_numbers::group_of_file;
 use crate::membership::view::ViewReader;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
 use crate::request::reader::RequestReader;
 use crate::request::target::{ConnKey, ReplyTo, Waiter};
-use crate::shard::Shard;
 use crate::state::NodeState;
-use active::ActiveShards;
+use active::ActiveGroups;
 use clock::WorkerClock;
 pub use dispatcher::{Dispatcher, LocalRead};
 use log::WorkerLog;
 use turn::WorkerTurn;
 
-const CACHED_SHARDS_MAX: usize = 128;
+const CACHED_GROUPS_MAX: usize = 128;
 
-/// A worker's shards, log, clocks and reply buffers.
+/// A worker's groups, log, clocks and reply buffers.
 pub struct Context {
     /// The worker's number on this node.
     pub number: u16,
-    /// Maps requests to shards, and shards to workers. Only `worker::splits` replaces it.
+    /// Maps requests to groups, and groups to workers. Only `worker::splits` replaces it.
     pub reader: Arc<RequestReader>,
     pub shared: Arc<NodeState>,
     pub live: LiveView,
     pub(crate) view: ViewReader,
     pub(crate) clock: WorkerClock,
     pub rng: Rng,
-    /// A shard's index is called its place. Splits add places.
-    pub shards: Vec<Shard>,
-    /// The places of the shards for which `worker::splits` has work.
+    /// A group's index is called its place. Splits add places.
+    pub groups: Vec<GroupReplica>,
+    /// The places of the groups for which `worker::splits` has work.
     pub(crate) splitting: Vec<usize>,
-    pub active: ActiveShards,
+    pub active: ActiveGroups,
     pub(crate) turn: WorkerTurn,
     /// When this becomes true, the server must end a turn soon.
     pub flush_wanted: bool,
     pub(crate) log: WorkerLog,
     pub io: ReplyRouter,
-    /// The keyspace events that the shards led here record.
+    /// The keyspace events that the groups led here record.
     pub(crate) events: EventFilter,
-    /// The COUNT of the last SCAN, and the number of runs of shards that it took.
+    /// The COUNT of the last SCAN, and the number of runs of groups that it took.
     pub(crate) scan_runs: (usize, usize),
 }
 
@@ -80,7 +80,7 @@ impl Context {
         self.clock.monotonic
     }
 
-    /// The steady clock, which drives shard clocks and client timeouts.
+    /// The steady clock, which drives group clocks and client timeouts.
     #[inline]
     pub fn now(&self) -> Timestamp {
         self.clock.now
@@ -93,34 +93,34 @@ impl Context {
 
     /// The number of databases.
     pub fn databases(&self) -> usize {
-        let first = self.shards.first();
-        first.map_or(0, |shard| shard.databases.count())
+        let first = self.groups.first();
+        first.map_or(0, |group| group.databases.count())
     }
 
     /// The semantics version that all nodes know.
     pub fn semantics(&self) -> u16 {
-        self.shards.first().map_or(0, Shard::semantics)
+        self.groups.first().map_or(0, GroupReplica::semantics)
     }
 
-    /// The index in `shards` of a shard of this worker.
+    /// The index in `shards` of a group of this worker.
     #[inline]
-    pub fn place(&self, shard: GroupId) -> usize {
-        self.reader.place(shard)
+    pub fn place(&self, group: GroupId) -> usize {
+        self.reader.place(group)
     }
 
-    /// Like [`Context::place`], if the shard is on this worker.
+    /// Like [`Context::place`], if the group is on this worker.
     #[inline]
-    pub fn place_here(&self, shard: GroupId) -> Option<usize> {
-        (self.worker_of(shard) == self.number).then(|| self.place(shard))
-    }
-
-    #[inline]
-    pub fn worker_of(&self, shard: GroupId) -> u16 {
-        self.reader.worker_of(shard)
+    pub fn place_here(&self, group: GroupId) -> Option<usize> {
+        (self.worker_of(group) == self.number).then(|| self.place(group))
     }
 
     #[inline]
-    pub fn shard_of(&self, key: &[u8]) -> GroupId {
+    pub fn worker_of(&self, group: GroupId) -> u16 {
+        self.reader.worker_of(group)
+    }
+
+    #[inline]
+    pub fn group_of(&self, key: &[u8]) -> GroupId {
         self.reader.map.group_of(slot_of(key))
     }
 
@@ -138,13 +138,13 @@ impl Context {
     /// The place of a group, if it lives on this worker.
     pub fn place_of_group(&self, group: GroupId) -> Option<usize> {
         let place = self.knows(group).then(|| self.place_here(group))?;
-        place.filter(|&place| place < self.shards.len())
+        place.filter(|&place| place < self.groups.len())
     }
 
     /// Like [`Context::place_of_group`], if this node has an active replica of the group.
     pub fn held_place(&self, group: GroupId) -> Option<usize> {
         let place = self.place_of_group(group);
-        place.filter(|&place| self.shards[place].standing.is_held)
+        place.filter(|&place| self.groups[place].standing.is_held)
     }
 
     /// The group that has this number in the log.
@@ -152,7 +152,7 @@ impl Context {
         group_of_file(number, self.reader.map.founding())
     }
 
-    /// The shard at `place` has something to do for a split.
+    /// The group at `place` has something to do for a split.
     pub(crate) fn note_splitting(&mut self, place: usize) {
         if !self.splitting.contains(&place) {
             self.splitting.push(place);
@@ -163,24 +163,24 @@ impl Context {
     /// Whether another replica of this node depends on the one at `place`, which must therefore neither be dropped nor
     /// replace its data by a snapshot.
     pub(crate) fn is_depended_on(&self, place: usize) -> bool {
-        let (shard, joins) = (&self.shards[place], &self.shared.joins);
+        let (group, joins) = (&self.groups[place], &self.shared.joins);
         let awaits_keys = |target| {
-            joins.applied_version(target) < shard.ownership().version && self.has_recorded(target)
+            joins.applied_version(target) < group.ownership().version && self.has_recorded(target)
         };
-        self.must_keep_files(place) || shard.frozen_for().is_some_and(awaits_keys)
+        self.must_keep_files(place) || group.frozen_for().is_some_and(awaits_keys)
     }
 
     /// Whether a restart needs the snapshot and the log of this group to recover one that has its keys, after a division
     /// or a join. They must be kept until that one has a snapshot.
     pub(crate) fn must_keep_files(&self, place: usize) -> bool {
-        let (shard, map) = (&self.shards[place], &self.reader.next_map);
+        let (group, map) = (&self.groups[place], &self.reader.next_map);
         let is_unsaved = |target| {
-            self.shared.joins.saved_version(target) < shard.ownership().version
+            self.shared.joins.saved_version(target) < group.ownership().version
                 && self.has_recorded(target)
         };
         map.ids() > map.founding()
-            && (self.shards.iter()).any(|it| it.recovered_from() == Some(shard.id))
-            || self.log.wal.is_some() && shard.taken_by().is_some_and(is_unsaved)
+            && (self.groups.iter()).any(|it| it.recovered_from() == Some(group.id))
+            || self.log.wal.is_some() && group.taken_by().is_some_and(is_unsaved)
     }
 
     /// Whether this node has a replica of a group, on any worker, even if it is inactive.
@@ -189,37 +189,37 @@ impl Context {
     }
 
     /// Whether a group has joined another one and has been dissolved.
-    pub(crate) fn is_retired(&self, shard: GroupId) -> bool {
-        self.reader.map.has_joined(shard)
-            && (self.shared.topology.current().place(shard)).is_some_and(|it| it.is_retired())
+    pub(crate) fn is_retired(&self, group: GroupId) -> bool {
+        self.reader.map.has_joined(group)
+            && (self.shared.topology.current().place(group)).is_some_and(|it| it.is_retired())
     }
 
     /// Makes this turn process the replica's outputs.
     pub fn mark_ready(&mut self, place: usize) {
         self.active.wake(place);
-        if !std::mem::replace(&mut self.shards[place].standing.is_stirred, true) {
+        if !std::mem::replace(&mut self.groups[place].standing.is_stirred, true) {
             self.turn.ready_replicas.push(place);
         }
         self.flush_wanted = true;
     }
 
-    /// Prefetches the shard at `place` for its part in a Raft round, if the worker has too many for
+    /// Prefetches the group at `place` for its part in a Raft round, if the worker has too many for
     /// the processor's cache.
     #[inline]
     pub fn prefetch_replica(&self, place: Option<usize>) {
-        if self.shards.len() > CACHED_SHARDS_MAX {
+        if self.groups.len() > CACHED_GROUPS_MAX {
             place
-                .and_then(|it| self.shards.get(it))
+                .and_then(|it| self.groups.get(it))
                 .inspect(|it| it.prefetch_all());
         }
     }
 
-    /// The shards that periodic tasks visit.
-    pub fn active_shards(&self) -> impl Iterator<Item = &Shard> {
-        (self.active.places().iter()).map(|&place| &self.shards[place])
+    /// The groups that periodic tasks visit.
+    pub fn active_groups(&self) -> impl Iterator<Item = &GroupReplica> {
+        (self.active.places().iter()).map(|&place| &self.groups[place])
     }
 
-    /// Whether the node has seen a command since `seen` was last passed here. Reads wake no shard, so
+    /// Whether the node has seen a command since `seen` was last passed here. Reads wake no group, so
     /// the tasks that follow them ask this before they visit all.
     pub fn has_new_commands(&mut self, seen: &mut u64) -> bool {
         self.io.settle();
@@ -280,7 +280,7 @@ impl Context {
         (now, nanos)
     }
 
-    /// Until when a command that arrives now may wait for its shards to have leaders.
+    /// Until when a command that arrives now may wait for its groups to have leaders.
     pub fn wait_deadline(&self) -> Monotonic {
         let wait_us = self.live.unavailable_wait_ms.saturating_mul(1000);
         self.monotonic().plus_us(wait_us)

@@ -1,11 +1,11 @@
 //! Group commit for replication. A Raft round costs every node a message, a wake-up and a turn,
 //! whether it carries one command or a hundred. So while a round is in flight, a small amount of
-//! new writes waits for it to end. Unreplicated shards have no rounds.
+//! new writes waits for it to end. Unreplicated groups have no rounds.
 
 use ringfort_cluster::Index;
 
+use crate::group::GroupReplica;
 use crate::reply::io::ReplyRouter;
-use crate::shard::Shard;
 
 /// This many pending bytes justify a round of their own.
 const WORTH_BYTES: usize = 16 << 10;
@@ -15,7 +15,7 @@ const WAIT_NS: u64 = 1_000_000;
 /// A worker's round in flight. Times are in nanoseconds.
 #[derive(Debug, Default)]
 pub struct Rounds {
-    /// The place of each shard in the round, and the index that it has to commit.
+    /// The place of each group in the round, and the index that it has to commit.
     open: Vec<(usize, Index)>,
     since: u64,
 }
@@ -30,7 +30,7 @@ impl Rounds {
         !self.open.is_empty()
     }
 
-    /// Adds entries to the round. A shard's newest one replaces its earlier one.
+    /// Adds entries to the round. A group's newest one replaces its earlier one.
     fn open(&mut self, entries: impl Iterator<Item = (usize, Index)>, now: impl FnOnce() -> u64) {
         let earlier = self.open.len();
         self.open.extend(entries);
@@ -45,11 +45,11 @@ impl Rounds {
         }
     }
 
-    /// Whether the `bytes` of writes in the `dirty` shards should wait for the current round.
+    /// Whether the `bytes` of writes in the `dirty` groups should wait for the current round.
     #[inline]
     pub fn keeps(
         &mut self,
-        shards: &[Shard],
+        groups: &[GroupReplica],
         dirty: &[usize],
         bytes: usize,
         io: &ReplyRouter,
@@ -58,26 +58,26 @@ impl Rounds {
             return false;
         }
         let goes_on = self.goes_on(io.nanos(), |place, index| {
-            let replica = &shards[place].replica;
+            let replica = &groups[place].replica;
             replica.is_leader() && replica.committed() < index
         });
-        goes_on && dirty.iter().all(|&place| has_rounds(&shards[place]))
+        goes_on && dirty.iter().all(|&place| has_rounds(&groups[place]))
     }
 
-    /// Starts a round with the entries that the `dirty` shards have just proposed.
+    /// Starts a round with the entries that the `dirty` groups have just proposed.
     #[inline]
-    pub fn begin(&mut self, shards: &[Shard], dirty: &[usize], io: &ReplyRouter) {
+    pub fn begin(&mut self, groups: &[GroupReplica], dirty: &[usize], io: &ReplyRouter) {
         let entries = dirty.iter().filter_map(|&place| {
-            let shard = &shards[place];
-            (has_rounds(shard) && shard.replica.is_leader())
-                .then(|| (place, shard.replica.last_index()))
+            let group = &groups[place];
+            (has_rounds(group) && group.replica.is_leader())
+                .then(|| (place, group.replica.last_index()))
         });
         self.open(entries, || io.nanos());
     }
 }
 
-fn has_rounds(shard: &Shard) -> bool {
-    !shard.standing.decides_alone
+fn has_rounds(group: &GroupReplica) -> bool {
+    !group.standing.decides_alone
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     const US: u64 = 1_000;
 
     #[test]
-    fn a_round_goes_on_until_every_shard_of_it_has_its_entry() {
+    fn a_round_goes_on_until_every_group_of_it_has_its_entry() {
         let mut rounds = Rounds::default();
         rounds.open(once((3, Index(7))), || 0);
         rounds.open(once((4, Index(9))), || 0);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_proposes_again_has_one_place_in_the_round() {
+    fn a_group_that_proposes_again_has_one_place_in_the_round() {
         let mut rounds = Rounds::default();
         rounds.open(once((3, Index(7))), || 0);
         rounds.open(once((3, Index(8))), || US);

@@ -1,5 +1,5 @@
 //! The state of the turn in progress. A turn collects the commands of all ready connections, and
-//! ends with one log record. Shards are named by their place.
+//! ends with one log record. Groups are named by their place.
 
 use ringfort_cluster::Outputs;
 
@@ -7,12 +7,12 @@ use super::rounds::Rounds;
 
 #[derive(Default)]
 pub struct WorkerTurn {
-    /// Shards with commands that wait for the end of the turn.
+    /// Groups with commands that wait for the end of the turn.
     pub dirty: Vec<usize>,
     pub bytes: usize,
     /// The turn ends early beyond this.
     pub bytes_max: usize,
-    /// Shards are applied independently of each other: there are other workers or other nodes.
+    /// Groups are applied independently of each other: there are other workers or other nodes.
     pub is_distributed: bool,
     /// Whether a command of the turn may use more memory.
     pub grows: bool,

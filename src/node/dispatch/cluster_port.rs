@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn shard_channels_have_slots_and_others_have_none() {
+    fn group_channels_have_slots_and_others_have_none() {
         let slots = |line: &str| {
             let args = OwnedArgs::new(line.split(' '));
             let args = args.as_args();

@@ -48,7 +48,7 @@ impl FastPath {
             |at, prepared, invocation| {
                 let is_taken = run(at, prepared, invocation);
                 if is_taken {
-                    wrote |= u64::from(invocation.command.is_write) * prepared.shard.bit();
+                    wrote |= u64::from(invocation.command.is_write) * prepared.group.bit();
                     last = invocation.command.id;
                 }
                 is_taken

@@ -8,11 +8,11 @@ use ringfort_protocol::Reply;
 use ringfort_store::BegunLookup;
 
 use crate::context::Context;
+use crate::group::{answer_up_to, PendingCommand, ReplySink};
 use crate::multikey::many_keys::{self, KeyLookup};
 use crate::multikey::spread::{KeyPlace, KeyPlaces};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
-use crate::shard::{answer_up_to, PendingCommand, ReplySink};
 
 /// Answers a no-op, unless a write that is not applied yet may affect it. False if it has not.
 pub(crate) fn answer_target(
@@ -23,8 +23,8 @@ pub(crate) fn answer_target(
     target: ReplyTo,
 ) -> bool {
     let is_unaffected_by_pending_writes = match invocation.command.only_takes {
-        true => !cx.shards[place].may_create_keys(),
-        false => cx.shards[place].is_quiescent(),
+        true => !cx.groups[place].may_create_keys(),
+        false => cx.groups[place].is_quiescent(),
     };
     if !is_unaffected_by_pending_writes {
         return false;
@@ -50,18 +50,18 @@ fn write_reply(
     out: &mut Vec<u8>,
 ) -> bool {
     let (command, args) = (invocation.command.command, &invocation.args);
-    let (shard, database, proto) = (
-        &cx.shards[place],
+    let (group, database, proto) = (
+        &cx.groups[place],
         invocation.database,
         invocation.caller.proto,
     );
-    let keyspace = shard.databases.keyspace(database);
-    let call = || shard.read_call(*args, database, cx.now(), 0, proto);
+    let keyspace = group.databases.keyspace(database);
+    let call = || group.read_call(*args, database, cx.now(), 0, proto);
     if !invocation.command.only_takes {
         let answer = command.leaves.map(|leaves| leaves.answer);
         return answer.is_some_and(|it| it(keyspace, &call(), &mut Reply::new(out, proto)));
     }
-    // An expired key still has to be removed, and key-miss events come from the shard.
+    // An expired key still has to be removed, and key-miss events come from the group.
     let (mut keys, mut are_missing) = (0, !cx.events.misses);
     for_each_key(command, args, |at, _| {
         let hash = key.map_or_else(|| keyspace.hash(args.at(at)), |key| key.hash);
@@ -81,7 +81,7 @@ fn write_reply(
     true
 }
 
-/// For DEL and UNLINK: the keys that exist or that a pending write may create, sorted by shard. If
+/// For DEL and UNLINK: the keys that exist or that a pending write may create, sorted by group. If
 /// there are none, answers the command.
 pub(crate) fn present_keys(
     cx: &mut Context,
@@ -94,10 +94,10 @@ pub(crate) fn present_keys(
     for number in 0..keys.len() {
         many_keys::prefetch(cx, database, keys, number);
         let KeyLookup { place, at, begun } = keys[number];
-        let (shard, key) = (&mut cx.shards[place], args.at(at));
-        if shard.may_create_keys() || shard.databases.keyspace(database).stores(begun.hash, key) {
-            let (shard, at) = (shard.id, at as u32);
-            present.push(KeyPlace { shard, at });
+        let (group, key) = (&mut cx.groups[place], args.at(at));
+        if group.may_create_keys() || group.databases.keyspace(database).stores(begun.hash, key) {
+            let (group, at) = (group.id, at as u32);
+            present.push(KeyPlace { group, at });
         }
     }
     if !present.is_empty() {
@@ -192,7 +192,7 @@ mod tests {
             request: SessionRequest::new(id, GroupId(0)).request,
             session,
             report_from: Default::default(),
-            is_unsharded: false,
+            is_one_group: false,
         };
         let args = ringfort_protocol::OwnedArgs::new(["DEL", &key_in(worker, GroupId(0))]);
         let invocation = Invocation::internal(args.as_args(), 0);
@@ -205,7 +205,7 @@ mod tests {
             },
         );
         worker.flush();
-        let sessions = &mut worker.cx.shards[0].databases.sessions;
+        let sessions = &mut worker.cx.groups[0].databases.sessions;
         let (_, outcomes) = sessions.settle(id, &[sequence], ringfort_store::Timestamp(0));
         assert_eq!(outcomes, [ringfort_store::WriteOutcome::Applied(b":0\r\n")]);
         alone.stop();
@@ -226,7 +226,7 @@ mod tests {
         worker.cx.flush_wanted = false;
         let invocation = Invocation::internal(args.as_args(), 0);
         worker.send(&invocation, GroupId(0), target);
-        assert!(worker.wants_turn() && worker.cx.shards[0].is_idle());
+        assert!(worker.wants_turn() && worker.cx.groups[0].is_idle());
         assert_eq!(replies.try_recv().unwrap(), b"$-1\r\n");
         alone.stop();
     }
@@ -237,7 +237,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");
         let worker = &mut alone.worker;
-        let [a, b] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let [a, b] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let [c, d] = [&b, &a].map(|key| format!("{{{key}}}"));
         let [a, b, c, d] = [&*a, &b, &c, &d];
         let mut client = FakeClient::of(worker);
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(client.heard(worker), "", "replies keep their order");
         worker.flush();
         assert_eq!(client.heard(worker), ":1 :0 :2 ");
-        // `b` and `c` are in one shard.
+        // `b` and `c` are in one group.
         assert_eq!(worker.cx.io.stats.changes.get() - changes, 2);
         // What comes in the same turn is taken away again.
         client.send(worker, &["SET", a, "1"]);

@@ -7,46 +7,46 @@ use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Merge, Spread};
 
 use crate::context::LocalRead;
+use crate::group::KeyToRead;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
-use crate::multikey::spread::{target_shards, TargetShards};
+use crate::multikey::spread::{target_groups, TargetGroups};
 use crate::offload::OffloadHost;
 use crate::request::invocation::ClientCall;
 use crate::request::reader::PreparedCommand;
-use crate::shard::KeyToRead;
 use crate::txn::multi::may_read_more;
 
-/// How a command runs. `place` is the index of a shard among those of this worker.
+/// How a command runs. `place` is the index of a group among those of this worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
     /// On the connection or the node, at once: PING, CONFIG, SUBSCRIBE.
     Node,
-    /// On one shard, at whichever worker or node leads it.
-    Shard(GroupId),
+    /// On one group, at whichever worker or node leads it.
+    Group(GroupId),
     /// On an empty keyspace, because the command names no key.
     NoKeys,
-    /// One part per shard, each with its own keys: MGET, DEL.
+    /// One part per group, each with its own keys: MGET, DEL.
     Split(Merge),
     /// Like `Split`, over several turns, because there are thousands of keys.
     SplitInBatches(Merge),
     /// One part per stream: XREAD.
     EachStream,
-    /// On every shard: DBSIZE, FLUSHALL.
+    /// On every group: DBSIZE, FLUSHALL.
     Broadcast(Merge),
     Scan,
     RandomKey,
-    /// Atomically on keys of several shards: RENAME, MSET.
+    /// Atomically on keys of several groups: RENAME, MSET.
     Atomic,
     Script,
     /// It may block: BLPOP.
     Blocking,
 
     // Fast paths. Each gives the same result as the general plan above it would.
-    /// Read the local replica of one shard now.
+    /// Read the local replica of one group now.
     Read {
         place: usize,
     },
-    /// Have another worker read its follower of this shard, if it can.
+    /// Have another worker read its follower of this group, if it can.
     ReadOnWorker(GroupId),
     /// Read each key now: MGET.
     ReadKeys(Merge),
@@ -91,13 +91,13 @@ pub(crate) fn plan(
     keys: &mut LocalKeys,
 ) -> Plan {
     let command = call.invocation.command;
-    match prepared.shard() {
+    match prepared.group() {
         _ if !command.runs_on_shards => Plan::Node,
-        Some(shard) if command.reads_named_keys => plan_read(host, call, prepared, shard, paths),
-        Some(shard) if !prepared.is_here => Plan::Shard(shard),
-        Some(shard) => {
-            let place = usize::from(prepared.shard_place);
-            plan_local(host, call, place, shard, paths)
+        Some(group) if command.reads_named_keys => plan_read(host, call, prepared, group, paths),
+        Some(group) if !prepared.is_here => Plan::Group(group),
+        Some(group) => {
+            let place = usize::from(prepared.group_place);
+            plan_local(host, call, place, group, paths)
         }
         None if command.may_wait => Plan::Blocking,
         None => plan_by_keys(host, *call, paths, keys),
@@ -110,12 +110,12 @@ fn plan_read(
     host: &impl OffloadHost,
     call: &ClientCall,
     prepared: &PreparedCommand,
-    shard: GroupId,
+    group: GroupId,
     paths: Paths,
 ) -> Plan {
     let (cx, invocation) = (host.cx(), &call.invocation);
     let (place, at) = (
-        usize::from(prepared.shard_place),
+        usize::from(prepared.group_place),
         invocation.command.single_key,
     );
     let key = || KeyToRead {
@@ -125,34 +125,34 @@ fn plan_read(
     };
     let is_fast = paths == Paths::All && !invocation.caller.untouched;
     match prepared.is_here {
-        _ if !is_fast || !cx.io.may_read(call.conn, prepared.slot) => Plan::Shard(shard),
+        _ if !is_fast || !cx.io.may_read(call.conn, prepared.slot) => Plan::Group(group),
         true if host.may_read_key(place, key()) => Plan::Read { place },
-        false if !cx.shared.leadership.leads(shard) => Plan::ReadOnWorker(shard),
-        _ => Plan::Shard(shard),
+        false if !cx.shared.leadership.leads(group) => Plan::ReadOnWorker(group),
+        _ => Plan::Group(group),
     }
 }
 
-/// Plans a command whose keys are all in one shard of any worker.
-pub(crate) fn plan_on_shard(
+/// Plans a command whose keys are all in one group of any worker.
+pub(crate) fn plan_on_group(
     host: &impl OffloadHost,
     call: &ClientCall,
-    shard: GroupId,
+    group: GroupId,
     paths: Paths,
 ) -> Plan {
-    match host.cx().place_here(shard) {
+    match host.cx().place_here(group) {
         Some(place) if paths == Paths::All && is_read_at_follower(host, call, place) => {
             Plan::Read { place }
         }
-        Some(place) => plan_local(host, call, place, shard, paths),
-        None => Plan::Shard(shard),
+        Some(place) => plan_local(host, call, place, group, paths),
+        None => Plan::Group(group),
     }
 }
 
-/// Whether the shard at `place` is a follower that may answer the command.
+/// Whether the group at `place` is a follower that may answer the command.
 fn is_read_at_follower(host: &impl OffloadHost, call: &ClientCall, place: usize) -> bool {
     let (cx, invocation) = (host.cx(), &call.invocation);
     let (mut has_keys, mut may_read) = (false, true);
-    if invocation.command.reads_named_keys && !cx.shards[place].leads() {
+    if invocation.command.reads_named_keys && !cx.groups[place].leads() {
         for_each_key(invocation.command.command, &invocation.args, |at, _| {
             has_keys = true;
             may_read = may_read && KeyLookup::readable(host, invocation, at).is_some();
@@ -161,23 +161,23 @@ fn is_read_at_follower(host: &impl OffloadHost, call: &ClientCall, place: usize)
     has_keys && may_read && !invocation.caller.untouched && !cx.io.is_waiting(call.conn)
 }
 
-/// Plans a command for a shard of this worker.
+/// Plans a command for a group of this worker.
 #[inline(always)]
 fn plan_local(
     host: &impl OffloadHost,
     call: &ClientCall,
     place: usize,
-    shard: GroupId,
+    group: GroupId,
     paths: Paths,
 ) -> Plan {
     let invocation = &call.invocation;
     let is_read = !invocation.command.is_write && !invocation.caller.untouched;
     // A command must see the writes that its connection sent before it.
     let may_read =
-        || !host.cx().io.is_waiting(call.conn) && host.local_read(place, shard) == LocalRead::Now;
+        || !host.cx().io.is_waiting(call.conn) && host.local_read(place, group) == LocalRead::Now;
     match paths == Paths::All && is_read && may_read() {
         true => Plan::Read { place },
-        false => Plan::Shard(shard),
+        false => Plan::Group(group),
     }
 }
 
@@ -210,18 +210,18 @@ pub(crate) fn plan_by_keys(
         _ if has_many_keys(invocation) => return Plan::Atomic,
         _ => {}
     }
-    let mut shards = target_shards(cx, invocation);
-    if matches!(shards, TargetShards::None)
+    let mut groups = target_groups(cx, invocation);
+    if matches!(groups, TargetGroups::None)
         && holds_scripts(invocation.command.command, &invocation.args)
     {
-        shards = shards.for_script(cx);
+        groups = groups.for_script(cx);
     }
-    match (shards, spread) {
-        (TargetShards::None, _) => Plan::NoKeys,
-        (TargetShards::One(_), _) if may_read_more(invocation.command, &invocation.args) => {
+    match (groups, spread) {
+        (TargetGroups::None, _) => Plan::NoKeys,
+        (TargetGroups::One(_), _) if may_read_more(invocation.command, &invocation.args) => {
             Plan::Atomic
         }
-        (TargetShards::One(shard), _) => plan_on_shard(host, call, shard, paths),
+        (TargetGroups::One(group), _) => plan_on_group(host, call, group, paths),
         (_, Spread::ByKey(Merge::Ok)) => Plan::Atomic,
         (_, Spread::ByKey(merge)) => Plan::Split(merge),
         (_, Spread::EachStream) => Plan::EachStream,

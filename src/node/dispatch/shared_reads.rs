@@ -15,6 +15,7 @@ use crate::auth::users::UsersReader;
 use crate::clients::Client;
 use crate::context::clock::WorkerClock;
 use crate::forward::Forwarding;
+use crate::group::{GroupReplica, KeyToRead};
 use crate::membership::view::ViewReader;
 use crate::metrics::hot_keys::HotKeySampler;
 use crate::metrics::slowlog::Slow;
@@ -29,7 +30,6 @@ use crate::request::reader::PreparedCommand;
 use crate::request::rewrite::rewritten;
 use crate::request::target::ConnKey;
 use crate::request::{ParsedRequest, PipelinePart};
-use crate::shard::{KeyToRead, Shard};
 use crate::shared::Shared;
 
 /// The most requests that a thread runs before it locks the worker to consult the hot-key sampler.
@@ -51,7 +51,7 @@ const UNTIMED_BYTES_MAX: usize = 512;
 /// nothing that is reachable from here can contain a `Cell`.
 #[derive(Clone, Copy)]
 pub struct ReadView<'a> {
-    pub(crate) shards: &'a [Shard],
+    pub(crate) groups: &'a [GroupReplica],
     pub(crate) map_version: u16,
     pub(crate) healing: &'a Healing,
     pub(crate) forwarding: &'a Forwarding,
@@ -135,27 +135,27 @@ impl ReadView<'_> {
             if !command.reads_named_keys || command.is_new || out.len() > REPLIES_BYTES_MAX {
                 return false;
             }
-            let (shard, hash) = (self.shard_of(prepared), prepared.hash);
+            let (group, hash) = (self.group_of(prepared), prepared.hash);
             let name = command.single_key.map_or(&[][..], |at| args.at(at));
             let key = KeyToRead {
                 database,
                 name,
                 hash,
             };
-            if !may_read_key(shard, key, self.healing, self.forwarding, monotonic) {
+            if !may_read_key(group, key, self.healing, self.forwarding, monotonic) {
                 return false;
             }
             let (now, seed) = (thread.clock.now, thread.rng.next_u64());
-            let call = shard.read_call(args, database, now, seed, invocation.caller.proto);
+            let call = group.read_call(args, database, now, seed, invocation.caller.proto);
             let mark = out.len();
-            let keyspace = shard.databases.keyspace(database);
+            let keyspace = group.databases.keyspace(database);
             let is_answered = keyspace.with_known_hash(name, hash, || {
-                shard.read_up_to(command, &call, ELEMENTS_AT_ONCE, out)
+                group.read_up_to(command, &call, ELEMENTS_AT_ONCE, out)
             });
             if !is_answered {
                 return false;
             }
-            shard.load.count_shared_read(seed);
+            group.load.count_shared_read(seed);
             let reply = &out[mark..];
             let is_error = reply.first() == Some(&b'-');
             if !is_error && is_timed_with_next(part, at, reply) && thread.count_untimed(command) {
@@ -179,7 +179,7 @@ impl ReadView<'_> {
         first_steps(requests, ENTRIES_AHEAD, |request, step| {
             let prepared = &mut request.prepared;
             if prepared.is_here && prepared.command.is_some_and(|it| !it.is_write) {
-                let keyspace = self.shard_of(prepared).databases.keyspace(database);
+                let keyspace = self.group_of(prepared).databases.keyspace(database);
                 look_up(keyspace, prepared.hash, &mut prepared.place, step);
             }
         });
@@ -188,14 +188,14 @@ impl ReadView<'_> {
     #[inline(always)]
     fn prefetch_entry(&self, database: u16, prepared: &PreparedCommand) {
         if let Some(place) = prepared.place {
-            let keyspace = self.shard_of(prepared).databases.keyspace(database);
+            let keyspace = self.group_of(prepared).databases.keyspace(database);
             keyspace.prefetch_entry(prepared.hash, place);
         }
     }
 
     #[inline(always)]
-    fn shard_of(&self, prepared: &PreparedCommand) -> &Shard {
-        &self.shards[usize::from(prepared.shard_place)]
+    fn group_of(&self, prepared: &PreparedCommand) -> &GroupReplica {
+        &self.groups[usize::from(prepared.group_place)]
     }
 }
 

@@ -15,21 +15,21 @@ use crate::request::target::{ConnKey, ReplyTo, Seq, Waiter};
 pub fn take(
     worker: &mut impl ForwardHost,
     call: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     target: ReplyTo,
 ) -> bool {
     let cx = worker.cx_mut();
     let Some((conn, seq)) = position_of(cx, &target) else {
         return false;
     };
-    let is_anchored = !call.command.is_write && may_anchor(cx, call, shard, (conn, seq));
+    let is_anchored = !call.command.is_write && may_anchor(cx, call, group, (conn, seq));
     if is_anchored || call.command.is_write {
         cx.io.outbox(conn).order.anchorable = Some(seq.0 + 1);
     }
     if !is_anchored {
         return false;
     }
-    let (read, token) = (Forwarded::new(call, shard, target), cx.rng.next_u64());
+    let (read, token) = (Forwarded::new(call, group, target), cx.rng.next_u64());
     if cx.io.anchored.add((conn, seq), read, token) {
         let args = OwnedArgs::new([ANCHOR.as_bytes(), &token.to_le_bytes()]);
         let target = ReplyTo {
@@ -37,7 +37,7 @@ pub fn take(
             waiter: Waiter::Anchor(token),
             ..ReplyTo::NOBODY
         };
-        worker.send(&Invocation::internal(args.as_args(), 0), shard, target);
+        worker.send(&Invocation::internal(args.as_args(), 0), group, target);
     }
     true
 }
@@ -51,14 +51,14 @@ fn position_of(cx: &Context, target: &ReplyTo) -> Option<(ConnKey, Seq)> {
         return None;
     };
     let conn = ConnKey { place: conn, uses };
-    let is_own = cx.io.is_unsharded && target.worker == cx.number;
+    let is_own = cx.io.is_one_group && target.worker == cx.number;
     (is_own && cx.io.outbox_of(conn).is_some()).then_some((conn, seq))
 }
 
 fn may_anchor(
     cx: &Context,
     call: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     (conn, seq): (ConnKey, Seq),
 ) -> bool {
     // A read that was sent to the leader may be repeated, so no anchor may follow it directly.
@@ -67,7 +67,7 @@ fn may_anchor(
     if !follows_write || !call.command.reads_named_keys || !is_loggable_read(call.command) {
         return false;
     }
-    let replica = &cx.shards[cx.place(shard)];
+    let replica = &cx.groups[cx.place(group)];
     replica.count_follower_read();
     // A holder learns of each commit at once. Only a leader publishes key-miss events.
     replica.holds_read_lease(cx.monotonic())

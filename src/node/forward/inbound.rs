@@ -35,7 +35,7 @@ pub fn accept(
             request: head.request,
             session: head.session,
             report_from: head.report_from,
-            is_unsharded: cx.reader.map.sole().is_some(),
+            is_one_group: cx.reader.map.sole().is_some(),
         },
         proto: head.proto,
         untouched: head.untouched,
@@ -43,7 +43,7 @@ pub fn accept(
     };
     let is_valid = |line: &CommandLine<OwnedArgs>| {
         let (command, args) = (line.command, &line.args);
-        head.shard.0 < cx.reader.map.ids().max(map_version).min(SLOTS)
+        head.group.0 < cx.reader.map.ids().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
             && command.command.name != ONCE
@@ -54,29 +54,29 @@ pub fn accept(
         return None;
     };
     let map = &cx.reader.map;
-    let is_routed = map.knows(head.shard)
-        && map.is_unchanged_since(head.shard, map_version)
-        // A scan continues with the other shards of this node, so it has to know them all.
+    let is_routed = map.knows(head.group)
+        && map.is_unchanged_since(head.group, map_version)
+        // A scan continues with the other groups of this node, so it has to know them all.
         && (line.command.command.spread != Spread::Cursor || map_version <= map.version());
     // Otherwise it may be a late copy of a write that was settled before the restart.
-    let knows_restart = head.restarted_at >= cx.shared.topology.restarted_at(head.shard);
+    let knows_restart = head.restarted_at >= cx.shared.topology.restarted_at(head.group);
     if !is_routed
         || !knows_restart
-        || origins.was_refused(&target, head.shard)
-        || !cx.shared.leadership.leads(head.shard)
+        || origins.was_refused(&target, head.group)
+        || !cx.shared.leadership.leads(head.group)
     {
-        refuse(worker, target, head.shard);
+        refuse(worker, target, head.group);
         return None;
     }
     Some(Forwarded {
-        shard: head.shard,
+        group: head.group,
         database: head.database,
         target,
         line,
     })
 }
 
-/// Runs a command that another worker of this node has accepted, unless its shard has split or
+/// Runs a command that another worker of this node has accepted, unless its group has split or
 /// restarted empty since then. `map_version` and `restarted_at` are what its sender knew.
 pub fn run_handed_over(
     worker: &mut impl ForwardHost,
@@ -84,18 +84,18 @@ pub fn run_handed_over(
     map_version: u16,
     restarted_at: Epoch,
 ) {
-    let (cx, shard) = (worker.cx(), command.shard);
+    let (cx, group) = (worker.cx(), command.group);
     // A command with keys is checked by its keys, when it joins a turn.
     let has_split = command.command.first_key.is_none()
-        && !(cx.reader.map).is_unchanged_since(shard, map_version);
-    match has_split || cx.shared.topology.restarted_at(shard) > restarted_at {
-        true => refuse(worker, command.target, shard),
+        && !(cx.reader.map).is_unchanged_since(group, map_version);
+    match has_split || cx.shared.topology.restarted_at(group) > restarted_at {
+        true => refuse(worker, command.target, group),
         false => worker.run_forwarded(command),
     }
 }
 
 /// Replies that another node's command was not applied, and names the leader if it is known.
-pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: GroupId) {
+pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, group: GroupId) {
     let Waiter::Remote {
         caller, request, ..
     } = target.waiter
@@ -103,16 +103,16 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: GroupId) {
         return;
     };
     let (forwarding, links) = worker.forwarding();
-    let place = links.cx.place_of_group(shard);
-    let leader = place.and_then(|place| links.cx.shards[place].leader_node());
-    forwarding.origins.refuse(&target, shard);
+    let place = links.cx.place_of_group(group);
+    let leader = place.and_then(|place| links.cx.groups[place].leader_node());
+    forwarding.origins.refuse(&target, group);
     // Only the worker that received the command knows its origin.
     worker.task(target.worker, move |there| {
         let (forwarding, links) = there.forwarding();
-        forwarding.origins.refuse(&target, shard);
+        forwarding.origins.refuse(&target, group);
         if let Some(peers) = links.peers {
             let node = forwarding.origins.get(caller).node;
-            // The command may have been refused because its sender has an older shard map.
+            // The command may have been refused because its sender has an older group map.
             let map = &links.cx.reader.map;
             if map.version() > map.founding() && peers.can_forward(node) {
                 peers.push_forward(node, RECORD_HEAD_BYTES, |frame| put_map_version(frame, map));
@@ -123,8 +123,8 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: GroupId) {
     });
 }
 
-/// Tells another node who leads a shard.
-pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u64, shard: GroupId) {
+/// Tells another node who leads a group.
+pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u64, group: GroupId) {
     let (forwarding, LinkContext { cx, .. }) = worker.forwarding();
     let target = ReplyTo {
         worker: cx.number,
@@ -135,13 +135,13 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
             request,
             session: 0,
             report_from: Default::default(),
-            is_unsharded: false,
+            is_one_group: false,
         },
         ..ReplyTo::NOBODY
     };
-    if cx.reader.map.knows(shard) {
-        let owner = cx.worker_of(shard);
-        worker.task(owner, move |there| refuse(there, target, shard));
+    if cx.reader.map.knows(group) {
+        let owner = cx.worker_of(group);
+        worker.task(owner, move |there| refuse(there, target, group));
     }
 }
 

@@ -16,22 +16,22 @@ pub const MISROUTED: &[u8] = b"-TRYAGAIN\r\n\x01misrouted";
 pub const SPLIT_APART: &str =
     "TRYAGAIN the shard was split while the command was waiting; the command was not applied";
 
-/// Whether a command for `shard` has to be routed again.
+/// Whether a command for `group` has to be routed again.
 #[inline]
-pub fn is_misrouted(cx: &Context, call: &Invocation, shard: GroupId, target: &ReplyTo) -> bool {
+pub fn is_misrouted(cx: &Context, call: &Invocation, group: GroupId, target: &ReplyTo) -> bool {
     let map = &cx.reader.map;
-    !map.is_unchanged_since(shard, map.founding())
+    !map.is_unchanged_since(group, map.founding())
         // The node's own commands are planned and added to a turn in one step.
         && !target.waiter.is_nobody()
-        && (is_stranded_script(cx, call, target) || concerns_others(cx, call, shard, target))
+        && (is_stranded_script(cx, call, target) || concerns_others(cx, call, group, target))
         && !planted!(StaleRouteAccepted)
 }
 
-/// Whether a script was prepared for a cluster of one shard, which has split since. Its undeclared
+/// Whether a script was prepared for a cluster of one group, which has split since. Its undeclared
 /// keys may now be elsewhere, and it would fail at the first of them, after its earlier writes.
 pub fn is_stranded_script(cx: &Context, call: &Invocation, target: &ReplyTo) -> bool {
     let command = call.command.command;
-    target.waiter.is_unsharded()
+    target.waiter.is_one_group()
         && cx.reader.map.sole().is_none()
         && (command.is_scripting() || holds_scripts(command, &call.args))
 }
@@ -46,16 +46,16 @@ pub fn concerns_records(call: &Invocation) -> bool {
         )
 }
 
-fn concerns_others(cx: &Context, call: &Invocation, shard: GroupId, target: &ReplyTo) -> bool {
+fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &ReplyTo) -> bool {
     let (command, args) = (call.command.command, &call.args);
-    if cx.reader.map.has_joined(shard) {
-        return !concerns_records(call) || cx.is_retired(shard);
+    if cx.reader.map.has_joined(group) {
+        return !concerns_records(call) || cx.is_retired(group);
     }
     if let Some(at) = call.command.single_key {
-        return cx.shard_of(args.at(at)) != shard;
+        return cx.group_of(args.at(at)) != group;
     }
     let (mut has_own, mut has_others) = (false, false);
-    let mut visit = |key: &[u8]| match cx.shard_of(key) == shard {
+    let mut visit = |key: &[u8]| match cx.group_of(key) == group {
         true => has_own = true,
         false => has_others = true,
     };
@@ -64,7 +64,7 @@ fn concerns_others(cx: &Context, call: &Invocation, shard: GroupId, target: &Rep
         ("RF.STAGE" | "RF.PREPARE" | "RF.TAKE" | "RF.COMMIT", ..) => {
             for_each_changed_key(args, visit);
         }
-        // The shard only has to take part in the transaction.
+        // The group only has to take part in the transaction.
         ("RF.DELEGATE", ..) => {
             let args = args.tail();
             if let Some(called) = registry().called(&args, None) {
@@ -73,7 +73,7 @@ fn concerns_others(cx: &Context, call: &Invocation, shard: GroupId, target: &Rep
             return has_others && !has_own;
         }
         (_, Spread::Everywhere(merge), Waiter::Part { map_version, .. }) => {
-            let is_unchanged = (cx.reader.map).is_unchanged_since(shard, map_version);
+            let is_unchanged = (cx.reader.map).is_unchanged_since(group, map_version);
             return !is_unchanged && merge != Merge::Killed;
         }
         _ => _ = for_each_key(command, args, |at, _| visit(args.at(at))),

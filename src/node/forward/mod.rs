@@ -1,4 +1,4 @@
-//! Forwards commands to the node that leads their shard (docs/design.md, "A write is applied
+//! Forwards commands to the node that leads their group (docs/design.md, "A write is applied
 //! exactly once").
 //!
 //! `retry` decides whether a command is sent, held, retried or answered UNKNOWN, and this file
@@ -32,7 +32,7 @@ use crate::context::{Context, Dispatcher, LocalRead};
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
-use crate::request::identity::shard_of_request;
+use crate::request::identity::group_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
@@ -48,10 +48,10 @@ use wire::{
 /// What forwarding needs from the worker.
 pub trait ForwardHost: Dispatcher {
     fn forwarding(&mut self) -> (&mut Forwarding, LinkContext<'_>);
-    /// Runs a held command whose shard this node now leads.
+    /// Runs a held command whose group this node now leads.
     fn run_held(&mut self, command: &Forwarded);
     /// Sends on a command that [`is_misrouted`].
-    fn reroute(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
+    fn reroute(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo);
 
     /// Records that a forwarded request belongs to a NOLOOP tracking client of this worker.
     fn note_own_request(&mut self, request: u64, author: u32);
@@ -99,36 +99,36 @@ impl ForwardView for LinkContext<'_> {
         self.cx.semantics() >= NAMES_SINCE
     }
 
-    fn leads(&self, shard: GroupId) -> bool {
-        self.cx.shards[self.cx.place(shard)].leads()
+    fn leads(&self, group: GroupId) -> bool {
+        self.cx.groups[self.cx.place(group)].leads()
     }
 
-    fn is_deposed(&self, shard: GroupId) -> bool {
-        self.cx.shards[self.cx.place(shard)].is_deposed()
+    fn is_deposed(&self, group: GroupId) -> bool {
+        self.cx.groups[self.cx.place(group)].is_deposed()
     }
 
-    fn is_drained(&self, shard: GroupId) -> bool {
-        self.cx.shards[self.cx.place(shard)].is_drained() && !self.is_deposed(shard)
+    fn is_drained(&self, group: GroupId) -> bool {
+        self.cx.groups[self.cx.place(group)].is_drained() && !self.is_deposed(group)
     }
 
-    fn leader(&self, shard: GroupId) -> Option<NodeId> {
-        self.cx.shards[self.cx.place(shard)].leader_node()
+    fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.cx.groups[self.cx.place(group)].leader_node()
     }
 
-    fn remote_replicas(&self, shard: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
-        let shard = &self.cx.shards[self.cx.place(shard)];
-        let standing = &shard.standing;
+    fn remote_replicas(&self, group: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
+        let group = &self.cx.groups[self.cx.place(group)];
+        let standing = &group.standing;
         // A new replica learns of no leader until its group has added it.
-        let has_joined = standing.leader.is_some() || !shard.membership.voters.is_empty();
+        let has_joined = standing.leader.is_some() || !group.membership.voters.is_empty();
         (!standing.is_held || !has_joined).then_some(&standing.nodes)
     }
 
-    fn restarted_at(&self, shard: GroupId) -> Epoch {
-        self.cx.shared.topology.restarted_at(shard)
+    fn restarted_at(&self, group: GroupId) -> Epoch {
+        self.cx.shared.topology.restarted_at(group)
     }
 
-    fn is_retired(&self, shard: GroupId) -> bool {
-        self.cx.is_retired(shard)
+    fn is_retired(&self, group: GroupId) -> bool {
+        self.cx.is_retired(group)
     }
 
     fn has_link(&self, node: NodeId) -> bool {
@@ -142,32 +142,32 @@ impl ForwardView for LinkContext<'_> {
 pub fn submit(
     worker: &mut impl ForwardHost,
     invocation: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     target: ReplyTo,
 ) {
     // A command is never forwarded twice, or two nodes could bounce it. Its origin holds it.
     if matches!(target.waiter, Waiter::Remote { .. }) {
-        return inbound::refuse(worker, target, shard);
+        return inbound::refuse(worker, target, group);
     }
-    if is_misrouted(worker.cx(), invocation, shard, &target) {
-        return worker.reroute(invocation, shard, target);
+    if is_misrouted(worker.cx(), invocation, group, &target) {
+        return worker.reroute(invocation, group, target);
     }
-    if anchors::take(worker, invocation, shard, target) {
+    if anchors::take(worker, invocation, group, target) {
         return;
     }
     let (forwarding, links) = worker.forwarding();
-    forwarding.send_or_hold(invocation, shard, target, &links);
+    forwarding.send_or_hold(invocation, group, target, &links);
     run_actions(worker);
 }
 
-/// Takes commands of one shard that this node has accepted as its leader, and certainly not applied.
+/// Takes commands of one group that this node has accepted as its leader, and certainly not applied.
 /// They go to the next leader before all that are held.
 #[cold]
 pub fn take_back(worker: &mut impl ForwardHost, commands: Vec<Forwarded>) {
     let is_remote = |it: &Forwarded| matches!(it.target.waiter, Waiter::Remote { .. });
     let (remote, own): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_remote);
     for command in remote {
-        inbound::refuse(worker, command.target, command.shard);
+        inbound::refuse(worker, command.target, command.group);
     }
     let (forwarding, links) = worker.forwarding();
     forwarding.hold_first(own, &links);
@@ -182,7 +182,7 @@ pub fn tick(worker: &mut impl ForwardHost) {
     run_actions(worker);
 }
 
-/// Handles the replies of the shards that this node has asked itself to settle. To be called at the
+/// Handles the replies of the groups that this node has asked itself to settle. To be called at the
 /// end of each turn.
 #[inline]
 pub fn deliver_settlements(worker: &mut impl ForwardHost) {
@@ -201,23 +201,23 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
     if !released.is_empty() {
         route_again(worker, released);
     }
-    for shard in worker.forwarding().0.begin_retry() {
+    for group in worker.forwarding().0.begin_retry() {
         let (forwarding, links) = worker.forwarding();
-        let mut queue = forwarding.take_queue(shard, &links).unwrap_or_default();
-        let place = worker.cx().place(shard);
+        let mut queue = forwarding.take_queue(group, &links).unwrap_or_default();
+        let place = worker.cx().place(group);
         // `take_queue` adds actions when it gives up on a previous leader, even if nothing is held.
         run_actions(worker);
         while let Some(held) = queue.front() {
             let command = held.command();
-            if is_misrouted(worker.cx(), &command.invocation(), shard, &command.target) {
+            if is_misrouted(worker.cx(), &command.invocation(), group, &command.target) {
                 let held = queue.pop_front().expect("it was just seen");
                 let command = worker.forwarding().0.release(held);
-                worker.reroute(&command.invocation(), shard, command.target);
+                worker.reroute(&command.invocation(), group, command.target);
                 continue;
             }
             let runs_here = match held.is_write() {
-                true => worker.cx().shards[place].leads(),
-                false => worker.local_read(place, shard) != LocalRead::No,
+                true => worker.cx().groups[place].leads(),
+                false => worker.local_read(place, group) != LocalRead::No,
             };
             let (forwarding, links) = worker.forwarding();
             forwarding.retry_first(&mut queue, runs_here, &links);
@@ -230,7 +230,7 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
 #[cold]
 fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
     let is_strict = worker.cx().live.pipeline_order == PipelineOrder::Strict;
-    // By connection: the shards and the commands of its writes.
+    // By connection: the groups and the commands of its writes.
     let mut writes = BTreeMap::new();
     for Released {
         command,
@@ -238,32 +238,32 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
     } in released
     {
         let (call, target) = (command.invocation(), command.target);
-        // A connection may have relied on one shard to keep a signal behind its earlier writes.
+        // A connection may have relied on one group to keep a signal behind its earlier writes.
         if let (Waiter::Client { conn, uses, .. }, true) = (target.waiter, predates_split) {
-            let mut shard = command.shard;
+            let mut group = command.group;
             for_each_key(call.command.command, &call.args, |at, _| {
-                shard = worker.cx().shard_of(call.args.at(at));
+                group = worker.cx().group_of(call.args.at(at));
             });
             let earlier: &mut Vec<_> = writes.entry((target.worker, conn, uses)).or_default();
             let overtakes = |&(of, id): &(GroupId, usize)| {
-                of != shard && (is_strict || call.command.signals && id != call.command.id)
+                of != group && (is_strict || call.command.signals && id != call.command.id)
             };
             if earlier.iter().any(overtakes) && !call.command.may_wait {
                 worker.cx_mut().complete_error(target, SPLIT_APART);
                 continue;
             }
-            if (call.command.is_write || is_strict) && !earlier.contains(&(shard, call.command.id))
+            if (call.command.is_write || is_strict) && !earlier.contains(&(group, call.command.id))
             {
-                earlier.push((shard, call.command.id));
+                earlier.push((group, call.command.id));
             }
         }
-        submit(worker, &call, command.shard, target);
+        submit(worker, &call, command.group, target);
     }
 }
 
 /// Unblocks a blocking command that is held here or was sent to another node.
-pub fn unblock(worker: &mut impl ForwardHost, shard: GroupId, id: WaiterId, reason: UnblockReason) {
-    worker.forwarding().0.unblock(shard, id, reason);
+pub fn unblock(worker: &mut impl ForwardHost, group: GroupId, id: WaiterId, reason: UnblockReason) {
+    worker.forwarding().0.unblock(group, id, reason);
     run_actions(worker);
 }
 
@@ -341,8 +341,8 @@ pub fn on_slow_report(worker: &mut impl ForwardHost, request: u64, commands: Vec
 
 /// The worker that sent a request, if it is another worker of this node.
 fn other_owner(cx: &Context, request: u64) -> Option<u16> {
-    let shard = shard_of_request(request);
-    let owner = (cx.reader.map.knows(shard)).then(|| cx.worker_of(shard));
+    let group = group_of_request(request);
+    let owner = (cx.reader.map.knows(group)).then(|| cx.worker_of(group));
     owner.filter(|&owner| owner != cx.number)
 }
 
@@ -353,8 +353,8 @@ fn run_actions(worker: &mut impl ForwardHost) {
             ForwardAction::Own { to, head, args } => send_own(worker, to, &head, args),
             ForwardAction::Probe(to, request) => {
                 if let Some(peers) = worker.forwarding().1.to(to) {
-                    let shard = shard_of_request(request);
-                    peers.push_own_frame(to, |frame| put_probe(frame, request, shard));
+                    let group = group_of_request(request);
+                    peers.push_own_frame(to, |frame| put_probe(frame, request, group));
                 }
             }
             ForwardAction::Answer(command, reply) => {
@@ -372,10 +372,10 @@ fn run_actions(worker: &mut impl ForwardHost) {
                     peers.push_own_frame(to, |frame| put_unblock(frame, unblock));
                 }
             }
-            ForwardAction::RenewLease(shard) => {
+            ForwardAction::RenewLease(group) => {
                 let cx = worker.cx_mut();
-                let (place, now) = (cx.place(shard), cx.monotonic());
-                if cx.shards[place].leads() && cx.shards[place].replica.renew_lease(now) {
+                let (place, now) = (cx.place(group), cx.monotonic());
+                if cx.groups[place].leads() && cx.groups[place].replica.renew_lease(now) {
                     cx.mark_ready(place);
                 }
             }
@@ -405,7 +405,7 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
 fn send_own(worker: &mut impl ForwardHost, to: Option<NodeId>, head: &Head, args: OwnedArgs) {
     let Some(to) = to else {
         let command = Forwarded {
-            shard: head.shard,
+            group: head.group,
             database: head.database,
             target: ReplyTo {
                 worker: worker.cx().number,

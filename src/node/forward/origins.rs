@@ -11,7 +11,7 @@ use crate::request::target::{ReplyTo, Waiter};
 #[derive(Default)]
 pub struct Origins {
     known: Vec<PeerWorker>,
-    /// The highest refused round, by receiving worker, origin and shard.
+    /// The highest refused round, by receiving worker, origin and group.
     refused: HashMap<(u16, u16, GroupId), u32>,
 }
 
@@ -34,20 +34,20 @@ impl Origins {
 
     /// From now on refuses this command's round and all earlier ones, so that no later command
     /// overtakes it.
-    pub fn refuse(&mut self, target: &ReplyTo, shard: GroupId) {
+    pub fn refuse(&mut self, target: &ReplyTo, group: GroupId) {
         if let Waiter::Remote { caller, round, .. } = target.waiter {
-            let refused = self.refused.entry((target.worker, caller, shard));
+            let refused = self.refused.entry((target.worker, caller, group));
             let refused = refused.or_default();
             *refused = round.max(*refused);
         }
     }
 
     /// Whether a command comes from another node and belongs to a refused round.
-    pub fn was_refused(&self, target: &ReplyTo, shard: GroupId) -> bool {
+    pub fn was_refused(&self, target: &ReplyTo, group: GroupId) -> bool {
         let Waiter::Remote { caller, round, .. } = target.waiter else {
             return false;
         };
-        let refused = self.refused.get(&(target.worker, caller, shard));
+        let refused = self.refused.get(&(target.worker, caller, group));
         refused.is_some_and(|&refused| round <= refused)
     }
 

@@ -1,4 +1,4 @@
-//! Timeouts for the replies that a shard's previous leader still owes. A live node replies at once,
+//! Timeouts for the replies that a group's previous leader still owes. A live node replies at once,
 //! but on a busy machine this node may not have read the reply yet. So a timeout expires only after
 //! both enough time and enough local ticks: between two ticks this node reads its input.
 
@@ -10,7 +10,7 @@ const WAIT_US: u64 = 200_000;
 /// `WAIT_US` in production ticks of 50 ms, plus one because the first may come at once.
 const WAIT_TICKS: u64 = 5;
 
-/// Shards whose previous leader still owes replies. Later commands are held meanwhile, so that they
+/// Groups whose previous leader still owes replies. Later commands are held meanwhile, so that they
 /// do not overtake one that it refuses.
 #[derive(Default)]
 pub struct PreviousLeaders {
@@ -21,23 +21,23 @@ pub struct PreviousLeaders {
 }
 
 impl PreviousLeaders {
-    /// Starts a shard's timeout, unless it is already running.
-    pub fn wait_for(&mut self, shard: GroupId, now: Monotonic) {
+    /// Starts a group's timeout, unless it is already running.
+    pub fn wait_for(&mut self, group: GroupId, now: Monotonic) {
         let until = (now.plus_us(WAIT_US), self.ticks + WAIT_TICKS);
-        self.until.entry(shard).or_insert(until);
+        self.until.entry(group).or_insert(until);
     }
 
-    pub fn is_awaited(&self, shard: GroupId) -> bool {
-        self.until.contains_key(&shard)
+    pub fn is_awaited(&self, group: GroupId) -> bool {
+        self.until.contains_key(&group)
     }
 
-    pub fn is_late(&self, shard: GroupId, now: Monotonic) -> bool {
-        let until = self.until.get(&shard);
+    pub fn is_late(&self, group: GroupId, now: Monotonic) -> bool {
+        let until = self.until.get(&group);
         until.is_none_or(|&(time, tick)| now >= time && self.ticks >= tick)
     }
 
-    pub fn forget(&mut self, shard: GroupId) {
-        self.until.remove(&shard);
+    pub fn forget(&mut self, group: GroupId) {
+        self.until.remove(&group);
     }
 }
 

@@ -7,7 +7,7 @@
 //! - `doubt` finds out what became of commands whose leader or link is lost, with the help of the
 //!   worker's `session`. [`Forwarding::give_up`] then answers or retries each of them.
 //!
-//! The commands of a shard keep their order. Nothing is sent to a new leader until the outcomes of
+//! The commands of a group keep their order. Nothing is sent to a new leader until the outcomes of
 //! the earlier commands are known, and a refused command is retried before all later ones.
 //!
 //! Before semantics version 8 there are no sessions. The previous leader then gets some time to
@@ -38,7 +38,7 @@ use super::wire::{is_command_too_large, Head, Unblock};
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
-use crate::request::identity::{shard_of_request, IN_DOUBT, SKIPPED};
+use crate::request::identity::{group_of_request, IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use session::SESSION_IDLE_MS;
@@ -85,19 +85,19 @@ pub trait ForwardView {
         false
     }
     /// Whether the local replica accepts writes.
-    fn leads(&self, shard: GroupId) -> bool;
+    fn leads(&self, group: GroupId) -> bool;
     /// Whether the local replica has lost its leadership, and may yet return earlier commands.
-    fn is_deposed(&self, shard: GroupId) -> bool;
+    fn is_deposed(&self, group: GroupId) -> bool;
     /// Whether the local replica has no command that it has proposed and not applied.
-    fn is_drained(&self, shard: GroupId) -> bool;
-    /// The shard's leader according to the local replica.
-    fn leader(&self, shard: GroupId) -> Option<NodeId>;
-    /// The shard's replicas, or `None` if one on this node takes part in the group.
-    fn remote_replicas(&self, shard: GroupId) -> Option<&[(ReplicaId, NodeId)]>;
-    /// The epoch in which the shard last restarted empty; zero if it never has.
-    fn restarted_at(&self, shard: GroupId) -> Epoch;
+    fn is_drained(&self, group: GroupId) -> bool;
+    /// The group's leader according to the local replica.
+    fn leader(&self, group: GroupId) -> Option<NodeId>;
+    /// The group's replicas, or `None` if one of them is on this node.
+    fn remote_replicas(&self, group: GroupId) -> Option<&[(ReplicaId, NodeId)]>;
+    /// The epoch in which the group last restarted empty; zero if it never has.
+    fn restarted_at(&self, group: GroupId) -> Epoch;
     /// Whether the group has been dissolved, so that no node will ever answer for it.
-    fn is_retired(&self, _shard: GroupId) -> bool {
+    fn is_retired(&self, _group: GroupId) -> bool {
         false
     }
     /// Whether this is another node and the link to it is up.
@@ -126,8 +126,8 @@ impl Held {
         &self.command
     }
 
-    fn shard(&self) -> GroupId {
-        self.command.shard
+    fn group(&self) -> GroupId {
+        self.command.group
     }
 
     fn may_block(&self) -> bool {
@@ -160,11 +160,11 @@ struct Sent {
     held: Held,
     to: NodeId,
     round: u32,
-    /// The shard's last restart when it was sent.
+    /// The group's last restart when it was sent.
     restarted_at: Epoch,
     tick: u64,
     has_session: bool,
-    /// The sequence number under which the shard records its reply: that of a write, or of the logged
+    /// The sequence number under which the group records its reply: that of a write, or of the logged
     /// copy of a read.
     record: Option<u64>,
 }
@@ -201,11 +201,11 @@ pub enum ForwardAction {
         head: Head,
         args: OwnedArgs,
     },
-    /// Ask a node who leads the shard of this request.
+    /// Ask a node who leads the group of this request.
     Probe(NodeId, u64),
-    /// The reply to a command was lost, and its shard has recorded it.
+    /// The reply to a command was lost, and its group has recorded it.
     Answer(Forwarded, Vec<u8>),
-    /// Run the command locally: this node now leads its shard.
+    /// Run the command locally: this node now leads its group.
     Run(Forwarded),
     Fail(ReplyTo, &'static str),
     /// A blocking command ended and was certainly not applied.
@@ -219,8 +219,8 @@ pub enum ForwardAction {
 #[derive(Default)]
 pub struct Forwarding {
     session: u64,
-    /// By shard.
-    shards: Vec<session::ShardSession>,
+    /// By group.
+    groups: Vec<session::GroupSession>,
     doubts: BTreeMap<GroupId, doubt::Doubt>,
     unlogged_reads: reads::UnloggedReads,
     families: splits::Families,
@@ -232,7 +232,7 @@ pub struct Forwarding {
     sent: HashMap<u64, Sent, BuildHasherDefault<RequestHasher>>,
     /// The request IDs of the blocking commands in `sent`.
     blocked: HashMap<WaiterId, u64>,
-    /// By shard, in submission order. Even an empty queue makes new commands wait.
+    /// By group, in submission order. Even an empty queue makes new commands wait.
     held: BTreeMap<GroupId, VecDeque<Held>>,
     held_bytes: usize,
     reply_bytes_mean: usize,
@@ -240,7 +240,7 @@ pub struct Forwarding {
     stall: stall::Stall,
     /// A leader or a reply has appeared, so the next turn should retry the held commands.
     pub(crate) needs_retry: bool,
-    /// The number of refusals by shard. A command's round is that number plus one; see `wire`.
+    /// The number of refusals by group. A command's round is that number plus one; see `wire`.
     refusals: BTreeMap<GroupId, u32>,
     hints: BTreeMap<GroupId, hints::Hint>,
     /// The leaders that have recently fallen silent, each with the tick until which that counts.
@@ -297,10 +297,10 @@ impl Forwarding {
         self.sent.shrink_to(2 * self.sent.len());
     }
 
-    /// Whether commands of the shard are held. New commands must not overtake them.
+    /// Whether commands of the group are held. New commands must not overtake them.
     #[inline]
-    pub fn has_waiting(&self, shard: GroupId) -> bool {
-        !self.held.is_empty() && self.held.contains_key(&shard)
+    pub fn has_waiting(&self, group: GroupId) -> bool {
+        !self.held.is_empty() && self.held.contains_key(&group)
     }
 
     /// Whether a node still owes this worker a reply.
@@ -308,10 +308,10 @@ impl Forwarding {
         self.sent.values().any(|sent| sent.to == node)
     }
 
-    /// Holds new commands for every shard that has commands in flight to `node`.
-    pub(super) fn hold_shards_sent_to(&mut self, node: NodeId) {
+    /// Holds new commands for every group that has commands in flight to `node`.
+    pub(super) fn hold_groups_sent_to(&mut self, node: NodeId) {
         for sent in self.sent.values().filter(|sent| sent.to == node) {
-            self.held.entry(sent.held.shard()).or_default();
+            self.held.entry(sent.held.group()).or_default();
         }
     }
 
@@ -319,7 +319,7 @@ impl Forwarding {
     pub(super) fn send_or_hold(
         &mut self,
         invocation: &Invocation,
-        shard: GroupId,
+        group: GroupId,
         target: ReplyTo,
         view: &impl ForwardView,
     ) {
@@ -334,7 +334,7 @@ impl Forwarding {
             return self.actions.push_back(ForwardAction::Fail(target, text));
         }
         let mut held = Held {
-            command: Forwarded::new(invocation, shard, target),
+            command: Forwarded::new(invocation, group, target),
             until: Some(self.deadline(view.wait_us(), view)),
             number: self.numbers.end,
             unblocked: None,
@@ -343,17 +343,17 @@ impl Forwarding {
         self.numbers.end += 1;
         self.held_bytes += held.cost();
         let must_wait =
-            self.has_waiting(shard) || view.is_deposed(shard) || !self.may_send(&mut held, view);
-        match self.next_node(shard, view) {
+            self.has_waiting(group) || view.is_deposed(group) || !self.may_send(&mut held, view);
+        match self.next_node(group, view) {
             Some(to) if !must_wait || planted!(ForwardOvertakes) => self.send(held, to, view),
             _ => {
-                self.held.entry(shard).or_default().push_back(held);
-                self.actions.push_back(ForwardAction::RenewLease(shard));
+                self.held.entry(group).or_default().push_back(held);
+                self.actions.push_back(ForwardAction::RenewLease(group));
             }
         }
     }
 
-    /// Holds commands of one shard that come before all that are held. Their memory was bounded
+    /// Holds commands of one group that come before all that are held. Their memory was bounded
     /// where they waited.
     pub(super) fn hold_first(&mut self, commands: Vec<Forwarded>, view: &impl ForwardView) {
         self.needs_retry = true;
@@ -367,7 +367,7 @@ impl Forwarding {
                 not_before: None,
             };
             self.held_bytes += held.cost();
-            self.held.entry(held.shard()).or_default().push_front(held);
+            self.held.entry(held.group()).or_default().push_front(held);
         }
     }
 
@@ -375,9 +375,9 @@ impl Forwarding {
         view.now() >= time && self.previous_leaders.ticks >= tick
     }
 
-    /// The round of the shard's next command; see `wire`.
-    fn round(&self, shard: GroupId) -> u32 {
-        1 + self.refusals.get(&shard).copied().unwrap_or(0)
+    /// The round of the group's next command; see `wire`.
+    fn round(&self, group: GroupId) -> u32 {
+        1 + self.refusals.get(&group).copied().unwrap_or(0)
     }
 
     fn deadline(&self, wait_us: u64, view: &impl ForwardView) -> (Monotonic, u64) {
@@ -389,13 +389,13 @@ impl Forwarding {
     }
 
     fn send(&mut self, held: Held, to: NodeId, view: &impl ForwardView) {
-        if view.remote_replicas(held.shard()).is_some() {
-            self.hints.entry(held.shard()).or_default().leader = Some(to);
+        if view.remote_replicas(held.group()).is_some() {
+            self.hints.entry(held.group()).or_default().leader = Some(to);
         }
         if held.is_write() && !self.unlogged_reads.is_empty() {
             self.log_reads_before(&held, to, view);
         }
-        let (identity, has_session) = (self.next_request(held.shard(), view), view.has_sessions());
+        let (identity, has_session) = (self.next_request(held.group(), view), view.has_sessions());
         let request = identity.request;
         if let Some(id) = held.waiter_id() {
             self.blocked.insert(id, request);
@@ -406,8 +406,8 @@ impl Forwarding {
         let is_recorded = has_session && is_recorded(held.command.command);
         let sent = Sent {
             to,
-            round: self.round(held.shard()),
-            restarted_at: view.restarted_at(held.shard()),
+            round: self.round(held.group()),
+            restarted_at: view.restarted_at(held.group()),
             tick: self.previous_leaders.ticks,
             has_session,
             record: is_recorded.then(|| identity.id().sequence),
@@ -426,7 +426,7 @@ impl Forwarding {
             session: if sent.has_session { self.session } else { 0 },
             round: sent.round,
             restarted_at: sent.restarted_at,
-            shard: held.shard(),
+            group: held.group(),
             database: held.command.database,
             proto: held.command.target.proto,
             untouched: held.command.target.untouched,
@@ -435,47 +435,47 @@ impl Forwarding {
         Some((head, &held.command))
     }
 
-    /// Starts a retry pass and returns the shards that have held commands.
+    /// Starts a retry pass and returns the groups that have held commands.
     pub(super) fn begin_retry(&mut self) -> Vec<GroupId> {
         self.needs_retry = false;
         self.held.keys().copied().collect()
     }
 
-    /// Takes a shard's held commands if they may be retried now. The caller must then call
+    /// Takes a group's held commands if they may be retried now. The caller must then call
     /// [`Forwarding::retry_first`] until the queue is empty.
     pub(super) fn take_queue(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         view: &impl ForwardView,
     ) -> Option<VecDeque<Held>> {
-        if self.resolve_doubt(shard, view)
-            || view.is_deposed(shard)
-            || self.families.contains_key(&shard)
+        if self.resolve_doubt(group, view)
+            || view.is_deposed(group)
+            || self.families.contains_key(&group)
         {
-            self.fail_overdue(shard, view);
+            self.fail_overdue(group, view);
             return None;
         }
         // A node that keeps earlier commands waiting still takes itself for the leader.
-        let is_waiting = |sent: &&Sent| sent.held.shard() == shard && self.is_accepted(sent);
+        let is_waiting = |sent: &&Sent| sent.held.group() == group && self.is_accepted(sent);
         if let Some(node) = self.sent.values().find(is_waiting).map(|sent| sent.to) {
-            self.hints.entry(shard).or_default().leader = Some(node);
+            self.hints.entry(group).or_default().leader = Some(node);
         }
-        let must_wait = self.awaits_previous_leader(shard, view)
-            || self.awaits_refusals(shard, view)
-            || !self.count_redirect(shard, view);
-        (!must_wait).then(|| self.held.remove(&shard)).flatten()
+        let must_wait = self.awaits_previous_leader(group, view)
+            || self.awaits_refusals(group, view)
+            || !self.count_redirect(group, view);
+        (!must_wait).then(|| self.held.remove(&group)).flatten()
     }
 
     /// Fails the commands that have waited too long while their queue cannot be retried.
-    fn fail_overdue(&mut self, shard: GroupId, view: &impl ForwardView) {
+    fn fail_overdue(&mut self, group: GroupId, view: &impl ForwardView) {
         let (mut queue, deadline) = (VecDeque::new(), self.deadline(view.wait_us(), view));
-        for mut held in self.held.remove(&shard).unwrap_or_default() {
+        for mut held in self.held.remove(&group).unwrap_or_default() {
             match self.is_past(*held.until.get_or_insert(deadline), view) {
                 true => self.fail(&held, NO_LEADER),
                 false => queue.push_back(held),
             }
         }
-        self.held.insert(shard, queue);
+        self.held.insert(group, queue);
     }
 
     /// Runs, sends or fails the first command of `queue`. If it has to keep waiting, holds the
@@ -497,7 +497,7 @@ impl Forwarding {
             }
         }
         let until = *held.until.get_or_insert(deadline);
-        let shard = held.shard();
+        let group = held.group();
         if self.is_removed {
             self.fail(&held, REMOVED);
         } else if runs_here {
@@ -506,14 +506,14 @@ impl Forwarding {
         } else if self.is_past(until, view) {
             self.fail(&held, NO_LEADER);
         } else if let Some(to) =
-            (self.next_node(shard, view)).filter(|_| self.may_send(&mut held, view))
+            (self.next_node(group, view)).filter(|_| self.may_send(&mut held, view))
         {
             self.send(held, to, view);
         } else {
             queue.push_front(held);
             // Commands that were held in the meantime come after these.
-            queue.extend(self.held.remove(&shard).into_iter().flatten());
-            self.held.insert(shard, std::mem::take(queue));
+            queue.extend(self.held.remove(&group).into_iter().flatten());
+            self.held.insert(group, std::mem::take(queue));
         }
     }
 
@@ -523,51 +523,51 @@ impl Forwarding {
         self.actions.push_back(action);
     }
 
-    /// Whether commands of the shard are in flight to a node other than `leader`.
-    fn has_sent_elsewhere(&self, shard: GroupId, leader: Option<NodeId>) -> bool {
+    /// Whether commands of the group are in flight to a node other than `leader`.
+    fn has_sent_elsewhere(&self, group: GroupId, leader: Option<NodeId>) -> bool {
         let mut sent = self.sent.values();
-        sent.any(|sent| sent.held.shard() == shard && Some(sent.to) != leader)
+        sent.any(|sent| sent.held.group() == group && Some(sent.to) != leader)
     }
 
-    /// The shard has a new leader, or none. The previous leader may never reply, but if it does,
+    /// The group has a new leader, or none. The previous leader may never reply, but if it does,
     /// its replies are valid. The caller must schedule a turn.
     pub fn on_leader_change(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
         self.needs_retry |= leader.is_some();
         if view.has_sessions() {
-            self.doubt_previous_leader(shard, leader, view);
-        } else if self.has_sent_elsewhere(shard, leader) {
-            self.previous_leaders.wait_for(shard, view.now());
-            self.held.entry(shard).or_default();
+            self.doubt_previous_leader(group, leader, view);
+        } else if self.has_sent_elsewhere(group, leader) {
+            self.previous_leaders.wait_for(group, view.now());
+            self.held.entry(group).or_default();
         }
     }
 
-    /// Whether the shard's previous leader still owes replies. Gives up on it after a timeout.
-    fn awaits_previous_leader(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
-        if !self.previous_leaders.is_awaited(shard) {
+    /// Whether the group's previous leader still owes replies. Gives up on it after a timeout.
+    fn awaits_previous_leader(&mut self, group: GroupId, view: &impl ForwardView) -> bool {
+        if !self.previous_leaders.is_awaited(group) {
             return false;
         }
-        let leader = view.leader(shard);
+        let leader = view.leader(group);
         if view.has_sessions() {
             // The cluster was upgraded during the wait.
-            self.previous_leaders.forget(shard);
-            self.doubt_previous_leader(shard, leader, view);
-            return self.doubts.contains_key(&shard);
+            self.previous_leaders.forget(group);
+            self.doubt_previous_leader(group, leader, view);
+            return self.doubts.contains_key(&group);
         }
-        if self.previous_leaders.is_late(shard, view.now()) {
+        if self.previous_leaders.is_late(group, view.now()) {
             // A node that is shutting down gracefully answers everything before it exits.
             let is_lost = |sent: &Sent, shutdown: &ShutdownHandshake| {
-                sent.held.shard() == shard && Some(sent.to) != leader && !shutdown.has_left(sent.to)
+                sent.held.group() == group && Some(sent.to) != leader && !shutdown.has_left(sent.to)
             };
             self.give_up(is_lost, |_| WriteOutcome::Unknown, None, view);
         }
-        let is_awaited = self.has_sent_elsewhere(shard, leader);
+        let is_awaited = self.has_sent_elsewhere(group, leader);
         if !is_awaited {
-            self.previous_leaders.forget(shard);
+            self.previous_leaders.forget(group);
         }
         is_awaited
     }
@@ -591,24 +591,24 @@ impl Forwarding {
         reply: &[u8],
         view: &impl ForwardView,
     ) -> Option<Forwarded> {
-        let shard = shard_of_request(request);
-        if let Some(leader) = self.take_settling(shard, request) {
-            self.on_settled(shard, leader, reply, view);
+        let group = group_of_request(request);
+        if let Some(leader) = self.take_settling(group, request) {
+            self.on_settled(group, leader, reply, view);
             return None;
         }
         if reply == IN_DOUBT {
             if self.sent.contains_key(&request) {
-                self.doubt(shard, view);
+                self.doubt(group, view);
             }
             return None;
         }
-        if self.has_missed_a_write(shard, request) {
+        if self.has_missed_a_write(group, request) {
             return None;
         }
         let sent = self.take_sent(request)?;
         if reply == SKIPPED {
             // The next sequence number may be behind the fence too.
-            let doubt = self.doubt(shard, view);
+            let doubt = self.doubt(group, view);
             doubt.needs_fence = true;
             doubt.first_skipped.get_or_insert(sent.held.number);
             self.hold_again(sent.held);
@@ -623,10 +623,10 @@ impl Forwarding {
         }
         self.reply_bytes_mean -= self.reply_bytes_mean.div_ceil(REPLIES_AVERAGED);
         self.reply_bytes_mean += reply.len() / REPLIES_AVERAGED;
-        self.needs_retry |= self.previous_leaders.is_awaited(shard);
+        self.needs_retry |= self.previous_leaders.is_awaited(group);
         self.held_bytes -= sent.held.cost();
         self.note_answered(&sent, reply);
-        self.acknowledge_if_large(shard, view);
+        self.acknowledge_if_large(group, view);
         Some(sent.held.command)
     }
 
@@ -639,7 +639,7 @@ impl Forwarding {
             // The time for which it was blocked at a leader was no wait for one.
             (held.until, held.not_before) = (None, None);
         }
-        let queue = self.held.entry(held.shard()).or_default();
+        let queue = self.held.entry(held.group()).or_default();
         let at = queue.partition_point(|other| other.number < held.number);
         queue.insert(at, held);
     }
@@ -651,16 +651,16 @@ impl Forwarding {
     }
 
     /// Unblocks a blocking command that is held or in flight.
-    pub(super) fn unblock(&mut self, shard: GroupId, id: WaiterId, reason: UnblockReason) {
+    pub(super) fn unblock(&mut self, group: GroupId, id: WaiterId, reason: UnblockReason) {
         if let Some(&request) = self.blocked.get(&id) {
             if let Some(sent) = self.sent.get_mut(&request) {
                 // If that node refuses the command, it must not be retried.
                 sent.held.unblocked.get_or_insert(reason);
                 let action =
-                    ForwardAction::SendUnblock(sent.to, Unblock::new(request, shard, reason));
+                    ForwardAction::SendUnblock(sent.to, Unblock::new(request, group, reason));
                 self.actions.push_back(action);
             }
-        } else if let Some(queue) = self.held.get_mut(&shard) {
+        } else if let Some(queue) = self.held.get_mut(&group) {
             let is_match = |held: &Held| WaiterId::of(&held.command.target) == Some(id);
             let at = queue.iter().position(is_match);
             if let Some(held) = at.and_then(|at| queue.remove(at)) {
@@ -696,7 +696,7 @@ impl Forwarding {
     }
 
     /// Stops waiting for the replies to the selected in-flight commands. `outcome_of` tells what the
-    /// shard has recorded under a sequence number. A command is answered from its record, or held for
+    /// group has recorded under a sequence number. A command is answered from its record, or held for
     /// a retry if that is safe and keeps its order. Otherwise it fails. `leader` is the other node
     /// that has reported the outcomes, if one has.
     fn give_up<'a>(
@@ -711,8 +711,8 @@ impl Forwarding {
         requests.sort_unstable();
         let take = |(_, request)| {
             let sent = self.take_sent(request)?;
-            // A shard that has restarted empty has no record even of a write that was applied.
-            let has_restarted = view.restarted_at(sent.held.shard()) != sent.restarted_at;
+            // A group that has restarted empty has no record even of a write that was applied.
+            let has_restarted = view.restarted_at(sent.held.group()) != sent.restarted_at;
             let record = sent.record.filter(|_| !has_restarted);
             let outcome = record.map_or(WriteOutcome::Unknown, &outcome_of);
             Some((request, sent, outcome))
@@ -740,7 +740,7 @@ impl Forwarding {
             let is_cut_off = outcome == WriteOutcome::NotApplied && Some(to) != leader;
             // If it stayed blocked there, it would take the next element and lose it.
             if held.may_block() {
-                let unblock = Unblock::new(request, held.shard(), UnblockReason::Gone);
+                let unblock = Unblock::new(request, held.group(), UnblockReason::Gone);
                 let action = ForwardAction::SendUnblock(to, unblock);
                 self.actions.push_back(action);
             }

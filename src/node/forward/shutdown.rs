@@ -41,7 +41,7 @@ pub(crate) fn on_go_away(worker: &mut impl ForwardHost, from: PeerWorker) {
     if let Some(peers) = links.peers {
         peers.expect_end(node);
     }
-    forwarding.hold_shards_sent_to(node);
+    forwarding.hold_groups_sent_to(node);
     links.cx.flush_wanted = true;
 }
 

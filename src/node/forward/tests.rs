@@ -12,7 +12,7 @@ use super::unblock::{UnblockReason, WaiterId};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Seq, Waiter};
 
-const SHARD: GroupId = GroupId(3);
+const GROUP: GroupId = GroupId(3);
 const ME: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 const WAIT_US: u64 = 5_000_000;
@@ -53,7 +53,7 @@ struct Other {
 
 impl Other {
     fn refuse(&mut self, request: u64, round: u32, leader: Option<NodeId>) {
-        self.origins.refuse(&remote_target(request, round), SHARD);
+        self.origins.refuse(&remote_target(request, round), GROUP);
         self.replies.push_back((request, Err(leader)));
     }
 }
@@ -95,27 +95,27 @@ impl ForwardView for Known {
         false
     }
 
-    fn leads(&self, _shard: GroupId) -> bool {
+    fn leads(&self, _group: GroupId) -> bool {
         self.leader == Some(ME)
     }
 
-    fn is_deposed(&self, _shard: GroupId) -> bool {
+    fn is_deposed(&self, _group: GroupId) -> bool {
         false
     }
 
-    fn is_drained(&self, shard: GroupId) -> bool {
-        !self.is_deposed(shard)
+    fn is_drained(&self, group: GroupId) -> bool {
+        !self.is_deposed(group)
     }
 
-    fn leader(&self, _shard: GroupId) -> Option<NodeId> {
+    fn leader(&self, _group: GroupId) -> Option<NodeId> {
         self.leader.filter(|_| self.replicas.is_none())
     }
 
-    fn remote_replicas(&self, _shard: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
+    fn remote_replicas(&self, _group: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         self.replicas.as_deref()
     }
 
-    fn restarted_at(&self, _shard: GroupId) -> ringfort_cluster::Epoch {
+    fn restarted_at(&self, _group: GroupId) -> ringfort_cluster::Epoch {
         ringfort_cluster::Epoch::ZERO
     }
 
@@ -137,7 +137,7 @@ fn target(number: u64) -> ReplyTo {
             conn,
             uses,
             seq,
-            is_unsharded: false,
+            is_one_group: false,
         },
         ..ReplyTo::NOBODY
     }
@@ -151,7 +151,7 @@ fn remote_target(request: u64, round: u32) -> ReplyTo {
             request,
             session: 0,
             report_from: Default::default(),
-            is_unsharded: false,
+            is_one_group: false,
         },
         ..ReplyTo::NOBODY
     }
@@ -165,7 +165,7 @@ fn number_of(target: &ReplyTo) -> u64 {
 }
 
 impl World {
-    /// `has_replica`: whether the forwarding node has a replica of the shard.
+    /// `has_replica`: whether the forwarding node has a replica of the group.
     fn new(has_replica: bool) -> Self {
         let elsewhere = || OTHERS.map(|node| (ReplicaId(node.0 as u64), node)).to_vec();
         let mut forwarding = Forwarding::new(7);
@@ -194,7 +194,7 @@ impl World {
     }
 
     fn submit(&mut self, number: u64) {
-        if self.known.leader == Some(ME) && !self.forwarding.has_waiting(SHARD) {
+        if self.known.leader == Some(ME) && !self.forwarding.has_waiting(GROUP) {
             self.log.push(number);
             return self.answer(number, Outcome::Applied);
         }
@@ -206,7 +206,7 @@ impl World {
     fn submit_args(&mut self, number: u64, args: OwnedArgs) {
         let invocation = Invocation::internal(args.as_args(), 0);
         self.forwarding
-            .send_or_hold(&invocation, SHARD, target(number), &self.known);
+            .send_or_hold(&invocation, GROUP, target(number), &self.known);
         self.run_actions();
     }
 
@@ -277,7 +277,7 @@ impl World {
             }
         };
         let target = remote_target(request, round);
-        let is_run = leader == Some(node) && !other.origins.was_refused(&target, SHARD);
+        let is_run = leader == Some(node) && !other.origins.was_refused(&target, GROUP);
         if !is_run {
             other.refuse(request, round, leader);
         } else if may_wait(number) {
@@ -301,7 +301,7 @@ impl World {
     /// A blocked command times out.
     fn end(&mut self, number: u64) {
         let name = WaiterId::of(&target(number)).expect("a client can wait");
-        self.forwarding.unblock(SHARD, name, UnblockReason::Timeout);
+        self.forwarding.unblock(GROUP, name, UnblockReason::Timeout);
         self.run_actions();
     }
 
@@ -340,7 +340,7 @@ impl World {
         let has_replica = self.known.replicas.is_none();
         if has_replica && self.known.leader != leader {
             self.known.leader = leader;
-            self.forwarding.on_leader_change(SHARD, leader, &self.known);
+            self.forwarding.on_leader_change(GROUP, leader, &self.known);
         }
     }
 
@@ -364,8 +364,8 @@ impl World {
     }
 
     fn retry(&mut self) {
-        for shard in self.forwarding.begin_retry() {
-            let queue = self.forwarding.take_queue(shard, &self.known);
+        for group in self.forwarding.begin_retry() {
+            let queue = self.forwarding.take_queue(group, &self.known);
             let mut queue = queue.unwrap_or_default();
             while !queue.is_empty() {
                 let runs_here = self.known.leader == Some(ME);
@@ -478,7 +478,7 @@ fn a_refused_command_follows_the_leader_hint_at_once() {
 }
 
 /// The refusal moves the hint away from the leader. The refused command, and all later ones of its
-/// shard, used to wait for the reply to the blocked one.
+/// group, used to wait for the reply to the blocked one.
 #[test]
 fn a_command_that_is_blocked_at_the_leader_does_not_delay_a_refused_one() {
     let mut world = World::new(false);
@@ -545,7 +545,7 @@ fn a_read_is_not_retried_after_a_later_write_to_its_key() {
     assert_eq!(outcomes, [NotApplied, Applied, Unknown, Applied]);
 }
 
-/// The link to a paused process stays up. Commands for a shard without a local replica kept going
+/// The link to a paused process stays up. Commands for a group without a local replica kept going
 /// there and got no reply.
 #[test]
 fn a_node_that_cannot_reply_is_skipped_until_it_can() {

@@ -56,11 +56,11 @@ pub enum WaiterId {
         origin: u16,
         request: u64,
     },
-    /// One shard's part of a multi-shard command.
+    /// One group's part of a multi-group command.
     Part {
         worker: u16,
         number: u64,
-        shard: GroupId,
+        group: GroupId,
     },
 }
 
@@ -84,10 +84,10 @@ impl WaiterId {
                 origin: caller,
                 request,
             },
-            Waiter::Awaited { number, shard } => Self::Part {
+            Waiter::Awaited { number, group } => Self::Part {
                 worker,
                 number,
-                shard,
+                group,
             },
             _ => return None,
         })

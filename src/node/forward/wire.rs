@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! frame     record ... | 5 u8 | notifications (see `notify/wire.rs`), to the end of the frame
-//! command   1 u8 | request u64 | round u32 | shard u16 | database u16 | protocol u8 | flags u8
+//! command   1 u8 | request u64 | round u32 | group u16 | database u16 | protocol u8 | flags u8
 //!                | count u32 | count x ( length u32 | bytes )
 //! reply     2 u8 | request u64 | status u8 | leader u128 | length u32 | bytes
 //! go away   3 u8
 //! release   4 u8
-//! unblock   6 u8 | request u64 | shard u16 | reason u8
+//! unblock   6 u8 | request u64 | group u16 | reason u8
 //! command   7 u8 | session u64 | as above, from the request on
-//! probe     8 u8 | request u64 | shard u16
+//! probe     8 u8 | request u64 | group u16
 //! map       9 u8 | version u16
 //! restart   10 u8 | epoch u64 | command
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
@@ -21,17 +21,17 @@
 //!
 //! Numbers are little-endian. `eviction` and `denial` and records 7 and 8 exist from semantics
 //! version 8 on. `request/identity.rs` says what a request with a session
-//! consists of. A `probe` asks who leads a shard, and is always answered by a refusal.
+//! consists of. A `probe` asks who leads a group, and is always answered by a refusal.
 //!
-//! A node that does not lead the shard refuses the command with status 1 and names the leader, or 0
+//! A node that does not lead the group refuses the command with status 1 and names the leader, or 0
 //! if unknown; the command was certainly not applied. `round` counts the sender's refusals for the
-//! shard. After refusing one command of a round a node refuses the rest, which keeps their order.
+//! group. After refusing one command of a round a node refuses the rest, which keeps their order.
 //!
-//! Once a shard has split, `map` precedes every command and refusal, and names the version of the
-//! sender's shard map. A command is refused if its shard has split since that version.
+//! Once a group has split, `map` precedes every command and refusal, and names the version of the
+//! sender's group map. A command is refused if its group has split since that version.
 //!
-//! Once a shard has restarted empty, `restart` wraps its commands and names the epoch of that
-//! restart. A command is refused if its sender did not know of the shard's last restart.
+//! Once a group has restarted empty, `restart` wraps its commands and names the epoch of that
+//! restart. A command is refused if its sender did not know of the group's last restart.
 //!
 //! A node that is shutting down sends `go away`. Each remote worker replies `release` once all its
 //! commands are answered, and sends no more until the link is re-established. `unblock` ends a
@@ -113,7 +113,7 @@ pub enum ForwardRecord<'a> {
     Unblock(Unblock),
     Probe {
         request: u64,
-        shard: GroupId,
+        group: GroupId,
     },
     MapVersion(u16),
     GoAway,
@@ -138,9 +138,9 @@ pub struct Head {
     /// 0 for none.
     pub session: u64,
     pub round: u32,
-    /// The shard's last restart, as far as the sender knows.
+    /// The group's last restart, as far as the sender knows.
     pub restarted_at: Epoch,
-    pub shard: GroupId,
+    pub group: GroupId,
     pub database: u16,
     pub proto: Proto,
     pub untouched: bool,
@@ -157,15 +157,15 @@ pub enum ForwardOutcome<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Unblock {
     pub request: u64,
-    pub shard: GroupId,
+    pub group: GroupId,
     pub reason: UnblockReason,
 }
 
 impl Unblock {
-    pub fn new(request: u64, shard: GroupId, reason: UnblockReason) -> Self {
+    pub fn new(request: u64, group: GroupId, reason: UnblockReason) -> Self {
         Self {
             request,
-            shard,
+            group,
             reason,
         }
     }
@@ -223,7 +223,7 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
     }
     out.extend(head.request.to_le_bytes());
     out.extend(head.round.to_le_bytes());
-    out.extend(head.shard.0.to_le_bytes());
+    out.extend(head.group.0.to_le_bytes());
     out.extend(head.database.to_le_bytes());
     out.push(u8::from(head.proto == Proto::Resp3));
     out.push(head.report_from.0 << 1 | u8::from(head.untouched));
@@ -265,14 +265,14 @@ pub fn put_slow(out: &mut Vec<u8>, request: u64, commands: &[u8]) {
 pub fn put_unblock(out: &mut Vec<u8>, unblock: Unblock) {
     out.push(UNBLOCK);
     out.extend(unblock.request.to_le_bytes());
-    out.extend(unblock.shard.0.to_le_bytes());
+    out.extend(unblock.group.0.to_le_bytes());
     out.push(unblock.reason as u8);
 }
 
-pub fn put_probe(out: &mut Vec<u8>, request: u64, shard: GroupId) {
+pub fn put_probe(out: &mut Vec<u8>, request: u64, group: GroupId) {
     out.push(PROBE);
     out.extend(request.to_le_bytes());
-    out.extend(shard.0.to_le_bytes());
+    out.extend(group.0.to_le_bytes());
 }
 
 pub fn put_go_away(out: &mut Vec<u8>) {
@@ -326,7 +326,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         }
         PROBE => ForwardRecord::Probe {
             request: u64::from_le_bytes(take_array(bytes)?),
-            shard: GroupId(u16::from_le_bytes(take_array(bytes)?)),
+            group: GroupId(u16::from_le_bytes(take_array(bytes)?)),
         },
         REPLY => {
             let request = u64::from_le_bytes(take_array(bytes)?);
@@ -345,7 +345,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         NOTIFICATIONS => ForwardRecord::Notifications(std::mem::take(bytes)),
         UNBLOCK => ForwardRecord::Unblock(Unblock {
             request: u64::from_le_bytes(take_array(bytes)?),
-            shard: GroupId(u16::from_le_bytes(take_array(bytes)?)),
+            group: GroupId(u16::from_le_bytes(take_array(bytes)?)),
             reason: match take_array(bytes)? {
                 [0] => UnblockReason::Timeout,
                 [1] => UnblockReason::Unblocked,
@@ -380,7 +380,7 @@ fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<Forw
     };
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
-    let shard = GroupId(u16::from_le_bytes(take_array(bytes)?));
+    let group = GroupId(u16::from_le_bytes(take_array(bytes)?));
     let database = u16::from_le_bytes(take_array(bytes)?);
     let [proto, flags] = take_array(bytes)?;
     let head = Head {
@@ -388,7 +388,7 @@ fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<Forw
         session,
         round,
         restarted_at,
-        shard,
+        group,
         database,
         proto: *[Proto::Resp2, Proto::Resp3].get(usize::from(proto))?,
         untouched: flags & UNTOUCHED != 0,
@@ -418,7 +418,7 @@ mod tests {
             request: 7 << 48 | 9,
             session: 0,
             round: 3,
-            shard: GroupId(63),
+            group: GroupId(63),
             database: 15,
             proto: Proto::Resp3,
             untouched: true,
@@ -441,7 +441,7 @@ mod tests {
         };
         let head = command.head;
         assert_eq!((head.request, head.round), (7 << 48 | 9, 3));
-        assert_eq!((head.shard, head.database), (GroupId(63), 15));
+        assert_eq!((head.group, head.database), (GroupId(63), 15));
         assert!(head.proto == Proto::Resp3 && head.untouched);
         assert_eq!(head.report_from, ReportFrom(15));
         let args = command.args.as_args();
@@ -469,10 +469,10 @@ mod tests {
             panic!("it begins with a command")
         };
         command.head.session = u64::MAX - 1;
-        let (mut frame, request, shard) = (Vec::new(), 5, GroupId(63));
+        let (mut frame, request, group) = (Vec::new(), 5, GroupId(63));
         put_command(&mut frame, &command.head, &command.args.as_args());
-        put_probe(&mut frame, request, shard);
-        let probe = ForwardRecord::Probe { request, shard };
+        put_probe(&mut frame, request, group);
+        let probe = ForwardRecord::Probe { request, group };
         let expected = [Some(ForwardRecord::Command(command)), Some(probe)];
         assert_eq!(super::records(&frame).collect::<Vec<_>>(), expected);
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::PoisonError;
 
 use crate::context::Dispatcher;
-use crate::shard::KeyToRead;
+use crate::group::KeyToRead;
 use ringfort_commands::framework::gate;
 use ringfort_commands::{registry, Flags};
 use ringfort_protocol::{Args, ParserLimits, Proto};
@@ -85,7 +85,7 @@ fn read_now(
     mut prepared: PreparedCommand,
 ) -> Option<Vec<u8>> {
     worker.cx.reader.relocate(&mut prepared);
-    let (command, place) = (prepared.command?, usize::from(prepared.shard_place));
+    let (command, place) = (prepared.command?, usize::from(prepared.group_place));
     if command.is_new && !gate::is_known_to_all(command.command, &worker.host) {
         return None;
     }
@@ -99,10 +99,10 @@ fn read_now(
         return None;
     }
     let (cx, mut out) = (&mut worker.cx, Vec::new());
-    let (seed, shard) = (cx.rng.next_u64(), &cx.shards[place]);
-    let call = shard.read_call(*args, client.database, cx.now(), seed, Proto::Resp2);
+    let (seed, group) = (cx.rng.next_u64(), &cx.groups[place]);
+    let call = group.read_call(*args, client.database, cx.now(), seed, Proto::Resp2);
     let key = prepared.key().zip(command.single_key);
-    if !shard.read_at(command, &call, key, &mut out) {
+    if !group.read_at(command, &call, key, &mut out) {
         return None;
     }
     let nanos = cx.io.count_timed(command, client.database, &out, 1);

@@ -31,7 +31,7 @@ use crate::shared::Shared;
 #[derive(Clone, Debug, Default)]
 pub struct ConsoleReport {
     pub cache: CacheView,
-    /// By database: keys that have expired in the shards led here, and error replies.
+    /// By database: keys that have expired in the groups led here, and error replies.
     pub counts: Vec<(u16, (u64, u64))>,
     pub sampling_ns: u64,
     /// Of the whole cluster.

@@ -28,7 +28,7 @@ pub struct KeyRead {
 }
 
 impl Shared {
-    /// Runs the read on the key's shard without updating LRU data. The caller checks permissions.
+    /// Runs the read on the key's group without updating LRU data. The caller checks permissions.
     pub(crate) fn read_one_key(&self, read: KeyRead) -> ReplyFuture {
         let (sender, reply) = oneshot::channel();
         self.task(0, move |worker| {
@@ -42,8 +42,8 @@ impl Shared {
                 return worker.cx.complete_error(target, error);
             };
             let invocation = Invocation::for_reply(&target, line, read.database);
-            let shard = worker.cx.shard_of(args.at(read.key_at));
-            worker.send(&invocation, shard, target);
+            let group = worker.cx.group_of(args.at(read.key_at));
+            worker.send(&invocation, group, target);
             worker.cx.flush_wanted = true;
         });
         Box::pin(async move { reply.await.unwrap_or_else(|_| NOT_SERVING.to_vec()) })

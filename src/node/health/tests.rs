@@ -70,7 +70,7 @@ fn only_the_servers_own_errors_are_counted() {
         crate::txn::multi::OOM.as_bytes(),
         crate::txn::multi::EXEC_OOM.as_bytes(),
         crate::membership::topology::REMOVED.as_bytes(),
-        &crate::shard::LEADER_LOST[1..],
+        &crate::group::LEADER_LOST[1..],
         SCRIPT_RUNS.as_bytes(),
     ];
     own.into_iter().for_each(|text| stats.error_reply(text));

@@ -236,7 +236,7 @@ impl Host for NodeHost {
 
     fn semantics(&self) -> u16 {
         match self.shared.topology.semantics() {
-            // No shard has started yet.
+            // No group has started yet.
             0 => Call::SEMANTICS_NEWEST,
             known => known,
         }

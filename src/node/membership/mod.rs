@@ -2,13 +2,13 @@
 
 pub mod attributes;
 pub mod clock_check;
+pub mod group_numbers;
 pub mod impairment;
 pub(crate) mod leadership;
 pub mod own_address;
 pub mod script_generation;
 pub mod sentinel;
 pub(crate) mod serving;
-pub mod shard_numbers;
 pub mod shared_settings;
 pub(crate) mod shutdown;
 pub mod topology;

@@ -143,7 +143,7 @@ impl Roster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub enum Fitness {
     Ready,
-    /// It reaches no leader for most shards: they are electing, or it has just been cut off.
+    /// It reaches no leader for most groups: they are electing, or it has just been cut off.
     Leaderless,
     /// It fails `/readyz`, or has no Sentinel port.
     Unfit,

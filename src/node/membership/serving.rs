@@ -1,4 +1,4 @@
-//! Tracks for how many shards this node can reach no leader, and so whether it is ready to serve.
+//! Tracks for how many groups this node can reach no leader, and so whether it is ready to serve.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,21 +9,21 @@ pub struct Readiness(Mutex<Option<Check>>);
 
 #[derive(Clone, Copy)]
 struct Check {
-    shards: usize,
+    groups: usize,
     without_leader: usize,
-    /// Since when most shards have had no leader.
+    /// Since when most groups have had no leader.
     outage_since: Option<Instant>,
     /// How long commands wait for a leader.
     wait: Duration,
 }
 
 impl Readiness {
-    /// Records how many shards have no reachable leader. Commands wait `wait_ms` for one.
-    pub fn note(&self, shards: usize, without_leader: usize, wait_ms: u64) {
-        self.note_at(Instant::now(), shards, without_leader, wait_ms);
+    /// Records how many groups have no reachable leader. Commands wait `wait_ms` for one.
+    pub fn note(&self, groups: usize, without_leader: usize, wait_ms: u64) {
+        self.note_at(Instant::now(), groups, without_leader, wait_ms);
     }
 
-    fn note_at(&self, now: Instant, shards: usize, without_leader: usize, wait_ms: u64) {
+    fn note_at(&self, now: Instant, groups: usize, without_leader: usize, wait_ms: u64) {
         let (mut last, wait) = (self.last(), Duration::from_millis(wait_ms));
         let since = match *last {
             Some(last) => last.outage_since.or(Some(now)),
@@ -31,26 +31,26 @@ impl Readiness {
             None => now.checked_sub(wait),
         };
         *last = Some(Check {
-            shards,
+            groups,
             without_leader,
-            // A few leaderless shards affect all nodes alike, and a load balancer that removed
+            // A few leaderless groups affect all nodes alike, and a load balancer that removed
             // every node would only make that worse.
-            outage_since: since.filter(|_| without_leader * 2 > shards),
+            outage_since: since.filter(|_| without_leader * 2 > groups),
             wait,
         });
     }
 
-    /// The number of shards without a reachable leader.
+    /// The number of groups without a reachable leader.
     pub fn without_leader(&self) -> usize {
         self.last().map_or(0, |last| last.without_leader)
     }
 
-    /// For how long most shards have had no reachable leader.
+    /// For how long most groups have had no reachable leader.
     pub fn outage(&self) -> Option<Duration> {
         Some((*self.last())?.outage_since?.elapsed())
     }
 
-    /// Why the node is not ready: most shards have had no leader for longer than commands wait.
+    /// Why the node is not ready: most groups have had no leader for longer than commands wait.
     pub fn refusal(&self) -> Option<String> {
         self.refusal_at(Instant::now())
     }
@@ -61,7 +61,7 @@ impl Readiness {
             format!(
                 "waiting for a leader of {} of {} shards: a majority of their replicas is down or \
                  unreachable from this node",
-                last.without_leader, last.shards
+                last.without_leader, last.groups
             )
         })
     }

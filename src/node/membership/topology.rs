@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 use ringfort_commands::scripting::Scripts;
 use ringfort_settings::{Settings, Startup};
 
+use super::group_numbers::GroupTable;
 use super::script_generation::generation_in;
-use super::shard_numbers::ShardTable;
 use super::versioned::Versioned;
 use super::view::described;
 use crate::metrics::report::Identity;
@@ -54,7 +54,7 @@ pub struct TopologyCell {
     /// How often one of these two has grown.
     map_changes: AtomicU32,
     /// See [`TopologyCell::restarted_at`].
-    restarts: ShardTable<AtomicU64>,
+    restarts: GroupTable<AtomicU64>,
     doubts: Mutex<Doubts>,
     /// See [`TopologyCell::set_founding`].
     is_founding: AtomicBool,
@@ -116,8 +116,8 @@ impl TopologyCell {
             }
         }
         self.scripts.advance(generation_in(topology));
-        for (shard, epoch) in (0..SLOTS).map(GroupId).zip(topology.restart_epochs()) {
-            (self.restarts.entry(shard)).store(epoch.0, Ordering::Release);
+        for (group, epoch) in (0..SLOTS).map(GroupId).zip(topology.restart_epochs()) {
+            (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }
         self.semantics
             .store(semantics_of(topology), Ordering::Release);
@@ -130,18 +130,18 @@ impl TopologyCell {
         Epoch(self.newest.version())
     }
 
-    /// The epoch in which a shard last restarted empty; zero if it never has.
+    /// The epoch in which a group last restarted empty; zero if it never has.
     #[inline]
-    pub fn restarted_at(&self, shard: GroupId) -> Epoch {
+    pub fn restarted_at(&self, group: GroupId) -> Epoch {
         if planted!(ResetForgotten) {
             return Epoch::ZERO;
         }
-        let epoch = self.restarts.get(shard);
+        let epoch = self.restarts.get(group);
         Epoch(epoch.map_or(0, |it| it.load(Ordering::Acquire)))
     }
 
-    /// The newest version of the shard map that is known to be in effect. A split takes effect when
-    /// its shard commits it, and the topology records that only later.
+    /// The newest version of the group map that is known to be in effect. A split takes effect when
+    /// its group commits it, and the topology records that only later.
     pub fn map_version(&self) -> u16 {
         self.map_version.load(Ordering::Acquire)
     }
@@ -152,7 +152,7 @@ impl TopologyCell {
         self.raise(&self.map_version, version);
     }
 
-    /// A number that changes when the workers may have to replace their shard maps.
+    /// A number that changes when the workers may have to replace their group maps.
     #[inline]
     pub fn map_changes(&self) -> u32 {
         self.map_changes.load(Ordering::Acquire)

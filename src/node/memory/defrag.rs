@@ -1,4 +1,4 @@
-//! Schedules active defragmentation of a worker's shards; the store moves the data.
+//! Schedules active defragmentation of a worker's groups; the store moves the data.
 //!
 //! It runs on every replica and writes nothing to the log. A pass visits keys in hash order, so a
 //! slab is emptied only when its last key is reached, and most pages become free near the end.
@@ -10,9 +10,9 @@ use ringfort_settings::{DefragSettings, Live};
 use ringfort_store::{DefragCursor, MoveCounts, Mover, SlabUsage};
 
 use super::resident::{Fragmentation, RESIDENT_MEMORY};
+use crate::group::GroupReplica;
 use crate::metrics::stats::DefragStats;
 use crate::os::allocator::with_slab_usage;
-use crate::shard::Shard;
 
 /// How long clients wait for a slice.
 const SLICE: Duration = Duration::from_millis(1);
@@ -50,7 +50,12 @@ struct Pass {
 
 impl Defragmenter {
     /// Runs a slice if the pass has earned one. Returns the time after which to call again.
-    pub fn step(&mut self, shards: &mut [Shard], live: &Live, stats: &DefragStats) -> Duration {
+    pub fn step(
+        &mut self,
+        groups: &mut [GroupReplica],
+        live: &Live,
+        stats: &DefragStats,
+    ) -> Duration {
         let (settings, maxmemory, now) = (&live.defrag, live.maxmemory_bytes, Instant::now());
         let (fragmentation, next_poll) = RESIDENT_MEMORY.poll(maxmemory, now);
         if !settings.is_enabled {
@@ -65,7 +70,7 @@ impl Defragmenter {
         let (pace, before) = (Pace::of(settings, fragmentation, maxmemory), pass.stepped);
         let mut is_done = false;
         if let Some(slice) = pass.earn(pace, now) {
-            let run = |slabs: &dyn SlabUsage| pass.run(shards, slabs, settings, now + slice);
+            let run = |slabs: &dyn SlabUsage| pass.run(groups, slabs, settings, now + slice);
             let (counts, done) = with_slab_usage(run).unwrap_or((MoveCounts::default(), true));
             stats.add(counts);
             is_done = done;
@@ -137,14 +142,14 @@ impl Pass {
     /// Moves data until `until`. Returns what was done, and whether the pass is complete.
     fn run(
         &mut self,
-        shards: &mut [Shard],
+        groups: &mut [GroupReplica],
         slabs: &dyn SlabUsage,
         settings: &DefragSettings,
         until: Instant,
     ) -> (MoveCounts, bool) {
         let mut mover = Mover::new(slabs, settings.max_scan_fields);
-        while let Some(shard) = shards.get_mut(self.place) {
-            if !shard.databases.defrag_step(&mut self.cursor, &mut mover) {
+        while let Some(group) = groups.get_mut(self.place) {
+            if !group.databases.defrag_step(&mut self.cursor, &mut mover) {
                 self.place += 1;
             }
             if Instant::now() >= until {
@@ -152,7 +157,7 @@ impl Pass {
             }
         }
         self.moved_bytes += mover.counts.moved_bytes;
-        (mover.counts, self.place >= shards.len())
+        (mover.counts, self.place >= groups.len())
     }
 }
 

@@ -27,7 +27,7 @@ use ringfort_cluster::placement::{Reservation, Resource};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 use history::HistoryFetch;
 use limit::MemoryLimit;
 use message::Body;
@@ -41,7 +41,7 @@ use usage::{DatabaseUsage, NodeUsage, UsageCounter};
 /// in snapshots.
 pub const EVICTION_SINCE: u16 = 6;
 
-/// What an empty node counts against `maxmemory`: about the size of its empty shards.
+/// What an empty node counts against `maxmemory`: about the size of its empty groups.
 pub const BASE_BYTES: u64 = 512 << 10;
 
 const REPORT_INTERVAL_MS_MAX: u64 = 50;
@@ -50,14 +50,14 @@ const REPORT_INTERVAL_MS_MAX: u64 = 50;
 pub trait EvictionHost {
     fn places(&self) -> usize;
 
-    /// The places whose shards may have changed lately.
+    /// The places whose groups may have changed lately.
     fn active_places(&self) -> impl Iterator<Item = usize> {
         0..self.places()
     }
 
-    fn shard(&self, place: usize) -> &Shard;
+    fn group(&self, place: usize) -> &GroupReplica;
 
-    /// Whether an eviction request for this shard would reach its leader.
+    /// Whether an eviction request for this group would reach its leader.
     fn reaches_leader(&self, place: usize) -> bool;
 }
 
@@ -72,7 +72,7 @@ pub struct NodeEviction {
 /// The outcome of [`Evictor::step`].
 #[derive(Default)]
 pub struct EvictionStep {
-    /// For the leaders of their shards.
+    /// For the leaders of their groups.
     pub requests: Vec<EvictionMessage>,
     /// The node is near a limit, so its other workers may have to evict too.
     pub is_near_limit: bool,
@@ -80,7 +80,7 @@ pub struct EvictionStep {
     pub has_more: bool,
 }
 
-/// Eviction for the shards of one worker.
+/// Eviction for the groups of one worker.
 #[derive(Default)]
 pub struct Evictor {
     worker: u16,
@@ -100,7 +100,7 @@ pub struct Evictor {
     history: HistoryFetch,
     /// Data that cannot be evicted exceeds `maxmemory`.
     is_node_full: bool,
-    /// The periods of the pools when all shards last got their access rules.
+    /// The periods of the pools when all groups last got their access rules.
     ruled_periods: Vec<(PoolKey, u8)>,
     /// The shortest of them.
     period_log2_min: u8,
@@ -168,7 +168,7 @@ impl Evictor {
         self.limit.is_some() || !self.quotas.is_empty()
     }
 
-    /// The data of the shard at `place` may have changed.
+    /// The data of the group at `place` may have changed.
     #[inline]
     pub fn note_changed(&mut self, place: usize) {
         self.usage.note_changed(place);
@@ -235,7 +235,7 @@ impl Evictor {
         step
     }
 
-    /// To be called ten times a second: counts the active shards again, and adapts to the workload.
+    /// To be called ten times a second: counts the active groups again, and adapts to the workload.
     pub fn cycle(&mut self, host: &impl EvictionHost, now: Timestamp, rng: &mut Rng) {
         // Sizes also change without an entry, such as by defragmentation.
         (host.active_places()).for_each(|place| self.usage.note_changed(place));
@@ -261,13 +261,13 @@ impl Evictor {
         &mut self,
         message: &EvictionMessage,
         place: usize,
-        shard: &Shard,
+        group: &GroupReplica,
         now: Timestamp,
     ) -> EvictionResponse {
         if let Body::History(next, _) = message.body {
             self.history.note_page(place, message.database, next);
         }
-        message.receive(shard, now)
+        message.receive(group, now)
     }
 
     /// The replica at `place` may have missed reports of reads.
@@ -284,12 +284,12 @@ impl Evictor {
         (!self.pools.is_empty()).then(|| self.history.request(host, now))?
     }
 
-    /// Sets how a shard records accesses. That changes slowly, with the age of the data.
-    pub fn set_access_rules(&self, shard: &mut Shard) {
-        let is_supported = shard.semantics() >= EVICTION_SINCE;
-        let is_replicated = !shard.standing.decides_alone;
-        shard.access_rules_for = Some((shard.semantics(), shard.standing.decides_alone));
-        shard.databases.set_access_rules(|database| {
+    /// Sets how a group records accesses. That changes slowly, with the age of the data.
+    pub fn set_access_rules(&self, group: &mut GroupReplica) {
+        let is_supported = group.semantics() >= EVICTION_SINCE;
+        let is_replicated = !group.standing.decides_alone;
+        group.access_rules_for = Some((group.semantics(), group.standing.decides_alone));
+        group.databases.set_access_rules(|database| {
             let Some(live) = &self.live else {
                 return AccessRules::default();
             };
@@ -313,11 +313,11 @@ impl Evictor {
         });
     }
 
-    /// Sets the rules again if the shard's semantics or replication has changed. Doing so on every
+    /// Sets the rules again if the group's semantics or replication has changed. Doing so on every
     /// cycle would visit all databases.
-    fn refresh_access_rules(&self, shard: &mut Shard) {
-        if shard.access_rules_for != Some((shard.semantics(), shard.standing.decides_alone)) {
-            self.set_access_rules(shard);
+    fn refresh_access_rules(&self, group: &mut GroupReplica) {
+        if group.access_rules_for != Some((group.semantics(), group.standing.decides_alone)) {
+            self.set_access_rules(group);
         }
     }
 

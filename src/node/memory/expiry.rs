@@ -1,4 +1,4 @@
-//! Active expiry: finds expired keys and hash fields, for the shard's leader to remove with
+//! Active expiry: finds expired keys and hash fields, for the group's leader to remove with
 //! RF.SWEEP and RF.SWEEPFIELDS (invariant 3). Runs in slices between turns, so that mass expiry
 //! does not stall clients.
 
@@ -10,7 +10,7 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, Observer, Timestamp};
 
 use crate::context::Context;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// The part of each 100 ms cycle that expiry may take.
 const BUDGET: Duration = Duration::from_millis(25);
@@ -29,7 +29,7 @@ pub(crate) struct Expiry {
     place: usize,
     database: usize,
     hash: u64,
-    /// Shards that this cycle has not scanned yet.
+    /// Groups that this cycle has not scanned yet.
     places_left: usize,
     /// Of the cycle's budget.
     spent: Duration,
@@ -37,7 +37,7 @@ pub(crate) struct Expiry {
     schedules: Vec<Schedule>,
 }
 
-/// When the databases of a shard have to be scanned next, in the shard's time.
+/// When the databases of a group have to be scanned next, in the group's time.
 #[derive(Default)]
 struct Schedule {
     /// Nothing in a database expires before this, unless it changes. A database without an entry
@@ -62,24 +62,24 @@ impl Schedule {
     }
 }
 
-/// A command that removes expired data, for the shard's leader to propose.
+/// A command that removes expired data, for the group's leader to propose.
 pub(crate) struct Sweep {
     pub args: OwnedArgs,
     pub database: u16,
-    pub shard: GroupId,
+    pub group: GroupId,
 }
 
 impl Expiry {
-    /// Starts a scan of all shards, unless the previous one is incomplete.
+    /// Starts a scan of all groups, unless the previous one is incomplete.
     pub fn begin_cycle(&mut self, cx: &Context) {
-        let shards = cx.shards.len();
-        self.schedules.resize_with(shards, Schedule::default);
+        let groups = cx.groups.len();
+        self.schedules.resize_with(groups, Schedule::default);
         for &place in cx.active.places() {
-            self.schedules[place].note_changes(&cx.shards[place].databases);
+            self.schedules[place].note_changes(&cx.groups[place].databases);
         }
         self.spent = Duration::ZERO;
         if self.places_left == 0 {
-            self.places_left = shards;
+            self.places_left = groups;
         }
     }
 
@@ -88,25 +88,25 @@ impl Expiry {
         self.places_left == 0 || self.spent >= BUDGET
     }
 
-    /// Charges a slice, including its removals. Returns whether shards remain.
+    /// Charges a slice, including its removals. Returns whether groups remain.
     pub fn end_slice(&mut self, took: Duration) -> bool {
         self.spent += took;
         self.places_left > 0
     }
 
     /// Scans for one slice from where the last one stopped.
-    pub fn scan(&mut self, shards: &mut [Shard], now: Timestamp) -> Vec<Sweep> {
+    pub fn scan(&mut self, groups: &mut [GroupReplica], now: Timestamp) -> Vec<Sweep> {
         let (ends, mut sweeps, mut finds) = (Instant::now() + SLICE, Vec::new(), 0);
         while self.places_left > 0 {
             self.place %= self.schedules.len();
             let place = self.place;
-            let (shard, schedule) = (&mut shards[place], &mut self.schedules[place]);
-            let now = shard.read_clock(now);
+            let (group, schedule) = (&mut groups[place], &mut self.schedules[place]);
+            let now = group.read_clock(now);
             if schedule.earliest <= now {
                 // A scan that has begun must end, even if a follower's time moves back.
                 schedule.earliest = Timestamp(0);
                 let times = &mut schedule.by_database;
-                times.resize(shard.databases.in_use().len(), Timestamp(0));
+                times.resize(group.databases.in_use().len(), Timestamp(0));
                 while let Some(due) = times.get_mut(self.database) {
                     if self.hash != 0 || *due <= now {
                         if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
@@ -115,7 +115,7 @@ impl Expiry {
                         // If the database changed during the scan, its time is 0 and must remain so.
                         let so_far = if self.hash == 0 { NEVER } else { *due };
                         let (before, from) = (sweeps.len(), (self.database as u16, self.hash));
-                        let (next, earliest) = scan_keyspace(shard, from, now, &mut sweeps);
+                        let (next, earliest) = scan_keyspace(group, from, now, &mut sweeps);
                         (self.hash, *due) = (next, so_far.min(earliest));
                         finds += usize::from(sweeps.len() > before);
                     }
@@ -134,21 +134,21 @@ impl Expiry {
 /// many hashes with expired fields as fit into a slice. Returns the hash at which to continue (0 at
 /// the end), and a time before which nothing in the scanned part expires.
 fn scan_keyspace(
-    shard: &mut Shard,
+    group: &mut GroupReplica,
     (database, hash): (u16, u64),
     now: Timestamp,
     sweeps: &mut Vec<Sweep>,
 ) -> (u64, Timestamp) {
-    let number = shard.id;
+    let number = group.id;
     let mut add = |args| {
         sweeps.push(Sweep {
             args,
             database,
-            shard: number,
+            group: number,
         })
     };
     // Not `keyspace`: every observer would visit each database after this.
-    let keyspace = &shard.databases.in_use()[usize::from(database)];
+    let keyspace = &group.databases.in_use()[usize::from(database)];
     let (mut next, mut earliest) = (None, NEVER);
     if keyspace.len_with_deadline() > 0 {
         let scan = keyspace.next_due(hash, now, SEGMENTS_PER_STEP);
@@ -165,7 +165,7 @@ fn scan_keyspace(
     }
     if next.is_none() && keyspace.len_with_field_deadline() > 0 {
         let (hashes_each, _) = FIELDS_SWEPT;
-        let keyspace = shard.databases.keyspace_mut(database);
+        let keyspace = group.databases.keyspace_mut(database);
         let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
         for _ in 0..hashes.div_ceil(hashes_each) {
             add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
@@ -190,7 +190,7 @@ mod tests {
         let mut alone = Alone::start(dir.path(), "none");
         let worker = &mut alone.worker;
         let until = Deadline::At(Timestamp(worker.cx.refresh_clock().0 - 1));
-        let keyspace = worker.cx.shards[0].databases.keyspace_mut(0);
+        let keyspace = worker.cx.groups[0].databases.keyspace_mut(0);
         keyspace.set_str(b"k", b"v", until, Timestamp(0));
         let mut client = FakeClient::of(worker);
         let pause: &[&str] = &["CLIENT", "PAUSE", "600000", "WRITE"];
@@ -198,7 +198,7 @@ mod tests {
             client.send(worker, command);
             worker.expiry.begin_cycle(&worker.cx);
             while worker.expire_step() {}
-            assert_eq!(worker.cx.shards[0].databases.keyspace(0).len(), left);
+            assert_eq!(worker.cx.groups[0].databases.keyspace(0).len(), left);
         }
         alone.stop();
     }
@@ -211,16 +211,16 @@ mod tests {
         let now = cx.refresh_clock();
         let after = |ms| Timestamp(now.0 + ms);
         let set = |cx: &mut Context, database, ms| {
-            let keyspace = cx.shards[0].databases.keyspace_mut(database);
+            let keyspace = cx.groups[0].databases.keyspace_mut(database);
             keyspace.set_str(b"k", b"v", Deadline::At(after(ms)), now);
             cx.active.wake(0);
         };
-        // Returns the databases that were swept, and the time of the shard's next scan.
+        // Returns the databases that were swept, and the time of the group's next scan.
         let mut cycle = |cx: &mut Context, ms| {
             expiry.begin_cycle(cx);
             let mut swept = Vec::new();
             while !expiry.is_cycle_over() {
-                let sweeps = expiry.scan(&mut cx.shards, after(ms));
+                let sweeps = expiry.scan(&mut cx.groups, after(ms));
                 swept.extend(sweeps.iter().map(|it| it.database));
             }
             (0..100).for_each(|_| cx.active.end_cycle(|_| false));
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(cycle(cx, 100), (vec![], after(9_000)));
         assert_eq!(cycle(cx, 10_000).0, [3]);
         assert_eq!(cycle(cx, 10_100).0, [3], "the sweep was lost");
-        cx.shards[0].databases.swap(3, 7);
+        cx.groups[0].databases.swap(3, 7);
         cx.active.wake(0);
         assert_eq!(cycle(cx, 10_200).0, [7]);
         assert_eq!(cycle(cx, 61_000).0, [0, 7]);
@@ -248,12 +248,12 @@ mod tests {
         let worker = &mut alone.worker;
         let now = worker.cx.refresh_clock();
         const KEYS: usize = 50_000;
-        let keyspace = worker.cx.shards[0].databases.keyspace_mut(0);
+        let keyspace = worker.cx.groups[0].databases.keyspace_mut(0);
         for number in 0..KEYS {
             let until = Deadline::At(Timestamp(now.0 - 1));
             keyspace.set_str(number.to_string().as_bytes(), b"v", until, Timestamp(0));
         }
-        let left = |worker: &Worker| worker.cx.shards[0].databases.keyspace(0).len();
+        let left = |worker: &Worker| worker.cx.groups[0].databases.keyspace(0).len();
         let mut slices = 0;
         worker.expiry.begin_cycle(&worker.cx);
         loop {

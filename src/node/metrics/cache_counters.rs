@@ -19,7 +19,7 @@ pub struct CacheCounters {
 /// The counts of one database since the start.
 #[derive(Clone, Debug, Default)]
 pub struct CacheCounts {
-    /// In shards that this node led at the time.
+    /// In groups that this node led at the time.
     pub expired_keys: u64,
     pub error_replies: u64,
     /// Each sample is counted as the number of requests that it stands for.
@@ -57,7 +57,7 @@ impl CacheCounters {
         });
     }
 
-    /// Publishes the sizes of the databases in the shards that the worker leads.
+    /// Publishes the sizes of the databases in the groups that the worker leads.
     pub(crate) fn publish_led(&self, sizes: Vec<DatabaseSize>) {
         *self.led.locked() = sizes;
     }

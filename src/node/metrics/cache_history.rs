@@ -37,7 +37,7 @@ struct Interval {
 pub(crate) struct CacheReading {
     unix_s: u64,
     monotonic_us: u64,
-    /// The fraction of all shards that the node leads.
+    /// The fraction of all groups that the node leads.
     coverage: f32,
     total: Totals,
     databases: BTreeMap<u16, Totals>,
@@ -58,7 +58,7 @@ struct Totals {
 pub(crate) struct NodeGauges {
     pub unix_s: u64,
     pub monotonic_us: u64,
-    pub shards: u64,
+    pub groups: u64,
     pub memory_bytes: u64,
 }
 
@@ -159,7 +159,7 @@ impl CacheReading {
         Self {
             unix_s: gauges.unix_s,
             monotonic_us: gauges.monotonic_us,
-            coverage: stats.sum(|it| &it.shards_led) as f32 / gauges.shards.max(1) as f32,
+            coverage: stats.sum(|it| &it.shards_led) as f32 / gauges.groups.max(1) as f32,
             total,
             databases,
         }
@@ -227,7 +227,7 @@ mod tests {
         let gauges = NodeGauges {
             unix_s,
             monotonic_us: unix_s * 1_000_000,
-            shards: 4,
+            groups: 4,
             memory_bytes: 500,
         };
         CacheReading::of(stats, &Builder::new().build().live(), &gauges)

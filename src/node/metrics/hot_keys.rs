@@ -28,7 +28,7 @@ pub struct HotKeySampler {
     seen: u32,
     requests: u64,
     rng: Rng,
-    /// The seed of the worker's shards.
+    /// The seed of the worker's groups.
     hash_seed: HashSeed,
     keys: Vec<CountedKey>,
     /// The decayed requests for all keys, tracked or not.

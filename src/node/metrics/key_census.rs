@@ -15,10 +15,10 @@ const SAMPLES_OF_DATABASE_MIN: u64 = 16;
 /// The keys and bytes of each database that has any.
 pub(crate) type DatabaseSizes = BTreeMap<u16, (u64, u64)>;
 
-/// Sums the sizes of the databases of these shards.
-pub(crate) fn sizes_of<'a>(shards: impl Iterator<Item = &'a Databases>) -> DatabaseSizes {
+/// Sums the sizes of the databases of these groups.
+pub(crate) fn sizes_of<'a>(groups: impl Iterator<Item = &'a Databases>) -> DatabaseSizes {
     let mut sizes = DatabaseSizes::new();
-    for (keyspace, number) in shards.flat_map(|it| it.in_use().iter().zip(0..=u16::MAX)) {
+    for (keyspace, number) in groups.flat_map(|it| it.in_use().iter().zip(0..=u16::MAX)) {
         if !keyspace.is_empty() {
             let (keys, bytes) = sizes.entry(number).or_default();
             *keys += keyspace.len() as u64;
@@ -29,8 +29,8 @@ pub(crate) fn sizes_of<'a>(shards: impl Iterator<Item = &'a Databases>) -> Datab
 }
 
 pub(crate) struct KeyCensus {
-    /// The places of the shards that are left. The last one is being visited.
-    shards: Vec<usize>,
+    /// The places of the groups that are left. The last one is being visited.
+    groups: Vec<usize>,
     /// The index in `databases`, and the position in that keyspace.
     database: usize,
     cursor: u64,
@@ -55,8 +55,8 @@ struct DatabaseCensus {
 }
 
 impl KeyCensus {
-    /// A pass over the shards at these places. It draws between `samples` and twice as many keys.
-    pub fn new(shards: Vec<usize>, sizes: &DatabaseSizes, samples: u64) -> Self {
+    /// A pass over the groups at these places. It draws between `samples` and twice as many keys.
+    pub fn new(groups: Vec<usize>, sizes: &DatabaseSizes, samples: u64) -> Self {
         let sizes = || sizes.iter().take(DATABASES_MAX);
         let samples = (samples / sizes().count().max(1) as u64).max(SAMPLES_OF_DATABASE_MIN);
         let database = |(&number, &(keys, bytes)): (&u16, &(u64, u64))| DatabaseCensus {
@@ -69,7 +69,7 @@ impl KeyCensus {
             biggest: Vec::new(),
         };
         Self {
-            shards,
+            groups,
             database: 0,
             cursor: 0,
             databases: sizes().map(database).collect(),
@@ -78,15 +78,15 @@ impl KeyCensus {
         }
     }
 
-    /// The place of the shard that the next step needs; `None` once the pass is complete.
-    pub fn next_shard(&self) -> Option<usize> {
-        self.shards.last().copied()
+    /// The place of the group that the next step needs; `None` once the pass is complete.
+    pub fn next_group(&self) -> Option<usize> {
+        self.groups.last().copied()
     }
 
-    /// Visits one segment of a table of that shard.
+    /// Visits one segment of a table of that group.
     pub fn step(&mut self, databases: &Databases, now: Timestamp) {
         let Some(census) = self.databases.get_mut(self.database) else {
-            self.shards.pop();
+            self.groups.pop();
             self.database = 0;
             return;
         };
@@ -105,7 +105,7 @@ impl KeyCensus {
 
     /// From 0 to 1.
     pub fn progress(&self) -> f32 {
-        match self.shards.is_empty() {
+        match self.groups.is_empty() {
             true => 1.0,
             false => (self.keys_visited as f32 / self.keys_expected.max(1) as f32).min(0.99),
         }
@@ -204,7 +204,7 @@ mod tests {
         let mut census = KeyCensus::new(vec![0], &sizes, 1024);
         (0..10).for_each(|_| census.step(&databases, now));
         assert!((0.001..0.9).contains(&census.progress()));
-        while census.next_shard().is_some() {
+        while census.next_group().is_some() {
             census.step(&databases, now);
         }
         assert_eq!(census.progress(), 1.0);

@@ -21,7 +21,7 @@ pub struct KeyLoadSampler {
     reads: Vec<SampledRead>,
 }
 
-/// A read whose reply is yet to be counted. Only the worker of its shard knows the value's size.
+/// A read whose reply is yet to be counted. Only the worker of its group knows the value's size.
 pub struct SampledRead {
     pub key: Box<[u8]>,
     pub database: u16,

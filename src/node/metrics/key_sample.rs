@@ -8,7 +8,7 @@ use crate::api::{Packed, SampledKey};
 
 /// Longer keys are sampled without their names.
 pub(super) const KEY_BYTES_MAX: usize = 512;
-/// The size of a sample of a shard's data. It estimates a share to within about 3 %.
+/// The size of a sample of a group's data. It estimates a share to within about 3 %.
 const BYTE_SAMPLES: u64 = 1024;
 /// Keys and table segments visited in one step of a walk, which takes less than a millisecond.
 const VISITS_PER_STEP: usize = 8192;
@@ -76,7 +76,7 @@ impl WeightedSample {
     }
 }
 
-/// Samples a shard's keys by size, in short steps between which the data may change.
+/// Samples a group's keys by size, in short steps between which the data may change.
 ///
 /// It reads the size of every key, because a random choice would miss one huge key among millions.
 /// Keys come in the order of a seeded hash, so a walk that is stopped early is a random sample.

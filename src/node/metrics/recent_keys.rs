@@ -1,4 +1,4 @@
-//! Keeps the keys of a worker's latest sampled requests, from which the load of a shard is broken
+//! Keeps the keys of a worker's latest sampled requests, from which the load of a group is broken
 //! down by slot.
 
 use std::collections::VecDeque;

@@ -93,7 +93,7 @@ pub struct WorkerStats {
     pub channels_denied: Counter,
     /// Published messages dropped because a worker or node with subscribers lagged.
     pub messages_dropped: Counter,
-    /// Lost replies to forwarded commands that were taken from their shards' records.
+    /// Lost replies to forwarded commands that were taken from their groups' records.
     pub recovered_replies: Counter,
     /// Commands handed to another worker.
     pub forwarded: Counter,
@@ -106,18 +106,18 @@ pub struct WorkerStats {
 
     /// Gauges.
     pub connected_clients: Counter,
-    pub shards: Counter,
+    pub groups: Counter,
     /// This worker's replicas that lead, that vote, and that are learners.
     pub shards_led: Counter,
     pub shards_voting: Counter,
     pub shards_learning: Counter,
-    /// Lagging followers of the shards that this worker leads.
+    /// Lagging followers of the groups that this worker leads.
     pub copies_behind: Counter,
-    /// 1 on the meta leader's worker while the shard leaders follow one node's writes.
+    /// 1 on the meta leader's worker while the group leaders follow one node's writes.
     pub leaders_on_writer: Counter,
-    /// On the meta leader: shards that lack a replica for which no node has room.
+    /// On the meta leader: groups that lack a replica for which no node has room.
     pub shards_without_room: Counter,
-    /// On the meta leader's worker: the shards that `status` lists as oversized, and as hot.
+    /// On the meta leader's worker: the groups that `status` lists as oversized, and as hot.
     pub shards_oversized: Counter,
     pub shards_hot: Counter,
     /// Followers of this worker that hold a read lease.
@@ -130,7 +130,7 @@ pub struct WorkerStats {
     pub compressed_values: Counter,
     pub compressed_bytes: Counter,
     pub compressed_original_bytes: Counter,
-    /// Bytes of disk that the next snapshots of this worker's shards need.
+    /// Bytes of disk that the next snapshots of this worker's groups need.
     pub snapshot_need_bytes: Counter,
     /// The first worker counts the logs of earlier generations too.
     pub log_bytes: Counter,
@@ -329,7 +329,7 @@ impl WorkerStats {
 
     fn report(&self) -> WorkerReport {
         WorkerReport {
-            shards: self.shards.get(),
+            shards: self.groups.get(),
             shards_led: self.shards_led.get(),
             shards_voting: self.shards_voting.get(),
             shards_learning: self.shards_learning.get(),

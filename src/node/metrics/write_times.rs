@@ -1,4 +1,4 @@
-//! Write latency, from joining a shard's turn to the reply. All writes of a turn are counted with
+//! Write latency, from joining a group's turn to the reply. All writes of a turn are counted with
 //! the latency of its oldest.
 
 use crate::metrics::stats::Counter;

@@ -19,7 +19,7 @@ pub fn has_many_keys(invocation: &Invocation) -> bool {
 }
 
 /// Whether the cost of a command grows with the size of its values, as that of SUNIONSTORE does.
-/// Other commands touch a few elements, or take as long as they would on one shard.
+/// Other commands touch a few elements, or take as long as they would on one group.
 pub fn visits_whole_values(invocation: &Invocation) -> bool {
     let visits = |command: &Registered| {
         let spec = command.command;

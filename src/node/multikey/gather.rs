@@ -1,4 +1,4 @@
-//! Commands that need keys of several shards at once (RENAME, SINTERSTORE, LMOVE). Their values are
+//! Commands that need keys of several groups at once (RENAME, SINTERSTORE, LMOVE). Their values are
 //! gathered in a scratch keyspace, and the command's normal handler runs there.
 //!
 //! That takes a transaction, except for a script that can change nothing: one that only reads keys
@@ -15,11 +15,11 @@ use super::many_keys::{prefetch, KeyLookup};
 use super::{scratch, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
+use crate::group::KeyToRead;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
-use crate::shard::KeyToRead;
 
 pub(crate) const TOO_MANY_KEYS: &str =
     "ERR the script uses too many keys that are not in KEYS; declare them. No changes were made";
@@ -31,8 +31,8 @@ type Lookups = SmallVec<[KeyLookup; 4]>;
 pub(crate) fn are_readable(host: &impl Dispatcher, call: &Invocation, keys: &[Vec<u8>]) -> bool {
     let (cx, only) = (host.cx(), only_database(call));
     keys.iter().all(|name| {
-        cx.place_here(cx.shard_of(name)).is_some_and(|place| {
-            let databases = &cx.shards[place].databases;
+        cx.place_here(cx.group_of(name)).is_some_and(|place| {
+            let databases = &cx.groups[place].databases;
             let hash = databases.keyspace(0).hash(name);
             let mut numbers = database_range(only, databases.in_use().len().max(1));
             numbers.all(|database| {
@@ -135,7 +135,7 @@ fn rerun_script<H: MultiKeyHost>(
 
 /// Starts the lookups of local keys together, so that their cache misses overlap.
 fn look_up(cx: &Context, keys: &[Vec<u8>], database: u16) -> Lookups {
-    let begin = |(at, key): (_, &Vec<u8>)| KeyLookup::new(cx, cx.place(cx.shard_of(key)), at, key);
+    let begin = |(at, key): (_, &Vec<u8>)| KeyLookup::new(cx, cx.place(cx.group_of(key)), at, key);
     let mut lookups: Lookups = keys.iter().enumerate().map(begin).collect();
     prefetch(cx, database, &mut lookups, 0);
     lookups
@@ -148,10 +148,10 @@ fn is_expensive(cx: &Context, invocation: &Invocation, keys: &Keys, lookups: &Lo
     }
     let only = only_database(invocation);
     let bytes = keys.iter().zip(lookups).flat_map(|(key, lookup)| {
-        let shard = &cx.shards[lookup.place];
-        let now = shard.read_clock(cx.now());
-        database_range(only, shard.databases.count())
-            .map(|number| shard.databases.keyspace(number))
+        let group = &cx.groups[lookup.place];
+        let now = group.read_clock(cx.now());
+        database_range(only, group.databases.count())
+            .map(|number| group.databases.keyspace(number))
             .filter(|keyspace| !keyspace.is_empty())
             .filter_map(move |it| it.expect_read(key, lookup.begun, |it| it.key_bytes(key, now)))
     });
@@ -159,7 +159,7 @@ fn is_expensive(cx: &Context, invocation: &Invocation, keys: &Keys, lookups: &Lo
 }
 
 /// Returns the values of `keys`, with expiry times converted to the wall clock, and the latest
-/// wall-clock time among their shards.
+/// wall-clock time among their groups.
 fn fetch(
     cx: &mut Context,
     only: Option<u16>,
@@ -169,8 +169,8 @@ fn fetch(
 ) -> (Vec<Gathered>, Timestamp) {
     let (mut found, mut wall) = (Vec::new(), None);
     for (key, lookup) in keys.iter().zip(lookups) {
-        let now = cx.shards[lookup.place].read_clock(cx.now());
-        let databases = &mut cx.shards[lookup.place].databases;
+        let now = cx.groups[lookup.place].read_clock(cx.now());
+        let databases = &mut cx.groups[lookup.place].databases;
         wall = wall.max(Some(databases.wall_at(now)));
         for database in database_range(only, databases.count()) {
             let keyspace = databases.keyspace_mut(database);
@@ -202,14 +202,14 @@ mod tests {
     use crate::testing::{key_in, settle, Alone, FakeClient};
     use ringfort_cluster::GroupId;
 
-    /// After a wall-clock correction, shards can have different offsets from the wall clock.
+    /// After a wall-clock correction, groups can have different offsets from the wall clock.
     #[test]
-    fn expiry_is_preserved_between_shards_with_different_clocks() {
+    fn expiry_is_preserved_between_groups_with_different_clocks() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [old, new] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
-        worker.cx.shards[1].databases.set_wall_ahead_ms(-5_000);
+        let [old, new] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
+        worker.cx.groups[1].databases.set_wall_ahead_ms(-5_000);
         let mut caller = FakeClient::of(worker);
         let at = (worker.cx.wall().0 + 100_000).to_string();
         let mut ask = |words: &[&str]| {

@@ -1,5 +1,5 @@
-//! A scratch keyspace with values from several shards. A command's handler runs on it, and its
-//! recorded writes become effects for their shards: commands, or the new value where that is
+//! A scratch keyspace with values from several groups. A command's handler runs on it, and its
+//! recorded writes become effects for their groups: commands, or the new value where that is
 //! smaller. Does no I/O: `gather` and `txn` fetch the values and apply the effects.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +16,10 @@ use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
+use crate::group::image::{put_held, WORDS_BYTES};
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
 use crate::request::invocation::Invocation;
-use crate::shard::image::{put_held, WORDS_BYTES};
 
 /// The overhead of logging and applying one command, expressed in value bytes.
 const STEP_BYTES: usize = 1 << 10;
@@ -27,15 +27,15 @@ const STEP_BYTES: usize = 1 << 10;
 /// The result of a command on gathered keys.
 pub struct GatheredOutcome {
     pub reply: Vec<u8>,
-    /// Each with its shard.
+    /// Each with its group.
     pub effects: Vec<(GroupId, Effect)>,
     /// Restore the expiry times of the keys whose effects are commands. Two-phase commit needs them:
     /// it does not keep a key from expiring, and a command would create it again without a TTL.
     expiries: Vec<(GroupId, Effect)>,
-    /// The shard and the new value of each key whose commands may have removed or postponed an
+    /// The group and the new value of each key whose commands may have removed or postponed an
     /// expiry time. Two-phase commit logs the value: the old one may be gone before the commands.
     extended: BTreeMap<(u16, Vec<u8>), (GroupId, DetachedValue)>,
-    /// The large values in `effects`, so that local shards need not decode them from the log.
+    /// The large values in `effects`, so that local groups need not decode them from the log.
     pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
     /// Set if scripts accessed further keys and ran as if those were missing.
@@ -84,9 +84,9 @@ impl GatheredOutcome {
         // Every effect names its key first.
         let key_of = |it: &Effect| (it.database, it.args.as_args().at(1).to_vec());
         (self.effects).retain(|(_, effect)| !self.extended.contains_key(&key_of(effect)));
-        for ((database, key), (shard, held)) in std::mem::take(&mut self.extended) {
+        for ((database, key), (group, held)) in std::mem::take(&mut self.extended) {
             let args = put_args(&key, held.form, 0, |out| put_held(&held, out));
-            self.effects.push((shard, Effect { database, args }));
+            self.effects.push((group, Effect { database, args }));
         }
     }
 
@@ -188,7 +188,7 @@ impl ScratchDatabases {
         now: Timestamp,
         semantics: u16,
         reply: Vec<u8>,
-        shard_of: impl Fn(&[u8]) -> GroupId,
+        group_of: impl Fn(&[u8]) -> GroupId,
     ) -> GatheredOutcome {
         let mut outcome = GatheredOutcome::without_effects(reply);
         outcome.notifications.events = self.databases.take_key_events(None).events;
@@ -198,7 +198,7 @@ impl ScratchDatabases {
             let commands = writes.iter_mut().map(|write| write.command.take());
             let commands: Option<Vec<RecordedCommand>> = commands.collect();
             let (database, key) = (writes[0].database, &writes[0].key[..]);
-            let effect = |args| (shard_of(key), Effect { database, args });
+            let effect = |args| (group_of(key), Effect { database, args });
             let commands = commands.filter(|it| self.are_cheaper(it, database, key, now));
             let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
             let commands = commands.and_then(|commands| {
@@ -219,11 +219,11 @@ impl ScratchDatabases {
                     let held = held.filter(|it| !it.value.as_value_ref().is_bare());
                     outcome
                         .extended
-                        .extend(held.map(|held| ((database, key.to_vec()), (shard_of(key), held))));
+                        .extend(held.map(|held| ((database, key.to_vec()), (group_of(key), held))));
                 }
                 continue;
             }
-            let source = self.take_source(database, key, now, &shard_of);
+            let source = self.take_source(database, key, now, &group_of);
             if let Some(source) = source.filter(|_| semantics >= VERSIONS_SINCE) {
                 // It precedes the effect that removes or replaces the source.
                 outcome
@@ -238,7 +238,7 @@ impl ScratchDatabases {
                 key: key.to_vec(),
                 held,
             });
-            outcome.values.extend(value.map(|it| (shard_of(key), it)));
+            outcome.values.extend(value.map(|it| (group_of(key), it)));
         }
         outcome
     }
@@ -261,14 +261,14 @@ impl ScratchDatabases {
         }
     }
 
-    /// The other key of the same shard and database from which `key` has got its large value,
+    /// The other key of the same group and database from which `key` has got its large value,
     /// unchanged. That value need not be logged.
     fn take_source(
         &mut self,
         database: u16,
         key: &[u8],
         now: Timestamp,
-        shard_of: impl Fn(&[u8]) -> GroupId,
+        group_of: impl Fn(&[u8]) -> GroupId,
     ) -> Option<Vec<u8>> {
         let keyspace = self.databases.keyspace(database);
         let value = keyspace.shared(key, now)?;
@@ -283,7 +283,7 @@ impl ScratchDatabases {
             version: 0,
             ..keyspace.marks(key, now)
         };
-        let is_moved = shard_of(&source.key) == shard_of(key)
+        let is_moved = group_of(&source.key) == group_of(key)
             && source.held.marks() == marks
             // Under two-phase commit it could expire before it is moved.
             && marks.deadline.is_none()

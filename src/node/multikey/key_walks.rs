@@ -1,4 +1,4 @@
-//! KEYS on a large shard, read in time slices between turns. The reply shows the names as of the
+//! KEYS on a large group, read in time slices between turns. The reply shows the names as of the
 //! command's position in its turn: later writes neither wait for it nor change it.
 
 use ringfort_protocol::Reply;
@@ -27,8 +27,8 @@ pub fn step(host: &mut impl Dispatcher) -> bool {
             let reply = WaitingReply::of(out);
             host.cx_mut().io.finish_read(request, reply, walk.took_ns);
         } else {
-            // The shard's data was replaced or split, or its replica removed: route the command again.
-            host.ask(&request.invocation(), request.shard, None, request.target);
+            // The group's data was replaced or split, or its replica removed: route the command again.
+            host.ask(&request.invocation(), request.group, None, request.target);
         }
         host.cx_mut().flush_wanted = true;
     }
@@ -43,10 +43,10 @@ fn run_slice(cx: &mut Context) -> Vec<(KeyWalk, bool)> {
         let Some(mut walk) = cx.io.queues.key_walks.open.pop_front() else {
             break;
         };
-        let (request, place) = (&walk.request, cx.place(walk.request.shard));
+        let (request, place) = (&walk.request, cx.place(walk.request.group));
         let pattern = request.args.as_args().at(1);
         let mut reply = Reply::new(&mut walk.found, request.target.proto);
-        let keyspace = cx.shards[place].databases.keyspace_mut(request.database);
+        let keyspace = cx.groups[place].databases.keyspace_mut(request.database);
         let step = keyspace.names_step(walk.number, SEGMENTS_PER_STEP, |name| {
             if pattern == b"*" || glob::matches(pattern, name) {
                 reply.bulk(name);

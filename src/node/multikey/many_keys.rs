@@ -1,6 +1,6 @@
 //! Commands that treat each key independently: MGET, EXISTS, TOUCH, DEL and UNLINK. A few locally
 //! readable keys are read at once, which makes the read atomic. Very many keys are sent to their
-//! shards in batches, over several turns.
+//! groups in batches, over several turns.
 
 use std::collections::VecDeque;
 use std::iter::Enumerate;
@@ -16,6 +16,7 @@ use super::joined::Joined;
 use super::spread::{split_and_join, split_shape};
 use super::{snapshot_reads, MultiKeyHost};
 use crate::context::{Context, Dispatcher, LocalRead};
+use crate::group::KeyToRead;
 use crate::offload::{self, large_reads, OffloadHost};
 use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
 use crate::reply::deferred::LargeRead;
@@ -24,18 +25,17 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::look_ahead::{look_ahead, look_up};
 use crate::request::target::ReplyTo;
-use crate::shard::KeyToRead;
 
 /// Reading this many keys takes almost a millisecond.
 const KEYS_PER_TURN_MAX: usize = 2_000;
-/// Sorting more keys by shard takes milliseconds, so it is offloaded.
+/// Sorting more keys by group takes milliseconds, so it is offloaded.
 const INLINE_SPLIT_KEYS_MAX: usize = 20_000;
 /// Writing a reply of this size takes almost a millisecond; larger ones are offloaded.
 const INLINE_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// A key of this worker whose lookup has started.
 pub(crate) struct KeyLookup {
-    /// The place of its shard.
+    /// The place of its group.
     pub place: usize,
     /// Its index among the command's arguments or keys.
     pub at: usize,
@@ -57,11 +57,11 @@ impl KeyLookup {
     #[inline]
     pub(crate) fn readable(host: &impl Dispatcher, call: &Invocation, at: usize) -> Option<Self> {
         let (cx, name) = (host.cx(), call.args.at(at));
-        let shard = cx.shard_of(name);
-        let lookup = Self::new(cx, cx.place_here(shard)?, at, name);
+        let group = cx.group_of(name);
+        let lookup = Self::new(cx, cx.place_here(group)?, at, name);
         let (database, hash) = (call.database, lookup.begun.hash);
         let is_readable = match call.command.is_write {
-            true => host.local_read(lookup.place, shard) == LocalRead::Now,
+            true => host.local_read(lookup.place, group) == LocalRead::Now,
             false => host.may_read_key(
                 lookup.place,
                 KeyToRead {
@@ -79,7 +79,7 @@ impl KeyLookup {
 #[inline(always)]
 pub(crate) fn prefetch(cx: &Context, database: u16, keys: &mut [KeyLookup], number: usize) {
     look_ahead(keys, number, false, |key, step| {
-        let keyspace = cx.shards[key.place].databases.keyspace(database);
+        let keyspace = cx.groups[key.place].databases.keyspace(database);
         look_up(keyspace, key.begun.hash, &mut key.begun.place, step);
     });
 }
@@ -107,8 +107,8 @@ pub(crate) fn find_local_keys(
 ) -> bool {
     let (cx, invocation) = (host.cx(), &call.invocation);
     let may_run_now = match invocation.command.is_write {
-        // Key-miss events need the command to run on its shards.
-        true => !(cx.events.misses || cx.io.is_unsharded && cx.io.is_waiting(call.conn)),
+        // Key-miss events need the command to run on its groups.
+        true => !(cx.events.misses || cx.io.is_one_group && cx.io.is_waiting(call.conn)),
         false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn),
     };
     let add = |at| KeyLookup::readable(host, invocation, at).map(|key| keys.push(key));
@@ -156,11 +156,11 @@ fn read_keys(
     for number in 0..keys.len() {
         prefetch(cx, database, keys, number);
         let key = &keys[number];
-        let (shard, spans) = (&cx.shards[key.place], [spans[0], spans[key.at]]);
-        let call = shard.read_call(Args::new(bytes, &spans), database, now, seed, proto);
+        let (group, spans) = (&cx.groups[key.place], [spans[0], spans[key.at]]);
+        let call = group.read_call(Args::new(bytes, &spans), database, now, seed, proto);
         let mut is_small = true;
         let is_ok = joined.add(|out: &mut Vec<u8>| {
-            is_small = shard.read_at(invocation.command, &call, Some((key.begun, 1)), out)
+            is_small = group.read_at(invocation.command, &call, Some((key.begun, 1)), out)
                 && out.len() <= end_max;
         });
         match (is_small, is_ok) {
@@ -177,19 +177,19 @@ fn read_keys(
 #[cold]
 fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], counted: usize) {
     let (now, database) = (cx.now(), call.invocation.database);
-    let first = &cx.shards[keys[0].place].databases;
+    let first = &cx.groups[keys[0].place].databases;
     let mut snapshot = first.keyspace(database).elsewhere();
     for (number, key) in keys.iter().enumerate() {
-        let (name, shard) = (call.invocation.args.at(key.at), &mut cx.shards[key.place]);
-        let shard_now = shard.read_clock(now);
-        let keyspace = shard.databases.keyspace_mut(database);
-        let held = keyspace.lend(name, shard_now);
+        let (name, group) = (call.invocation.args.at(key.at), &mut cx.groups[key.place]);
+        let group_now = group.read_clock(now);
+        let keyspace = group.databases.keyspace_mut(database);
+        let held = keyspace.lend(name, group_now);
         if number >= counted {
             keyspace.count_key_lookup(name, held.is_some());
-            keyspace.mark_used(name, shard_now);
+            keyspace.mark_used(name, group_now);
         }
         if let Some(mut held) = held {
-            // The key is live by its own shard's clock, which may differ from `now`.
+            // The key is live by its own group's clock, which may differ from `now`.
             held.deadline = None;
             snapshot.set_held(name, held, now);
         }
@@ -268,12 +268,12 @@ pub fn send_next_batch(host: &mut impl MultiKeyHost) {
 fn send_batch(host: &mut impl MultiKeyHost, mut batched: BatchedCommand) {
     let mut keys = 0;
     while keys < KEYS_PER_TURN_MAX {
-        let Some((part, (shard, args))) = batched.unsent.next() else {
+        let Some((part, (group, args))) = batched.unsent.next() else {
             return;
         };
         keys += args.as_args().len();
         host.hand_over(Forwarded {
-            shard,
+            group,
             database: batched.database,
             target: batched.targets.of(part),
             line: CommandLine::of(args),

@@ -1,4 +1,4 @@
-//! Multi-shard commands that need no locks. [`spread`] splits a command into one part per shard;
+//! Multi-group commands that need no locks. [`spread`] splits a command into one part per group;
 //! [`gather`] runs it on copies of its keys; `scan`, `random_key`, [`key_walks`] and `slots` cover
 //! the whole keyspace. [`many_keys`] has the fast paths for local keys.
 //!
@@ -30,7 +30,7 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use many_keys::BatchedCommands;
 
-/// What multi-shard commands need from the layers above them.
+/// What multi-group commands need from the layers above them.
 pub trait MultiKeyHost: OffloadHost {
     fn batched_commands(&mut self) -> &mut BatchedCommands;
 
@@ -39,8 +39,8 @@ pub trait MultiKeyHost: OffloadHost {
     /// Ends the turn, and runs `task` once this worker's earlier writes are applied.
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);
 
-    /// Sends a command to its shard's leader, and holds it until the next retry if that is here.
-    fn forward(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo);
+    /// Sends a command to its group's leader, and holds it until the next retry if that is here.
+    fn forward(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo);
 
     /// Adds to a script's arguments the results of the KEYS and SCAN calls that it needs. `then`
     /// gets the new arguments, or an error reply.

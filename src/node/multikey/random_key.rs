@@ -1,13 +1,13 @@
-//! RANDOMKEY: picks a shard, weighted by its number of keys, and then a key in it.
+//! RANDOMKEY: picks a group, weighted by its number of keys, and then a key in it.
 //!
 //! The sizes come from the leaders, because a follower learns of a commit only with the next
-//! message, and this node may hold no replica of a shard.
+//! message, and this node may hold no replica of a group.
 
 use ringfort_cluster::GroupId;
 use ringfort_protocol::replies::{integer, is_null};
 use ringfort_protocol::Reply;
 
-use super::spread::{await_replies, send_dbsize, shards_for};
+use super::spread::{await_replies, groups_for, send_dbsize};
 use crate::context::{Context, Dispatcher};
 use crate::reply::io::{Forwarded, RoundsTime};
 use crate::request::caller::Caller;
@@ -35,18 +35,18 @@ struct Draw {
     request: Forwarded,
     caller: Caller,
     time: RoundsTime,
-    /// The version of the shard map when the sizes were asked for.
+    /// The version of the group map when the sizes were asked for.
     map_version: u16,
 }
 
 fn start(host: &mut impl Dispatcher, mut it: Draw) {
     it.map_version = host.cx().reader.map.version();
-    let (shards, database) = (shards_for(host.cx(), it.caller), it.request.database);
-    if shards.is_empty() {
+    let (groups, database) = (groups_for(host.cx(), it.caller), it.request.database);
+    if groups.is_empty() {
         return draw(host, it, Vec::new());
     }
-    let queried = shards.clone();
-    let targets = await_replies(host, shards.len(), it.time.clone(), move |host, replies| {
+    let queried = groups.clone();
+    let targets = await_replies(host, groups.len(), it.time.clone(), move |host, replies| {
         let size = |reply: &&[u8]| integer(reply).unwrap_or(0).max(0) as usize;
         match replies.map(|replies| queried.into_iter().zip(replies.iter().map(size))) {
             Ok(sizes) => draw(host, it, sizes.collect()),
@@ -54,19 +54,19 @@ fn start(host: &mut impl Dispatcher, mut it: Draw) {
             Err(error) => host.cx_mut().io.complete(it.request.target, error),
         }
     });
-    for (part, shard) in shards.into_iter().enumerate() {
-        send_dbsize(host, shard, database, targets.of(part));
+    for (part, group) in groups.into_iter().enumerate() {
+        send_dbsize(host, group, database, targets.of(part));
     }
 }
 
-/// `sizes` lists the candidate shards with their numbers of keys.
+/// `sizes` lists the candidate groups with their numbers of keys.
 fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>) {
     let cx = host.cx_mut();
     cx.flush_wanted = true;
     let total: usize = sizes.iter().map(|(_, keys)| keys).sum();
     let request = &it.request;
     if total == 0 && it.map_version != cx.reader.map.version() {
-        // The keys may have moved to a new shard.
+        // The keys may have moved to a new group.
         return start(host, it);
     } else if total == 0 {
         let mut null = Vec::new();
@@ -78,7 +78,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>)
         keys_so_far += keys;
         drawn < keys_so_far
     });
-    let (shard, _) = sizes.swap_remove(at.expect("the draw is below the total"));
+    let (group, _) = sizes.swap_remove(at.expect("the draw is below the total"));
     let (args, database) = (request.args.clone(), request.database);
     let targets = await_replies(
         host,
@@ -86,7 +86,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>)
         it.time.clone(),
         move |host, replies| match replies {
             Ok(&[key]) if !is_null(key) => finish(host.cx_mut(), &it.request, &it.time, key),
-            // The shard's keys have expired or were deleted meanwhile.
+            // The group's keys have expired or were deleted meanwhile.
             Ok(_) => draw(host, it, sizes),
             Err(_) if host.cx().reader.map.has_join_since(it.map_version) => start(host, it),
             Err(error) => host.cx_mut().io.complete(it.request.target, error),
@@ -94,7 +94,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>)
     );
     let invocation =
         Invocation::for_reply(&targets.of(0), CommandLine::of(args.as_args()), database);
-    host.send(&invocation, shard, targets.of(0));
+    host.send(&invocation, group, targets.of(0));
 }
 
 fn finish(cx: &mut Context, request: &Forwarded, time: &RoundsTime, reply: &[u8]) {

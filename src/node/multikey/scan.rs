@@ -1,7 +1,7 @@
-//! SCAN over a run, which is a sequence of consecutive shards led by one node. [`rounds`] joins
+//! SCAN over a run, which is a sequence of consecutive groups led by one node. [`rounds`] joins
 //! runs into the reply for a client.
 //!
-//! A cursor holds the shard in its top 16 bits, followed by the top 48 bits of the hash at which to
+//! A cursor holds the group in its top 16 bits, followed by the top 48 bits of the hash at which to
 //! resume. Keyspaces are walked in hash order, and segment boundaries never use the dropped bits.
 
 pub(crate) mod rounds;
@@ -24,24 +24,24 @@ const HASH_BITS: u32 = 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
-    shard: GroupId,
+    group: GroupId,
     hash: u64,
 }
 
 impl Cursor {
-    fn start_of(shard: GroupId) -> Self {
-        Self { shard, hash: 0 }
+    fn start_of(group: GroupId) -> Self {
+        Self { group, hash: 0 }
     }
 
     fn decode(number: u64) -> Self {
         Self {
-            shard: GroupId((number >> HASH_BITS) as u16),
+            group: GroupId((number >> HASH_BITS) as u16),
             hash: number << (64 - HASH_BITS),
         }
     }
 
     fn encode(self) -> u64 {
-        (u64::from(self.shard.0) << HASH_BITS) | (self.hash >> (64 - HASH_BITS))
+        (u64::from(self.group.0) << HASH_BITS) | (self.hash >> (64 - HASH_BITS))
     }
 }
 
@@ -49,18 +49,18 @@ impl Cursor {
 struct Scan {
     request: Forwarded,
     cursor: Cursor,
-    /// Skip the shards that other nodes lead.
+    /// Skip the groups that other nodes lead.
     led_only: bool,
     /// The COUNT option.
     wanted: usize,
     /// The matching keys as bulk strings, and their number.
     found: Vec<u8>,
     count: usize,
-    /// The unused part of COUNT. A step on a non-empty shard uses at least 1.
+    /// The unused part of COUNT. A step on a non-empty group uses at least 1.
     budget: usize,
     /// Keys that may still be examined, whether they match or not.
     examined_left: usize,
-    /// The last shard whose prepared transactions the scan has waited for.
+    /// The last group whose prepared transactions the scan has waited for.
     waited_for: Option<GroupId>,
     took_ns: u64,
 }
@@ -99,40 +99,40 @@ fn parse_arguments(cx: &Context, invocation: &Invocation) -> Result<(u64, usize)
     Ok((cursor, options.count_asked))
 }
 
-/// Scans this worker's shards, and passes the scan on when it reaches those of another worker.
+/// Scans this worker's groups, and passes the scan on when it reaches those of another worker.
 fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
     host.flush();
     let end = GroupId(host.cx().reader.map.ids());
     let is_first = |scan: &Scan| {
         parse_cursor(scan.request.args.as_args().at(1)).is_ok_and(|it| it == scan.cursor.encode())
     };
-    while scan.cursor.shard < end {
-        let (cx, shard) = (host.cx(), scan.cursor.shard);
+    while scan.cursor.group < end {
+        let (cx, group) = (host.cx(), scan.cursor.group);
         // The client's node must know of a join before it skips the source: it may have scanned the target already.
-        if cx.reader.map.has_joined(shard) {
+        if cx.reader.map.has_joined(group) {
             if is_first(&scan) || scan.led_only {
                 let mut later = cx.reader.map.serving().iter().copied();
-                scan.cursor = Cursor::start_of(later.find(|it| *it > shard).unwrap_or(end));
+                scan.cursor = Cursor::start_of(later.find(|it| *it > group).unwrap_or(end));
             }
             break;
         }
-        let Some(place) = cx.place_here(shard) else {
-            return host.task(cx.worker_of(shard), move |host| {
+        let Some(place) = cx.place_here(group) else {
+            return host.task(cx.worker_of(group), move |host| {
                 host.after_writes(move |host| resume(host, scan));
             });
         };
-        if scan.led_only && !cx.shards[place].leads() {
-            scan.cursor = Cursor::start_of(shard.next());
+        if scan.led_only && !cx.groups[place].leads() {
+            scan.cursor = Cursor::start_of(group.next());
             continue;
         }
-        if host.local_read(place, shard) == LocalRead::No {
-            // That ends the run, unless it is the first shard: then the run belongs to its leader.
+        if host.local_read(place, group) == LocalRead::No {
+            // That ends the run, unless it is the first group: then the run belongs to its leader.
             if !is_first(&scan) {
                 break;
             }
-            return host.forward(&scan.request.invocation(), shard, scan.request.target);
+            return host.forward(&scan.request.invocation(), group, scan.request.target);
         }
-        if scan.waited_for != Some(shard) && cx.shards[place].databases.has_prepared() {
+        if scan.waited_for != Some(group) && cx.groups[place].databases.has_prepared() {
             return wait_for_transactions(host, scan);
         }
         if let Err(error) = scan.step(host.cx_mut(), place) {
@@ -142,7 +142,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
             break;
         }
     }
-    let at_end = scan.cursor.shard >= end;
+    let at_end = scan.cursor.group >= end;
     let cursor = if at_end { 0 } else { scan.cursor.encode() };
     let page = (cursor, &scan.found[..], scan.count);
     finish(host.cx_mut(), &scan.request, page, scan.took_ns);
@@ -151,8 +151,8 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
 /// A prepared transaction may already be acknowledged, so the scan must not miss its keys. A DBSIZE
 /// queues behind the transactions' locks and serves as a barrier.
 fn wait_for_transactions<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
-    let (shard, database) = (scan.cursor.shard, scan.request.database);
-    scan.waited_for = Some(shard);
+    let (group, database) = (scan.cursor.group, scan.request.database);
+    scan.waited_for = Some(group);
     let version = host.cx().reader.map.version();
     let time = RoundsTime::default();
     let barrier = await_replies(host, 1, time, move |host, reply| match reply {
@@ -166,37 +166,37 @@ fn wait_for_transactions<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
         ),
         Err(error) => host.cx_mut().io.complete(scan.request.target, error),
     });
-    send_dbsize(host, shard, database, barrier.of(0));
+    send_dbsize(host, group, database, barrier.of(0));
 }
 
 impl Scan {
-    /// Calls the SCAN handler once on the shard at `place`, with the hash as its cursor.
+    /// Calls the SCAN handler once on the group at `place`, with the hash as its cursor.
     fn step(&mut self, cx: &mut Context, place: usize) -> Result<(), String> {
         let (started, seed) = (cx.io.nanos(), cx.rng.next_u64());
-        let (shard, request, mut out) = (&cx.shards[place], &self.request, Vec::new());
+        let (group, request, mut out) = (&cx.groups[place], &self.request, Vec::new());
         let args = with_cursor(&request.args.as_args(), self.cursor.hash);
-        let call = shard.read_call(
+        let call = group.read_call(
             args.as_args(),
             request.database,
             cx.now(),
             seed,
             Proto::Resp2,
         );
-        shard.read(request.command, &call, &mut out);
+        group.read(request.command, &call, &mut out);
         let took_ns = cx.io.nanos().saturating_sub(started);
         cx.io.stats.called_often(request.command.id, 0, took_ns);
         self.took_ns += took_ns;
         let (next, keys, count) = parse_step(&out)?;
         self.found.extend_from_slice(keys);
         self.count += count;
-        let size = shard.databases.keyspace(request.database).len();
+        let size = group.databases.keyspace(request.database).len();
         let examined = self.wanted.clamp(1, COUNT_MAX).min(size);
         self.examined_left = self.examined_left.saturating_sub(examined);
-        // An empty shard is free, so that a small keyspace needs few calls.
+        // An empty group is free, so that a small keyspace needs few calls.
         let cost = if size == 0 { 0 } else { count.max(1) };
         self.budget = self.budget.saturating_sub(cost);
         match next {
-            0 => self.cursor = Cursor::start_of(self.cursor.shard.next()),
+            0 => self.cursor = Cursor::start_of(self.cursor.group.next()),
             hash => self.cursor.hash = hash,
         }
         Ok(())
@@ -246,9 +246,9 @@ mod tests {
 
     #[test]
     fn a_cursor_round_trips() {
-        for shard in [0, 1, 63, 16_383].map(GroupId) {
+        for group in [0, 1, 63, 16_383].map(GroupId) {
             for hash in [0, 1 << 16, 0xABCD_EF01_2345_0000, u64::MAX << 16] {
-                let cursor = Cursor { shard, hash };
+                let cursor = Cursor { group, hash };
                 assert_eq!(Cursor::decode(cursor.encode()), cursor);
                 assert!(cursor.encode() < 1 << 62);
             }

@@ -1,4 +1,4 @@
-//! Runs a command on temporary databases: on values gathered from several shards, or on no data at
+//! Runs a command on temporary databases: on values gathered from several groups, or on no data at
 //! all if it names no key.
 
 use std::collections::HashSet;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 
-/// Empty databases: only this one, or with `None` as many as a shard has.
+/// Empty databases: only this one, or with `None` as many as a group has.
 pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
     // Limits are set through the log, so only a replica that is held has the current ones.
     let held = cx
@@ -27,8 +27,8 @@ pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
         .serving()
         .iter()
         .find_map(|it| cx.held_place(*it));
-    let shard = cx.shards.get(held.unwrap_or(0));
-    let limits = shard.map_or_else(Limits::default, |shard| *shard.databases.limits());
+    let group = cx.groups.get(held.unwrap_or(0));
+    let limits = group.map_or_else(Limits::default, |group| *group.databases.limits());
     let count = cx.databases();
     // The cursors of SCAN in a script are hashes.
     Databases::subset(
@@ -161,7 +161,7 @@ pub(crate) fn execute(
         return Err(error);
     }
     count(cx, invocation, &mut table, &reply);
-    let mut outcome = table.outcome(writes, now, cx.semantics(), reply, |key| cx.shard_of(key));
+    let mut outcome = table.outcome(writes, now, cx.semantics(), reply, |key| cx.group_of(key));
     outcome.notifications.messages = messages;
     Ok(outcome)
 }
@@ -180,8 +180,8 @@ pub(crate) fn confirm(
     tally::give_back_slow(counts.slow);
     cx.io.took(counts.took_ns);
     count(cx, invocation, &mut run.table, &run.reply);
-    let shard_of = |key: &[u8]| cx.shard_of(key);
-    let mut outcome = (run.table).outcome(run.writes, run.now, cx.semantics(), run.reply, shard_of);
+    let group_of = |key: &[u8]| cx.group_of(key);
+    let mut outcome = (run.table).outcome(run.writes, run.now, cx.semantics(), run.reply, group_of);
     outcome.notifications.messages = run.messages;
     outcome
 }

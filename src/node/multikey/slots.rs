@@ -1,4 +1,4 @@
-//! CLUSTER COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS. Shards are walked in slices, so that a
+//! CLUSTER COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS. Groups are walked in slices, so that a
 //! large one does not stall other clients.
 
 use std::collections::BTreeMap;
@@ -9,18 +9,18 @@ use ringfort_commands::cluster::SlotStatsQuery;
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::Timestamp;
 
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// Keys per slice, rounded up to a whole segment.
 const SLICE_KEYS: usize = 8_192;
 
 /// A query about slots that runs in slices.
 pub trait SlotQuery: Send + 'static {
-    /// The shard of the next slice; `None` at the end.
-    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId>;
+    /// The group of the next slice; `None` at the end.
+    fn next_group(&mut self, map: &GroupMap) -> Option<GroupId>;
 
-    /// Runs one slice on that shard. A key that exists throughout the walk is seen exactly once.
-    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp);
+    /// Runs one slice on that group. A key that exists throughout the walk is seen exactly once.
+    fn step(&mut self, group: &GroupReplica, map: &GroupMap, now: Timestamp);
 
     fn reply(self) -> Vec<u8>;
 }
@@ -79,28 +79,28 @@ impl SlotQuery for SlotWalk {
         out
     }
 
-    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId> {
+    fn next_group(&mut self, map: &GroupMap) -> Option<GroupId> {
         let is_done = self.cursor.is_none() || self.is_full();
         (!is_done).then(|| map.group_of(Slot(self.slot)))
     }
 
-    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
-        // The shard may just have been split.
-        let is_owner = map.group_of(Slot(self.slot)) == shard.id;
+    fn step(&mut self, group: &GroupReplica, map: &GroupMap, now: Timestamp) {
+        // The group may just have been split.
+        let is_owner = map.group_of(Slot(self.slot)) == group.id;
         let Some(cursor) = self.cursor.filter(|_| is_owner) else {
             return;
         };
-        let keyspace = shard.databases.keyspace(self.database);
-        let now = shard.read_clock(now);
+        let keyspace = group.databases.keyspace(self.database);
+        let now = group.read_clock(now);
         self.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| self.take(key));
     }
 }
 
-/// A walk over the keys of many slots, shard by shard.
+/// A walk over the keys of many slots, group by group.
 pub struct SlotCounts {
     query: SlotStatsQuery,
-    shard: GroupId,
-    /// The position in `shard`; `None` before its first slice.
+    group: GroupId,
+    /// The position in `group`; `None` before its first slice.
     cursor: Option<u64>,
     /// The key count of each requested slot that this node leads.
     keys: BTreeMap<u16, u32>,
@@ -110,7 +110,7 @@ impl SlotCounts {
     pub fn new(query: SlotStatsQuery) -> Self {
         Self {
             query,
-            shard: GroupId(0),
+            group: GroupId(0),
             cursor: None,
             keys: BTreeMap::new(),
         }
@@ -122,32 +122,32 @@ impl SlotQuery for SlotCounts {
         self.query.answer(self.keys.into_iter().collect())
     }
 
-    fn next_shard(&mut self, map: &GroupMap) -> Option<GroupId> {
+    fn next_group(&mut self, map: &GroupMap) -> Option<GroupId> {
         let query = &self.query;
-        let is_requested = |shard| {
-            let mut ranges = map.slots(shard).into_iter().flat_map(|it| it.ranges());
+        let is_requested = |group| {
+            let mut ranges = map.slots(group).into_iter().flat_map(|it| it.ranges());
             ranges.any(|&(first, last)| last >= query.first && first <= query.last)
         };
-        self.shard = (self.shard.0..map.ids())
+        self.group = (self.group.0..map.ids())
             .map(GroupId)
-            .find(|&shard| is_requested(shard))?;
-        Some(self.shard)
+            .find(|&group| is_requested(group))?;
+        Some(self.group)
     }
 
-    /// Skips the shards that other nodes lead: those nodes report them.
-    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
-        if !shard.leads() {
-            (self.shard, self.cursor) = (self.shard.next(), None);
+    /// Skips the groups that other nodes lead: those nodes report them.
+    fn step(&mut self, group: &GroupReplica, map: &GroupMap, now: Timestamp) {
+        if !group.leads() {
+            (self.group, self.cursor) = (self.group.next(), None);
             return;
         }
         let (first, last) = (self.query.first, self.query.last);
-        let slots = map.slots(self.shard);
+        let slots = map.slots(self.group);
         if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
             let own = slots.iter().filter(|slot| (first..=last).contains(&slot.0));
             self.keys.extend(own.map(|slot| (slot.0, 0)));
         }
-        let keyspace = shard.databases.keyspace(self.query.database);
-        let now = shard.read_clock(now);
+        let keyspace = group.databases.keyspace(self.query.database);
+        let now = group.read_clock(now);
         let cursor = self.cursor.unwrap_or(0);
         let keys = &mut self.keys;
         self.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| {
@@ -156,7 +156,7 @@ impl SlotQuery for SlotCounts {
             }
         });
         if self.cursor.is_none() {
-            self.shard = self.shard.next();
+            self.group = self.group.next();
         }
     }
 }
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_walk_takes_the_keys_of_its_slot_up_to_the_limit() {
         let map = GroupMap::new(16384).unwrap();
-        let is_done = |walk: &mut SlotWalk| walk.next_shard(&map).is_none();
+        let is_done = |walk: &mut SlotWalk| walk.next_group(&map).is_none();
         let mut walk = SlotWalk::new(12182, 0, Some(2));
         for key in [&b"foo"[..], b"bar", b"{foo}1", b"{foo}2"] {
             walk.take(key);

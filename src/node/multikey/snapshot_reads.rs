@@ -1,8 +1,8 @@
-//! MGET and EXISTS over several shards, without locks, and without seeing half a transaction.
+//! MGET and EXISTS over several groups, without locks, and without seeing half a transaction.
 //!
-//! Each part (RF.AFTER) names a log index that its shard had applied before the first part was
+//! Each part (RF.AFTER) names a log index that its group had applied before the first part was
 //! sent. The leader answers only if no transaction has written the keys since that index. So any
-//! transaction that one part sees had committed before the read began. Its keys in the other shards
+//! transaction that one part sees had committed before the read began. Its keys in the other groups
 //! were locked by then, and the other parts wait for it. If a leader refuses, the read is repeated
 //! with newer indexes, and finally runs as a transaction.
 //!
@@ -31,7 +31,7 @@ const TRIES_MAX: u8 = 8;
 /// Older nodes cannot parse [`WRITTEN`].
 const WRITTEN_SINCE: u16 = 9;
 
-/// Whether a command that is split across shards has to run this way.
+/// Whether a command that is split across groups has to run this way.
 #[inline]
 pub(crate) fn applies_to(cx: &Context, command: &Registered) -> bool {
     cx.turn.is_distributed && is_covered(command) && cx.semantics() >= VERSIONS_SINCE
@@ -53,12 +53,12 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
     let Spread::ByKey(merge) = call.command.command.spread else {
         unreachable!("{} does not split by key", call.command.full_name)
     };
-    let (mut parts, join) = split_and_join(&call, merge, |key| cx.shard_of(key));
+    let (mut parts, join) = split_and_join(&call, merge, |key| cx.group_of(key));
     let database = call.database;
     let targets = wrap(cx, read, &mut parts, join);
-    for (number, (shard, args)) in parts.into_iter().enumerate() {
+    for (number, (group, args)) in parts.into_iter().enumerate() {
         host.hand_over(Forwarded {
-            shard,
+            group,
             database,
             target: targets.of(number),
             line: CommandLine::of(args),
@@ -74,12 +74,12 @@ pub(super) fn wrap(
     parts: &mut [(GroupId, OwnedArgs)],
     join: Join,
 ) -> PartTargets {
-    for (shard, args) in parts.iter_mut() {
+    for (group, args) in parts.iter_mut() {
         let local = cx
-            .place_here(*shard)
-            .map(|place| cx.shards[place].applied().0 .0);
+            .place_here(*group)
+            .map(|place| cx.groups[place].applied().0 .0);
         let index = local
-            .max(cx.io.seen_indexes.get(shard).copied())
+            .max(cx.io.seen_indexes.get(group).copied())
             .unwrap_or(0);
         args.extend_front(["RF.AFTER", itoa::Buffer::new().format(index)]);
     }
@@ -124,18 +124,18 @@ pub(crate) fn unwrap<'a>(
     place: usize,
     target: ReplyTo,
 ) -> Option<Invocation<'a>> {
-    let (args, shard) = (call.args.tail().tail(), &cx.shards[place]);
+    let (args, group) = (call.args.tail().tail(), &cx.groups[place]);
     let line = CommandLine::resolve(args).filter(|it| is_covered(it.command));
     let Some((line, index)) = line.zip(canonical_int(call.args.at(1))) else {
         cx.complete_error(target, "ERR invalid read from another node");
         return None;
     };
-    if shard.is_unwritten_since(index as u64, args.from(1)) {
+    if group.is_unwritten_since(index as u64, args.from(1)) {
         return Some(Invocation { line, ..*call });
     }
-    let is_conflict = shard.knows_commits_since(index as u64) && cx.semantics() >= WRITTEN_SINCE;
+    let is_conflict = group.knows_commits_since(index as u64) && cx.semantics() >= WRITTEN_SINCE;
     let cause = if is_conflict { WRITTEN } else { "" };
-    let refusal = format!("{NEWER}{} {}{cause}\r\n", shard.id, shard.applied().0 .0);
+    let refusal = format!("{NEWER}{} {}{cause}\r\n", group.id, group.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());
     None
 }

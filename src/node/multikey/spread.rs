@@ -1,4 +1,4 @@
-//! Splits a command into one part per shard, by key or by broadcast. A [`Collector`] merges the
+//! Splits a command into one part per group, by key or by broadcast. A [`Collector`] merges the
 //! replies.
 
 use ringfort_cluster::{GroupId, GroupMap};
@@ -18,15 +18,15 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
-/// The shards that hold the keys of a command.
+/// The groups that hold the keys of a command.
 #[derive(Clone, Copy)]
-pub enum TargetShards {
+pub enum TargetGroups {
     None,
     One(GroupId),
     Several,
 }
 
-impl TargetShards {
+impl TargetGroups {
     /// Where a script with these declared keys runs. A sole group has every key that it may use.
     pub(crate) fn for_script(self, cx: &Context) -> Self {
         match (self, cx.reader.fine_map.sole()) {
@@ -36,41 +36,41 @@ impl TargetShards {
     }
 }
 
-/// A key's shard and argument index.
+/// A key's group and argument index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyPlace {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub at: u32,
 }
 
 pub(crate) type KeyPlaces = SmallVec<[KeyPlace; 16]>;
 type Spans = SmallVec<[Span; 32]>;
 
-/// Keys that a split is about to separate count as being in several shards.
+/// Keys that a split is about to separate count as being in several groups.
 #[inline]
-pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShards {
+pub(crate) fn target_groups(cx: &Context, invocation: &Invocation) -> TargetGroups {
     let (map, fine_map) = (&cx.reader.map, &cx.reader.fine_map);
-    match shards_by(fine_map, invocation) {
-        TargetShards::One(shard) if !map.knows(shard) => shards_by(map, invocation),
-        shards => shards,
+    match groups_by(fine_map, invocation) {
+        TargetGroups::One(group) if !map.knows(group) => groups_by(map, invocation),
+        groups => groups,
     }
 }
 
 #[inline]
-pub(crate) fn shards_by(map: &GroupMap, invocation: &Invocation) -> TargetShards {
-    let mut shards = TargetShards::None;
+pub(crate) fn groups_by(map: &GroupMap, invocation: &Invocation) -> TargetGroups {
+    let mut groups = TargetGroups::None;
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let shard = || map.group_of_key(invocation.args.at(at));
-        match shards {
-            TargetShards::None => shards = TargetShards::One(shard()),
-            TargetShards::One(first) if first != shard() => shards = TargetShards::Several,
+        let group = || map.group_of_key(invocation.args.at(at));
+        match groups {
+            TargetGroups::None => groups = TargetGroups::One(group()),
+            TargetGroups::One(first) if first != group() => groups = TargetGroups::Several,
             _ => {}
         }
     });
-    shards
+    groups
 }
 
-/// Sends each shard the command with only that shard's keys.
+/// Sends each group the command with only that group's keys.
 pub(crate) fn by_key<D: MultiKeyHost>(host: &mut D, call: &ClientCall, merge: Merge) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let (first, step) = split_shape(invocation);
@@ -83,11 +83,11 @@ pub(crate) fn by_key<D: MultiKeyHost>(host: &mut D, call: &ClientCall, merge: Me
         let target = cx.io.target_of(call);
         return snapshot_reads::start(host, invocation, target);
     }
-    let keys = keys_by_shard(invocation, |key| cx.shard_of(key));
+    let keys = keys_by_group(invocation, |key| cx.group_of(key));
     by_places(host, call, &keys, merge, D::send);
 }
 
-/// Like [`by_key`], for a subset of the keys, sorted by shard. `send` delivers each part.
+/// Like [`by_key`], for a subset of the keys, sorted by group. `send` delivers each part.
 pub(crate) fn by_places<D: Dispatcher>(
     host: &mut D,
     call: &ClientCall,
@@ -97,30 +97,30 @@ pub(crate) fn by_places<D: Dispatcher>(
 ) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let mut spans = Spans::new();
-    let parts = keys.chunk_by(same_shard).count();
+    let parts = keys.chunk_by(same_group).count();
     if parts == 1 {
         let (part, target) = (part_of(invocation, keys, &mut spans), cx.io.target_of(call));
-        return send(host, &part, keys[0].shard, target);
+        return send(host, &part, keys[0].group, target);
     }
     let targets = collect_for(cx, call, join_of(invocation, keys, merge), parts);
     // The parts of one turn share a log record.
     cx.turn.is_held = true;
-    for (number, keys) in keys.chunk_by(same_shard).enumerate() {
+    for (number, keys) in keys.chunk_by(same_group).enumerate() {
         let part = part_of(invocation, keys, &mut spans);
-        send(host, &part, keys[0].shard, targets.of(number));
+        send(host, &part, keys[0].group, targets.of(number));
     }
     host.cx_mut().turn.is_held = false;
 }
 
 /// Reads each stream of an XREAD or XREADGROUP separately.
 pub(crate) fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
-    let shard = |args: Args| host.cx().shard_of(args.at(args.len() - 2));
+    let group = |args: Args| host.cx().group_of(args.at(args.len() - 2));
     let parts = streams::split_by_stream(&invocation.args).into_iter();
-    let parts = parts.map(|args| (shard(args.as_args()), args)).collect();
+    let parts = parts.map(|args| (group(args.as_args()), args)).collect();
     send_parts(host, invocation, parts, Join::Streams, target);
 }
 
-/// Sends the command to each shard of `parts`, with that part's arguments.
+/// Sends the command to each group of `parts`, with that part's arguments.
 pub(crate) fn send_parts(
     host: &mut impl Dispatcher,
     invocation: &Invocation,
@@ -131,18 +131,18 @@ pub(crate) fn send_parts(
     let collector = Collector::new(target, join, invocation.command.is_write, parts.len());
     let targets = host.cx_mut().io.collect(collector, target.caller());
     let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
-    for (number, (shard, args)) in parts.iter().enumerate() {
+    for (number, (group, args)) in parts.iter().enumerate() {
         let part = invocation.with_args(args.as_args());
-        host.send(&part, *shard, targets.of(number));
+        host.send(&part, *group, targets.of(number));
     }
     host.cx_mut().turn.is_held = was_held;
     host.cx_mut().flush_wanted = true;
 }
 
-/// Runs the command on every shard.
+/// Runs the command on every group.
 pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge: Merge) {
-    let shards = shards_for(host.cx(), call.invocation.caller);
-    if shards.is_empty() {
+    let groups = groups_for(host.cx(), call.invocation.caller);
+    if groups.is_empty() {
         return scratch::run_without_keys(host, call);
     }
     let (reader, invocation) = (&host.cx().reader, &call.invocation);
@@ -158,10 +158,10 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
             merge,
         );
     }
-    let targets = collect_for(host.cx_mut(), call, Join::Merge(merge), shards.len());
+    let targets = collect_for(host.cx_mut(), call, Join::Merge(merge), groups.len());
     host.cx_mut().turn.is_held = true;
-    for (number, shard) in shards.into_iter().enumerate() {
-        host.send(&call.invocation, shard, targets.of(number));
+    for (number, group) in groups.into_iter().enumerate() {
+        host.send(&call.invocation, group, targets.of(number));
     }
     host.cx_mut().turn.is_held = false;
 }
@@ -177,11 +177,11 @@ fn everywhere_until_joined<D: Dispatcher>(
 ) {
     let cx = host.cx_mut();
     let (shared, worker, version) = (cx.shared.clone(), cx.number, cx.reader.map.version());
-    let (shards, again) = (
-        shards_for(cx, caller),
+    let (groups, again) = (
+        groups_for(cx, caller),
         Forwarded::new(&request.invocation(), GroupId(0), request.target),
     );
-    if shards.is_empty() {
+    if groups.is_empty() {
         return cx.complete_error(request.target, SPLIT_APART);
     }
     let whole = cx.io.call_back(Box::new(move |reply| {
@@ -195,9 +195,9 @@ fn everywhere_until_joined<D: Dispatcher>(
         });
         shared.inboxes[usize::from(worker)].send(&mut vec![Message::Task(task)]);
     }));
-    let parts = shards
+    let parts = groups
         .into_iter()
-        .map(|shard| (shard, OwnedArgs::clone(&request.args)))
+        .map(|group| (group, OwnedArgs::clone(&request.args)))
         .collect();
     let whole = ReplyTo {
         proto: request.target.proto,
@@ -212,10 +212,10 @@ fn everywhere_until_joined<D: Dispatcher>(
     );
 }
 
-/// The shards that a whole-keyspace command covers. A cluster client queries every node, so it gets
-/// only the shards that this node leads.
-pub(super) fn shards_for(cx: &Context, caller: Caller) -> Vec<GroupId> {
-    let is_covered = |shard: &GroupId| !caller.led_only || cx.shared.leadership.leads(*shard);
+/// The groups that a whole-keyspace command covers. A cluster client queries every node, so it gets
+/// only the groups that this node leads.
+pub(super) fn groups_for(cx: &Context, caller: Caller) -> Vec<GroupId> {
+    let is_covered = |group: &GroupId| !caller.led_only || cx.shared.leadership.leads(*group);
     cx.reader
         .map
         .serving()
@@ -248,16 +248,16 @@ pub(super) fn await_replies<D: Dispatcher>(
     cx.io.collect(collector, Caller::default())
 }
 
-/// Runs DBSIZE on one shard.
+/// Runs DBSIZE on one group.
 pub(super) fn send_dbsize(
     host: &mut impl Dispatcher,
-    shard: GroupId,
+    group: GroupId,
     database: u16,
     target: ReplyTo,
 ) {
     let args = OwnedArgs::new(["DBSIZE"]);
     let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
-    host.send(&invocation, shard, target);
+    host.send(&invocation, group, target);
 }
 
 fn collect_for(cx: &mut Context, call: &ClientCall, join: Join, parts: usize) -> PartTargets {
@@ -266,16 +266,16 @@ fn collect_for(cx: &mut Context, call: &ClientCall, join: Join, parts: usize) ->
     cx.io.collect(collector, call.invocation.caller)
 }
 
-fn same_shard(a: &KeyPlace, b: &KeyPlace) -> bool {
-    a.shard == b.shard
+fn same_group(a: &KeyPlace, b: &KeyPlace) -> bool {
+    a.group == b.group
 }
 
-/// The keys of a command, sorted by shard.
-fn keys_by_shard(invocation: &Invocation, shard_of: impl Fn(&[u8]) -> GroupId) -> KeyPlaces {
+/// The keys of a command, sorted by group.
+fn keys_by_group(invocation: &Invocation, group_of: impl Fn(&[u8]) -> GroupId) -> KeyPlaces {
     let mut keys = KeyPlaces::with_capacity(invocation.args.len());
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let (shard, at) = (shard_of(invocation.args.at(at)), at as u32);
-        keys.push(KeyPlace { shard, at });
+        let (group, at) = (group_of(invocation.args.at(at)), at as u32);
+        keys.push(KeyPlace { group, at });
     });
     keys.sort_unstable();
     keys
@@ -298,7 +298,7 @@ fn part_of<'a>(whole: &Invocation<'a>, keys: &[KeyPlace], spans: &'a mut Spans) 
 fn join_of(invocation: &Invocation, keys: &[KeyPlace], merge: Merge) -> Join {
     let (first, step) = split_shape(invocation);
     let number = |key: &KeyPlace| (key.at - first as u32) / step as u32;
-    let places = keys.chunk_by(same_shard);
+    let places = keys.chunk_by(same_group);
     let places = places.map(|keys| keys.iter().map(number).collect());
     match merge {
         Merge::InKeyOrder => Join::InOrder(places.collect()),
@@ -306,24 +306,24 @@ fn join_of(invocation: &Invocation, keys: &[KeyPlace], merge: Merge) -> Join {
     }
 }
 
-/// The arguments for each shard of a command that splits by key, sorted by shard.
+/// The arguments for each group of a command that splits by key, sorted by group.
 pub(crate) fn split(
     invocation: &Invocation,
-    shard_of: impl Fn(&[u8]) -> GroupId,
+    group_of: impl Fn(&[u8]) -> GroupId,
 ) -> Vec<(GroupId, OwnedArgs)> {
-    split_and_join(invocation, Merge::Ok, shard_of).0
+    split_and_join(invocation, Merge::Ok, group_of).0
 }
 
 /// Like [`split`], and also returns how to merge the replies.
 pub(crate) fn split_and_join(
     invocation: &Invocation,
     merge: Merge,
-    shard_of: impl Fn(&[u8]) -> GroupId,
+    group_of: impl Fn(&[u8]) -> GroupId,
 ) -> (Vec<(GroupId, OwnedArgs)>, Join) {
-    let (keys, mut spans) = (keys_by_shard(invocation, shard_of), Spans::new());
-    let parts = keys.chunk_by(same_shard).map(|keys| {
+    let (keys, mut spans) = (keys_by_group(invocation, group_of), Spans::new());
+    let parts = keys.chunk_by(same_group).map(|keys| {
         let part = part_of(invocation, keys, &mut spans);
-        (keys[0].shard, OwnedArgs::copy_of(&part.args))
+        (keys[0].group, OwnedArgs::copy_of(&part.args))
     });
     (parts.collect(), join_of(invocation, &keys, merge))
 }

@@ -1,16 +1,16 @@
-//! COPY between shards.
+//! COPY between groups.
 
 use ringfort_cluster::GroupId;
 
 use crate::testing::{key_in, settle, Alone, FakeClient};
 
 #[test]
-fn a_copy_in_another_shard_equals_its_source() {
+fn a_copy_in_another_group_equals_its_source() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
-    let [from, to] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
-    worker.cx.shards[1].databases.set_wall_ahead_ms(-5_000);
+    let [from, to] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
+    worker.cx.groups[1].databases.set_wall_ahead_ms(-5_000);
     let at = (worker.cx.wall().0 + 100_000).to_string();
     let mut caller = FakeClient::of(worker);
     let mut ask = |words: &[&str]| {
@@ -54,7 +54,7 @@ fn a_copy_is_ordered_with_the_other_commands_of_its_turn() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
-    let [from, to] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let [from, to] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut caller = FakeClient::of(worker);
     for words in [
         &["COPY", &from, &to][..],

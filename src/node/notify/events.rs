@@ -1,4 +1,4 @@
-//! Keyspace events. A shard's leader publishes the events of the commands that it applies;
+//! Keyspace events. A group's leader publishes the events of the commands that it applies;
 //! followers and replay publish none. So an event is published once in the cluster, or not at all
 //! if the leader fails first.
 
@@ -12,7 +12,7 @@ use super::tracking::Trackers;
 use super::{broadcast, run_actions, NotifyHost};
 use crate::context::Context;
 
-/// Applies `notify-keyspace-events` to the shards. For `propagation`, see [`update_filter`].
+/// Applies `notify-keyspace-events` to the groups. For `propagation`, see [`update_filter`].
 pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
     let kinds = cx.live.notify_keyspace_events;
     let is_published = kinds & (BY_KEY | BY_EVENT) != 0;
@@ -22,16 +22,16 @@ pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
         ..EventFilter::default()
     };
     cx.io.publishes_evictions = cx.events.events;
-    (0..cx.shards.len()).for_each(|place| update_filter(cx, trackers, place, propagation));
+    (0..cx.groups.len()).for_each(|place| update_filter(cx, trackers, place, propagation));
 }
 
-/// Sets what a shard records about the entries that it applies next. Only a leader records events
+/// Sets what a group records about the entries that it applies next. Only a leader records events
 /// and changes. `propagation` says whether external replicas need the replication stream.
 #[inline]
 pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, propagation: bool) {
-    let shard = &mut cx.shards[place];
+    let group = &mut cx.groups[place];
     // The entries before a split are applied when the leader accepts no more commands.
-    let filter = match shard.leads() || shard.standing.splitting.is_some() {
+    let filter = match group.leads() || group.standing.splitting.is_some() {
         true => EventFilter {
             changes: trackers.is_any(),
             ..cx.events
@@ -42,7 +42,7 @@ pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, propag
         propagation,
         ..filter
     };
-    shard.databases.set_event_filter(filter);
+    group.databases.set_event_filter(filter);
 }
 
 /// The previous leader may have failed before it reported its last changes, so all are invalidated.
@@ -71,14 +71,14 @@ pub fn broadcast_setting(worker: &mut impl NotifyHost, before: u32) -> bool {
 /// Key misses have no log entry, so they are collected at the end of every turn.
 #[cold]
 pub fn collect_misses(cx: &mut Context) {
-    for shard in &mut cx.shards {
-        let missed = shard.databases.take_missed().into_iter();
+    for group in &mut cx.groups {
+        let missed = group.databases.take_missed().into_iter();
         let events = missed.map(|(database, key)| (database, key, KeyspaceEvent::Missed));
         cx.io.note_events(events.collect());
     }
 }
 
-/// Publishes the events and key changes that this worker's shards recorded in this turn.
+/// Publishes the events and key changes that this worker's groups recorded in this turn.
 #[cold]
 pub fn publish(worker: &mut impl NotifyHost) {
     let (notifier, links) = worker.notifier();

@@ -1,5 +1,5 @@
 //! Cluster-wide client-side caching (CLIENT TRACKING). Each worker remembers what its own clients
-//! have read (`table`), and shard leaders report changed keys to every node that has tracking
+//! have read (`table`), and group leaders report changed keys to every node that has tracking
 //! clients (`trackers`).
 //!
 //! A client that receives a stale value gets an invalidation after that reply. An invalidation may
@@ -18,7 +18,7 @@
 //!    for them only after applying it. Other followers can lag, so READONLY has no effect here.
 //! 6. If there are too many keys to send or to keep, everything is invalidated.
 //!
-//! Invalidating everything sends `null`, as after FLUSHALL. Shards report this one by one, so it is
+//! Invalidating everything sends `null`, as after FLUSHALL. Groups report this one by one, so it is
 //! delayed by a few milliseconds and sent once, after the reply to FLUSHALL.
 
 mod caches;
@@ -52,7 +52,7 @@ impl KeyChanges {
         all: true,
     };
 
-    /// Splits what the shards recorded in a turn into key changes and keyspace events.
+    /// Splits what the groups recorded in a turn into key changes and keyspace events.
     pub fn split(recorded: Vec<(ChangedBy, KeyEvents)>) -> (Self, Vec<KeyedEvent>) {
         let (mut changes, mut events) = (Self::default(), Vec::new());
         for (by, recorded) in recorded {

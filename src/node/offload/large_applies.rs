@@ -1,4 +1,4 @@
-//! Applies writes that touch many elements on a background thread. Their shard pauses meanwhile,
+//! Applies writes that touch many elements on a background thread. Their group pauses meanwhile,
 //! and takes the result between two turns.
 
 use std::sync::mpsc::{sync_channel, Receiver};
@@ -6,14 +6,14 @@ use std::time::Instant;
 
 use super::{spawn, OffloadHost};
 use crate::context::Context;
+use crate::group::Applied;
 use crate::os::process::stop_the_process;
 use crate::reply::io::{Message, Task};
-use crate::shard::Applied;
 
 /// A write of this many elements takes a few milliseconds.
 const INLINE_WRITE_ELEMENTS_MAX: usize = 4_000;
 
-/// A write that is being applied for the shard at `place`.
+/// A write that is being applied for the group at `place`.
 pub(super) struct ApplyJob {
     place: usize,
     /// The result, and the nanoseconds that it took.
@@ -32,10 +32,10 @@ pub(crate) fn set_awaited(cx: &mut Context, is_awaited: bool) -> bool {
     std::mem::replace(&mut cx.turn.is_log_awaited, is_awaited)
 }
 
-/// Starts the write at which the shard at `place` has paused, if there is one.
+/// Starts the write at which the group at `place` has paused, if there is one.
 #[cold]
 pub(crate) fn start<H: OffloadHost>(host: &mut H, place: usize) {
-    let Some(work) = host.cx_mut().shards[place].take_work() else {
+    let Some(work) = host.cx_mut().groups[place].take_work() else {
         return;
     };
     let ((sender, done), then) = (sync_channel(1), Vec::new());
@@ -60,7 +60,7 @@ fn poll<H: OffloadHost>(host: &mut H) {
     }
 }
 
-/// Blocks until no shard is paused.
+/// Blocks until no group is paused.
 #[inline]
 pub(crate) fn wait_for_all(host: &mut impl OffloadHost) {
     while let Some(job) = host.offload_mut().applies.pop() {
@@ -77,7 +77,7 @@ fn finish(host: &mut impl OffloadHost, mut job: ApplyJob, applied: Applied, nano
     let cx = host.cx_mut();
     cx.refresh_clock();
     cx.io.took(nanos);
-    cx.turn.outputs.committed = cx.shards[job.place].resume(applied);
+    cx.turn.outputs.committed = cx.groups[job.place].resume(applied);
     if !cx.turn.outputs.committed.is_empty() {
         host.resume_applying(job.place);
         host.cx_mut().turn.outputs.committed.clear();
@@ -110,7 +110,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let [mut caller, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
         let members: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
         for some in members.chunks(1_000) {

@@ -6,9 +6,9 @@ use std::time::Instant;
 use ringfort_commands::{Call, Run};
 
 use super::{spawn, OffloadHost};
+use crate::group::answer_up_to;
 use crate::reply::deferred::LargeRead;
 use crate::reply::pieces::WaitingReply;
-use crate::shard::answer_up_to;
 
 /// Replies that one worker has in the pool at a time.
 const RUNNING_MAX: usize = 8;

@@ -7,10 +7,10 @@ use ringfort_settings::PipelineOrder;
 use super::OffloadHost;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::is_misrouted;
+use crate::group::large_write::{LargeWrite, LargeWriteTarget};
 use crate::request::caller::Caller;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
-use crate::shard::large_write::{LargeWrite, LargeWriteTarget};
 
 /// Requests up to this size are copied, which is cheaper than handing over their buffer.
 pub const COPIED_REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -33,26 +33,26 @@ pub fn admit(
         && command.is_write;
     let cx = host.cx();
     let must_follow =
-        command.signals || cx.io.is_unsharded || cx.live.pipeline_order == PipelineOrder::Strict;
+        command.signals || cx.io.is_one_group || cx.live.pipeline_order == PipelineOrder::Strict;
     let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn);
-    let shard = prepared.shard().filter(|_| is_eligible && !may_overtake)?;
+    let group = prepared.group().filter(|_| is_eligible && !may_overtake)?;
     if command.takes_memory && !host.admits_growth(session.database) {
         return None;
     }
-    session.wrote |= shard.bit();
+    session.wrote |= group.bit();
     session.last_command = command.id;
     Some(LargeWriteTarget {
         command,
         database: session.database,
-        shard,
+        group,
         target: host.cx_mut().io.target(conn, Caller::of(session), true),
     })
 }
 
-/// Queues `write` on the worker of its shard. Its connection must not run another command until it
+/// Queues `write` on the worker of its group. Its connection must not run another command until it
 /// is answered.
 pub fn submit(host: &mut impl OffloadHost, mut write: LargeWrite) {
-    host.task(host.cx().worker_of(write.to.shard), move |host| {
+    host.task(host.cx().worker_of(write.to.group), move |host| {
         write.asked_at = host.cx().io.last_reading();
         host.offload_mut().writes.push(write);
         host.cx_mut().flush_wanted = true;
@@ -71,12 +71,12 @@ pub(crate) fn propose_queued(host: &mut impl OffloadHost) {
 #[cold]
 fn propose(host: &mut impl OffloadHost) {
     for write in std::mem::take(&mut host.offload_mut().writes) {
-        let (cx, shard) = (host.cx(), write.to.shard);
-        let place = cx.place(shard);
-        if cx.log.is_writing_async() || !cx.shards[place].is_idle() {
+        let (cx, group) = (host.cx(), write.to.group);
+        let place = cx.place(group);
+        if cx.log.is_writing_async() || !cx.groups[place].is_idle() {
             host.offload_mut().writes.push(write);
-        } else if host.accepts_plain_write(&write.invocation(), place, shard)
-            && !is_misrouted(cx, &write.invocation(), shard, &write.to.target)
+        } else if host.accepts_plain_write(&write.invocation(), place, group)
+            && !is_misrouted(cx, &write.invocation(), group, &write.to.target)
         {
             host.propose_large_write(place, write);
         } else {

@@ -8,9 +8,9 @@ pub mod large_writes;
 use ringfort_cluster::GroupId;
 
 use crate::context::{Context, Dispatcher};
+use crate::group::large_write::LargeWrite;
 use crate::reply::io::{Message, Task};
 use crate::request::invocation::Invocation;
-use crate::shard::large_write::LargeWrite;
 use large_applies::ApplyJob;
 
 /// The offloaded work of one worker.
@@ -29,14 +29,14 @@ pub trait OffloadHost: Dispatcher {
 
     fn offload_mut(&mut self) -> &mut Offload;
 
-    /// Whether a write can join the turn of the shard at `place` directly: this node leads the
-    /// shard, and no lock, queued command or blocked client is involved.
-    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool;
+    /// Whether a write can join the turn of the group at `place` directly: this node leads the
+    /// group, and no lock, queued command or blocked client is involved.
+    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, group: GroupId) -> bool;
 
     /// Reserves log space for `write`, proposes it, and drives the replica.
     fn propose_large_write(&mut self, place: usize, write: LargeWrite);
 
-    /// Applies the entries in `turn.outputs.committed` to the shard at `place`.
+    /// Applies the entries in `turn.outputs.committed` to the group at `place`.
     fn resume_applying(&mut self, place: usize);
 }
 

@@ -1,5 +1,5 @@
 //! A worker's links to all other nodes. This is the hot path: a frame is copied once into its
-//! link's buffer, and one write per turn sends the frames of all shards.
+//! link's buffer, and one write per turn sends the frames of all groups.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};

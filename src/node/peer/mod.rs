@@ -1,5 +1,5 @@
 //! The peer transport: connections between nodes. It knows nodes, addresses, channels and frames,
-//! but nothing of shards, Raft messages or commands.
+//! but nothing of groups, Raft messages or commands.
 //!
 //! Each worker has [`WorkerLinks`]: one link per other node and [`Channel`]. An accepted connection
 //! goes to the worker with the dialer's number modulo the number of workers ([`accept_loop`],

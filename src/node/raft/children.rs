@@ -1,4 +1,4 @@
-//! The replica of a shard that a split creates. It is started empty when the split begins, under the
+//! The replica of a group that a split creates. It is started empty when the split begins, under the
 //! id of the parent's replica, and gets its data when that one applies the split.
 
 use ringfort_cluster::controller::RegroupProgress;
@@ -8,22 +8,22 @@ use ringfort_cluster::{Index, Monotonic, Term};
 
 use super::{leadership, RaftHost, RaftParts};
 use crate::context::Context;
+use crate::group::split::SplitChild;
 use crate::recovery::{child_replica, ChildDisposition};
-use crate::shard::split::SplitChild;
 
 /// Messages wait this long for a parent that makes no progress. The leader then sends a snapshot.
 const EARLY_US_MAX: u64 = 5_000_000;
 const EARLY_MESSAGES_MAX: usize = 64;
 
-/// What becomes of the child's data if the shard at `place` applies this split now.
+/// What becomes of the child's data if the group at `place` applies this split now.
 pub(crate) fn disposition(cx: &Context, place: usize, split: &RegroupEntry) -> ChildDisposition {
     let Some(child) = split.child() else {
         return ChildDisposition::Dropped;
     };
-    let Some(slot) = cx.place_of_group(child.id).map(|at| &cx.shards[at]) else {
+    let Some(slot) = cx.place_of_group(child.id).map(|at| &cx.groups[at]) else {
         return ChildDisposition::Unknown;
     };
-    let (parent, shared) = (&cx.shards[place], &cx.shared);
+    let (parent, shared) = (&cx.groups[place], &cx.shared);
     let (topology, id) = (shared.topology.current(), parent.replica.id());
     let known = (&*topology, &**shared.cluster_state(), shared.node_id());
     match ChildDisposition::of(known, (id, &parent.membership), slot) {
@@ -46,7 +46,7 @@ pub(crate) fn pending_split(cx: &Context) -> Option<(usize, RegroupEntry)> {
     let child = ChildGroup {
         id,
         slots: map.slots(id)?.clone(),
-        leader: cx.shards[place].replica.id(),
+        leader: cx.groups[place].replica.id(),
     };
     let entry = RegroupEntry {
         version: if topology.sharing.is_some() {
@@ -63,7 +63,7 @@ pub(crate) fn pending_split(cx: &Context) -> Option<(usize, RegroupEntry)> {
 /// This worker's part in the division that is under way.
 pub(crate) fn split_progress(cx: &Context) -> Option<RegroupProgress> {
     let (place, split) = pending_split(cx)?;
-    let (parent, child) = (&cx.shards[place], split.child()?.id);
+    let (parent, child) = (&cx.groups[place], split.child()?.id);
     if parent.ownership().covers(&split) {
         return Some(RegroupProgress::Applied(child));
     }
@@ -82,14 +82,14 @@ pub(super) fn hold_early(
     message: Message,
     now: Monotonic,
 ) -> Option<Message> {
-    if cx.shards[place].applied().0 > Index::ZERO {
+    if cx.groups[place].applied().0 > Index::ZERO {
         return Some(message);
     }
     let Some(source) = source_of(cx, place) else {
         return Some(message);
     };
-    let is_splitting = cx.shards[source].delayed_split().is_some();
-    let early = cx.shards[place].early_messages();
+    let is_splitting = cx.groups[source].delayed_split().is_some();
+    let early = cx.groups[place].early_messages();
     let (since, messages) = early.get_or_insert((now, Vec::new()));
     if !is_splitting && now.since_us(*since) > EARLY_US_MAX {
         messages.clear();
@@ -101,16 +101,16 @@ pub(super) fn hold_early(
     None
 }
 
-/// The place of the replica that has the data of the empty shard at `place`, if one has.
+/// The place of the replica that has the data of the empty group at `place`, if one has.
 fn source_of(cx: &Context, place: usize) -> Option<usize> {
-    let shard = &cx.shards[place];
+    let group = &cx.groups[place];
     let (map, source) = (
         &cx.reader.next_map,
-        cx.held_place(cx.reader.next_map.parent(shard.id)?)?,
+        cx.held_place(cx.reader.next_map.parent(group.id)?)?,
     );
-    let parent = &cx.shards[source];
-    if parent.replica.id() != shard.replica.id()
-        || !parent.slots().contains(map.first_slot_of_child(shard.id)?)
+    let parent = &cx.groups[source];
+    if parent.replica.id() != group.replica.id()
+        || !parent.slots().contains(map.first_slot_of_child(group.id)?)
     {
         return None;
     }
@@ -120,37 +120,37 @@ fn source_of(cx: &Context, place: usize) -> Option<usize> {
     }
 }
 
-/// Gives its data to the child that the shard at `parent` has split off. Its [`disposition`] must be
+/// Gives its data to the child that the group at `parent` has split off. Its [`disposition`] must be
 /// [`ChildDisposition::Kept`], and the split must be durable. Returns its place.
 pub(crate) fn begin(host: &mut impl RaftHost, parent: usize, child: SplitChild) -> usize {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (place, now) = (cx.place(child.shard.id), cx.refresh_monotonic());
-    let parent = cx.log.wal.as_ref().map(|_| cx.shards[parent].id);
-    let shard = &mut cx.shards[place];
-    let before = shard.replica.hard_state();
+    let (place, now) = (cx.place(child.group.id), cx.refresh_monotonic());
+    let parent = cx.log.wal.as_ref().map(|_| cx.groups[parent].id);
+    let group = &mut cx.groups[place];
+    let before = group.replica.hard_state();
     let is_new = before.term == Term::ZERO;
-    let is_first_leader = is_new && child.shard.leader == shard.replica.id();
-    shard.replica = child_replica(&child, shard.replica.id(), before);
+    let is_first_leader = is_new && child.group.leader == group.replica.id();
+    group.replica = child_replica(&child, group.replica.id(), before);
     if is_new {
-        shard.replica.begin_without_promises();
+        group.replica.begin_without_promises();
     }
-    shard.begin_as(child, parent);
+    group.begin_as(child, parent);
 
     // A suspect replica stays inactive.
-    if shard.standing.is_held {
+    if group.standing.is_held {
         if is_first_leader {
-            shard.replica.lead_first_term();
-        } else if shard.decides_alone() {
-            shard.replica.campaign();
+            group.replica.lead_first_term();
+        } else if group.decides_alone() {
+            group.replica.campaign();
         }
-        for message in shard
+        for message in group
             .early_messages()
             .take()
             .into_iter()
             .flat_map(|it| it.1)
         {
             if let Some(message) = super::joins::hold(cx, place, message, now) {
-                cx.shards[place].replica.step(message, now);
+                cx.groups[place].replica.step(message, now);
             }
         }
         cx.mark_ready(place);

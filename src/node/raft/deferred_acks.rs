@@ -8,11 +8,11 @@
 use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{NodeId, ReplicaId};
 
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// Whether the sender, on node `me`, waits for the response of node `to` to this message.
 pub(super) fn is_awaited(
-    shard: &Shard,
+    group: &GroupReplica,
     message: &Message,
     me: NodeId,
     to: NodeId,
@@ -21,16 +21,16 @@ pub(super) fn is_awaited(
     match message.msg_type {
         MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => false,
         MessageType::MsgAppend => {
-            let members = &shard.membership;
+            let members = &group.membership;
             let last = message.entries.last().map(|entry| entry.index);
             // A follower that is catching up is sent more with each response.
-            if last != Some(shard.replica.last_index().get()) || !members.outgoing.is_empty() {
+            if last != Some(group.replica.last_index().get()) || !members.outgoing.is_empty() {
                 return true;
             }
-            if shard.replica.has_granted_read_lease(ReplicaId(message.to)) {
+            if group.replica.has_granted_read_lease(ReplicaId(message.to)) {
                 return true;
             }
-            let voters = members.voters.iter().filter_map(|&id| shard.node_of(id));
+            let voters = members.voters.iter().filter_map(|&id| group.node_of(id));
             members.voters.contains(&ReplicaId(message.to))
                 && is_in_quorum(voters, members.voters.len(), me, to, is_up)
         }

@@ -11,9 +11,9 @@ use ringfort_cluster::replica::TransferError;
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId, Term};
 
 use super::{is_replicated, leadership, RaftDriver, RaftHost, RaftParts};
+use crate::group::standing::{GroupStanding, Ordered};
+use crate::group::GroupReplica;
 use crate::membership::impairment::Impairment;
-use crate::shard::standing::{GroupStanding, Ordered};
-use crate::shard::Shard;
 
 /// How long an ordered transfer waits for the group to drain before it is abandoned. Together with
 /// the transfer's own timeout, this is less than the time that commands wait for a leader.
@@ -73,17 +73,17 @@ pub fn groups_remaining(host: &mut impl RaftHost) -> usize {
     let parts = host.raft_parts();
     let has_started = (parts.raft.handover.as_ref()).is_some_and(|it| it.has_started);
     let remains = |place: &usize| match has_started {
-        _ if parts.cx.shards[*place].replica.has_requested_read_lease() => true,
-        true => parts.cx.shards[*place].standing.is_leaving,
+        _ if parts.cx.groups[*place].replica.has_requested_read_lease() => true,
+        true => parts.cx.groups[*place].standing.is_leaving,
         false => successor(&parts, *place).is_some(),
     };
-    (0..parts.cx.shards.len()).filter(remains).count()
+    (0..parts.cx.groups.len()).filter(remains).count()
 }
 
 /// Starts, continues or ends the handover of all groups. Runs before the replicas tick.
 pub(crate) fn tick(host: &mut impl RaftHost) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (yields, places) = (raft.conditions.yields_for.is_some(), 0..cx.shards.len());
+    let (yields, places) = (raft.conditions.yields_for.is_some(), 0..cx.groups.len());
     if yields {
         raft.handover.get_or_insert_default();
     }
@@ -114,22 +114,22 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
     }
     for place in places {
         let parts = host.raft_parts();
-        let shard = &parts.cx.shards[place];
-        if !is_replicated(shard) {
+        let group = &parts.cx.groups[place];
+        if !is_replicated(group) {
             continue;
         }
-        let (was_leaving, is_writing) = (shard.standing.is_leaving, shard.replica.is_writing());
-        let is_leaving = match shard.leader_node() {
+        let (was_leaving, is_writing) = (group.standing.is_leaving, group.replica.is_writing());
+        let is_leaving = match group.leader_node() {
             None => was_leaving,
             Some(leader) if leader != parts.cx.shared.node_id() => false,
             Some(_)
-                if shard.standing.has_abdicated || shard.replica.transferring_to().is_some() =>
+                if group.standing.has_abdicated || group.replica.transferring_to().is_some() =>
             {
                 true
             }
             // During a write it can neither log its clock nor see how far its followers are.
             Some(_) if is_writing => was_leaving,
-            Some(_) if may_wait && has_large_locks(shard) => was_leaving,
+            Some(_) if may_wait && has_large_locks(group) => was_leaving,
             Some(_) => successor(&parts, place).is_some(),
         };
         if is_leaving || was_leaving {
@@ -146,13 +146,13 @@ pub(crate) fn abdicate(parts: RaftParts) {
     if parts.raft.conditions.yields_for.is_none() {
         return;
     }
-    for place in 0..parts.cx.shards.len() {
-        let shard = &parts.cx.shards[place];
-        let is_staying = shard.replica.is_leader()
-            && !shard.standing.has_abdicated
-            && shard.replica.transferring_to().is_none();
-        if is_staying && is_replicated(shard) && has_quorum_of_others(&parts, place) {
-            parts.cx.shards[place].standing.has_abdicated = true;
+    for place in 0..parts.cx.groups.len() {
+        let group = &parts.cx.groups[place];
+        let is_staying = group.replica.is_leader()
+            && !group.standing.has_abdicated
+            && group.replica.transferring_to().is_none();
+        if is_staying && is_replicated(group) && has_quorum_of_others(&parts, place) {
+            parts.cx.groups[place].standing.has_abdicated = true;
             parts.cx.active.wake(place);
             parts.raft.supports.end_all();
         }
@@ -161,28 +161,28 @@ pub(crate) fn abdicate(parts: RaftParts) {
 
 /// Whether the healthy voters on other nodes can elect a leader by themselves.
 fn has_quorum_of_others(parts: &RaftParts, place: usize) -> bool {
-    let (shard, transport) = (&parts.cx.shards[place], parts.transport.as_deref());
-    let nodes = shard
+    let (group, transport) = (&parts.cx.groups[place], parts.transport.as_deref());
+    let nodes = group
         .membership
         .voters
         .iter()
-        .filter_map(|id| shard.node_of(*id));
+        .filter_map(|id| group.node_of(*id));
     let healthy = nodes.filter(|&node| {
         transport.is_some_and(|it| it.is_connected(node))
             && parts.raft.conditions.is_better_off(node)
             && !parts.raft.conditions.unsteady.contains(&node)
     });
-    shard.membership.outgoing.is_empty() && healthy.count() > shard.membership.voters.len() / 2
+    group.membership.outgoing.is_empty() && healthy.count() > group.membership.voters.len() / 2
 }
 
-/// The log has no room for the turn of the shard at `place`. Returns whether another replica takes
+/// The log has no room for the turn of the group at `place`. Returns whether another replica takes
 /// over, in which case the turn's commands are held for it.
 #[cold]
 pub(crate) fn leave_full_log(host: &mut impl RaftHost, place: usize) -> bool {
     let parts = host.raft_parts();
     parts.raft.conditions.refresh(parts.cx);
     let can_leave = parts.raft.conditions.yields_for.is_some()
-        && parts.cx.shards[place].standing.leads
+        && parts.cx.groups[place].standing.leads
         && successor(&parts, place).is_some();
     if can_leave {
         parts.raft.handover.get_or_insert_default();
@@ -191,15 +191,15 @@ pub(crate) fn leave_full_log(host: &mut impl RaftHost, place: usize) -> bool {
     can_leave
 }
 
-fn has_large_locks(shard: &Shard) -> bool {
-    shard
+fn has_large_locks(group: &GroupReplica) -> bool {
+    group
         .locks
         .as_ref()
         .is_some_and(|locks| locks.has_large_hold())
 }
 
 fn set_leaving(host: &mut impl RaftHost, place: usize, is_leaving: bool) {
-    host.cx_mut().shards[place].standing.is_leaving = is_leaving;
+    host.cx_mut().groups[place].standing.is_leaving = is_leaving;
     leadership::refresh(host, place);
 }
 
@@ -216,20 +216,20 @@ pub(super) fn accept_order(
         shutdowns,
         ..
     } = host.raft_parts();
-    let shard = &cx.shards[place];
-    controller::check(order, &shard.replica)?;
+    let group = &cx.groups[place];
+    controller::check(order, &group.replica)?;
     // The controller may not know of the shutdown yet. It sees a node that leads nothing, and would
     // hand back whatever that node gives up.
-    if shard.node_of(to).is_some_and(|it| shutdowns.has_left(it)) {
+    if group.node_of(to).is_some_and(|it| shutdowns.has_left(it)) {
         return Err(TransferError::NotFollowing(to).into());
     }
-    if shard.standing.is_handing_over() || raft.handover.is_some() || has_large_locks(shard) {
+    if group.standing.is_handing_over() || raft.handover.is_some() || has_large_locks(group) {
         return Err(TransferError::Busy.into());
     }
     // Propose the current turn before the replica starts to refuse commands.
     host.flush();
     let cx = host.cx_mut();
-    cx.shards[place].standing.ordered = Some(Box::new(Ordered {
+    cx.groups[place].standing.ordered = Some(Box::new(Ordered {
         order: order.clone(),
         until: cx.refresh_monotonic().plus_us(DRAIN_US_MAX),
         has_begun: false,
@@ -241,23 +241,23 @@ pub(super) fn accept_order(
 /// Starts the transfer of a group that is being handed over, if it has drained.
 pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
     let parts = host.raft_parts();
-    let shard = &parts.cx.shards[place];
-    if !shard.is_drained()
-        || shard.standing.has_abdicated
-        || shard.replica.transferring_to().is_some()
+    let local = &parts.cx.groups[place];
+    if !local.is_drained()
+        || local.standing.has_abdicated
+        || local.replica.transferring_to().is_some()
     {
         return;
     }
     let successor = successor(&parts, place);
-    if successor.is_none() && shard.standing.ordered.is_none() {
+    if successor.is_none() && local.standing.ordered.is_none() {
         return;
     }
     let RaftParts { raft, cx, .. } = parts;
     let now = cx.refresh_monotonic();
-    let shard = &mut cx.shards[place];
-    let group = shard.replica.shard();
-    if let Some(ordered) = &mut shard.standing.ordered {
-        match controller::carry_out(&ordered.order, &mut shard.replica, now) {
+    let local = &mut cx.groups[place];
+    let group = local.replica.group();
+    if let Some(ordered) = &mut local.standing.ordered {
+        match controller::carry_out(&ordered.order, &mut local.replica, now) {
             Ok(_) => {
                 ordered.has_begun = true;
                 cx.mark_ready(place);
@@ -266,12 +266,12 @@ pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
             Err(OrderRefused::Transfer(TransferError::Busy)) => {}
             Err(error) => {
                 tracing::debug!(%group, %error, "ordered leadership transfer failed");
-                shard.standing.ordered = None;
+                local.standing.ordered = None;
                 leadership::refresh(host, place);
             }
         }
     } else if let Some((to, node)) = successor {
-        if let Err(error) = shard.replica.transfer_leadership(to, now) {
+        if let Err(error) = local.replica.transfer_leadership(to, now) {
             return tracing::debug!(%group, %error, "leadership transfer failed; will retry");
         }
         let handover = raft.handover.get_or_insert_default();
@@ -283,15 +283,15 @@ pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
 /// The next leader: of the reachable voters that have caught up, a healthy one whose node has been
 /// given the fewest groups. Only a node that shuts down settles for one that is no better off.
 fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
-    let (shard, transport) = (&parts.cx.shards[place], parts.transport.as_ref()?);
-    let mut eligible = shard.standing.nodes.clone();
+    let (group, transport) = (&parts.cx.groups[place], parts.transport.as_ref()?);
+    let mut eligible = group.standing.nodes.clone();
     let conditions = &parts.raft.conditions;
     let is_stopping = (parts.raft.handover.as_ref()).is_some_and(|it| it.is_for_shutdown);
     eligible.retain(|&(id, node)| {
         transport.is_connected(node)
             && (is_stopping || conditions.is_better_off(node))
             && !parts.shutdowns.has_left(node)
-            && shard.replica.could_take_over(id)
+            && group.replica.could_take_over(id)
     });
     let transferred = |node| {
         parts
@@ -302,9 +302,9 @@ fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
             .get(&node)
             .copied()
     };
-    // Workers count separately, so ties rotate by shard: not all start with the same node.
+    // Workers count separately, so ties rotate by group: not all start with the same node.
     let rank = |at: &usize| {
-        let rotation = (at + shard.id.as_usize()) % eligible.len();
+        let rotation = (at + group.id.as_usize()) % eligible.len();
         let node = eligible[*at].1;
         (
             !conditions.is_well(node),

@@ -11,17 +11,17 @@ use ringfort_cluster::{Config, Epoch, Monotonic, Replica, Restored, Term};
 use ringfort_settings::Durability;
 use ringfort_store::{Databases, Limits};
 
-use super::meta::local_shard;
+use super::meta::local_group;
 use super::{leadership, replicas, RaftHost, RaftParts};
 use crate::context::Context;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// The self-healing state of one worker.
 pub struct Healing {
     pub lease: NodeLease,
-    /// The lease had expired at the last check: shards accept no commands and send no messages.
+    /// The lease had expired at the last check: groups accept no commands and send no messages.
     is_fenced: bool,
-    /// Places of new or reset shards, which keep the default limits until a leader proposes the
+    /// Places of new or reset groups, which keep the default limits until a leader proposes the
     /// configured ones.
     pub(super) unconfigured: BTreeSet<usize>,
     /// The epochs of the topology and of the meta group's membership at the last check.
@@ -56,8 +56,8 @@ impl Healing {
     /// Whether this replica must neither serve nor send. The meta group is exempt, because its
     /// leader grants the leases.
     #[inline]
-    pub(super) fn fences(&self, shard: &Shard) -> bool {
-        self.is_fenced && shard.replica.shard() != META_GROUP
+    pub(super) fn fences(&self, group: &GroupReplica) -> bool {
+        self.is_fenced && group.replica.group() != META_GROUP
     }
 
     /// The epoch since which this worker serves only under a lease, if it does.
@@ -68,13 +68,13 @@ impl Healing {
     /// On a diskless node, persists what a restart of the meta group builds on (membership, nodes,
     /// users, functions, settings) before the change is acknowledged. These rare changes can afford
     /// to block on the disk. Placement is persisted in the background.
-    pub(super) fn persist_meta(&mut self, cx: &Context, shard: &Shard, topology: &Topology) {
-        let epochs = (topology.epoch, shard.membership.epoch);
+    pub(super) fn persist_meta(&mut self, cx: &Context, group: &GroupReplica, topology: &Topology) {
+        let epochs = (topology.epoch, group.membership.epoch);
         let is_new = std::mem::replace(&mut self.checked, epochs) != epochs;
         if !is_new || topology.nodes.len() <= 1 || !is_diskless(cx) {
             return;
         }
-        let next = meta::with_membership(topology, &shard.membership);
+        let next = meta::with_membership(topology, &group.membership);
         let is_unchanged = self.persisted.as_ref().is_some_and(|last| {
             (&last.meta.members, &last.nodes) == (&next.meta.members, &next.nodes)
                 && (&last.users, &last.functions) == (&next.users, &next.functions)
@@ -106,18 +106,18 @@ pub(super) fn tick(host: &mut impl RaftHost, now: Monotonic) {
         let was_required = raft.healing.leases_since().is_some();
         raft.healing.lease.follow(&topology, now);
         if was_required != raft.healing.leases_since().is_some() {
-            (0..cx.shards.len()).for_each(|place| raft.refresh_membership(cx, place));
+            (0..cx.groups.len()).for_each(|place| raft.refresh_membership(cx, place));
         }
     }
     check_lease(host);
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (unconfigured, mut leads_any) = (&mut raft.healing.unconfigured, false);
     for place in cx.active.places() {
-        let shard = &cx.shards[*place];
+        let group = &cx.groups[*place];
         let has_defaults =
-            || shard.applied().0.get() == 0 || *shard.databases.limits() == Limits::default();
-        if shard.leads() || !has_defaults() {
-            leads_any |= !unconfigured.is_empty() && unconfigured.remove(place) && shard.leads();
+            || group.applied().0.get() == 0 || *group.databases.limits() == Limits::default();
+        if group.leads() || !has_defaults() {
+            leads_any |= !unconfigured.is_empty() && unconfigured.remove(place) && group.leads();
         }
     }
     if leads_any {
@@ -149,7 +149,7 @@ fn toggle_fence(host: &mut impl RaftHost) {
         (0, false) => tracing::info!("lease acquired; this node serves its shards"),
         _ => {}
     }
-    (0..cx.shards.len()).for_each(|place| leadership::refresh(host, place));
+    (0..cx.groups.len()).for_each(|place| leadership::refresh(host, place));
     host.on_lease_changed();
 }
 
@@ -157,15 +157,15 @@ fn toggle_fence(host: &mut impl RaftHost) {
 /// other new replicas wait for a snapshot.
 pub fn start_reset_groups(host: &mut impl RaftHost) {
     let topology = host.cx().shared.topology.current();
-    for place in 0..host.cx().shards.len() {
-        let shard = &host.cx().shards[place];
-        let (group, id) = (shard.replica.shard(), shard.replica.id());
-        if !shard.standing.is_held || shard.replica.term() > Term::ZERO {
+    for place in 0..host.cx().groups.len() {
+        let local = &host.cx().groups[place];
+        let (group, id) = (local.replica.group(), local.replica.id());
+        if !local.standing.is_held || local.replica.term() > Term::ZERO {
             continue;
         }
         match topology.place(group).and_then(|it| it.initial_state(id)) {
             Some(initial) if group == META_GROUP => start_meta(host, place, initial, &topology),
-            Some(initial) => start_shard(host, place, initial),
+            Some(initial) => start_group(host, place, initial),
             None => {}
         }
     }
@@ -180,10 +180,10 @@ fn start_meta(host: &mut impl RaftHost, place: usize, initial: Restored, topolog
         return drop_meta_replica(host, topology);
     }
     start_empty(host, place, initial);
-    host.cx_mut().shards[place].meta = Some(Box::new(topology.clone()));
+    host.cx_mut().groups[place].meta = Some(Box::new(topology.clone()));
 }
 
-fn start_shard(host: &mut impl RaftHost, place: usize, initial: Restored) {
+fn start_group(host: &mut impl RaftHost, place: usize, initial: Restored) {
     if is_diskless(host.cx()) {
         start_empty(host, place, initial);
     } else if initial.membership.is_one_voter() {
@@ -194,7 +194,7 @@ fn start_shard(host: &mut impl RaftHost, place: usize, initial: Restored) {
             epoch: initial.membership.epoch,
         };
         host.await_log();
-        host.cx_mut().shards[place].replica.force(&force);
+        host.cx_mut().groups[place].replica.force(&force);
         host.cx_mut().mark_ready(place);
     }
     host.raft_parts().raft.healing.unconfigured.insert(place);
@@ -204,20 +204,20 @@ fn start_empty(host: &mut impl RaftHost, place: usize, initial: Restored) {
     let cx = host.cx_mut();
     // Invariant 4: all first voters start with the same data, whatever their settings.
     let empty = Databases::new(cx.databases(), cx.reader.hash_seed, Limits::default());
-    let shard = &mut cx.shards[place];
-    let config = Config::new(shard.replica.shard(), shard.replica.id());
+    let local = &mut cx.groups[place];
+    let config = Config::new(local.replica.group(), local.replica.id());
     match Replica::new(&config, initial) {
-        Ok(replica) => shard.vacate(empty, replica),
+        Ok(replica) => local.vacate(empty, replica),
         Err(error) => {
-            let group = config.shard.name();
+            let group = config.group.name();
             return tracing::error!(%group, %error, "cannot start the replica of a reset group");
         }
     }
-    host.on_shard_cleared(place);
+    host.on_group_cleared(place);
     let RaftParts { raft, cx, .. } = host.raft_parts();
     raft.refresh_membership(cx, place);
-    if cx.shards[place].standing.decides_alone {
-        cx.shards[place].replica.campaign();
+    if cx.groups[place].standing.decides_alone {
+        cx.groups[place].replica.campaign();
     }
     cx.mark_ready(place);
 }
@@ -227,12 +227,12 @@ fn start_empty(host: &mut impl RaftHost, place: usize, initial: Restored) {
 /// Whether this node leads the meta group under a Raft lease, and so may grant node leases.
 pub fn may_grant_leases(cx: &mut Context) -> bool {
     let now = cx.refresh_monotonic();
-    local_shard(cx).is_some_and(|shard| shard.may_read(now))
+    local_group(cx).is_some_and(|group| group.may_read(now))
 }
 
 /// Whether the local replica of the meta group is the leader or in contact with one.
 pub fn has_meta_leader(cx: &Context) -> bool {
-    local_shard(cx).is_some_and(|shard| shard.replica.hears_leader())
+    local_group(cx).is_some_and(|group| group.replica.hears_leader())
 }
 
 /// The local state of the meta group, for a node that has the `known` topology and membership.
@@ -241,12 +241,12 @@ pub fn meta_status(cx: &Context, known: (Epoch, Epoch)) -> MetaStatus {
     let lost = cx.shared.topology.doubts().lost.into_iter();
     let lost = lost.filter_map(|(group, id)| (group == META_GROUP).then_some(id));
     let lost_up_to = lost.chain(state.tombstone(META_GROUP)).max();
-    let member = local_shard(cx).filter(|shard| !shard.membership.is_unknown());
+    let member = local_group(cx).filter(|local| !local.membership.is_unknown());
     let stored = state.topology().filter(|it| meta::has_newer(it, known));
     MetaStatus {
         is_diskless: is_diskless(cx),
         has_leader: has_meta_leader(cx),
-        replica: member.map(|shard| shard.replica.id()),
+        replica: member.map(|local| local.replica.id()),
         lost_up_to: lost_up_to.unwrap_or_default(),
         promised: state.promised_ballot(),
         stored: stored.and_then(|stored| stored.encode().ok()),
@@ -269,12 +269,12 @@ pub fn promise_ballot(host: &mut impl RaftHost, ballot: Epoch, base: &Topology) 
         tracing::error!(%error, "cannot persist the vote to restart the meta group");
     }
     drop_meta_replica(host, base);
-    promised.is_ok() && local_shard(host.cx()).is_none()
+    promised.is_ok() && local_group(host.cx()).is_none()
 }
 
 /// If the meta group survives after all, it assigns this node a new replica.
 fn drop_meta_replica(host: &mut impl RaftHost, topology: &Topology) {
-    let running = local_shard(host.cx()).map(|shard| shard.replica.id());
+    let running = local_group(host.cx()).map(|group| group.replica.id());
     let assigned = topology.meta.replica_on(host.cx().shared.node_id());
     for id in running.into_iter().chain(assigned) {
         host.cx().shared.topology.note_lost((META_GROUP, id));

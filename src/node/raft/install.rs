@@ -4,8 +4,8 @@ use ringfort_cluster::replica::{IncomingSnapshot, SnapshotPlace};
 use ringfort_cluster::GroupId;
 
 use super::{leadership, RaftHost, RaftParts};
+use crate::group::{LEADER_LOST, NOT_PROPOSED};
 use crate::recovery::LoadedSnapshot;
-use crate::shard::{LEADER_LOST, NOT_PROPOSED};
 use crate::snapshot::catch_up::Header;
 
 /// The snapshot that a replica is being offered. Raft sees only its token, not its data.
@@ -19,16 +19,16 @@ pub(super) struct Installation {
 /// replica has reached the snapshot's index. If not, the file should be removed.
 pub fn offer(
     host: &mut impl RaftHost,
-    shard: GroupId,
+    group: GroupId,
     header: &Header,
     loaded: LoadedSnapshot,
 ) -> bool {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (now, place) = (cx.refresh_monotonic(), cx.place(shard));
+    let (now, place) = (cx.refresh_monotonic(), cx.place(group));
     if cx.is_depended_on(place) {
         return false;
     }
-    let held = &mut cx.shards[place];
+    let held = &mut cx.groups[place];
     // Without log space the replica is not driven, so it would accept the snapshot too late.
     if !held.standing.is_held || held.replica.id() != header.to || !cx.log.may_follow {
         return false;
@@ -51,38 +51,38 @@ pub fn offer(
     let parts = host.raft_parts();
     // If the replica has not accepted it by now, it never will.
     parts.raft.installation.offered = None;
-    let is_reached = parts.cx.shards[place].applied().0 >= covers.index;
+    let is_reached = parts.cx.groups[place].applied().0 >= covers.index;
     if is_reached {
         (parts.snapshots).adopt_file(parts.cx, place, covers, header.bytes);
         #[cfg(feature = "testing")]
-        crate::testing::observe(|it| it.installed(&parts.cx.shards[place]));
+        crate::testing::observe(|it| it.installed(&parts.cx.groups[place]));
     }
     is_reached
 }
 
-/// Replaces a shard's data by the snapshot that its replica has accepted.
+/// Replaces a group's data by the snapshot that its replica has accepted.
 pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &IncomingSnapshot) {
     let parts = host.raft_parts();
     let (Installation { token, offered }, cx) = (&mut parts.raft.installation, parts.cx);
     let loaded = offered.take_if(|_| token.to_le_bytes() == snapshot.data[..]);
     let loaded = loaded.expect("a replica accepts only the snapshot that it was offered");
     parts.snapshots.cancel(place, &cx.shared);
-    let shard = &mut cx.shards[place];
-    parts.snapshots.digests.on_data_replaced(place, shard);
+    let local = &mut cx.groups[place];
+    parts.snapshots.digests.on_data_replaced(place, local);
     // The snapshot does not tell what became of the entries that this replica has proposed.
-    shard.abandon(LEADER_LOST, &mut cx.io);
-    shard.refuse(NOT_PROPOSED, &mut cx.io);
-    loaded.replace_data_of(shard);
-    shard.standing.taken_in = Some(snapshot.index);
-    shard.replica.snapshot_is_durable(SnapshotPlace {
+    local.abandon(LEADER_LOST, &mut cx.io);
+    local.refuse(NOT_PROPOSED, &mut cx.io);
+    loaded.replace_data_of(local);
+    local.standing.taken_in = Some(snapshot.index);
+    local.replica.snapshot_is_durable(SnapshotPlace {
         index: snapshot.index,
         term: snapshot.term,
         membership: snapshot.membership.clone(),
     });
     cx.shared
         .snapshots
-        .set_covered(shard.id, shard.snapshot_index);
-    let (group, index) = (shard.replica.shard().name(), snapshot.index);
+        .set_covered(local.id, local.snapshot_index);
+    let (group, index) = (local.replica.group().name(), snapshot.index);
     tracing::info!(%group, %index, "installed a snapshot from the leader");
     host.on_snapshot_installed(place);
     let RaftParts { raft, cx, .. } = host.raft_parts();

@@ -9,8 +9,8 @@ use ringfort_store::Timestamp;
 
 use super::{leadership, RaftHost};
 use crate::context::Context;
-use crate::shard::join::HeldJoin;
-use crate::shard::time::SLEW_MS_MAX;
+use crate::group::join::HeldJoin;
+use crate::group::time::SLEW_MS_MAX;
 use crate::snapshot::writer::WorkerSnapshots;
 
 /// Messages wait this long for the source to freeze. A snapshot of the target then takes the place of the join.
@@ -31,22 +31,22 @@ pub(crate) fn pending_freeze(cx: &Context) -> Option<(usize, RegroupEntry)> {
 
 /// The entry with which the replica at `place` can complete the pending join, and the oldest stamp that it may have.
 pub(crate) fn pending_join(cx: &Context, place: usize) -> Option<(RegroupEntry, Timestamp)> {
-    let (topology, shard, map) = (
+    let (topology, group, map) = (
         cx.shared.topology.current(),
-        &cx.shards[place],
+        &cx.groups[place],
         &cx.reader.next_map,
     );
-    let (source, target) = topology.pending_join().filter(|it| it.1 == shard.id)?;
+    let (source, target) = topology.pending_join().filter(|it| it.1 == group.id)?;
     let version = topology.map_version() + 1;
-    if topology.pending_regroup()?.drops_keys || shard.ownership().version >= version {
+    if topology.pending_regroup()?.drops_keys || group.ownership().version >= version {
         return None;
     }
     let frozen = cx.shared.joins.frozen(source, version)?;
     // The groups' times differ only if one has restarted empty since the wall clock was stepped.
     let shift_ms = frozen
         .wall_ahead_ms
-        .saturating_sub(shard.databases.wall_ahead_ms());
-    let distance_ms = shard
+        .saturating_sub(group.databases.wall_ahead_ms());
+    let distance_ms = group
         .clock_ahead_ms(cx.now())
         .saturating_sub(frozen.ahead_ms);
     let is_shifted = shift_ms.abs() > SLEW_MS_MAX
@@ -73,22 +73,22 @@ pub(crate) fn progress(cx: &Context, snapshots: &WorkerSnapshots) -> Option<Regr
     let ((source, target), version) = (topology.pending_join()?, topology.map_version() + 1);
     let of_source = cx
         .held_place(source)
-        .map(|place| &cx.shards[place])
-        .map(|shard| match () {
-            () if shard.ownership().version >= version => JoinStage::Frozen,
-            () if shard.databases.is_sorting() || shard.recovered_from().is_some() => {
+        .map(|place| &cx.groups[place])
+        .map(|group| match () {
+            () if group.ownership().version >= version => JoinStage::Frozen,
+            () if group.databases.is_sorting() || group.recovered_from().is_some() => {
                 JoinStage::Busy
             }
             () => JoinStage::Ready,
         });
     let of_target = cx
         .held_place(target)
-        .and_then(|place| match &cx.shards[place] {
-            shard if shard.ownership().version >= version => Some(JoinStage::Applied),
+        .and_then(|place| match &cx.groups[place] {
+            group if group.ownership().version >= version => Some(JoinStage::Applied),
             // A join would abandon the snapshot, for which the sources of earlier ones are waiting.
-            shard
-                if shard.databases.is_sorting()
-                    || shard.has_unsaved_join() && snapshots.is_running_at(place) =>
+            group
+                if group.databases.is_sorting()
+                    || group.has_unsaved_join() && snapshots.is_running_at(place) =>
             {
                 Some(JoinStage::Busy)
             }
@@ -112,7 +112,7 @@ pub(super) fn hold(
             .iter()
             .any(|it| RegroupEntry::of(&it.data).is_some())
     };
-    match cx.shards[place].holds_join() || has_change() {
+    match cx.groups[place].holds_join() || has_change() {
         true if !planted!(JoinAppendedWithoutKeys) => hold_if_needed(cx, place, message, now),
         _ => Some(message),
     }
@@ -125,9 +125,9 @@ fn hold_if_needed(
     message: Message,
     now: Monotonic,
 ) -> Option<Message> {
-    let (shard, term) = (&mut cx.shards[place], Term(message.term));
-    shard.held_join().take_if(|held| held.term < term);
-    let (owned, committed) = (shard.ownership(), shard.replica.hard_state().commit);
+    let (group, term) = (&mut cx.groups[place], Term(message.term));
+    group.held_join().take_if(|held| held.term < term);
+    let (owned, committed) = (group.ownership(), group.replica.hard_state().commit);
     let lacking = message.entries.iter().find_map(|entry| {
         let join = RegroupEntry::of(&entry.data).filter(|it| !owned.covers(it))?;
         let (source, index) = (join.source()?, Index(entry.index));
@@ -136,8 +136,8 @@ fn hold_if_needed(
         is_lacking.then_some((source, join.version, index))
     });
     // An earlier leader is told the present term instead.
-    let is_outdated = term < shard.replica.term();
-    let held = shard.held_join();
+    let is_outdated = term < group.replica.term();
+    let held = group.held_join();
     if let Some((source, version, index)) =
         lacking.filter(|it| !is_outdated && held.as_ref().is_none_or(|held| it.2 < held.index))
     {
@@ -171,14 +171,14 @@ fn hold_if_needed(
 /// Delivers the held messages of the replica at `place` once the source is frozen, or gives up on them.
 pub(crate) fn release(host: &mut impl RaftHost, place: usize) {
     let cx = host.cx_mut();
-    if !cx.shards[place].holds_join() {
+    if !cx.groups[place].holds_join() {
         return;
     }
     let now = cx.refresh_monotonic();
-    let (shard, joins) = (&mut cx.shards[place], &cx.shared.joins);
+    let (local, joins) = (&mut cx.groups[place], &cx.shared.joins);
     let is_ready = |held: &HeldJoin| joins.frozen(held.source, held.version).is_some();
     let Some(held) =
-        (shard.held_join()).take_if(|it| is_ready(it) || now.since_us(it.since) > HELD_US_MAX)
+        (local.held_join()).take_if(|it| is_ready(it) || now.since_us(it.since) > HELD_US_MAX)
     else {
         return;
     };
@@ -186,17 +186,17 @@ pub(crate) fn release(host: &mut impl RaftHost, place: usize) {
         for message in held.messages {
             // It may have another join.
             if let Some(message) = hold(cx, place, message, now) {
-                cx.shards[place].replica.step(message, now);
+                cx.groups[place].replica.step(message, now);
             }
         }
     } else if held.commit >= held.index {
-        let (group, source) = (shard.id, held.source.0);
+        let (group, source) = (local.id, held.source.0);
         tracing::info!(
             %group,
             source,
             "this node has missed a join; requesting a snapshot"
         );
-        shard.replica.skip_by_snapshot(held.index);
+        local.replica.skip_by_snapshot(held.index);
     }
     leadership::refresh(host, place);
     host.cx_mut().mark_ready(place);

@@ -8,7 +8,7 @@ use ringfort_cluster::{Monotonic, NodeId};
 
 use super::{is_replicated, RaftDriver, RaftParts};
 use crate::context::Context;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// More than two heartbeat intervals, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
@@ -116,10 +116,11 @@ pub fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
     let is_excused = contact
         .map(|it| it.excused_until = now.plus_us(PROBE_US))
         .is_some();
-    let waits = |it: &&mut Shard| is_replicated(it) && (is_excused || it.replica.is_leader());
-    for shard in cx.shards.iter_mut().filter(waits) {
-        for &(replica, _) in shard.standing.nodes.iter().filter(|(_, at)| *at == node) {
-            shard.replica.note_busy(replica, now);
+    let waits =
+        |it: &&mut GroupReplica| is_replicated(it) && (is_excused || it.replica.is_leader());
+    for group in cx.groups.iter_mut().filter(waits) {
+        for &(replica, _) in group.standing.nodes.iter().filter(|(_, at)| *at == node) {
+            group.replica.note_busy(replica, now);
         }
     }
 }
@@ -127,11 +128,11 @@ pub fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
 /// A node's process appears to have exited: the groups that it led need not wait for a timeout.
 pub fn node_is_gone(cx: &mut Context, node: NodeId) {
     let now = cx.refresh_monotonic();
-    for (place, shard) in cx.shards.iter_mut().enumerate() {
-        let is_led_by_it = shard.leader_node() == Some(node);
-        if let Some(leader) = shard.replica.leader().filter(|_| is_led_by_it) {
-            shard.replica.follow_supports(now);
-            shard.replica.note_gone(leader);
+    for (place, group) in cx.groups.iter_mut().enumerate() {
+        let is_led_by_it = group.leader_node() == Some(node);
+        if let Some(leader) = group.replica.leader().filter(|_| is_led_by_it) {
+            group.replica.follow_supports(now);
+            group.replica.note_gone(leader);
             cx.active.wake(place);
         }
     }

@@ -39,7 +39,7 @@ pub trait RaftTransport {
     fn expedite(&mut self, node: NodeId);
 }
 
-/// Handles a frame of Raft messages. Those for shards of other workers are passed on.
+/// Handles a frame of Raft messages. Those for groups of other workers are passed on.
 pub fn receive_frame(host: &mut impl RaftHost, from: NodeId, frame: Bytes) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     #[cfg(feature = "testing")]
@@ -58,7 +58,7 @@ pub fn receive_frame(host: &mut impl RaftHost, from: NodeId, frame: Bytes) {
     while let Some(packet) = reader.next() {
         if let Some(Ok(Packet::Message(next, _))) = reader.peek() {
             host.cx()
-                .prefetch_replica(host.cx().place_of_group(next.shard));
+                .prefetch_replica(host.cx().place_of_group(next.group));
         }
         match packet {
             Ok(Packet::Deferrable) => is_awaited = false,
@@ -86,8 +86,8 @@ fn expedite(host: &mut impl RaftHost, node: NodeId) {
 
 fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic) {
     let group = match &packet {
-        Packet::Message(envelope, _) => envelope.shard,
-        Packet::Gone { shard, .. } => *shard,
+        Packet::Message(envelope, _) => envelope.group,
+        Packet::Gone { group, .. } => *group,
         Packet::Beat(beat) if beat.to_worker == host.cx().number => {
             return support::receive(host.raft_parts(), from, beat, now);
         }
@@ -119,15 +119,15 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
     let parts = host.raft_parts();
     parts.raft.contacts.heard(from, now);
     let may_tie = parts.raft.may_tie(parts.cx, place);
-    let shard = &mut parts.cx.shards[place];
-    let mine = shard.standing.is_held.then(|| Mine {
-        id: shard.replica.id(),
-        membership: &shard.membership,
+    let local = &mut parts.cx.groups[place];
+    let mine = local.standing.is_held.then(|| Mine {
+        id: local.replica.id(),
+        membership: &local.membership,
     });
     let (envelope, mut message) = match packet {
         Packet::Message(envelope, message) => (envelope, message),
-        Packet::Gone { shard, replica } if mine.as_ref().is_some_and(|it| it.id == replica) => {
-            let group = shard.name();
+        Packet::Gone { group, replica } if mine.as_ref().is_some_and(|it| it.id == replica) => {
+            let group = group.name();
             return tracing::warn!(%group, %replica, "local replica was removed from its group");
         }
         Packet::Gone { .. } | Packet::Beat(_) | Packet::Deferrable => return,
@@ -138,11 +138,11 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
     }
     let tombstone = match mine {
         Some(_) => None,
-        None => parts.cx.shared.tombstone(envelope.shard),
+        None => parts.cx.shared.tombstone(envelope.group),
     };
     let verdict = match planted!(MessageOfAnotherShard) && mine.is_some() {
         true => {
-            message.to = shard.replica.id().0;
+            message.to = local.replica.id().0;
             MessageVerdict::Deliver
         }
         false => judge(&envelope, &message, mine, tombstone),
@@ -150,11 +150,11 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
     match verdict {
         MessageVerdict::Deliver => {
             // A new replica learns of its peers from their messages, before the topology has them.
-            if shard.node_of(envelope.from).is_none() {
-                shard.standing.nodes.push((envelope.from, from));
+            if local.node_of(envelope.from).is_none() {
+                local.standing.nodes.push((envelope.from, from));
             }
             // Entries would pile up behind a split that cannot be applied yet.
-            if shard.delayed_bytes() > DELAYED_BYTES_MAX && !message.entries.is_empty() {
+            if local.delayed_bytes() > DELAYED_BYTES_MAX && !message.entries.is_empty() {
                 return;
             }
             let message = children::hold_early(parts.cx, place, message, now);
@@ -162,27 +162,27 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             else {
                 return;
             };
-            let shard = &mut parts.cx.shards[place];
+            let local = &mut parts.cx.groups[place];
             match LeaseMessage::of(&message) {
                 Some(LeaseMessage::Offer { token }) => {
                     if let Some(support) =
                         parts.raft.supports.named(from, token).filter(|_| may_tie)
                     {
-                        shard.replica.accept_tie(&message, support, now);
+                        local.replica.accept_tie(&message, support, now);
                     }
                 }
                 Some(LeaseMessage::Grant { .. }) => {
-                    shard.replica.step(message, now);
-                    shard.follow_leader_clock(steady_at(now));
+                    local.replica.step(message, now);
+                    local.follow_leader_clock(steady_at(now));
                 }
-                _ => shard.replica.step(message, now),
+                _ => local.replica.step(message, now),
             }
             leadership::refresh(host, place);
             host.cx_mut().mark_ready(place);
         }
         MessageVerdict::TellGone(replica) => {
             if let Some(transport) = parts.transport {
-                transport.send_removed(from, envelope.shard, replica);
+                transport.send_removed(from, envelope.group, replica);
             }
             parts.cx.flush_wanted = true;
         }
@@ -194,23 +194,23 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
 /// Queues the messages that the replica at `place` has put into the turn's outputs.
 pub(super) fn send_outputs(mut parts: RaftParts, place: usize) {
     let (me, now) = (parts.cx.shared.node_id(), parts.cx.now());
-    let shard = &mut parts.cx.shards[place];
+    let group = &mut parts.cx.groups[place];
     // A fenced replica sends no heartbeats or votes, so the others elect a leader that can serve.
-    let is_silent = parts.raft.healing.fences(shard) || shard.standing.has_abdicated;
+    let is_silent = parts.raft.healing.fences(group) || group.standing.has_abdicated;
     for mut message in parts.cx.turn.outputs.messages.drain(..) {
-        LeaseMessage::stamp(&mut message, now.0, || shard.read_clock(now).0);
+        LeaseMessage::stamp(&mut message, now.0, || group.read_clock(now).0);
         let to = ReplicaId(message.to);
-        let is_sent = match (shard.node_of(to), &mut parts.transport) {
+        let is_sent = match (group.node_of(to), &mut parts.transport) {
             (Some(node), Some(transport)) if !is_silent => {
                 let is_up =
                     |node| transport.is_connected(node) && parts.raft.conditions.is_well(node);
-                let is_awaited = is_awaited(shard, &message, me, node, is_up);
-                transport.send(node, &shard.replica, &message, is_awaited)
+                let is_awaited = is_awaited(group, &message, me, node, is_up);
+                transport.send(node, &group.replica, &message, is_awaited)
             }
             _ => false,
         };
         if !is_sent {
-            shard.replica.unreachable(to);
+            group.replica.unreachable(to);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The worker's interface to the control plane: the local replica of the meta group (a shard whose
+//! The worker's interface to the control plane: the local replica of the meta group (one whose
 //! state is the topology), reports about replicas, and the controller's orders.
 
 use super::joins;
@@ -15,9 +15,9 @@ use ringfort_protocol::OwnedArgs;
 
 use super::{children, handover, RaftDriver, RaftHost};
 use crate::context::Context;
+use crate::group::GroupReplica;
 use crate::reply::io::Callback;
 use crate::request::invocation::Invocation;
-use crate::shard::Shard;
 
 const COMMAND: &[u8] = b"RF.META";
 const NOT_LEADER: &[u8] = b"-TRYAGAIN this node does not lead the meta group\r\n";
@@ -63,30 +63,30 @@ fn parse_accepted(reply: &[u8]) -> Option<MetaReply> {
 
 /// This node's replica of the meta group. `None` on all other workers, which also holds for the
 /// functions that build on this one.
-pub(super) fn local_shard(cx: &Context) -> Option<&Shard> {
-    cx.held_place(META_GROUP).map(|place| &cx.shards[place])
+pub(super) fn local_group(cx: &Context) -> Option<&GroupReplica> {
+    cx.held_place(META_GROUP).map(|place| &cx.groups[place])
 }
 
 /// The term in which this node leads the meta group, once it has applied all earlier entries.
 pub fn leader_term(cx: &Context) -> Option<Term> {
-    let shard = local_shard(cx).filter(|shard| shard.leads())?;
-    Some(shard.replica.term())
+    let group = local_group(cx).filter(|group| group.leads())?;
+    Some(group.replica.term())
 }
 
 /// The newest term that the local replica knows.
 pub fn term(cx: &Context) -> Option<Term> {
-    Some(local_shard(cx)?.replica.term())
+    Some(local_group(cx)?.replica.term())
 }
 
 /// The node that leads the meta group, as far as the local replica knows.
 pub fn leader(cx: &Context) -> Option<NodeId> {
-    leader_of(cx, local_shard(cx)?)
+    leader_of(cx, local_group(cx)?)
 }
 
-fn leader_of(cx: &Context, shard: &Shard) -> Option<NodeId> {
-    match shard.replica.leader() == Some(shard.replica.id()) {
+fn leader_of(cx: &Context, group: &GroupReplica) -> Option<NodeId> {
+    match group.replica.leader() == Some(group.replica.id()) {
         true => Some(cx.shared.node_id()),
-        false => shard.leader_node(),
+        false => group.leader_node(),
     }
 }
 
@@ -94,7 +94,7 @@ fn leader_of(cx: &Context, shard: &Shard) -> Option<NodeId> {
 /// called immediately.
 pub fn propose(host: &mut impl RaftHost, command: &MetaCommand, done: Callback) {
     let cx = host.cx_mut();
-    let Some(place) = (cx.held_place(META_GROUP)).filter(|&at| cx.shards[at].leads()) else {
+    let Some(place) = (cx.held_place(META_GROUP)).filter(|&at| cx.groups[at].leads()) else {
         return done(NOT_LEADER);
     };
     let args = match command.encode() {
@@ -117,10 +117,10 @@ pub struct ReplicaReports {
 impl ReplicaReports {
     pub fn of(cx: &Context) -> Self {
         let mut reports = Self::default();
-        for shard in cx.shards.iter().filter(|shard| shard.standing.is_held) {
-            let (replica, bytes) = (&shard.replica, shard.databases.bytes() as u64);
+        for group in cx.groups.iter().filter(|group| group.standing.is_held) {
+            let (replica, bytes) = (&group.replica, group.databases.bytes() as u64);
             reports.groups.push(GroupReport::of(replica, bytes));
-            let leader = leader_of(cx, shard).map(|node| (replica.shard(), replica.term(), node));
+            let leader = leader_of(cx, group).map(|node| (replica.group(), replica.term(), node));
             reports.leaders.extend(leader);
         }
         reports
@@ -136,43 +136,43 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
     let cx = host.cx_mut();
     let place = cx.held_place(order.shard);
     let place = place.ok_or(OrderRefused::OtherShard(order.shard))?;
-    let (shard, pending) = (&cx.shards[place], children::pending_split(cx));
+    let (group, pending) = (&cx.groups[place], children::pending_split(cx));
     let pending = pending.filter(|it| it.0 == place).map(|it| it.1);
     // The topology gives a child its parent's membership, which must not change until it has.
     let has_split = pending
         .as_ref()
-        .is_some_and(|it| shard.ownership().covers(it));
+        .is_some_and(|it| group.ownership().covers(it));
     match order.task {
-        _ if shard.standing.splitting.is_some() || shard.delayed_split().is_some() => {
+        _ if group.standing.splitting.is_some() || group.delayed_split().is_some() => {
             return Err(OrderRefused::Splitting);
         }
         Task::TransferLeader(to) => {
             return handover::accept_order(host, place, order, to).map(|()| BegunOrder::Transfer);
         }
         Task::Split(child) => {
-            controller::check(order, &shard.replica)?;
+            controller::check(order, &group.replica)?;
             let is_ready = children::split_progress(cx) == Some(RegroupProgress::Ready(child));
-            let entry = pending.filter(|_| is_ready && !shard.standing.is_handing_over());
+            let entry = pending.filter(|_| is_ready && !group.standing.is_handing_over());
             host.begin_split(place, entry.ok_or(OrderRefused::NotReadyToSplit)?);
             return Ok(BegunOrder::Split);
         }
         Task::Freeze(version) => {
-            controller::check(order, &shard.replica)?;
-            let is_ready = !shard.standing.is_handing_over() && shard.ownership().version < version;
+            controller::check(order, &group.replica)?;
+            let is_ready = !group.standing.is_handing_over() && group.ownership().version < version;
             let freeze = joins::pending_freeze(cx)
                 .filter(|it| is_ready && it.0 == place && it.1.version == version);
             host.begin_split(place, freeze.ok_or(OrderRefused::NotReadyToSplit)?.1);
             return Ok(BegunOrder::Split);
         }
         // A frozen group may have to replace a replica before its join can complete.
-        _ if has_split || shard.standing.is_misaligned && shard.frozen_for().is_none() => {
+        _ if has_split || group.standing.is_misaligned && group.frozen_for().is_none() => {
             return Err(OrderRefused::Splitting)
         }
         _ => {}
     }
     let now = cx.refresh_monotonic();
     cx.mark_ready(place);
-    let replica = &mut cx.shards[place].replica;
+    let replica = &mut cx.groups[place].replica;
     #[cfg(feature = "testing")]
     if let Some(begun) = crate::testing::observe(|it| it.carry_out(order, replica)) {
         return begun;
@@ -181,12 +181,12 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
 }
 
 impl RaftDriver {
-    /// If the shard at `place` is the meta group, publishes its applied topology to the node.
+    /// If the replica at `place` is of the meta group, publishes its applied topology to the node.
     #[inline]
     pub(crate) fn publish_topology(&mut self, cx: &Context, place: usize) {
-        let shard = &cx.shards[place];
-        if let Some(topology) = shard.meta.as_deref() {
-            self.healing.persist_meta(cx, shard, topology);
+        let group = &cx.groups[place];
+        if let Some(topology) = group.meta.as_deref() {
+            self.healing.persist_meta(cx, group, topology);
             if topology.epoch > cx.shared.topology.epoch() {
                 cx.shared
                     .topology

@@ -31,12 +31,12 @@ use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId};
 
 use crate::context::log::WorkerLog;
 use crate::context::{Context, Dispatcher};
+use crate::group::GroupReplica;
 use crate::membership::impairment::Impairment;
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::Shard;
 use crate::snapshot::replica_gc::ReplicaGc;
 use crate::snapshot::writer::WorkerSnapshots;
 use messages::RaftTransport;
@@ -64,10 +64,10 @@ pub struct RaftDriver {
     readers: read_leases::Readers,
     installation: install::Installation,
     gc: ReplicaGc,
-    /// Lagging followers of the shards led here at the last count; `None` after a membership
+    /// Lagging followers of the groups led here at the last count; `None` after a membership
     /// change.
     lagging_followers: Option<usize>,
-    /// Their number by place, as of each shard's last visit.
+    /// Their number by place, as of each group's last visit.
     lagging_by_place: Vec<usize>,
     warned_at: Option<Monotonic>,
 }
@@ -93,7 +93,7 @@ pub trait RaftHost: Dispatcher {
     /// Adds a command to the turn of the replica at `place`, without routing it.
     fn propose_at(&mut self, place: usize, invocation: &Invocation, target: ReplyTo);
 
-    /// Proposes the configured encoding limits in the shards led here that have other ones.
+    /// Proposes the configured encoding limits in the groups led here that have other ones.
     fn propose_limits(&mut self);
 
     /// Has the leader at `place` log a change of its slots, once its transactions allow that.
@@ -102,8 +102,8 @@ pub trait RaftHost: Dispatcher {
     /// The replica at `place` has started to accept commands.
     fn on_leadership_gained(&mut self, place: usize);
 
-    /// The local replica of `shard` no longer accepts commands.
-    fn on_leadership_lost(&mut self, shard: GroupId);
+    /// The local replica of `group` no longer accepts commands.
+    fn on_leadership_lost(&mut self, group: GroupId);
 
     /// The replica at `place` has gained or lost leadership, or leads in another term. Unless
     /// `same_term`, another replica may have led in between. `unproposed` were in its turn.
@@ -115,8 +115,8 @@ pub trait RaftHost: Dispatcher {
         unproposed: Vec<Forwarded>,
     );
 
-    /// `shard` has a new leader, or none is known.
-    fn on_leader_changed(&mut self, shard: GroupId, leader: Option<NodeId>);
+    /// `group` has a new leader, or none is known.
+    fn on_leader_changed(&mut self, group: GroupId, leader: Option<NodeId>);
 
     /// The node's lease has expired or was acquired.
     fn on_lease_changed(&mut self);
@@ -124,10 +124,10 @@ pub trait RaftHost: Dispatcher {
     /// The cluster has removed this node.
     fn on_node_removed(&mut self);
 
-    /// The data of the shard at `place` was discarded.
-    fn on_shard_cleared(&mut self, place: usize);
+    /// The data of the group at `place` was discarded.
+    fn on_group_cleared(&mut self, place: usize);
 
-    /// The data of the shard at `place` was replaced by a snapshot from its leader.
+    /// The data of the group at `place` was replaced by a snapshot from its leader.
     fn on_snapshot_installed(&mut self, place: usize);
 }
 
@@ -163,18 +163,18 @@ impl RaftDriver {
         true
     }
 
-    /// Counts the lagging followers of the shards led here, unless there were none and no recount
+    /// Counts the lagging followers of the groups led here, unless there were none and no recount
     /// `is_due`. One that has caught up is reported promptly: it can then be promoted, and the next
     /// move can start.
     pub(crate) fn count_lagging_followers(&mut self, cx: &Context, is_due: bool) {
         if self.lagging_followers == Some(0) && !is_due {
             return;
         }
-        self.lagging_by_place.resize(cx.shards.len(), 0);
+        self.lagging_by_place.resize(cx.groups.len(), 0);
         for &place in cx.active.places() {
-            let shard = &cx.shards[place];
-            self.lagging_by_place[place] = match shard.meta.is_none() && shard.leads() {
-                true => shard.replica.copies_behind(),
+            let group = &cx.groups[place];
+            self.lagging_by_place[place] = match group.meta.is_none() && group.leads() {
+                true => group.replica.copies_behind(),
                 false => 0,
             };
         }
@@ -192,23 +192,23 @@ impl RaftDriver {
     }
 }
 
-/// Whether this node has a replica of the shard, and other nodes have one too.
-fn is_replicated(shard: &Shard) -> bool {
-    shard.standing.is_held && !shard.standing.decides_alone
+/// Whether this node has a replica of the group, and other nodes have one too.
+fn is_replicated(group: &GroupReplica) -> bool {
+    group.standing.is_held && !group.standing.decides_alone
 }
 
 /// Starts the replicas when the worker starts. Returns their places, which are to be driven.
 pub(crate) fn start(host: &mut impl RaftHost) -> Vec<usize> {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let is_held = |place: &usize| cx.shards[*place].standing.is_held;
-    let places: Vec<usize> = (0..cx.shards.len()).filter(is_held).collect();
+    let is_held = |place: &usize| cx.groups[*place].standing.is_held;
+    let places: Vec<usize> = (0..cx.groups.len()).filter(is_held).collect();
     for &place in &places {
         raft.refresh_membership(cx, place);
-        let shard = &mut cx.shards[place];
-        if shard.standing.decides_alone {
-            shard.replica.campaign();
-        } else if shard.applied().0.get() == 0 {
-            shard.replica.begin_first_election();
+        let group = &mut cx.groups[place];
+        if group.standing.decides_alone {
+            group.replica.campaign();
+        } else if group.applied().0.get() == 0 {
+            group.replica.begin_first_election();
             raft.healing.unconfigured.insert(place);
         }
     }
@@ -225,27 +225,27 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     for at in 0..host.cx().active.places().len() {
         let RaftParts { raft, cx, .. } = host.raft_parts();
         let place = cx.active.places()[at];
-        if !is_replicated(&cx.shards[place]) {
+        if !is_replicated(&cx.groups[place]) {
             continue;
         }
         raft.fortify(cx, place);
-        let shard = &mut cx.shards[place];
-        let needs_tick = !shard.replica.is_quiescent();
-        shard
+        let group = &mut cx.groups[place];
+        let needs_tick = !group.replica.is_quiescent();
+        group
             .replica
             .stand_back(raft.conditions.yields_for.is_some());
-        if (shard.standing.leader).is_some_and(|it| raft.conditions.may_abdicate(it)) {
-            shard.replica.expect_abdication();
+        if (group.standing.leader).is_some_and(|it| raft.conditions.may_abdicate(it)) {
+            group.replica.expect_abdication();
         }
-        if !cx.log.may_follow && !shard.replica.is_leader() {
+        if !cx.log.may_follow && !group.replica.is_leader() {
             // It is not driven, so its responses would pile up for as long as the disk is full.
-            shard.replica.discard_messages();
+            group.replica.discard_messages();
         }
-        shard.replica.tick(now);
+        group.replica.tick(now);
         // Commands in flight and transfers have timeouts.
-        let has_timeouts = !shard.is_drained()
-            || shard.standing.is_handing_over()
-            || shard.standing.awaits_clock_check;
+        let has_timeouts = !group.is_drained()
+            || group.standing.is_handing_over()
+            || group.standing.awaits_clock_check;
         if needs_tick {
             cx.mark_ready(place);
         }
@@ -263,25 +263,25 @@ pub(crate) fn take_ready_replicas(cx: &mut Context, active: &mut Vec<usize>) {
     }
     // Those that are in both lists are added again below.
     active.retain(|&place| {
-        let shard = &cx.shards[place];
-        !(shard.standing.is_stirred && shard.standing.is_held && may_drive(shard, &cx.log))
+        let group = &cx.groups[place];
+        !(group.standing.is_stirred && group.standing.is_held && may_drive(group, &cx.log))
     });
     cx.turn.ready_replicas.retain(|&place| {
-        let shard = &mut cx.shards[place];
-        if !may_drive(shard, &cx.log) {
+        let group = &mut cx.groups[place];
+        if !may_drive(group, &cx.log) {
             return true;
         }
-        shard.standing.is_stirred = false;
-        if shard.standing.is_held {
+        group.standing.is_stirred = false;
+        if group.standing.is_held {
             active.push(place);
         }
         false
     });
 }
 
-fn may_drive(shard: &Shard, log: &WorkerLog) -> bool {
+fn may_drive(group: &GroupReplica, log: &WorkerLog) -> bool {
     // A follower without log space stays silent; the others can still form a quorum.
-    (log.may_follow || shard.replica.is_leader()) && !shard.replica.is_writing()
+    (log.may_follow || group.replica.is_leader()) && !group.replica.is_writing()
 }
 
 /// Acts on the outputs of the replica at `place`: messages to send, followers that need a
@@ -291,13 +291,13 @@ pub(crate) fn handle_outputs(host: &mut impl RaftHost, place: usize) {
     let RaftParts { cx, snapshots, .. } = host.raft_parts();
     let now = cx.monotonic();
     for request in cx.turn.outputs.snapshot_requests.drain(..) {
-        snapshots.request_transfer(&mut cx.shards[place], request, now);
+        snapshots.request_transfer(&mut cx.groups[place], request, now);
     }
     if let Some(snapshot) = cx.turn.outputs.snapshot.take() {
         install::replace_data(host, place, &snapshot);
     }
     let cx = host.cx_mut();
-    cx.shards[place].note_unapplied(&cx.turn.outputs.entries);
+    cx.groups[place].note_unapplied(&cx.turn.outputs.entries);
 }
 
 /// Pauses followers before the disk is full, and resumes them: they cannot refuse entries.
@@ -305,7 +305,7 @@ pub(crate) fn check_follower_space(raft: &mut RaftDriver, cx: &mut Context) {
     let is_paused = &cx.io.stats.health.replication_paused;
     let free_bytes = cx.log.wal.as_ref().map_or(u64::MAX, |wal| wal.room());
     let may_follow = free_bytes >= FOLLOWER_SPACE_BYTES_MIN;
-    if may_follow && cx.log.may_follow || !cx.shards.iter().any(is_replicated) {
+    if may_follow && cx.log.may_follow || !cx.groups.iter().any(is_replicated) {
         return is_paused.set(0);
     }
     if cx.log.may_follow {

@@ -1,18 +1,18 @@
-//! Decides whether a worker's followers want read leases at all. Each shard then weighs its own
-//! reads against its writes (`shard/leased_reads.rs`).
+//! Decides whether a worker's followers want read leases at all. Each group then weighs its own
+//! reads against its writes (`group/leased_reads.rs`).
 
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::Monotonic;
 
 use super::RaftParts;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// The first semantics version whose nodes know read leases.
 const READ_LEASES_SINCE: u16 = 8;
-/// Leases are kept for this long after the last read. One read counts for all shards, because a
+/// Leases are kept for this long after the last read. One read counts for all groups, because a
 /// client that reads one key is about to read others.
 const IDLE_US_MAX: u64 = 10_000_000;
-/// Idle shards are searched for reads at most this often while leases are kept anyway.
+/// Idle groups are searched for reads at most this often while leases are kept anyway.
 const SEARCH_INTERVAL_US: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -21,21 +21,21 @@ pub(super) struct Readers {
     /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
     commands_seen: u64,
     pub(super) want_leases: bool,
-    /// Whether each place had a lease at its last visit. That of an idle shard is standing.
+    /// Whether each place had a lease at its last visit. That of an idle group is standing.
     holds: Vec<bool>,
 }
 
 pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
     let readers = &mut raft.readers;
     let is_due = readers.expected_until <= now.plus_us(IDLE_US_MAX - SEARCH_INTERVAL_US);
-    let mut has_reads = cx.active_shards().any(Shard::has_follower_reads);
+    let mut has_reads = cx.active_groups().any(GroupReplica::has_follower_reads);
     if !has_reads
         && is_due
         && cx.turn.is_distributed
         && cx.has_new_commands(&mut readers.commands_seen)
     {
-        for shard in &mut cx.shards {
-            has_reads |= shard.take_follower_reads();
+        for group in &mut cx.groups {
+            has_reads |= group.take_follower_reads();
         }
     }
     if has_reads {
@@ -49,12 +49,12 @@ pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
     if std::mem::replace(&mut readers.want_leases, is_useful) != is_useful {
         cx.active.wake_all();
     }
-    readers.holds.resize(cx.shards.len(), false);
+    readers.holds.resize(cx.groups.len(), false);
     for &place in cx.active.places() {
-        let shard = &mut cx.shards[place];
-        if shard.replica.shard() != META_GROUP {
-            shard.tick_read_lease(is_useful, now);
-            readers.holds[place] = shard.holds_read_lease(now);
+        let group = &mut cx.groups[place];
+        if group.replica.group() != META_GROUP {
+            group.tick_read_lease(is_useful, now);
+            readers.holds[place] = group.holds_read_lease(now);
         }
     }
     let held = readers.holds.iter().filter(|holds| **holds).count();

@@ -45,7 +45,7 @@ pub fn force_leadership(host: &mut impl RaftHost, all: &[Choose]) -> Vec<GroupId
     for request in all {
         let (cx, replica) = (host.cx_mut(), request.replica);
         let place = unchanged(cx, request.shard, replica, request.last);
-        if let Some(place) = place.filter(|&at| cx.shards[at].replica.force(&request.force())) {
+        if let Some(place) = place.filter(|&at| cx.groups[at].replica.force(&request.force())) {
             let group = request.shard.name();
             tracing::warn!(%group, %replica, "forced recovery: this replica is now the only voter");
             suspects::trust(host, place);

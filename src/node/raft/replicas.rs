@@ -6,8 +6,8 @@ pub use ringfort_durability::ReplicaError;
 use ringfort_store::Databases;
 
 use super::{leadership, RaftHost, RaftParts};
+use crate::group::{LEADER_LOST, NOT_PROPOSED};
 use crate::recovery::{newcomer, placeholder, SnapshotSize};
-use crate::shard::{LEADER_LOST, NOT_PROPOSED};
 use crate::snapshot::replica_gc::remove_now;
 
 /// Starts an empty replica, to which its leader will send a snapshot. Idempotent.
@@ -22,8 +22,8 @@ pub fn start_replica(
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let place = cx.place_of_group(group);
     let place = place.ok_or(ReplicaError::NoPlace(group))?;
-    let (state, shard) = (cx.shared.cluster_state().clone(), &cx.shards[place]);
-    if shard.standing.is_held && shard.replica.id() == id {
+    let (state, local) = (cx.shared.cluster_state().clone(), &cx.groups[place]);
+    if local.standing.is_held && local.replica.id() == id {
         return Ok(());
     }
     if state.suspects().contains(&(group, id)) {
@@ -34,7 +34,7 @@ pub fn start_replica(
     }
     // An earlier replica (IDs ascend) may have been recorded in advance and then reassigned before
     // it started. No assignment names it any more, so its successor has to end it.
-    let is_abandoned = !shard.standing.is_held && !state.is_suspect(group);
+    let is_abandoned = !local.standing.is_held && !state.is_suspect(group);
     if let Some(earlier) = state.replica(group).filter(|it| *it < id && is_abandoned) {
         state.end_replicas(&[(group, earlier)])?;
     }
@@ -42,7 +42,7 @@ pub fn start_replica(
         remove_files(host, place)?;
     }
     state.begin_replicas(&[(group, id)])?;
-    host.cx_mut().shards[place].replica = newcomer(group, id);
+    host.cx_mut().groups[place].replica = newcomer(group, id);
     leadership::activate(host, place);
     Ok(())
 }
@@ -60,7 +60,7 @@ pub fn drop_replica(
     let place = end_replica(host, group, id)?;
     let RaftParts { raft, cx, .. } = host.raft_parts();
     if cx.shared.cluster_state().is_littered(group) {
-        raft.gc.add(group, cx.shards[place].file_id);
+        raft.gc.add(group, cx.groups[place].file_id);
         collect_garbage(host);
     }
     Ok(())
@@ -78,7 +78,7 @@ pub fn collect_garbage(host: &mut impl RaftHost) {
     }
 }
 
-/// Removes the files of earlier replicas of the shard at `place`. Blocks.
+/// Removes the files of earlier replicas of the group at `place`. Blocks.
 fn remove_files(host: &mut impl RaftHost, place: usize) -> Result<(), ReplicaError> {
     host.await_log();
     let RaftParts { cx, snapshots, .. } = host.raft_parts();
@@ -98,25 +98,25 @@ fn end_replica(
     let RaftParts { cx, snapshots, .. } = host.raft_parts();
     cx.shared.cluster_state().end_replicas(&[(group, id)])?;
     let databases = cx.databases();
-    let shard = &mut cx.shards[place];
-    if shard.replica.id() != id {
+    let local = &mut cx.groups[place];
+    if local.replica.id() != id {
         return Ok(place);
     }
     snapshots.cancel(place, &cx.shared);
-    (snapshots.digests).cancel(place, shard, "the replica was dropped");
-    shard.abandon(LEADER_LOST, &mut cx.io);
-    shard.refuse(NOT_PROPOSED, &mut cx.io);
-    let empty = Databases::new(databases, cx.reader.hash_seed, *shard.databases.limits());
-    shard.vacate(empty, placeholder(group));
-    shard.standing.is_held = false;
-    shard.standing.decides_alone = false;
-    shard.standing.taken_in = None;
+    (snapshots.digests).cancel(place, local, "the replica was dropped");
+    local.abandon(LEADER_LOST, &mut cx.io);
+    local.refuse(NOT_PROPOSED, &mut cx.io);
+    let empty = Databases::new(databases, cx.reader.hash_seed, *local.databases.limits());
+    local.vacate(empty, placeholder(group));
+    local.standing.is_held = false;
+    local.standing.decides_alone = false;
+    local.standing.taken_in = None;
     cx.active.wake(place);
     leadership::refresh(host, place);
-    host.on_shard_cleared(place);
-    let (shared, shard) = (&host.cx().shared, &host.cx().shards[place]);
-    shared.snapshots.set_covered(shard.id, shard.snapshot_index);
-    shared.snapshots.set_size(shard.id, SnapshotSize::default());
+    host.on_group_cleared(place);
+    let (shared, local) = (&host.cx().shared, &host.cx().groups[place]);
+    shared.snapshots.set_covered(local.id, local.snapshot_index);
+    shared.snapshots.set_size(local.id, SnapshotSize::default());
     Ok(place)
 }
 

@@ -30,8 +30,8 @@ pub(super) fn receive(parts: RaftParts, from: NodeId, beat: &Beat, now: Monotoni
 fn act(parts: RaftParts, now: Monotonic) {
     let (supports, cx) = (&mut parts.raft.supports, parts.cx);
     if supports.take_changes() {
-        for (place, shard) in cx.shards.iter_mut().enumerate() {
-            if is_replicated(shard) && shard.replica.follow_supports(now) {
+        for (place, group) in cx.groups.iter_mut().enumerate() {
+            if is_replicated(group) && group.replica.follow_supports(now) {
                 cx.active.wake(place);
             }
         }
@@ -49,18 +49,18 @@ impl RaftDriver {
     /// Whether the replica at `place` may be tied to a support. One that cannot send or follow must
     /// look dead to its group, whatever its worker answers.
     pub(super) fn may_tie(&self, cx: &Context, place: usize) -> bool {
-        cx.log.may_follow && !self.healing.fences(&cx.shards[place])
+        cx.log.may_follow && !self.healing.fences(&cx.groups[place])
     }
 
     /// Has the replica at `place` offer ties, if it leads.
     pub(super) fn fortify(&mut self, cx: &mut Context, place: usize) {
-        let shard = &cx.shards[place];
-        if !shard.standing.leads || shard.semantics() < SUPPORTS_SINCE || !self.may_tie(cx, place) {
+        let group = &cx.groups[place];
+        if !group.standing.leads || group.semantics() < SUPPORTS_SINCE || !self.may_tie(cx, place) {
             return;
         }
-        let (shard, links) = (&mut cx.shards[place], &cx.shared.links);
-        let (number, nodes, supports) = (shard.id, &shard.standing.nodes, &mut self.supports);
-        shard.replica.fortify(|member| {
+        let (group, links) = (&mut cx.groups[place], &cx.shared.links);
+        let (number, nodes, supports) = (group.id, &group.standing.nodes, &mut self.supports);
+        group.replica.fortify(|member| {
             let &(_, node) = nodes.iter().find(|(id, _)| *id == member)?;
             // Until a node has connected, its first worker stands in: it will notice the return.
             let worker = cx

@@ -16,12 +16,12 @@ pub fn statuses(cx: &Context, groups: &[GroupId]) -> Vec<(GroupId, Option<Replic
 }
 
 pub(super) fn status(cx: &Context, place: usize) -> Option<ReplicaStatus> {
-    let (shard, state) = (&cx.shards[place], cx.shared.cluster_state());
-    let replica = &shard.replica;
-    let suspect = state.is_suspect(replica.shard());
-    let is_recorded = state.replica(replica.shard()) == Some(replica.id());
+    let (group, state) = (&cx.groups[place], cx.shared.cluster_state());
+    let replica = &group.replica;
+    let suspect = state.is_suspect(replica.group());
+    let is_recorded = state.replica(replica.group()) == Some(replica.id());
     let membership = replica.membership();
-    (is_recorded && (suspect || shard.standing.is_held)).then(|| ReplicaStatus {
+    (is_recorded && (suspect || group.standing.is_held)).then(|| ReplicaStatus {
         replica: replica.id(),
         suspect,
         has_leader: replica.hears_leader(),
@@ -54,16 +54,16 @@ pub(super) fn restrict_vote(
     candidate: ReplicaId,
     term: Term,
 ) -> bool {
-    if !host.cx_mut().shards[place]
+    if !host.cx_mut().groups[place]
         .replica
         .restrict_vote(candidate, term)
     {
         return false;
     }
     trust(host, place);
-    let shard = &mut host.cx_mut().shards[place];
-    if shard.standing.decides_alone {
-        shard.replica.campaign();
+    let group = &mut host.cx_mut().groups[place];
+    if group.standing.decides_alone {
+        group.replica.campaign();
         leadership::refresh(host, place);
     }
     true
@@ -71,8 +71,8 @@ pub(super) fn restrict_vote(
 
 /// Activates a replica, whether or not it was suspect.
 pub(super) fn trust(host: &mut impl RaftHost, place: usize) {
-    let (shared, replica) = (&host.cx().shared, &host.cx().shards[place].replica);
-    shared.topology.trust((replica.shard(), replica.id()));
+    let (shared, replica) = (&host.cx().shared, &host.cx().groups[place].replica);
+    shared.topology.trust((replica.group(), replica.id()));
     leadership::activate(host, place);
 }
 
@@ -83,11 +83,11 @@ pub(super) fn trust(host: &mut impl RaftHost, place: usize) {
 pub fn clear_marks(cx: &Context) -> Result<(), DirectoryError> {
     let has_caught_up = |group: &GroupId| {
         cx.held_place(*group).is_some_and(|place| {
-            let shard = &cx.shards[place];
-            let restricted_in = shard.replica.vote_restriction_term();
+            let local = &cx.groups[place];
+            let restricted_in = local.replica.vote_restriction_term();
             // Applied entries are on disk, and no replica can know more than the only voter.
-            restricted_in.is_some_and(|term| shard.applied().1 > term)
-                || shard.leads() && shard.membership.is_one_voter()
+            restricted_in.is_some_and(|term| local.applied().1 > term)
+                || local.leads() && local.membership.is_one_voter()
         })
     };
     let state = cx.shared.cluster_state();

@@ -34,10 +34,10 @@ impl ReplicaChanges {
     fn of(cx: &Context, topology: Arc<Topology>) -> Self {
         let (me, doubts) = (cx.shared.node_id(), cx.shared.topology.doubts());
         let (mut running, mut only_recorded) = (BTreeMap::new(), BTreeMap::new());
-        for shard in &cx.shards {
-            let (group, id) = (shard.replica.shard(), shard.replica.id());
+        for local in &cx.groups {
+            let (group, id) = (local.replica.group(), local.replica.id());
             // Suspect replicas are inactive, but the cluster's decisions about them still apply.
-            if shard.standing.is_held || doubts.suspect.contains(&(group, id)) {
+            if local.standing.is_held || doubts.suspect.contains(&(group, id)) {
                 running.insert(group, id);
             }
             // One that was persisted in advance may have been reassigned before it started.
@@ -100,11 +100,11 @@ impl RaftDriver {
     }
 }
 
-/// Raises every shard to the semantics version of a topology.
+/// Raises every group to the semantics version of a topology.
 pub(crate) fn adopt_semantics(host: &mut impl RaftHost, topology: &Topology) {
     let (cx, semantics) = (host.raft_parts().cx, semantics_of(topology));
-    if cx.shards.iter().any(|it| semantics > it.semantics()) {
-        (cx.shards.iter_mut()).for_each(|shard| shard.use_semantics(semantics));
+    if cx.groups.iter().any(|it| semantics > it.semantics()) {
+        (cx.groups.iter_mut()).for_each(|group| group.use_semantics(semantics));
         host.propose_limits();
     }
 }
@@ -117,9 +117,9 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
         return None;
     }
     let (topology, me) = (cx.shared.topology.current(), cx.shared.node_id());
-    for shard in &mut cx.shards {
-        if let Some(placement) = topology.place_or_parents(shard.replica.shard()) {
-            shard.standing.nodes = nodes_of(placement, &shard.standing.nodes);
+    for group in &mut cx.groups {
+        if let Some(placement) = topology.place_or_parents(group.replica.group()) {
+            group.standing.nodes = nodes_of(placement, &group.standing.nodes);
         }
     }
     cx.active.wake_all();

@@ -1,4 +1,4 @@
-//! Whether this node's replica of a shard that is split off takes its data from the parent's. The
+//! Whether this node's replica of a group that is split off takes its data from the parent's. The
 //! worker and log replay decide that in the same way.
 
 use ringfort_cluster::replica::Membership;
@@ -6,7 +6,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Index, NodeId, ReplicaId};
 use ringfort_durability::StateKeeper;
 
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// What becomes of the keys that a replica splits off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl ChildDisposition {
     pub(crate) fn of(
         (topology, state, me): (&Topology, &StateKeeper, NodeId),
         (id, membership): (ReplicaId, &Membership),
-        child: &Shard,
+        child: &GroupReplica,
     ) -> Self {
         let Some(place) = topology.place_or_parents(child.id) else {
             return Self::Unknown;

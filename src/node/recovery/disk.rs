@@ -9,7 +9,7 @@ use ringfort_durability::{DiskLock, DiskWorker, Marker, SharedDisk, StateKeeper,
 use ringfort_settings::{Durability, Startup};
 
 use super::StartError;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// The storage of a node that is not diskless.
 pub struct NodeStorage {
@@ -21,7 +21,7 @@ pub struct NodeStorage {
     pub(super) headroom: Arc<Headroom>,
     pub(super) marker: Marker,
     pub(super) state: Arc<StateKeeper>,
-    /// Shards without a replica that still have entries in the log.
+    /// Groups without a replica that still have entries in the log.
     pub(super) orphans: BTreeSet<GroupNumber>,
     pub(super) _lock: Option<DiskLock>,
 }
@@ -34,7 +34,7 @@ impl NodeStorage {
     pub fn open_wal(
         &self,
         worker: u16,
-        shards: &[&Shard],
+        groups: &[&GroupReplica],
         startup: &Startup,
     ) -> Result<Wal, StartError> {
         let is_everysec = startup.durability == Durability::Everysec;
@@ -44,7 +44,7 @@ impl NodeStorage {
             expects_small_writes: is_everysec,
             ..WalOptions::new(self.worker.clone())
         };
-        let states = shards
+        let states = groups
             .iter()
             .map(|it| (it.file_id, it.replica.hard_state()));
         let (states, disk, dir) = (
@@ -56,12 +56,12 @@ impl NodeStorage {
         let mut wal = wal.map_err(StartError::from)?;
         // The entries of a dropped replica must never be mistaken for those of its successor.
         let orphans = || {
-            shards
+            groups
                 .iter()
                 .filter(|it| self.orphans.contains(&it.file_id))
         };
-        match wal.forget(&Vec::from_iter(orphans().map(|shard| shard.file_id))) {
-            Ok(()) => orphans().for_each(|shard| self.state.tidied(shard.replica.shard())),
+        match wal.forget(&Vec::from_iter(orphans().map(|group| group.file_id))) {
+            Ok(()) => orphans().for_each(|group| self.state.tidied(group.replica.group())),
             // A full node must be able to start, so that data can be deleted.
             Err(error) if error.is_full() => tracing::warn!(
                 %error,

@@ -1,5 +1,5 @@
 //! Start-up recovery: reads the node's identity and cluster state from its data directory, then
-//! rebuilds each shard from its snapshot and the log. Entries are replayed by [`Shard::apply`],
+//! rebuilds each group from its snapshot and the log. Entries are replayed by [`GroupReplica::apply`],
 //! exactly as they were first applied.
 
 mod children;
@@ -32,12 +32,12 @@ use ringfort_durability::{
 use ringfort_settings::{Durability, Startup};
 use ringfort_store::Limits;
 
+use crate::group::GroupReplica;
 use crate::os::allocator::begin_worker_memory;
 use crate::os::background::{in_the_background, on_a_thread};
 use crate::os::process::{boot_id, stop_the_process};
-use crate::shard::Shard;
 use rebuild::Rebuild;
-use replay::ShardReplay;
+use replay::GroupReplay;
 use replicas::RecoveryInputs;
 use snapshots::RecoveredSnapshots;
 
@@ -51,7 +51,7 @@ pub use inspect::{check_writable_directory, inspect_directory};
 pub use rebuild::{named, named_few, named_shards};
 pub use redis_files::data_of_redis;
 pub use replicas::restored;
-pub(crate) use replicas::{child_replica, empty_shard, new_databases, newcomer, placeholder};
+pub(crate) use replicas::{child_replica, empty_group, new_databases, newcomer, placeholder};
 pub use snapshot_format::{describe, read_snapshot, BadRecords, LoadedSnapshot, SnapshotExtra};
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -75,8 +75,8 @@ impl StartError {
 /// The recovered state of a node.
 pub struct Loaded {
     pub node_id: NodeId,
-    /// The founding shards, the meta group, and then the shards that were split off.
-    pub shards: Vec<Shard>,
+    /// The founding groups, the meta group, and then the groups that were divided off.
+    pub groups: Vec<GroupReplica>,
     /// `None` with `--durability none`.
     pub disk: Option<NodeStorage>,
     /// The directory's lock, unless `disk` holds it.
@@ -94,12 +94,12 @@ pub struct Loaded {
 /// What recovery passes on to [`NodeStorage`].
 struct RecoveredLog {
     recovered: Recovered,
-    /// Shards without a replica that still have entries in the log.
+    /// Groups without a replica that still have entries in the log.
     orphans: BTreeSet<GroupNumber>,
     marker: Marker,
 }
 
-/// Recovers the node. `topology` is the newest one known; `limits` apply to new shards. A member
+/// Recovers the node. `topology` is the newest one known; `limits` apply to new groups. A member
 /// of a larger cluster loads at low priority: it may share its machine with nodes that serve.
 ///
 /// # Errors
@@ -127,7 +127,7 @@ pub fn load(
     let sync_every = (startup.durability == Durability::Everysec).then_some(SYNC_EVERY);
     let failed = Box::new(|error: WalError| stop_the_process(&error));
     let (worker, thread) = DiskWorker::start(sync_every, failed).map_err(StartError::from)?;
-    let memory = loaded.shards.iter().map(|it| it.databases.bytes() as u64);
+    let memory = loaded.groups.iter().map(|it| it.databases.bytes() as u64);
     let headroom = Arc::new(Headroom::default());
     headroom.set(snapshot_reserve(memory.zip(loaded.snapshots.clone())));
     loaded.disk = Some(NodeStorage {
@@ -163,22 +163,22 @@ fn recover(
     }
     check_settings(directory.last.as_ref(), startup, topology)?;
     let inputs = RecoveryInputs::new(&directory, startup, topology, limits)?;
-    let mut shards: Vec<Shard> = inputs.numbers().map(|it| inputs.empty(it)).collect();
+    let mut groups: Vec<GroupReplica> = inputs.numbers().map(|it| inputs.empty(it)).collect();
     let mut lost = directory.lost.clone();
     let (snapshots, log) = if startup.durability == Durability::None {
-        inputs.start_all(&mut shards, None, &mut Rebuild::new(&inputs, false))?;
+        inputs.start_all(&mut groups, None, &mut Rebuild::new(&inputs, false))?;
         (Vec::new(), None)
     } else {
-        let (snapshots, log) = recover_files(&directory, &inputs, &mut shards, &mut lost)?;
+        let (snapshots, log) = recover_files(&directory, &inputs, &mut groups, &mut lost)?;
         (snapshots, Some(log))
     };
-    let keyspaces = shards.iter().flat_map(|shard| shard.databases.iter());
+    let keyspaces = groups.iter().flat_map(|group| group.databases.iter());
     let loaded = Loaded {
         node_id: directory.node_id,
         keys: keyspaces.map(|keyspace| keyspace.len() as u64).sum(),
         lost: inputs.all_lost(&lost),
         suspect: directory.state.suspects(),
-        shards,
+        groups,
         snapshots,
         disk: None,
         lock: Some(directory.lock),
@@ -191,7 +191,7 @@ fn recover(
 fn recover_files(
     directory: &Directory,
     inputs: &RecoveryInputs,
-    shards: &mut [Shard],
+    groups: &mut [GroupReplica],
     lost: &mut Vec<(GroupId, ReplicaId)>,
 ) -> Result<(Vec<SnapshotSize>, RecoveredLog), StartError> {
     let (disk, dir) = (&directory.disk, &directory.dir);
@@ -204,19 +204,19 @@ fn recover_files(
     let lost_power =
         last.is_some_and(|last| last.is_suspect(&marker.boot_id)) && !planted!(SuspectIgnored);
     let mut rebuild = Rebuild::new(inputs, lost_power);
-    let mut found = RecoveredSnapshots::load(disk, &snapshot_dir, shards, &mut rebuild)?;
+    let mut found = RecoveredSnapshots::load(disk, &snapshot_dir, groups, &mut rebuild)?;
     for &number in &found.skipped {
-        let shard = &mut shards[inputs.position(number)];
+        let group = &mut groups[inputs.position(number)];
         // The other replicas rely on what this one has acknowledged, so it cannot restart empty.
-        if inputs.has_others(shard) {
-            lost.extend(inputs.mark_lost(shard)?);
+        if inputs.has_others(group) {
+            lost.extend(inputs.mark_lost(group)?);
         }
     }
     let last_stop = LastStop::of(last, &marker.boot_id);
-    let (recovered, mut orphans) = replay(disk, &log_dir, last_stop, &found, shards, &mut rebuild)?;
-    for shard in shards.iter_mut() {
-        if inputs.has_lost_founding_log(shard, recovered.hard_states().get(&shard.file_id)) {
-            lost.extend(inputs.mark_lost(shard)?);
+    let (recovered, mut orphans) = replay(disk, &log_dir, last_stop, &found, groups, &mut rebuild)?;
+    for group in groups.iter_mut() {
+        if inputs.has_lost_founding_log(group, recovered.hard_states().get(&group.file_id)) {
+            lost.extend(inputs.mark_lost(group)?);
         }
     }
     for loss in &recovered.losses {
@@ -236,12 +236,12 @@ fn recover_files(
     if lost_power
         || recovered.losses.iter().any(|loss| loss.damage.is_some()) && !planted!(DamageAccepted)
     {
-        inputs.mark_suspects(shards)?;
+        inputs.mark_suspects(groups)?;
     }
-    inputs.start_all(shards, Some(&recovered), &mut rebuild)?;
+    inputs.start_all(groups, Some(&recovered), &mut rebuild)?;
     rebuild.persist()?;
     for (&number, &replica) in &rebuild.discarded {
-        shards[inputs.position(number)] = inputs.empty(number);
+        groups[inputs.position(number)] = inputs.empty(number);
         found.remove(disk, &snapshot_dir, inputs, number)?;
         orphans.insert(number);
         lost.push(replica);
@@ -258,14 +258,14 @@ fn recover_files(
     Ok((found.sizes, log))
 }
 
-/// Replays the log, and also returns the shards whose entries in it are orphaned. Replicas that are
+/// Replays the log, and also returns the groups whose entries in it are orphaned. Replicas that are
 /// discarded are recorded as such before any file is changed.
 fn replay(
     disk: &SharedDisk,
     dir: &Path,
     last_stop: LastStop,
     snapshots: &RecoveredSnapshots,
-    shards: &mut [Shard],
+    groups: &mut [GroupReplica],
     rebuild: &mut Rebuild,
 ) -> Result<(Recovered, BTreeSet<GroupNumber>), StartError> {
     let inputs = rebuild.inputs;
@@ -275,7 +275,7 @@ fn replay(
     };
     let absent = inputs.numbers().filter(|it| !rebuild.keeps(*it)).collect();
     let mut reload = |number| snapshots.reload(disk, inputs, number);
-    let replay = ShardReplay::new(shards, options.accept_data_loss, &mut reload);
+    let replay = GroupReplay::new(groups, options.accept_data_loss, &mut reload);
     let replay = replay.without(absent).with_splits(inputs);
     let (replay, rebuild) = (RefCell::new(replay), RefCell::new(rebuild));
     let recovered = recover_sparing(
@@ -287,7 +287,7 @@ fn replay(
         || {
             let (mut rebuild, mut replay) = (rebuild.borrow_mut(), replay.borrow_mut());
             while let Some((number, gap)) = replay.take_gap() {
-                rebuild.incomplete(&replay.shards[inputs.position(number)], gap)?;
+                rebuild.incomplete(&replay.groups[inputs.position(number)], gap)?;
                 replay.discard(number);
             }
             rebuild.persist()
@@ -322,19 +322,19 @@ fn check_settings(
     startup: &Startup,
     topology: &Topology,
 ) -> Result<(), StartError> {
-    if topology.shard_map().is_none() {
+    if topology.group_map().is_none() {
         return Err(StartError("the stored topology has no shards".into()));
     }
     let Some(last) = last.filter(|_| startup.durability != Durability::None) else {
         return Ok(());
     };
-    let (dir, shards, databases) = (startup.dir.display(), last.shards, last.databases);
+    let (dir, groups, databases) = (startup.dir.display(), last.shards, last.databases);
     // In a cluster, `--shards` is ignored: it applies only to founding one.
-    let is_flag_wrong = topology.nodes.len() == 1 && shards != u32::from(startup.shards);
-    if is_flag_wrong || shards != u32::from(topology.founding_shards()) {
+    let is_flag_wrong = topology.nodes.len() == 1 && groups != u32::from(startup.shards);
+    if is_flag_wrong || groups != u32::from(topology.founding_shards()) {
         return Err(StartError(format!(
-            "shards: {dir} was made with {shards} shards, and this setting is only the initial \
-             number: start with --shards {shards}, and use `ringfort shard split` to get more"
+            "shards: {dir} was made with {groups} shards, and this setting is only the initial \
+             number: start with --shards {groups}, and use `ringfort shard split` to get more"
         )));
     }
     if databases > startup.databases {

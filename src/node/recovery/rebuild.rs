@@ -10,16 +10,16 @@ use ringfort_cluster::{GroupId, GroupNumber, ReplicaId, ShardId};
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::DamagedLog;
 
-use super::replay::ShardReplay;
+use super::replay::GroupReplay;
 use super::replicas::RecoveryInputs;
 use super::StartError;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 pub(super) struct Rebuild<'a> {
     pub inputs: &'a RecoveryInputs<'a>,
     /// If other nodes lost power too, whatever is left here may be needed.
     lost_power: bool,
-    /// The group and ID of each discarded replica, by the shard's number on this node.
+    /// The group and ID of each discarded replica, by its number in the files.
     pub discarded: BTreeMap<GroupNumber, (GroupId, ReplicaId)>,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Rebuild<'a> {
         }
     }
 
-    /// Whether this node has a replica of the shard that is not discarded.
+    /// Whether this node has a replica of the group that is not discarded.
     pub fn keeps(&self, number: GroupNumber) -> bool {
         self.inputs.replica(number).is_some() && !self.discarded.contains_key(&number)
     }
@@ -49,16 +49,16 @@ impl<'a> Rebuild<'a> {
 
     /// Discards all replicas that a corrupt log may affect, if that is safe. Returns whether it
     /// did.
-    pub fn corrupt_log(&mut self, log: &DamagedLog, replay: &mut ShardReplay) -> bool {
-        // A shard that was split off after the log began is not listed, but has written to it.
+    pub fn corrupt_log(&mut self, log: &DamagedLog, replay: &mut GroupReplay) -> bool {
+        // A group that was split off after the log began is not listed, but has written to it.
         let is_affected = |number: &GroupNumber| {
             let mut lineage = std::iter::successors(Some(*number), |it| self.inputs.parent(*it));
-            (log.shards.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
+            (log.groups.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
         };
         let mut numbers: Vec<GroupNumber> = self.inputs.numbers().filter(is_affected).collect();
         numbers.retain(|number| self.keeps(*number));
         let with_members =
-            |it: &GroupNumber| (*it, &replay.shards[self.inputs.position(*it)].membership);
+            |it: &GroupNumber| (*it, &replay.groups[self.inputs.position(*it)].membership);
         let (path, offset, what) = (
             log.damage.path.display(),
             log.damage.offset,
@@ -74,8 +74,12 @@ impl<'a> Rebuild<'a> {
 
     /// Discards a replica whose files are intact but incomplete. If that is not safe, returns
     /// `error`.
-    pub fn incomplete(&mut self, shard: &Shard, error: StartError) -> Result<(), StartError> {
-        let is_discarded = self.discard(&[(shard.file_id, &shard.membership)], &error.0);
+    pub fn incomplete(
+        &mut self,
+        group: &GroupReplica,
+        error: StartError,
+    ) -> Result<(), StartError> {
+        let is_discarded = self.discard(&[(group.file_id, &group.membership)], &error.0);
         is_discarded.then_some(()).ok_or(error)
     }
 
@@ -153,11 +157,11 @@ pub fn named(groups: &[GroupId]) -> String {
     named_few(groups, groups.len())
 }
 
-/// Like [`named`], but of more than `max` shards only the count and the first ones are given.
+/// Like [`named`], but of more than `max` groups only the count and the first ones are given.
 pub fn named_few(groups: &[GroupId], max: usize) -> String {
-    let shards = groups.iter().filter(|group| **group != META_GROUP);
-    let shards: Vec<String> = shards.map(GroupId::to_string).collect();
-    let text = match &shards[..] {
+    let replicas = groups.iter().filter(|group| **group != META_GROUP);
+    let replicas: Vec<String> = replicas.map(GroupId::to_string).collect();
+    let text = match &replicas[..] {
         [] => return "the meta group".into(),
         [one] => format!("shard {one}"),
         few if few.len() <= max => format!("shards {}", few.join(", ")),
@@ -169,7 +173,7 @@ pub fn named_few(groups: &[GroupId], max: usize) -> String {
     }
 }
 
-/// Like [`named_few`], for shards.
-pub fn named_shards(shards: &[ShardId], max: usize) -> String {
-    named_few(&Vec::from_iter(shards.iter().map(|it| GroupId(it.0))), max)
+/// Like [`named_few`], for groups.
+pub fn named_shards(groups: &[ShardId], max: usize) -> String {
+    named_few(&Vec::from_iter(groups.iter().map(|it| GroupId(it.0))), max)
 }

@@ -1,4 +1,4 @@
-//! Replays log records into the shards. It knows no files: a shard's applied index tells where
+//! Replays log records into the groups. It knows no files: a group's applied index tells where
 //! its snapshot ends.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,41 +12,41 @@ use ringfort_store::Databases;
 
 use super::replicas::RecoveryInputs;
 use super::{ChildDisposition, StartError};
-use crate::membership::shard_numbers::file_number;
-use crate::shard::split::split_in;
-use crate::shard::{PendingCommand, ReplySink, Shard};
+use crate::group::split::split_in;
+use crate::group::{GroupReplica, PendingCommand, ReplySink};
+use crate::membership::group_numbers::file_number;
 
 /// Applies committed entries as they are read. The rest are kept for the replica's Raft log.
-pub struct ShardReplay<'a> {
-    pub(super) shards: &'a mut [Shard],
-    /// The position of each shard, by its number in the log.
+pub struct GroupReplay<'a> {
+    pub(super) groups: &'a mut [GroupReplica],
+    /// The position of each group, by its number in the log.
     positions: BTreeMap<GroupNumber, usize>,
     /// Without them, replay ends at a split.
     inputs: Option<&'a RecoveryInputs<'a>>,
     /// The operator allows skipping missing entries.
     accept_data_loss: bool,
-    reload: &'a mut dyn FnMut(GroupNumber) -> Result<Shard, StartError>,
-    /// Shards of which this node has no replica.
+    reload: &'a mut dyn FnMut(GroupNumber) -> Result<GroupReplica, StartError>,
+    /// Groups of which this node has no replica.
     absent: BTreeSet<GroupNumber>,
-    /// The absent shards that have something in the log.
+    /// The absent groups that have something in the log.
     orphans: BTreeSet<GroupNumber>,
-    /// Shards with missing entries. A gap is harmless if its replica turns out to be dropped.
+    /// Groups with missing entries. A gap is harmless if its replica turns out to be dropped.
     gaps: BTreeMap<GroupNumber, StartError>,
     /// By position: the commit index of the groups whose next entry is a join, until its source has frozen.
     stalled: BTreeMap<usize, Index>,
 }
 
-impl<'a> ShardReplay<'a> {
+impl<'a> GroupReplay<'a> {
     /// `shards` have their snapshots loaded, and `reload` returns one to that state.
     pub fn new(
-        shards: &'a mut [Shard],
+        groups: &'a mut [GroupReplica],
         accept_data_loss: bool,
-        reload: &'a mut dyn FnMut(GroupNumber) -> Result<Shard, StartError>,
+        reload: &'a mut dyn FnMut(GroupNumber) -> Result<GroupReplica, StartError>,
     ) -> Self {
         Self {
-            positions: shards.iter().map(|it| it.file_id).zip(0..).collect(),
+            positions: groups.iter().map(|it| it.file_id).zip(0..).collect(),
             inputs: None,
-            shards,
+            groups,
             accept_data_loss,
             reload,
             absent: BTreeSet::new(),
@@ -56,7 +56,7 @@ impl<'a> ShardReplay<'a> {
         }
     }
 
-    /// Ignores the records of these shards.
+    /// Ignores the records of these groups.
     #[must_use]
     pub fn without(self, absent: BTreeSet<GroupNumber>) -> Self {
         Self { absent, ..self }
@@ -71,28 +71,28 @@ impl<'a> ShardReplay<'a> {
     /// Replays one item of a record.
     ///
     /// # Errors
-    /// It is for a shard that does not exist, or a snapshot cannot be reloaded.
+    /// It is for a group that does not exist, or a snapshot cannot be reloaded.
     pub fn item(&mut self, item: &RecordItem) -> Result<(), StartError> {
         match item {
-            RecordItem::Entries(run) if self.absent.contains(&run.shard) => {
-                self.orphans.insert(run.shard);
+            RecordItem::Entries(run) if self.absent.contains(&run.group) => {
+                self.orphans.insert(run.group);
             }
             RecordItem::Entries(run) => self.entries(run)?,
-            // Every log starts with the hard states of all shards, including absent ones.
-            RecordItem::HardState { shard, state } => {
-                if self.absent.contains(shard) && *state != HardState::default() {
-                    self.orphans.insert(*shard);
+            // Every log starts with the hard states of all groups, including absent ones.
+            RecordItem::HardState { group, state } => {
+                if self.absent.contains(group) && *state != HardState::default() {
+                    self.orphans.insert(*group);
                 }
                 // A split must be applied before the first entry of its child is read.
-                if let Some(&at) = self.positions.get(shard) {
-                    let entries = self.shards[at].unapplied.iter();
+                if let Some(&at) = self.positions.get(group) {
+                    let entries = self.groups[at].unapplied.iter();
                     let mut committed = entries.take_while(|it| it.index <= state.commit);
-                    if committed.any(|it| split_in(it).is_some()) && !self.absent.contains(shard) {
+                    if committed.any(|it| split_in(it).is_some()) && !self.absent.contains(group) {
                         self.apply_up_to(at, state.commit);
                     }
                 }
             }
-            RecordItem::Forget(shard) => self.forget(*shard)?,
+            RecordItem::Forget(group) => self.forget(*group)?,
         }
         Ok(())
     }
@@ -105,7 +105,7 @@ impl<'a> ShardReplay<'a> {
         self.take_gap().map_or(Ok(()), |(_, gap)| Err(gap))
     }
 
-    /// At the end of the log, takes the next shard that has missing entries.
+    /// At the end of the log, takes the next group that has missing entries.
     pub(super) fn take_gap(&mut self) -> Option<(GroupNumber, StartError)> {
         self.gaps
             .pop_first()
@@ -114,33 +114,33 @@ impl<'a> ShardReplay<'a> {
 
     /// A group whose log has a join, although this node has lost the source (invariant 14).
     fn take_join_without_keys(&mut self) -> Option<(GroupNumber, StartError)> {
-        for at in 0..self.shards.len() {
-            let shard = &self.shards[at];
-            let mut joins = shard.unapplied.iter().filter_map(split_in);
+        for at in 0..self.groups.len() {
+            let group = &self.groups[at];
+            let mut joins = group.unapplied.iter().filter_map(split_in);
             let lacking = |join: RegroupEntry| {
-                shard
+                group
                     .lacks_keys_for(&join)
                     .filter(|it| self.frozen(*it, join.version).is_none())
             };
             let Some(source) = joins
                 .find_map(lacking)
-                .filter(|_| !self.absent.contains(&shard.file_id))
+                .filter(|_| !self.absent.contains(&group.file_id))
             else {
                 continue;
             };
             let gap = format!(
                 "group {}: the keys of group {source}, which has joined it, are missing",
-                shard.id
+                group.id
             );
             if !self.accept_data_loss {
                 return Some((
-                    shard.file_id,
+                    group.file_id,
                     StartError(format!("{gap}; restore the data directory from a backup")),
                 ));
             }
             tracing::warn!("{gap}; continuing without them (--accept-data-loss)");
-            let none = Databases::new(0, shard.databases.seed(), *shard.databases.limits());
-            self.shards[at].give_keys(none);
+            let none = Databases::new(0, group.databases.seed(), *group.databases.limits());
+            self.groups[at].give_keys(none);
         }
         None
     }
@@ -152,18 +152,18 @@ impl<'a> ShardReplay<'a> {
             .positions
             .get(&number)
             .filter(|_| !self.absent.contains(&number))?;
-        let shard = &self.shards[at];
-        (shard.frozen_for().is_some() && shard.ownership().version == version).then_some(at)
+        let group = &self.groups[at];
+        (group.frozen_for().is_some() && group.ownership().version == version).then_some(at)
     }
 
-    /// Stops replaying a shard whose replica is discarded. Its state is then meaningless.
+    /// Stops replaying a group whose replica is discarded. Its state is then meaningless.
     pub(super) fn discard(&mut self, number: GroupNumber) {
         self.absent.insert(number);
         self.orphans.insert(number);
         self.gaps.remove(&number);
     }
 
-    /// The shards without a replica whose entries must be voided, so that they are never replayed.
+    /// The groups without a replica whose entries must be voided, so that they are never replayed.
     pub fn into_traces(self) -> BTreeSet<GroupNumber> {
         self.orphans
     }
@@ -175,11 +175,11 @@ impl<'a> ShardReplay<'a> {
         let at = self.positions.get(&number);
         self.stalled.retain(|it, _| Some(it) != at);
         if let Some(&at) = at.filter(|_| !self.absent.contains(&number)) {
-            let shard = &mut self.shards[at];
-            shard.unapplied.clear();
+            let group = &mut self.groups[at];
+            group.unapplied.clear();
             // What a split has given it belongs to the recorded replica.
-            if shard.applied().0 > shard.snapshot_index && shard.recovered_from().is_none() {
-                *shard = (self.reload)(number)?;
+            if group.applied().0 > group.snapshot_index && group.recovered_from().is_none() {
+                *group = (self.reload)(number)?;
             }
         }
         Ok(())
@@ -187,38 +187,38 @@ impl<'a> ShardReplay<'a> {
 
     /// An entry whose index was seen before replaces that entry and all that followed it.
     fn entries(&mut self, run: &EntryRun) -> Result<(), StartError> {
-        let Some(&at) = self.positions.get(&run.shard) else {
+        let Some(&at) = self.positions.get(&run.group) else {
             return Err(StartError(format!(
                 "the log contains entries of shard {}, which does not exist: check that wal/ \
                  belongs to this node, or restore the data directory from a backup",
-                run.shard
+                run.group
             )));
         };
-        if self.gaps.contains_key(&run.shard) {
+        if self.gaps.contains_key(&run.group) {
             return Ok(());
         }
         for entry in run.entries() {
-            let shard = &mut self.shards[at];
+            let local = &mut self.groups[at];
             // Truncate even if the snapshot covers the entry: its writer knew of no later one.
-            (shard.unapplied).retain(|earlier| earlier.index < entry.index);
-            let last = shard.unapplied.last();
-            let (last, last_term) = last.map_or(shard.applied(), |it| (it.index, it.term));
+            (local.unapplied).retain(|earlier| earlier.index < entry.index);
+            let last = local.unapplied.last();
+            let (last, last_term) = last.map_or(local.applied(), |it| (it.index, it.term));
             // Terms never decrease along a log, so an older one was cut off by a later snapshot.
-            if entry.index <= shard.applied().0 || run.term < last_term {
+            if entry.index <= local.applied().0 || run.term < last_term {
                 continue;
             }
             if entry.index > last.next() {
-                let (group, next) = (shard.replica.shard().name(), entry.index);
+                let (group, next) = (local.replica.group().name(), entry.index);
                 let gap = format!("{group}: the log skips from entry {last} to entry {next}");
                 if !self.accept_data_loss {
                     let remedy = "restore the data directory from a backup";
-                    (self.gaps).insert(run.shard, StartError(format!("{gap}; {remedy}")));
+                    (self.gaps).insert(run.group, StartError(format!("{gap}; {remedy}")));
                     return Ok(());
                 }
                 tracing::warn!("{gap}; continuing without the missing writes (--accept-data-loss)");
-                shard.skip_to(Index(next.0 - 1), run.term);
+                local.skip_to(Index(next.0 - 1), run.term);
             }
-            shard.unapplied.push(LogEntry {
+            local.unapplied.push(LogEntry {
                 index: entry.index,
                 term: run.term,
                 kind: entry.kind,
@@ -229,17 +229,17 @@ impl<'a> ShardReplay<'a> {
         Ok(())
     }
 
-    /// Applies the entries of a shard up to `commit`, or up to a division or a join that has to wait.
+    /// Applies the entries of a group up to `commit`, or up to a division or a join that has to wait.
     fn apply_up_to(&mut self, at: usize, commit: Index) {
-        let mut unapplied = std::mem::take(&mut self.shards[at].unapplied);
+        let mut unapplied = std::mem::take(&mut self.groups[at].unapplied);
         let committed = unapplied.iter().take_while(|entry| entry.index <= commit);
         let applied = committed.take_while(|entry| self.apply(at, entry)).count();
-        let has_frozen = applied > 0 && self.shards[at].frozen_for().is_some();
+        let has_frozen = applied > 0 && self.groups[at].frozen_for().is_some();
         unapplied.drain(..applied);
         if unapplied.first().is_some_and(|it| it.index <= commit) {
             self.stalled.insert(at, commit);
         }
-        self.shards[at].unapplied = unapplied;
+        self.groups[at].unapplied = unapplied;
         // The target may have been on another worker, whose log was read first.
         if has_frozen {
             for (target, commit) in std::mem::take(&mut self.stalled) {
@@ -252,15 +252,15 @@ impl<'a> ShardReplay<'a> {
         let split = split_in(entry);
         if let Some((source, version)) = split
             .as_ref()
-            .and_then(|it| Some((self.shards[at].lacks_keys_for(it)?, it.version)))
+            .and_then(|it| Some((self.groups[at].lacks_keys_for(it)?, it.version)))
         {
             let keys = self
                 .frozen(source, version)
-                .and_then(|it| self.shards[it].take_frozen_keys(version));
+                .and_then(|it| self.groups[it].take_frozen_keys(version));
             let Some(keys) = keys else {
                 return false;
             };
-            self.shards[at].give_keys(keys);
+            self.groups[at].give_keys(keys);
         }
         let child = split.as_ref().and_then(RegroupEntry::child);
         let (disposition, position) = match child {
@@ -268,25 +268,25 @@ impl<'a> ShardReplay<'a> {
             None => (ChildDisposition::Dropped, 0),
         };
         if disposition != ChildDisposition::Unknown {
-            let shard = &mut self.shards[at];
-            shard.apply(entry, &mut NoReplies);
-            if shard.databases.is_merging() {
-                shard.databases.sort_step(usize::MAX);
+            let group = &mut self.groups[at];
+            group.apply(entry, &mut NoReplies);
+            if group.databases.is_merging() {
+                group.databases.sort_step(usize::MAX);
             }
-            let parent = Some(shard.id);
-            if let Some(child) = shard
+            let parent = Some(group.id);
+            if let Some(child) = group
                 .take_child()
                 .filter(|_| disposition == ChildDisposition::Kept)
             {
-                self.shards[position].begin_as(child, parent);
+                self.groups[position].begin_as(child, parent);
             }
         }
         disposition != ChildDisposition::Unknown
     }
 
-    /// The fate of a child of the shard at `at`, and its position.
+    /// The fate of a child of the group at `at`, and its position.
     fn disposition(&self, at: usize, child: GroupId) -> (ChildDisposition, usize) {
-        let (parent, unknown) = (&self.shards[at], (ChildDisposition::Unknown, 0));
+        let (parent, unknown) = (&self.groups[at], (ChildDisposition::Unknown, 0));
         let Some(inputs) = self.inputs else {
             return unknown;
         };
@@ -299,7 +299,7 @@ impl<'a> ShardReplay<'a> {
             return unknown;
         };
         let known = (inputs.topology, inputs.state, inputs.node_id);
-        match ChildDisposition::of(known, (id, &parent.membership), &self.shards[position]) {
+        match ChildDisposition::of(known, (id, &parent.membership), &self.groups[position]) {
             ChildDisposition::Kept if self.absent.contains(&number) => {
                 (ChildDisposition::Dropped, position)
             }
@@ -340,13 +340,13 @@ mod tests {
         accept_data_loss: false,
     };
 
-    /// A shard whose snapshot ends at that index and term.
-    fn shard(index: u64, term: u64) -> Shard {
+    /// A group whose snapshot ends at that index and term.
+    fn group(index: u64, term: u64) -> GroupReplica {
         let databases = Databases::new(1, (1, 2), Limits::default());
         let restored = Restored::fresh([ReplicaId(1)]);
         let replica = Replica::new(&Config::new(GroupId(0), ReplicaId(1)), restored).unwrap();
         let applied = (Index(index), Term(term));
-        Shard::new(GroupId(0), databases, replica, applied, Timestamp(0))
+        GroupReplica::new(GroupId(0), databases, replica, applied, Timestamp(0))
     }
 
     /// Term, index, and what was known to be committed.
@@ -376,9 +376,12 @@ mod tests {
     }
 
     /// Writes each run's entries to its own log, then replays them all on top of the snapshot.
-    fn replayed(generations: &[&[Written]], mut shard: Shard) -> Result<Shard, RecoverError> {
-        let snapshot = shard.applied();
-        shard.snapshot_index = snapshot.0;
+    fn replayed(
+        generations: &[&[Written]],
+        mut group: GroupReplica,
+    ) -> Result<GroupReplica, RecoverError> {
+        let snapshot = group.applied();
+        group.snapshot_index = snapshot.0;
         let sim = SimDisk::new(1);
         let disk: SharedDisk = Arc::new(sim.clone());
         for entries in generations {
@@ -396,9 +399,9 @@ mod tests {
             }
             sim.process_crash();
         }
-        let mut reload = |_| Ok(self::shard(snapshot.0 .0, snapshot.1 .0));
-        let shards = std::slice::from_mut(&mut shard);
-        let replay = RefCell::new(ShardReplay::new(shards, false, &mut reload));
+        let mut reload = |_| Ok(self::group(snapshot.0 .0, snapshot.1 .0));
+        let groups = std::slice::from_mut(&mut group);
+        let replay = RefCell::new(GroupReplay::new(groups, false, &mut reload));
         let consume = |record: &RecordView| {
             let mut items = record.items.iter();
             items.try_for_each(|item| replay.borrow_mut().item(&item))
@@ -406,20 +409,20 @@ mod tests {
         let check = || replay.borrow_mut().check();
         recover_checked(&disk, Path::new(DIR), OPTIONS, consume, check)?;
         drop(replay);
-        Ok(shard)
+        Ok(group)
     }
 
-    fn waiting(shard: &Shard) -> Vec<(u64, u64)> {
+    fn waiting(group: &GroupReplica) -> Vec<(u64, u64)> {
         let pair = |entry: &LogEntry| (entry.term.0, entry.index.0);
-        shard.unapplied.iter().map(pair).collect()
+        group.unapplied.iter().map(pair).collect()
     }
 
     /// What the applied entries have set: index and term.
-    fn data(shard: &Shard) -> Vec<(u64, u64)> {
+    fn data(group: &GroupReplica) -> Vec<(u64, u64)> {
         let mut found = Vec::new();
         for index in 1..20u64 {
             let key = index.to_string();
-            let keyspace = shard.databases.keyspace(0);
+            let keyspace = group.databases.keyspace(0);
             match keyspace.get_str(key.as_bytes(), Timestamp(1)) {
                 Ok(Some(StrRef::Int(term))) => found.push((term as u64, index)),
                 other => assert!(matches!(other, Ok(None)), "{index}: a number was set"),
@@ -431,70 +434,70 @@ mod tests {
     #[test]
     fn entries_of_a_newer_term_replace_the_tail_that_was_read_before() {
         let entries = [(1, 1, 0), (1, 2, 1), (1, 3, 1), (2, 2, 1), (2, 3, 3)];
-        let shard = replayed(&[&entries], shard(0, 0)).unwrap();
-        assert_eq!(data(&shard), [(1, 1), (2, 2), (2, 3)]);
-        assert!(shard.unapplied.is_empty());
+        let group = replayed(&[&entries], group(0, 0)).unwrap();
+        assert_eq!(data(&group), [(1, 1), (2, 2), (2, 3)]);
+        assert!(group.unapplied.is_empty());
     }
 
     #[test]
     fn a_shorter_replacement_leaves_nothing_of_the_longer_tail() {
         let entries = [(1, 1, 1), (1, 2, 1), (1, 3, 1), (1, 4, 1), (3, 2, 1)];
-        let shard = replayed(&[&entries], shard(0, 0)).unwrap();
-        assert_eq!(data(&shard), [(1, 1)]);
-        assert_eq!(waiting(&shard), [(3, 2)]);
+        let group = replayed(&[&entries], group(0, 0)).unwrap();
+        assert_eq!(data(&group), [(1, 1)]);
+        assert_eq!(waiting(&group), [(3, 2)]);
     }
 
     #[test]
     fn a_tail_is_replaced_over_a_restart_too() {
         let (before, after) = ([(1, 1, 1), (1, 2, 1), (1, 3, 1)], [(2, 2, 2)]);
-        let shard = replayed(&[&before, &after], shard(0, 0)).unwrap();
-        assert_eq!(data(&shard), [(1, 1), (2, 2)]);
-        assert!(shard.unapplied.is_empty());
+        let group = replayed(&[&before, &after], group(0, 0)).unwrap();
+        assert_eq!(data(&group), [(1, 1), (2, 2)]);
+        assert!(group.unapplied.is_empty());
     }
 
     #[test]
     fn a_commit_index_never_applies_an_entry_that_was_cut_off() {
         let entries = [(1, 1, 1), (1, 2, 1), (1, 3, 1), (2, 2, 3), (2, 3, 3)];
-        let shard = replayed(&[&entries], shard(0, 0)).unwrap();
-        assert_eq!(data(&shard), [(1, 1), (2, 2), (2, 3)]);
+        let group = replayed(&[&entries], group(0, 0)).unwrap();
+        assert_eq!(data(&group), [(1, 1), (2, 2), (2, 3)]);
     }
 
     #[test]
     fn entries_that_the_snapshot_covers_are_skipped() {
         let entries = [(1, 1, 1), (1, 2, 2), (1, 3, 3), (1, 4, 4), (1, 5, 4)];
-        let shard = replayed(&[&entries], shard(3, 1)).unwrap();
-        assert_eq!(data(&shard), [(1, 4)]);
-        assert_eq!(waiting(&shard), [(1, 5)]);
+        let group = replayed(&[&entries], group(3, 1)).unwrap();
+        assert_eq!(data(&group), [(1, 4)]);
+        assert_eq!(waiting(&group), [(1, 5)]);
     }
 
     /// Regression: a replacement that the snapshot covers was skipped, so the old tail came back.
     #[test]
     fn a_replacement_that_the_snapshot_covers_still_cuts_off_what_it_replaced() {
         let entries = [(1, 1, 1), (1, 2, 1), (1, 3, 1), (2, 2, 2)];
-        let shard = replayed(&[&entries], shard(2, 2)).unwrap();
-        assert_eq!(waiting(&shard), []);
+        let group = replayed(&[&entries], group(2, 2)).unwrap();
+        assert_eq!(waiting(&group), []);
         let entries = [(1, 1, 1), (1, 2, 1), (1, 3, 1), (2, 2, 2), (2, 3, 2)];
-        let shard = replayed(&[&entries], self::shard(2, 2)).unwrap();
-        assert_eq!(waiting(&shard), [(2, 3)]);
+        let group = replayed(&[&entries], self::group(2, 2)).unwrap();
+        assert_eq!(waiting(&group), [(2, 3)]);
     }
 
     /// A snapshot from a leader truncates the whole log, without any record of that in the log.
     #[test]
     fn entries_older_than_the_snapshot_before_them_are_no_continuation() {
         let entries = [(1, 1, 1), (1, 2, 1), (1, 3, 1), (1, 4, 1)];
-        let shard = replayed(&[&entries], shard(2, 5)).unwrap();
-        assert_eq!(waiting(&shard), []);
+        let group = replayed(&[&entries], group(2, 5)).unwrap();
+        assert_eq!(waiting(&group), []);
         let entries = [(1, 2, 1), (1, 3, 1), (1, 4, 1), (5, 3, 2), (5, 4, 3)];
-        let shard = replayed(&[&entries], self::shard(2, 5)).unwrap();
+        let group = replayed(&[&entries], self::group(2, 5)).unwrap();
         assert_eq!(
-            (data(&shard), waiting(&shard)),
+            (data(&group), waiting(&group)),
             (vec![(5, 3)], vec![(5, 4)])
         );
     }
 
     #[test]
     fn a_missing_entry_is_refused_with_its_index() {
-        let Err(error) = replayed(&[&[(1, 1, 1), (1, 3, 1)]], shard(0, 0)) else {
+        let Err(error) = replayed(&[&[(1, 1, 1), (1, 3, 1)]], group(0, 0)) else {
             panic!("a gap was taken");
         };
         assert!(
@@ -513,13 +516,13 @@ mod tests {
             (2, 1, 0),
             (2, 2, 1),
         ];
-        let shard = replayed(&[&entries], shard(0, 0)).unwrap();
+        let group = replayed(&[&entries], group(0, 0)).unwrap();
         assert_eq!(
-            (data(&shard), waiting(&shard)),
+            (data(&group), waiting(&group)),
             (vec![(2, 1)], vec![(2, 2)])
         );
-        let shard = replayed(&[&entries[..4]], self::shard(0, 0)).unwrap();
-        assert_eq!((data(&shard), waiting(&shard)), (vec![], vec![]));
+        let group = replayed(&[&entries[..4]], self::group(0, 0)).unwrap();
+        assert_eq!((data(&group), waiting(&group)), (vec![], vec![]));
     }
 
     /// The successor's snapshot may end before or within the dropped replica's entries.
@@ -529,18 +532,18 @@ mod tests {
             [(1, 3, 3), (1, 4, 4), (1, 5, 4), FORGET],
             [(2, 3, 2), (2, 4, 3)],
         );
-        let shard = replayed(&[&before, &after], shard(2, 1)).unwrap();
+        let group = replayed(&[&before, &after], group(2, 1)).unwrap();
         assert_eq!(
-            (data(&shard), waiting(&shard)),
+            (data(&group), waiting(&group)),
             (vec![(2, 3)], vec![(2, 4)])
         );
         // A gap before the dropped replica's entries is harmless.
         let before = [(1, 7, 7), (1, 8, 7), FORGET];
-        let shard = replayed(&[&before, &after], self::shard(2, 1)).unwrap();
+        let group = replayed(&[&before, &after], self::group(2, 1)).unwrap();
         assert_eq!(
-            (data(&shard), waiting(&shard)),
+            (data(&group), waiting(&group)),
             (vec![(2, 3)], vec![(2, 4)])
         );
-        assert!(replayed(&[&before[..2]], self::shard(2, 1)).is_err());
+        assert!(replayed(&[&before[..2]], self::group(2, 1)).is_err());
     }
 }

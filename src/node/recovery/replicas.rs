@@ -18,16 +18,16 @@ use ringfort_store::{Databases, Limits, Timestamp};
 use super::directory::{hash_seed, Directory};
 use super::rebuild::Rebuild;
 use super::StartError;
-use crate::membership::shard_numbers::{file_number, group_of_file};
+use crate::group::split::SplitChild;
+use crate::group::GroupReplica;
+use crate::membership::group_numbers::{file_number, group_of_file};
 use crate::os::clock::wall_clock;
 use crate::os::scaled;
-use crate::shard::split::SplitChild;
-use crate::shard::Shard;
 
 /// The ID of a placeholder. No real replica has it.
 const PLACEHOLDER: ReplicaId = ReplicaId(u64::MAX);
 
-/// Everything that recovery knows before it reads snapshots and the log. Shards are identified by
+/// Everything that recovery knows before it reads snapshots and the log. Groups are identified by
 /// their number in its files ([`file_number`]).
 pub(super) struct RecoveryInputs<'a> {
     pub startup: &'a Startup,
@@ -64,7 +64,7 @@ impl<'a> RecoveryInputs<'a> {
         })
     }
 
-    /// The numbers of all groups, in the order of [`Loaded::shards`](super::Loaded::shards).
+    /// The numbers of all groups, in the order of [`Loaded::groups`](super::Loaded::groups).
     pub fn numbers(&self) -> impl Iterator<Item = GroupNumber> {
         let (founding, all) = (self.map.founding(), self.map.ids());
         let groups = (0..founding).chain([META_GROUP.0]).chain(founding..all);
@@ -75,7 +75,7 @@ impl<'a> RecoveryInputs<'a> {
     pub fn position(&self, number: GroupNumber) -> usize {
         match self.group(number) {
             META_GROUP => number.0.into(),
-            shard => shard.as_usize() + usize::from(shard.0 >= self.map.founding()),
+            group => group.as_usize() + usize::from(group.0 >= self.map.founding()),
         }
     }
 
@@ -83,13 +83,13 @@ impl<'a> RecoveryInputs<'a> {
         group_of_file(number, self.map.founding())
     }
 
-    /// The number of the shard that this one was split off.
+    /// The number of the group that this one was split off.
     pub fn parent(&self, number: GroupNumber) -> Option<GroupNumber> {
         let parent = self.map.parent(self.group(number))?;
         Some(file_number(parent, self.map.founding()))
     }
 
-    /// This node's replica of a shard, according to its cluster state.
+    /// This node's replica of a group, according to its cluster state.
     pub fn replica(&self, number: GroupNumber) -> Option<ReplicaId> {
         self.state.replica(self.group(number))
     }
@@ -101,8 +101,8 @@ impl<'a> RecoveryInputs<'a> {
         is_member.then(|| place.members.to_membership(Epoch::ZERO))
     }
 
-    /// A shard as it is without a snapshot and log.
-    pub fn empty(&self, number: GroupNumber) -> Shard {
+    /// A group as it is without a snapshot and log.
+    pub fn empty(&self, number: GroupNumber) -> GroupReplica {
         let (group, initial) = (self.group(number), self.initial_membership(number));
         // Invariant 4: all initial members start with the same data, whatever their settings.
         let limits = match initial.as_ref().is_some_and(has_several) {
@@ -110,27 +110,30 @@ impl<'a> RecoveryInputs<'a> {
             false => self.limits,
         };
         let databases = new_databases(self.startup.databases, self.seed, limits);
-        let mut shard = empty_shard(&self.map, number, databases);
+        let mut local = empty_group(&self.map, number, databases);
         if let Some(initial) = initial {
-            shard.membership = initial;
+            local.membership = initial;
             let founding = self.founding.as_ref().filter(|_| group == META_GROUP);
-            shard.meta = founding.cloned().map(Box::new);
+            local.meta = founding.cloned().map(Box::new);
         }
-        shard
+        local
     }
 
-    /// Whether the shard's group has other replicas, by its own membership or by the topology.
-    pub fn has_others(&self, shard: &Shard) -> bool {
-        let (of, own) = (&shard.membership, self.replica(shard.file_id));
+    /// Whether the group has other replicas, by its own membership or by the topology.
+    pub fn has_others(&self, group: &GroupReplica) -> bool {
+        let (of, own) = (&group.membership, self.replica(group.file_id));
         let members = [&of.voters, &of.outgoing, &of.learners, &of.learners_next];
-        let place = self.topology.place_or_parents(self.group(shard.file_id));
+        let place = self.topology.place_or_parents(self.group(group.file_id));
         let placed = place.into_iter().flat_map(|place| place.replicas.keys());
         (members.into_iter().flatten().chain(placed)).any(|id| Some(*id) != own)
     }
 
-    /// Empties a shard that has lost what it acknowledged, and retires its replica for good.
-    pub fn mark_lost(&self, shard: &mut Shard) -> Result<Option<(GroupId, ReplicaId)>, StartError> {
-        let (group, replica) = (self.group(shard.file_id), self.replica(shard.file_id));
+    /// Empties a group that has lost what it acknowledged, and retires its replica for good.
+    pub fn mark_lost(
+        &self,
+        local: &mut GroupReplica,
+    ) -> Result<Option<(GroupId, ReplicaId)>, StartError> {
+        let (group, replica) = (self.group(local.file_id), self.replica(local.file_id));
         if let Some(id) = replica {
             tracing::error!(
                 group = %group.name(),
@@ -141,61 +144,62 @@ impl<'a> RecoveryInputs<'a> {
             let saved = self.state.change(|state| state.give_up(group, id));
             saved.map_err(StartError::from)?;
         }
-        *shard = self.empty(shard.file_id);
+        *local = self.empty(local.file_id);
         Ok(replica.map(|id| (group, id)))
     }
 
     /// Whether a founding replica has lost its log although the group has other members. It must
     /// not found the group a second time. `state` is its hard state in the log.
-    pub fn has_lost_founding_log(&self, shard: &Shard, state: Option<&HardState>) -> bool {
-        let is_empty = shard.applied().0 == Index::ZERO && shard.unapplied.is_empty();
-        let lacks_log = match self.initial_membership(shard.file_id) {
+    pub fn has_lost_founding_log(&self, group: &GroupReplica, state: Option<&HardState>) -> bool {
+        let is_empty = group.applied().0 == Index::ZERO && group.unapplied.is_empty();
+        let lacks_log = match self.initial_membership(group.file_id) {
             // It may have been waiting for the other founders, without a vote or an entry. But
             // every log has a hard state for each of its groups.
             Some(initial) if has_several(&initial) => state.is_none() && !self.is_new_founder,
             Some(_) => state.is_none_or(|state| *state == HardState::default()),
             None => false,
         };
-        is_empty && lacks_log && self.has_others(shard)
+        is_empty && lacks_log && self.has_others(group)
     }
 
     /// Durably marks all replicas as suspect whose groups have other members.
-    pub fn mark_suspects(&self, shards: &[Shard]) -> Result<(), StartError> {
-        let is_suspect = |it: &&Shard| self.replica(it.file_id).is_some() && self.has_others(it);
-        let suspects = shards.iter().filter(is_suspect);
-        let groups: Vec<GroupId> = suspects.map(|shard| self.group(shard.file_id)).collect();
+    pub fn mark_suspects(&self, replicas: &[GroupReplica]) -> Result<(), StartError> {
+        let is_suspect =
+            |it: &&GroupReplica| self.replica(it.file_id).is_some() && self.has_others(it);
+        let suspects = replicas.iter().filter(is_suspect);
+        let groups: Vec<GroupId> = suspects.map(|group| self.group(group.file_id)).collect();
         let saved = self.state.change(|state| state.suspects.extend(&groups));
         saved.map_err(StartError::from)
     }
 
-    /// Creates this node's replicas from the replayed shards and their hard states.
+    /// Creates this node's replicas from the replayed groups and their hard states.
     pub fn start_all(
         &self,
-        shards: &mut [Shard],
+        groups: &mut [GroupReplica],
         recovered: Option<&Recovered>,
         rebuild: &mut Rebuild,
     ) -> Result<(), StartError> {
         let (started, mut newest) = (wall_clock(), Timestamp(0));
-        for shard in shards {
-            let (group, Some(id)) = (self.group(shard.file_id), self.replica(shard.file_id)) else {
+        for local in groups {
+            let (group, Some(id)) = (self.group(local.file_id), self.replica(local.file_id)) else {
                 continue;
             };
-            let hard_state = recovered.and_then(|it| it.hard_states().get(&shard.file_id));
+            let hard_state = recovered.and_then(|it| it.hard_states().get(&local.file_id));
             let membership = match planted!(MembershipForgotten) {
                 true => Membership::of_voters((1..=3).map(ReplicaId)),
-                false => shard.membership.clone(),
+                false => local.membership.clone(),
             };
-            let restored = restored(shard, hard_state.copied(), membership);
+            let restored = restored(local, hard_state.copied(), membership);
             match Replica::new(&config(group, id), restored) {
                 Ok(replica) => {
-                    shard.replica = replica;
+                    local.replica = replica;
                     // A suspect replica keeps its data, but stays inactive.
-                    shard.standing.is_held = !self.state.is_suspect(group);
-                    newest = newest.max(shard.databases.wall_at(shard.applied_clock()));
+                    local.standing.is_held = !self.state.is_suspect(group);
+                    newest = newest.max(local.databases.wall_at(local.applied_clock()));
                 }
                 Err(error) => {
                     let text = format!("{}: stored Raft state is invalid: {error}", group.name());
-                    rebuild.incomplete(shard, StartError(text))?;
+                    rebuild.incomplete(local, StartError(text))?;
                 }
             }
         }
@@ -235,28 +239,32 @@ fn has_several(membership: &Membership) -> bool {
     membership.voters.len() + membership.learners.len() > 1
 }
 
-/// A shard without data or a replica, which has this number in its files.
-pub(crate) fn empty_shard(map: &GroupMap, number: GroupNumber, databases: Databases) -> Shard {
+/// A group without data or a replica, which has this number in its files.
+pub(crate) fn empty_group(
+    map: &GroupMap,
+    number: GroupNumber,
+    databases: Databases,
+) -> GroupReplica {
     let (group, start) = (
         group_of_file(number, map.founding()),
         (Index::ZERO, Term(0)),
     );
-    let mut shard = Shard::new(group, databases, placeholder(group), start, Timestamp(0));
-    shard.file_id = number;
-    identify(&mut shard, map);
-    shard
+    let mut local = GroupReplica::new(group, databases, placeholder(group), start, Timestamp(0));
+    local.file_id = number;
+    identify(&mut local, map);
+    local
 }
 
-/// Gives a shard that is known by the number in its files its id, and its slots.
-pub(super) fn identify(shard: &mut Shard, map: &GroupMap) {
-    shard.id = group_of_file(shard.file_id, map.founding());
-    shard.set_founding_slots(map.founding_slots(shard.id));
+/// Gives a group that is known by the number in its files its id, and its slots.
+pub(super) fn identify(group: &mut GroupReplica, map: &GroupMap) {
+    group.id = group_of_file(group.file_id, map.founding());
+    group.set_founding_slots(map.founding_slots(group.id));
 }
 
-/// The replica of a shard that was just split off. `before` is the state of the empty one.
+/// The replica of a group that was just split off. `before` is the state of the empty one.
 pub(crate) fn child_replica(child: &SplitChild, id: ReplicaId, before: HardState) -> Replica {
     let restored = Restored::of_child(child.start, child.membership.clone(), before);
-    Replica::new(&config(child.shard.id, id), restored).expect("the parent's state was valid")
+    Replica::new(&config(child.group.id, id), restored).expect("the parent's state was valid")
 }
 
 /// Stands in where this node has no replica. It knows no members, so it never votes or campaigns.
@@ -273,29 +281,29 @@ pub(crate) fn new_databases(count: u32, seed: u64, limits: Limits) -> Databases 
     Databases::new(count as usize, (seed, !seed.rotate_left(32)), limits)
 }
 
-/// The Raft state of a replayed shard. `hard_state` is the last one in the log.
+/// The Raft state of a replayed group. `hard_state` is the last one in the log.
 pub fn restored(
-    shard: &mut Shard,
+    group: &mut GroupReplica,
     hard_state: Option<HardState>,
     membership: Membership,
 ) -> Restored {
-    let (applied, term) = shard.applied();
+    let (applied, term) = group.applied();
     let mut hard_state = hard_state.unwrap_or_default();
     hard_state.commit = hard_state.commit.max(applied);
     hard_state.term = hard_state.term.max(term);
     if planted!(TermLostAtRestart) {
-        hard_state.term = shard.unapplied.last().map_or(term, |entry| entry.term);
+        hard_state.term = group.unapplied.last().map_or(term, |entry| entry.term);
         hard_state.vote = ReplicaId(0);
     }
     if planted!(LogTruncatedAtRecovery) {
-        shard.unapplied.pop();
+        group.unapplied.pop();
     }
     Restored {
         hard_state,
         snapshot_index: applied,
         snapshot_term: term,
         membership,
-        entries: std::mem::take(&mut shard.unapplied),
+        entries: std::mem::take(&mut group.unapplied),
         applied,
     }
 }

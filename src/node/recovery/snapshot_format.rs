@@ -1,4 +1,4 @@
-//! Encodes a shard's metadata for a snapshot, and loads a snapshot from disk or from another node.
+//! Encodes a group's metadata for a snapshot, and loads a snapshot from disk or from another node.
 
 use std::io::Read;
 
@@ -11,8 +11,8 @@ use ringfort_store::rdb::StreamedRecords;
 use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
 
 use super::{new_databases, StartError};
+use crate::group::GroupReplica;
 use crate::os::scaled;
-use crate::shard::Shard;
 
 /// How many bytes of records are read at a time.
 const PIECE_BYTES: usize = 256 << 10;
@@ -88,25 +88,25 @@ impl SnapshotExtra {
     }
 }
 
-/// The metadata for a snapshot of the shard's current state.
-pub fn describe(shard: &Shard) -> SnapshotMeta {
-    let (index, term) = match shard.applied() {
+/// The metadata for a snapshot of the group's current state.
+pub fn describe(group: &GroupReplica) -> SnapshotMeta {
+    let (index, term) = match group.applied() {
         (index, term) if planted!(EntryAppliedTwice) => (index.previous(), term),
-        _ if planted!(SnapshotBehindItsIndex) => (shard.replica.last_index(), shard.replica.term()),
+        _ if planted!(SnapshotBehindItsIndex) => (group.replica.last_index(), group.replica.term()),
         applied => applied,
     };
     let extra = SnapshotExtra {
-        last_clock_ms: shard.applied_clock().0,
-        databases: shard.databases.count() as u16,
-        limits: *shard.databases.limits(),
-        topology: shard.meta.as_deref().cloned(),
+        last_clock_ms: group.applied_clock().0,
+        databases: group.databases.count() as u16,
+        limits: *group.databases.limits(),
+        topology: group.meta.as_deref().cloned(),
     };
     SnapshotMeta {
-        shard: shard.file_id,
+        group: group.file_id,
         index,
         term,
-        membership: shard.membership.clone(),
-        semantics: shard.semantics(),
+        membership: group.membership.clone(),
+        semantics: group.semantics(),
         extra: extra.encode(),
     }
 }
@@ -158,23 +158,23 @@ impl LoadedSnapshot {
         })
     }
 
-    /// Replaces the data of a running shard.
-    pub(crate) fn replace_data_of(self, shard: &mut Shard) {
+    /// Replaces the data of a running group.
+    pub(crate) fn replace_data_of(self, group: &mut GroupReplica) {
         let clock = Timestamp(self.extra.last_clock_ms);
-        shard.replace_data(self.meta, self.databases, clock, self.extra.topology);
+        group.replace_data(self.meta, self.databases, clock, self.extra.topology);
     }
 
-    /// The shard as of the snapshot's index.
-    pub fn into_shard(self, replica: Replica) -> Shard {
+    /// The group as of the snapshot's index.
+    pub fn into_group(self, replica: Replica) -> GroupReplica {
         let (meta, clock) = (self.meta, Timestamp(self.extra.last_clock_ms));
         let applied = (meta.index, meta.term);
-        let mut shard = Shard::new(replica.shard(), self.databases, replica, applied, clock);
-        shard.file_id = meta.shard;
-        shard.snapshot_index = meta.index;
-        shard.membership = meta.membership;
-        shard.use_semantics(meta.semantics);
-        shard.meta = self.extra.topology.map(Box::new);
-        shard
+        let mut group = GroupReplica::new(replica.group(), self.databases, replica, applied, clock);
+        group.file_id = meta.group;
+        group.snapshot_index = meta.index;
+        group.membership = meta.membership;
+        group.use_semantics(meta.semantics);
+        group.meta = self.extra.topology.map(Box::new);
+        group
     }
 }
 
@@ -189,11 +189,11 @@ pub fn read_snapshot(
     seed: u64,
 ) -> Result<LoadedSnapshot, StartError> {
     let reader = SnapshotReader::open(disk, file).map_err(StartError::from)?;
-    let (path, shard) = (file.path.display(), file.shard);
+    let (path, group) = (file.path.display(), file.group);
     let unreadable = |error: &dyn std::fmt::Display| {
         StartError(format!(
             "cannot load snapshot {path} ({error}): restore the data directory from a backup, or \
-             start once with --accept-data-loss to continue without the data of shard {shard}"
+             start once with --accept-data-loss to continue without the data of shard {group}"
         ))
     };
     let (meta, bytes) = (reader.meta().clone(), reader.stream_bytes());

@@ -10,13 +10,13 @@ use ringfort_durability::{SharedDisk, SnapshotReader};
 use super::rebuild::Rebuild;
 use super::replicas::{identify, placeholder, RecoveryInputs};
 use super::{read_snapshot, SnapshotSize, StartError};
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 #[derive(Default)]
 pub(super) struct RecoveredSnapshots {
-    /// In the order of the shards.
+    /// In the order of the groups.
     pub sizes: Vec<SnapshotSize>,
-    /// Shards whose unreadable snapshot was skipped under `--accept-data-loss`.
+    /// Groups whose unreadable snapshot was skipped under `--accept-data-loss`.
     pub skipped: Vec<GroupNumber>,
     files: BTreeMap<GroupNumber, SnapshotFile>,
 }
@@ -26,14 +26,14 @@ impl RecoveredSnapshots {
     pub fn load(
         disk: &SharedDisk,
         dir: &Path,
-        shards: &mut [Shard],
+        groups: &mut [GroupReplica],
         rebuild: &mut Rebuild,
     ) -> Result<Self, StartError> {
         let (inputs, mut found) = (rebuild.inputs, Self::default());
-        found.sizes.resize(shards.len(), SnapshotSize::default());
+        found.sizes.resize(groups.len(), SnapshotSize::default());
         for file in find_snapshots(disk, dir).map_err(StartError::from)? {
-            let (number, path) = (file.shard, &file.path);
-            let Some(shard) = shards.get_mut(inputs.position(number)) else {
+            let (number, path) = (file.group, &file.path);
+            let Some(group) = groups.get_mut(inputs.position(number)) else {
                 return Err(StartError(format!(
                     "{} is a snapshot of shard {number}, which does not exist: move the file out \
                      of the data directory",
@@ -50,9 +50,9 @@ impl RecoveredSnapshots {
                 let opened = SnapshotReader::open(disk, &file);
                 opened.is_err_and(|error| rebuild.corrupt_snapshot(number, &error))
             };
-            match load_shard(disk, &file, inputs) {
+            match load_group(disk, &file, inputs) {
                 Ok(loaded) => {
-                    (*shard, found.sizes[inputs.position(number)]) = loaded;
+                    (*group, found.sizes[inputs.position(number)]) = loaded;
                     found.files.insert(number, file);
                 }
                 // The file is removed later, once the discard is durable.
@@ -78,15 +78,15 @@ impl RecoveredSnapshots {
         Ok(found)
     }
 
-    /// The shard as it was before log replay.
+    /// The group as it was before log replay.
     pub fn reload(
         &self,
         disk: &SharedDisk,
         inputs: &RecoveryInputs,
         number: GroupNumber,
-    ) -> Result<Shard, StartError> {
+    ) -> Result<GroupReplica, StartError> {
         match self.files.get(&number) {
-            Some(file) => Ok(load_shard(disk, file, inputs)?.0),
+            Some(file) => Ok(load_group(disk, file, inputs)?.0),
             None => Ok(inputs.empty(number)),
         }
     }
@@ -104,18 +104,18 @@ impl RecoveredSnapshots {
     }
 }
 
-fn load_shard(
+fn load_group(
     disk: &SharedDisk,
     file: &SnapshotFile,
     inputs: &RecoveryInputs,
-) -> Result<(Shard, SnapshotSize), StartError> {
+) -> Result<(GroupReplica, SnapshotSize), StartError> {
     let loaded = read_snapshot(disk, file, inputs.startup.databases, inputs.seed)?;
-    let (bytes, number) = (loaded.bytes, loaded.meta.shard);
-    let mut shard = loaded.into_shard(placeholder(inputs.group(number)));
-    identify(&mut shard, &inputs.map);
+    let (bytes, number) = (loaded.bytes, loaded.meta.group);
+    let mut group = loaded.into_group(placeholder(inputs.group(number)));
+    identify(&mut group, &inputs.map);
     let size = SnapshotSize {
         bytes,
-        memory_bytes: shard.databases.bytes() as u64,
+        memory_bytes: group.databases.bytes() as u64,
     };
-    Ok((shard, size))
+    Ok((group, size))
 }

@@ -52,8 +52,8 @@ fn marker(dir: &Path) -> Marker {
 
 pub(super) fn wal_of(loaded: &Loaded, startup: &Startup) -> Wal {
     let disk = loaded.disk.as_ref().expect("a disk");
-    let shards: Vec<&Shard> = loaded.shards.iter().collect();
-    disk.open_wal(0, &shards, startup).unwrap()
+    let groups: Vec<&GroupReplica> = loaded.groups.iter().collect();
+    disk.open_wal(0, &groups, startup).unwrap()
 }
 
 /// The process exits, cleanly or not.
@@ -74,7 +74,7 @@ pub(super) fn empty_entry(term: u64, index: u64) -> LogEntry {
     }
 }
 
-/// Writes entries up to `last` for every shard. Replay applies all but the last, which is not
+/// Writes entries up to `last` for every group. Replay applies all but the last, which is not
 /// known to be committed.
 fn write_entries(wal: &mut Wal, last: u64) {
     let hard_state = HardState {
@@ -82,18 +82,18 @@ fn write_entries(wal: &mut Wal, last: u64) {
         vote: ReplicaId(1),
         commit: Index(last),
     };
-    for shard in 0..=2 {
+    for group in 0..=2 {
         wal.begin();
         for index in 1..=last {
-            wal.push(GroupNumber(shard), Index(index - 1), &empty_entry(4, index));
+            wal.push(GroupNumber(group), Index(index - 1), &empty_entry(4, index));
         }
-        wal.push_hard_state(GroupNumber(shard), hard_state);
+        wal.push_hard_state(GroupNumber(group), hard_state);
         wal.write().unwrap();
     }
     wal.sync().unwrap();
 }
 
-/// Puts a node into the topology, and a replica of shard 0 on it.
+/// Puts a node into the topology, and a replica of group 0 on it.
 fn with_another(topology: &Topology) -> Topology {
     let mut grown = topology.clone();
     let other = Node {
@@ -145,13 +145,13 @@ fn cut_power(startup: &Startup) {
 }
 
 pub(super) fn held(loaded: &Loaded) -> Vec<bool> {
-    let shards = loaded.shards.iter();
-    shards.map(|shard| shard.standing.is_held).collect()
+    let groups = loaded.groups.iter();
+    groups.map(|group| group.standing.is_held).collect()
 }
 
 pub(super) fn applied(loaded: &Loaded) -> Vec<u64> {
-    let shards = loaded.shards.iter();
-    shards.map(|shard| shard.applied().0 .0).collect()
+    let groups = loaded.groups.iter();
+    groups.map(|group| group.applied().0 .0).collect()
 }
 
 /// Regression: the marker was written after the logs were opened. A crash in between left logs
@@ -189,7 +189,7 @@ fn a_node_is_the_same_in_its_directory_with_and_without_data() {
 }
 
 fn cluster_of(loaded: &Loaded) -> ringfort_cluster::topology::ClusterId {
-    loaded.shards[2]
+    loaded.groups[2]
         .meta
         .as_ref()
         .expect("the meta group")
@@ -212,13 +212,13 @@ fn a_founder_leads_every_group_and_its_meta_group_begins_with_what_it_founded() 
     let startup = startup(dir.path());
     let mut loaded = load_new(&startup).unwrap();
     assert_eq!(held(&loaded), [true; 3]);
-    let groups: Vec<GroupId> = loaded.shards.iter().map(|s| s.replica.shard()).collect();
+    let groups: Vec<GroupId> = loaded.groups.iter().map(|s| s.replica.group()).collect();
     assert_eq!(groups, [ZERO, ONE, META_GROUP]);
-    for shard in &mut loaded.shards {
-        shard.replica.campaign();
-        assert!(shard.replica.is_leader());
+    for group in &mut loaded.groups {
+        group.replica.campaign();
+        assert!(group.replica.is_leader());
     }
-    let founded = loaded.shards[2].meta.clone().unwrap();
+    let founded = loaded.groups[2].meta.clone().unwrap();
     assert_eq!(founded.groups.len(), 2);
     assert!(founded.nodes.contains_key(&loaded.node_id));
     assert!(loaded.lost.is_empty() && loaded.suspect.is_empty());
@@ -226,12 +226,12 @@ fn a_founder_leads_every_group_and_its_meta_group_begins_with_what_it_founded() 
     stop(loaded, true);
     assert_eq!(marker(dir.path()).hash_seed, seed);
     let again = load_new(&startup).unwrap();
-    assert_eq!(again.shards[2].meta.as_ref(), Some(&founded));
+    assert_eq!(again.groups[2].meta.as_ref(), Some(&founded));
     stop(again, true);
 }
 
 #[test]
-fn standalone_data_is_adopted_with_its_shards_and_seed() {
+fn standalone_data_is_adopted_with_its_groups_and_seed() {
     let dir = tempfile::tempdir().unwrap();
     let startup = startup(dir.path());
     let loaded = load_new(&startup).unwrap();
@@ -255,7 +255,7 @@ fn standalone_data_is_adopted_with_its_shards_and_seed() {
     let refused = load_new(&other).err().expect("a refusal").to_string();
     assert!(refused.contains("start with --shards 2"), "{refused}");
     let loaded = load_new(&startup).unwrap();
-    assert_eq!(hash_seed(loaded.shards[2].meta.as_ref().unwrap()), 0xABCD);
+    assert_eq!(hash_seed(loaded.groups[2].meta.as_ref().unwrap()), 0xABCD);
     assert_eq!(marker(dir.path()).hash_seed, 0xABCD);
     assert_eq!(applied(&loaded)[..2], [4, 4]);
     stop(loaded, true);
@@ -319,7 +319,7 @@ fn a_placeholder_replica_never_sends_or_votes() {
         .unwrap();
     let mut loaded = load(directory, &startup, &grown, Limits::default()).unwrap();
     assert_eq!(held(&loaded), [true, false, true]);
-    let idle = &mut loaded.shards[1];
+    let idle = &mut loaded.groups[1];
     assert_eq!(idle.applied().0, Index::ZERO);
     idle.replica.campaign();
     let mut outputs = Outputs::default();
@@ -366,11 +366,11 @@ fn a_successor_does_not_inherit_a_dropped_replicas_data() {
         Limits::default(),
     );
     let loaded = loaded.unwrap();
-    let shard = &loaded.shards[0];
-    assert!(shard.standing.is_held);
-    assert_eq!(shard.replica.id(), ReplicaId(7));
-    assert_eq!(shard.replica.hard_state(), HardState::default());
-    assert!(shard.membership.is_unknown() && shard.applied().0 == Index::ZERO);
+    let local = &loaded.groups[0];
+    assert!(local.standing.is_held);
+    assert_eq!(local.replica.id(), ReplicaId(7));
+    assert_eq!(local.replica.hard_state(), HardState::default());
+    assert!(local.membership.is_unknown() && local.applied().0 == Index::ZERO);
     assert_eq!(applied(&loaded)[1], 4);
     assert!(find_snapshots(&disk, &snapshots).unwrap().is_empty());
     stop(loaded, true);
@@ -390,8 +390,8 @@ fn a_snapshot_of_a_replica_that_is_gone_is_removed() {
     let loaded = loaded.unwrap();
     let disk: SharedDisk = Arc::new(RealDisk);
     let snapshots = dir.path().join("snapshots");
-    for shard in &loaded.shards[..2] {
-        let writer = SnapshotWriter::begin(disk.clone(), &snapshots, describe(shard)).unwrap();
+    for group in &loaded.groups[..2] {
+        let writer = SnapshotWriter::begin(disk.clone(), &snapshots, describe(group)).unwrap();
         writer.finish(0).unwrap();
     }
     loaded.state.end_replicas(&[(ZERO, ReplicaId(1))]).unwrap();
@@ -409,7 +409,7 @@ fn a_snapshot_of_a_replica_that_is_gone_is_removed() {
     );
     let left = find_snapshots(&disk, &snapshots).unwrap();
     assert_eq!(
-        left.iter().map(|file| file.shard).collect::<Vec<_>>(),
+        left.iter().map(|file| file.group).collect::<Vec<_>>(),
         [GroupNumber(1)]
     );
     stop(loaded, true);
@@ -461,7 +461,7 @@ fn after_a_power_cut_replicas_with_peers_are_suspect() {
         assert_eq!(held(&loaded), [false, true, true]);
         // It keeps its data, which its group may need.
         assert_eq!(applied(&loaded)[0], 4);
-        assert_eq!(loaded.shards[0].replica.hard_state().term, Term(4));
+        assert_eq!(loaded.groups[0].replica.hard_state().term, Term(4));
         drop(wal_of(&loaded, &startup));
         stop(loaded, false);
     }
@@ -514,7 +514,7 @@ fn a_replica_whose_snapshot_is_damaged_is_lost_if_it_has_peers() {
     let loaded = load(directory(), &startup, &grown, Limits::default()).unwrap();
     let disk: SharedDisk = Arc::new(RealDisk);
     let snapshots = dir.path().join("snapshots");
-    let meta = describe(&loaded.shards[0]);
+    let meta = describe(&loaded.groups[0]);
     let writer = SnapshotWriter::begin(disk.clone(), &snapshots, meta).unwrap();
     writer.finish(0).unwrap();
     stop(loaded, true);
@@ -575,7 +575,7 @@ fn a_diskless_single_node_restarts_the_same_cluster() {
         .unwrap();
     drop(first);
     let again = load_new(&memory).unwrap();
-    let meta = again.shards[2].meta.as_ref().unwrap();
+    let meta = again.groups[2].meta.as_ref().unwrap();
     assert_eq!(meta.cluster_id, topology.cluster_id);
     assert!(meta.epoch > topology.epoch && meta.settings.contains_key("a"));
     assert_eq!(hash_seed(meta), hash_seed(&topology));
@@ -583,7 +583,7 @@ fn a_diskless_single_node_restarts_the_same_cluster() {
     assert_eq!(held(&again), [true; 3]);
     drop(again);
     let other = startup_with(dir.path(), &[("durability", "none"), ("shards", "4")]);
-    assert_eq!(load_new(&other).unwrap().shards.len(), 5);
+    assert_eq!(load_new(&other).unwrap().groups.len(), 5);
 }
 
 /// A start with a disk served the files from before a diskless run, with values that had been
@@ -664,10 +664,10 @@ fn a_founder_that_crashes_before_its_first_vote_keeps_its_replicas_unless_its_lo
     for steps in [0, 0, 1, 2, 2] {
         let loaded = load_new(&startup).unwrap();
         assert_eq!((held(&loaded), &loaded.lost[..]), (vec![true; 3], &[][..]));
-        for shard in &loaded.shards {
-            assert_eq!(shard.membership.voters.len(), 3);
+        for group in &loaded.groups {
+            assert_eq!(group.membership.voters.len(), 3);
         }
-        assert_eq!(loaded.shards[2].meta.as_deref(), Some(&topology));
+        assert_eq!(loaded.groups[2].meta.as_deref(), Some(&topology));
         if steps > 0 {
             drop(wal_of(&loaded, &startup));
         }
@@ -692,6 +692,6 @@ fn founders_begin_with_the_same_limits_whatever_their_settings() {
         ..Limits::default()
     };
     let loaded = load(open_directory(&startup).unwrap(), &startup, &topology, own).unwrap();
-    assert_eq!(*loaded.shards[0].databases.limits(), Limits::default());
+    assert_eq!(*loaded.groups[0].databases.limits(), Limits::default());
     stop(loaded, true);
 }

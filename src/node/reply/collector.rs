@@ -1,4 +1,4 @@
-//! Collects the replies to the parts of a command that was split across shards, and merges them.
+//! Collects the replies to the parts of a command that was split across groups, and merges them.
 
 use std::ops::Range;
 
@@ -29,19 +29,19 @@ pub enum Join {
     Streams,
 }
 
-/// How the replies of a transaction's shards make up that of EXEC.
+/// How the replies of a transaction's groups make up that of EXEC.
 pub struct ExecLayout {
-    /// The shard of each part, in ascending order.
-    pub shards: SmallVec<[GroupId; 8]>,
+    /// The group of each part, in ascending order.
+    pub groups: SmallVec<[GroupId; 8]>,
     /// One for each command.
     pub sources: Vec<ReplySource>,
 }
 
 pub enum ReplySource {
     Known(Vec<u8>),
-    /// The next reply of this shard.
-    Shard(GroupId),
-    /// The next reply of each of these shards.
+    /// The next reply of this group.
+    Group(GroupId),
+    /// The next reply of each of these groups.
     Merged(Join, Vec<GroupId>),
 }
 
@@ -53,9 +53,9 @@ impl ExecLayout {
             .iter()
             .map(|part| Some(ReplyReader::new(split_header(part)?.1)));
         let mut parts: SmallVec<[ReplyReader; 4]> = parts.collect::<Option<_>>()?;
-        let mut next = |shard: &GroupId| {
+        let mut next = |group: &GroupId| {
             parts
-                .get_mut(self.shards.binary_search(shard).ok()?)?
+                .get_mut(self.groups.binary_search(group).ok()?)?
                 .value()
         };
         let mut reply = Reply::new(&mut out, proto);
@@ -63,9 +63,9 @@ impl ExecLayout {
         for source in &self.sources {
             match source {
                 ReplySource::Known(known) => reply.raw(known),
-                ReplySource::Shard(shard) => reply.raw(next(shard)?),
-                ReplySource::Merged(how, shards) => {
-                    let pieces: Vec<&[u8]> = shards.iter().map(&mut next).collect::<Option<_>>()?;
+                ReplySource::Group(group) => reply.raw(next(group)?),
+                ReplySource::Merged(how, groups) => {
+                    let pieces: Vec<&[u8]> = groups.iter().map(&mut next).collect::<Option<_>>()?;
                     match error_of(&pieces, false) {
                         Some(error) => reply.raw(error),
                         None => reply.raw(&join(how, &pieces, proto)?),
@@ -77,20 +77,20 @@ impl ExecLayout {
     }
 }
 
-/// Begins a leader's refusal of an RF.AFTER. Its shard and its applied index follow.
+/// Begins a leader's refusal of an RF.AFTER. Its group and its applied index follow.
 pub const NEWER: &str = "-RF.NEWER ";
 /// Ends the refusal if a transaction has written the keys, as opposed to a change of leader.
 pub const WRITTEN: &str = " written";
 
 /// An MGET or EXISTS that is repeated if a leader refuses a part (`multikey/snapshot_reads.rs`).
 pub struct SnapshotRead {
-    /// Its `shard` is unused.
+    /// Its `group` is unused.
     pub request: Forwarded,
     pub tries: u8,
     /// How many of the earlier tries have met a transaction, and whether this one has.
     pub conflicts: u8,
     pub has_conflict: bool,
-    /// The shards that have refused, with their indexes.
+    /// The groups that have refused, with their indexes.
     pub newer: Vec<(GroupId, u64)>,
 }
 
@@ -109,9 +109,9 @@ impl SnapshotRead {
         let text = std::str::from_utf8(reply.strip_prefix(NEWER.as_bytes())?).ok()?;
         let written = text.trim_end().strip_suffix(WRITTEN);
         self.has_conflict |= written.is_some();
-        let (shard, index) = written.unwrap_or(text.trim_end()).split_once(' ')?;
+        let (group, index) = written.unwrap_or(text.trim_end()).split_once(' ')?;
         self.newer
-            .push((GroupId(shard.parse().ok()?), index.parse().ok()?));
+            .push((GroupId(group.parse().ok()?), index.parse().ok()?));
         Some(())
     }
 }
@@ -499,7 +499,7 @@ mod tests {
         );
     }
 
-    /// Regression: when one shard had no leader, DEL removed half of its keys and reported that it
+    /// Regression: when one group had no leader, DEL removed half of its keys and reported that it
     /// was not applied.
     #[test]
     fn a_partly_applied_write_is_not_reported_as_rejected() {

@@ -1,4 +1,4 @@
-//! Reads that are too large to answer within a turn. A shard queues them here; `offload` and
+//! Reads that are too large to answer within a turn. A group queues them here; `offload` and
 //! `multikey::key_walks` run them.
 
 use std::collections::VecDeque;
@@ -60,9 +60,9 @@ pub struct LargeRead {
     pub(crate) semantics: u16,
 }
 
-/// A KEYS command in progress on one shard.
+/// A KEYS command in progress on one group.
 pub struct KeyWalk {
-    /// Identifies the walk in the shard's keyspace.
+    /// Identifies the walk in the group's keyspace.
     pub(crate) number: u64,
     pub(crate) request: Forwarded,
     /// The matching names as bulk strings, and their count.

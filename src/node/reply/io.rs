@@ -1,5 +1,5 @@
 //! Delivers each reply to its waiter: a connection, a collector, a callback, another worker, or a
-//! subsystem's queue. It is separate from the worker so that a shard can emit replies while it is
+//! subsystem's queue. It is separate from the worker so that a group can emit replies while it is
 //! mutably borrowed to apply an entry.
 
 mod brief_calls;
@@ -45,10 +45,10 @@ pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNB
 /// The reply path of one worker, known as `cx.io`.
 pub struct ReplyRouter {
     pub worker: u16,
-    /// The version of the worker's shard map.
+    /// The version of the worker's group map.
     pub(crate) map_version: u16,
     /// One group has all keys, and no division is announced. All commands of a connection then keep their order.
-    pub(crate) is_unsharded: bool,
+    pub(crate) is_one_group: bool,
     connections: Vec<Connection>,
     /// Unused indexes of `connections`.
     free: Vec<u32>,
@@ -58,7 +58,7 @@ pub struct ReplyRouter {
     departed: VecDeque<(ConnKey, String, Vec<u8>)>,
     /// Closed connections with deferred commands, and how many replies they have yet to get.
     lingering: Vec<(ConnKey, usize)>,
-    /// A log index that each of these shards is known to have applied.
+    /// A log index that each of these groups is known to have applied.
     pub(crate) seen_indexes: BTreeMap<GroupId, u64>,
     pub buffers: ReplyBuffers,
     /// Socket work that the server has not collected yet, per thread.
@@ -98,7 +98,7 @@ pub struct ReplyRouter {
     slice_ticks: u64,
 }
 
-/// What shards leave for higher subsystems, which drain it at the end of the turn.
+/// What groups leave for higher subsystems, which drain it at the end of the turn.
 #[derive(Default)]
 pub struct Queues {
     /// Replies to transaction steps.
@@ -107,7 +107,7 @@ pub struct Queues {
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
     /// Reads that may have seen half a transaction.
     pub(crate) refused_reads: Vec<SnapshotRead>,
-    /// Blocked commands, each with a shard that may have data for it.
+    /// Blocked commands, each with a group that may have data for it.
     pub(crate) wakeups: Vec<(u64, GroupId)>,
     /// Replies to retries of blocked commands.
     pub(crate) retry_replies: Vec<(u64, Vec<u8>)>,
@@ -181,7 +181,7 @@ impl ReplyRouter {
         Self {
             worker,
             map_version: 0,
-            is_unsharded: false,
+            is_one_group: false,
             anchored: AnchoredReads::default(),
             connections: Vec::new(),
             free: Vec::new(),
@@ -280,19 +280,19 @@ impl ReplyRouter {
             conn, uses, seq, ..
         } = target.waiter
         else {
-            return target.waiter.is_unsharded();
+            return target.waiter.is_one_group();
         };
         let is_first = || {
             (self.outbox_of(ConnKey { place: conn, uses }))
                 .is_some_and(|it| it.first_unanswered() == seq.0)
         };
-        target.waiter.is_unsharded() && !(target.worker == self.worker && is_first())
+        target.waiter.is_one_group() && !(target.worker == self.worker && is_first())
     }
 
     /// See [`Outbox::may_read`].
     #[inline(always)]
     pub(crate) fn may_read(&self, conn: ConnKey, slot: u16) -> bool {
-        let may_overtake = !self.is_unsharded || planted!(OneGroupReordered);
+        let may_overtake = !self.is_one_group || planted!(OneGroupReordered);
         (self.outbox_of(conn))
             .is_none_or(|it| !it.is_waiting() || may_overtake && it.may_read(slot))
     }
@@ -398,7 +398,7 @@ impl ReplyRouter {
             conn,
             uses,
             seq,
-            is_unsharded: self.is_unsharded,
+            is_one_group: self.is_one_group,
         };
         ReplyTo::new(self.worker, waiter, caller)
     }
@@ -446,10 +446,10 @@ impl ReplyRouter {
         }
     }
 
-    /// A shard is about to split, so no signal may rely on its order any more.
-    pub(crate) fn forget_shards_of_writes(&mut self) {
+    /// A group is about to split, so no signal may rely on its order any more.
+    pub(crate) fn forget_groups_of_writes(&mut self) {
         let outboxes = self.connections.iter_mut().flat_map(|it| &mut it.outbox);
-        outboxes.for_each(|outbox| outbox.order.forget_shard());
+        outboxes.for_each(|outbox| outbox.order.forget_group());
     }
 
     /// The connections with commands in flight, each with the number of its next one.
@@ -599,7 +599,7 @@ impl ReplyRouter {
                 reply: reply.to_vec(),
                 values: std::mem::take(&mut self.locked_values),
             }),
-            Waiter::Awaited { number, shard } => self.queues.wakeups.push((number, shard)),
+            Waiter::Awaited { number, group } => self.queues.wakeups.push((number, group)),
             Waiter::Blocked(number) => self.queues.retry_replies.push((number, reply.to_vec())),
             Waiter::Settlement(request) => self.queues.settlements.push((request, reply.to_vec())),
             Waiter::Anchor(token) => self.anchored.on_reply(token, reply),

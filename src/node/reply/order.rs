@@ -1,4 +1,4 @@
-//! What a connection's unanswered commands require of its next one. Commands for one shard keep
+//! What a connection's unanswered commands require of its next one. Commands for one group keep
 //! their order by themselves. Otherwise the next command must wait if
 //! - it signals other clients, and an earlier write may not be visible yet. A run of one command,
 //!   such as a bulk load, is exempt;
@@ -28,12 +28,12 @@ pub struct Footprint {
     pub signals: bool,
     /// Equal for the commands of a run; 0 is equal to nothing.
     pub tag: u32,
-    /// The shard to which it goes as a whole.
-    pub shard: Option<GroupId>,
+    /// The group to which it goes as a whole.
+    pub group: Option<GroupId>,
     pub slots: SmallVec<[u16; 8]>,
     /// It may use keys of any slot.
     pub has_unknown_keys: bool,
-    /// It may be retried, after later commands have reached its shards.
+    /// It may be retried, after later commands have reached its groups.
     pub may_repeat: bool,
 }
 
@@ -45,7 +45,7 @@ pub struct CommandOrder {
     plain_writes_end: u64,
     /// What all unanswered writes have in common.
     tag: u32,
-    shard: Option<GroupId>,
+    group: Option<GroupId>,
     /// The number after that of the last command with unknown keys.
     unknown_keys_end: u64,
     /// The slots of commands that are deferred or may be repeated, oldest first.
@@ -83,10 +83,10 @@ impl CommandOrder {
     }
 
     #[inline(always)]
-    fn may_signal(&self, answered: u64, tag: u32, shard: Option<GroupId>) -> bool {
+    fn may_signal(&self, answered: u64, tag: u32, group: Option<GroupId>) -> bool {
         self.writes_end <= answered
             || tag != 0 && tag == self.tag
-            || shard.is_some() && shard == self.shard
+            || group.is_some() && group == self.group
             || planted!(SignalOvertakes)
     }
 
@@ -101,7 +101,7 @@ impl CommandOrder {
                 || order.slots.len() * command.slots.len() > COMPARISONS_MAX
                 || order.slots.iter().any(is_shared)
         };
-        command.signals && !self.may_signal(answered, command.tag, command.shard)
+        command.signals && !self.may_signal(answered, command.tag, command.group)
             || self.is_constrained(answered) && conflicts(self) && !planted!(TransactionOvertaken)
     }
 
@@ -110,15 +110,15 @@ impl CommandOrder {
         self.plain_writes_end > answered
     }
 
-    /// The unanswered writes may end up in different shards.
-    pub fn forget_shard(&mut self) {
-        self.shard = None;
+    /// The unanswered writes may end up in different groups.
+    pub fn forget_group(&mut self) {
+        self.group = None;
     }
 
     /// Records the command whose reply is `seq`.
     pub fn note(&mut self, answered: u64, seq: Seq, command: &Footprint) {
         if command.is_write {
-            self.note_write(answered, seq, command.tag, command.shard);
+            self.note_write(answered, seq, command.tag, command.group);
         }
         if command.may_repeat {
             self.note_slots(seq, command);
@@ -145,26 +145,26 @@ impl CommandOrder {
     }
 
     #[inline(always)]
-    pub fn note_write(&mut self, answered: u64, seq: Seq, tag: u32, shard: Option<GroupId>) {
+    pub fn note_write(&mut self, answered: u64, seq: Seq, tag: u32, group: Option<GroupId>) {
         let is_first = self.writes_end <= answered;
         self.tag = if is_first || self.tag == tag { tag } else { 0 };
-        self.shard = shard.filter(|_| is_first || self.shard == shard);
+        self.group = group.filter(|_| is_first || self.group == group);
         self.writes_end = seq.0 + 1;
     }
 
-    /// Records a write to one shard, unless it has to wait. The order must not be constrained.
+    /// Records a write to one group, unless it has to wait. The order must not be constrained.
     #[inline(always)]
     pub fn try_write(
         &mut self,
         answered: u64,
         seq: Seq,
         tag: u32,
-        shard: GroupId,
+        group: GroupId,
         signals: bool,
     ) -> bool {
-        let may_run = !signals || self.may_signal(answered, tag, Some(shard));
+        let may_run = !signals || self.may_signal(answered, tag, Some(group));
         if may_run {
-            self.note_write(answered, seq, tag, Some(shard));
+            self.note_write(answered, seq, tag, Some(group));
             self.plain_writes_end = seq.0 + 1;
         }
         may_run
@@ -180,14 +180,14 @@ mod tests {
             is_write: true,
             signals,
             tag,
-            shard: Some(GroupId(slot / 10)),
+            group: Some(GroupId(slot / 10)),
             slots: [slot].into_iter().collect(),
             ..Footprint::default()
         }
     }
 
     #[test]
-    fn a_signal_waits_for_earlier_writes_unless_it_continues_a_run_or_shares_their_shard() {
+    fn a_signal_waits_for_earlier_writes_unless_it_continues_a_run_or_shares_their_group() {
         let (set, push) = (1, 2);
         let mut order = CommandOrder::default();
         order.note(0, Seq(0), &write(set, 10, false));

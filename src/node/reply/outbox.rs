@@ -198,12 +198,12 @@ impl Outbox {
 
     /// See [`CommandOrder::try_write`].
     #[inline(always)]
-    pub(crate) fn try_write(&mut self, tag: u32, shard: GroupId, signals: bool) -> bool {
+    pub(crate) fn try_write(&mut self, tag: u32, group: GroupId, signals: bool) -> bool {
         (self.order).try_write(
             self.first_unanswered(),
             self.next_place(),
             tag,
-            shard,
+            group,
             signals,
         )
     }

@@ -9,7 +9,7 @@ pub struct Caller {
     pub proto: Proto,
     /// Lookups do not update LRU or LFU data (CLIENT NO-TOUCH).
     pub untouched: bool,
-    /// Commands over all keys cover only the shards led here (the cluster port).
+    /// Commands over all keys cover only the groups led here (the cluster port).
     pub led_only: bool,
     /// The client has sent nothing after this command so far.
     pub is_last: bool,

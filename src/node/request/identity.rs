@@ -11,12 +11,12 @@ pub const IN_DOUBT: &[u8] = b"\x01in doubt";
 /// The command was not applied, because it is behind its session's fence.
 pub const SKIPPED: &[u8] = b"\x01skipped";
 
-const SHARD_BITS: u32 = SLOTS.ilog2();
+const GROUP_BITS: u32 = SLOTS.ilog2();
 /// Sequence numbers follow the wall clock at this rate. They last until the year 2109.
 pub const SEQUENCE_PER_MS: u64 = 256;
-pub const SEQUENCE_MAX: u64 = u64::MAX >> SHARD_BITS;
+pub const SEQUENCE_MAX: u64 = u64::MAX >> GROUP_BITS;
 
-/// A forwarded command. Its request id consists of its shard and its sequence number. The session is
+/// A forwarded command. Its request id consists of its group and its sequence number. The session is
 /// added to the latter, so that a late reply from before a restart matches no request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionRequest {
@@ -26,10 +26,10 @@ pub struct SessionRequest {
 
 impl SessionRequest {
     #[inline]
-    pub fn new(id: WriteId, shard: GroupId) -> Self {
+    pub fn new(id: WriteId, group: GroupId) -> Self {
         Self {
             session: id.session,
-            request: id.sequence.wrapping_add(id.session) << SHARD_BITS | u64::from(shard.0),
+            request: id.sequence.wrapping_add(id.session) << GROUP_BITS | u64::from(group.0),
         }
     }
 
@@ -37,17 +37,17 @@ impl SessionRequest {
     pub fn id(self) -> WriteId {
         WriteId {
             session: self.session,
-            sequence: (self.request >> SHARD_BITS).wrapping_sub(self.session) & SEQUENCE_MAX,
+            sequence: (self.request >> GROUP_BITS).wrapping_sub(self.session) & SEQUENCE_MAX,
         }
     }
 
-    pub fn shard(self) -> GroupId {
-        shard_of_request(self.request)
+    pub fn group(self) -> GroupId {
+        group_of_request(self.request)
     }
 }
 
-/// The shard of a request that this node has sent.
+/// The group of a request that this node has sent.
 #[inline]
-pub fn shard_of_request(request: u64) -> GroupId {
+pub fn group_of_request(request: u64) -> GroupId {
     GroupId(request as u16 % SLOTS)
 }

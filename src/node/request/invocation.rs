@@ -10,7 +10,7 @@ use super::caller::Caller;
 use super::line::{CommandLine, Resolved};
 use super::target::{ConnKey, ReplyTo};
 
-/// A command with its arguments and context. It is the same at every shard that it visits.
+/// A command with its arguments and context. It is the same at every group that it visits.
 #[derive(Clone, Copy)]
 pub struct Invocation<'a> {
     pub line: CommandLine<Args<'a>>,

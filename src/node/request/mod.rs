@@ -1,4 +1,4 @@
-//! Requests as the worker receives them: parsed, with their command and shard looked up.
+//! Requests as the worker receives them: parsed, with their command and group looked up.
 
 pub mod caller;
 pub mod identity;

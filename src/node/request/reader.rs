@@ -1,4 +1,4 @@
-//! Finds a request's command and shard. This needs no worker lock.
+//! Finds a request's command and group. This needs no worker lock.
 
 use std::sync::Arc;
 
@@ -20,46 +20,46 @@ pub struct RequestReader {
     /// The worker's number.
     pub(crate) number: u16,
     pub workers: u16,
-    locations: ShardLocations,
+    locations: GroupLocations,
     pub(crate) hash_seed: HashSeed,
     /// From `rename-command`.
     pub(crate) names: Option<Arc<CommandNames>>,
 }
 
-/// The worker and the place of each group. The founding shards and then the meta group are dealt out
-/// in turn. A shard that was split off stays on its parent's worker, whose log has its beginning.
-pub(crate) struct ShardLocations {
-    shards: Vec<ShardLocation>,
-    meta: ShardLocation,
+/// The worker and the place of each group. The founding groups and then the meta group are dealt out
+/// in turn. A group that was split off stays on its parent's worker, whose log has its beginning.
+pub(crate) struct GroupLocations {
+    groups: Vec<GroupLocation>,
+    meta: GroupLocation,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct ShardLocation {
+pub(crate) struct GroupLocation {
     pub worker: u16,
     place: u16,
 }
 
-impl ShardLocations {
+impl GroupLocations {
     pub fn new(map: &GroupMap, workers: u16) -> Self {
         let mut counts = vec![0; workers.into()];
         let mut add = |worker: u16| {
             let place = counts[usize::from(worker)];
             counts[usize::from(worker)] += 1;
-            ShardLocation { worker, place }
+            GroupLocation { worker, place }
         };
-        let mut shards: Vec<_> = (0..map.founding()).map(|it| add(it % workers)).collect();
+        let mut groups: Vec<_> = (0..map.founding()).map(|it| add(it % workers)).collect();
         let meta = add(map.founding() % workers);
         for parent in (map.founding()..map.ids()).filter_map(|it| map.parent(GroupId(it))) {
-            shards.push(add(shards[parent.as_usize()].worker));
+            groups.push(add(groups[parent.as_usize()].worker));
         }
-        Self { shards, meta }
+        Self { groups, meta }
     }
 
     #[inline]
-    pub fn of(&self, number: GroupId) -> ShardLocation {
+    pub fn of(&self, number: GroupId) -> GroupLocation {
         match number {
             META_GROUP => self.meta,
-            _ => self.shards[number.as_usize()],
+            _ => self.groups[number.as_usize()],
         }
     }
 }
@@ -69,15 +69,15 @@ impl ShardLocations {
 pub struct PreparedCommand {
     /// `None` if the command is unknown or renamed, or has the wrong number of arguments.
     pub(crate) command: Option<&'static Registered>,
-    /// Whether it has exactly one key. Only then are `slot` and `shard` valid.
-    has_shard: bool,
+    /// Whether it has exactly one key. Only then are `slot` and `group` valid.
+    has_group: bool,
     pub(crate) slot: u16,
-    pub(crate) shard: GroupId,
-    /// The version of the map that `shard` is from.
+    pub(crate) group: GroupId,
+    /// The version of the map that `group` is from.
     pub(crate) map_version: u16,
-    /// Whether that shard is on this worker. Only then are the fields below valid.
+    /// Whether that group is on this worker. Only then are the fields below valid.
     pub(crate) is_here: bool,
-    pub(crate) shard_place: u16,
+    pub(crate) group_place: u16,
     pub(crate) hash: u64,
     /// The key's position in its segment, once prefetching has found it.
     pub(crate) place: Option<u8>,
@@ -85,8 +85,8 @@ pub struct PreparedCommand {
 
 impl PreparedCommand {
     #[inline]
-    pub(crate) fn shard(&self) -> Option<GroupId> {
-        self.has_shard.then_some(self.shard)
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        self.has_group.then_some(self.group)
     }
 
     #[inline]
@@ -101,7 +101,7 @@ impl PreparedCommand {
         self.command.is_some_and(|it| it.is_simple && !it.is_write)
     }
 
-    /// Whether it writes one key of this worker and needs nothing but that key's shard.
+    /// Whether it writes one key of this worker and needs nothing but that key's group.
     #[inline]
     pub fn is_simple_write(&self) -> bool {
         let command = self.command.filter(|_| self.is_here);
@@ -130,7 +130,7 @@ impl RequestReader {
         names: Option<Arc<CommandNames>>,
     ) -> Self {
         Self {
-            locations: ShardLocations::new(&next_map, workers),
+            locations: GroupLocations::new(&next_map, workers),
             fine_map: if next_map.ids() > map.ids() {
                 next_map.clone()
             } else {
@@ -151,18 +151,18 @@ impl RequestReader {
         Self::new(maps, self.number, self.workers, self.hash_seed, names)
     }
 
-    /// The index of a shard among those of its worker.
+    /// The index of a group among those of its worker.
     #[inline]
-    pub(crate) fn place(&self, shard: GroupId) -> usize {
-        usize::from(self.locations.of(shard).place)
+    pub(crate) fn place(&self, group: GroupId) -> usize {
+        usize::from(self.locations.of(group).place)
     }
 
     #[inline]
-    pub fn worker_of(&self, shard: GroupId) -> u16 {
-        self.locations.of(shard).worker
+    pub fn worker_of(&self, group: GroupId) -> u16 {
+        self.locations.of(group).worker
     }
 
-    /// The worker of a group on a node with this many, as [`ShardLocations::new`] places it.
+    /// The worker of a group on a node with this many, as [`GroupLocations::new`] places it.
     pub(crate) fn worker_among(&self, number: GroupId, workers: u16) -> u16 {
         self.worker_key(number) % workers
     }
@@ -179,12 +179,12 @@ impl RequestReader {
     #[inline]
     pub(crate) fn relocate(&self, prepared: &mut PreparedCommand) {
         prepared.map_version = self.map.version();
-        if prepared.has_shard {
-            prepared.shard = self.map.group_of(Slot(prepared.slot));
+        if prepared.has_group {
+            prepared.group = self.map.group_of(Slot(prepared.slot));
         }
         if prepared.is_here {
-            let location = self.locations.of(prepared.shard);
-            (prepared.shard_place, prepared.place) = (location.place, None);
+            let location = self.locations.of(prepared.group);
+            (prepared.group_place, prepared.place) = (location.place, None);
             prepared.is_here = location.worker == self.number;
         }
     }
@@ -212,12 +212,12 @@ impl RequestReader {
         };
         if let Some(key) = command.and_then(|it| args.get(it.single_key?)) {
             let slot = slot_of(key);
-            (prepared.slot, prepared.shard) = (slot.0, self.map.group_of(slot));
-            prepared.has_shard = true;
-            let location = self.locations.shards[prepared.shard.as_usize()];
+            (prepared.slot, prepared.group) = (slot.0, self.map.group_of(slot));
+            prepared.has_group = true;
+            let location = self.locations.groups[prepared.group.as_usize()];
             if location.worker == self.number {
                 prepared.hash = hash_key(self.hash_seed, key);
-                (prepared.shard_place, prepared.is_here) = (location.place, true);
+                (prepared.group_place, prepared.is_here) = (location.place, true);
             }
         }
         prepared

@@ -25,9 +25,9 @@ pub enum Waiter {
         uses: u32,
         seq: Seq,
         /// It was planned while one group had all keys.
-        is_unsharded: bool,
+        is_one_group: bool,
     },
-    /// The collector of a command that was split across shards, by the map of this version.
+    /// The collector of a command that was split across groups, by the map of this version.
     Part {
         collector: u32,
         part: u32,
@@ -43,15 +43,15 @@ pub enum Waiter {
         /// The duration from which that node wants the command reported as slow.
         report_from: ReportFrom,
         /// It was routed while one group had all keys.
-        is_unsharded: bool,
+        is_one_group: bool,
     },
-    /// One part of a cross-shard transaction.
+    /// One part of a cross-group transaction.
     Transaction { number: u32, part: u16 },
-    /// A command that blocks on keys of several nodes and waits for `shard` to have data.
-    Awaited { number: u64, shard: GroupId },
+    /// A command that blocks on keys of several nodes and waits for `group` to have data.
+    Awaited { number: u64, group: GroupId },
     /// A blocked command that is being retried.
     Blocked(u64),
-    /// This worker's own request about its session, at a shard that it now leads.
+    /// This worker's own request about its session, at a group that it now leads.
     Settlement(u64),
     /// The reads that wait for the RF.ANCHOR with this token.
     Anchor(u64),
@@ -79,14 +79,14 @@ impl Waiter {
 
     /// Whether the command must keep its order with all others of its connection.
     #[inline]
-    pub fn is_unsharded(&self) -> bool {
+    pub fn is_one_group(&self) -> bool {
         matches!(
             self,
             Waiter::Client {
-                is_unsharded: true,
+                is_one_group: true,
                 ..
             } | Waiter::Remote {
-                is_unsharded: true,
+                is_one_group: true,
                 ..
             }
         )

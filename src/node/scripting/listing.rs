@@ -1,4 +1,4 @@
-//! Scripts that call KEYS or SCAN: all shards list the matching keys before the script runs again.
+//! Scripts that call KEYS or SCAN: all groups list the matching keys before the script runs again.
 
 use ringfort_cluster::SlotSet;
 use ringfort_commands::internal::NAMES_SINCE;
@@ -70,7 +70,7 @@ fn estimated_keys(cx: &Context, database: u16) -> u64 {
     let (mut keys, mut slots) = (0, 0);
     for &group in cx.reader.map.serving() {
         if let Some(place) = cx.held_place(group) {
-            keys += cx.shards[place].databases.keyspace(database).len();
+            keys += cx.groups[place].databases.keyspace(database).len();
             slots += cx.reader.map.slots(group).map_or(0, SlotSet::len);
         }
     }

@@ -22,6 +22,6 @@ pub trait ScriptHost: TxnHost {
     /// The function libraries of the newest topology.
     fn functions(&self) -> Arc<Functions>;
 
-    /// Runs a client's command on one shard.
-    fn run_on(&mut self, call: &ClientCall, shard: GroupId);
+    /// Runs a client's command on one group.
+    fn run_on(&mut self, call: &ClientCall, group: GroupId);
 }

@@ -9,7 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
 use crate::multikey::gathered::named_keys;
-use crate::multikey::spread::{target_shards, TargetShards};
+use crate::multikey::spread::{target_groups, TargetGroups};
 use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
@@ -29,16 +29,16 @@ enum Defer {
 /// Runs a call of EVAL, FCALL or one of their variants.
 pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCall) {
     let invocation = &call.invocation;
-    let shards = target_shards(host.cx(), invocation);
-    let defer = match shards {
-        TargetShards::Several => Defer::Always,
+    let groups = target_groups(host.cx(), invocation);
+    let defer = match groups {
+        TargetGroups::Several => Defer::Always,
         // Later commands of the connection would overtake it.
         _ if !invocation.caller.is_last => Defer::Never,
         _ => Defer::BeforeItWrites,
     };
     let mut prepared = prepare(host, session, invocation, defer);
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
-    let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, shards));
+    let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, groups));
     let mut call = *call;
     call.invocation.caller.reads_alone = runs_locally;
     let call = &call;
@@ -67,8 +67,8 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         return gather::run(host, call);
     }
     cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
-    let shards = shards.for_script(cx);
-    if !matches!(shards, TargetShards::None) && pipeline::is_kept(cx, session) {
+    let groups = groups.for_script(cx);
+    if !matches!(groups, TargetGroups::None) && pipeline::is_kept(cx, session) {
         let predictor = &host.transactions().predictor;
         let facts = ScriptFacts {
             is_slow: script.sha.is_some_and(|sha| predictor.takes_long(&sha)),
@@ -79,19 +79,19 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         }
     }
     let cx = host.cx_mut();
-    match shards {
+    match groups {
         // It must join the turn: only there is the reply of a deferred script intercepted.
-        TargetShards::One(shard) if script.may_be_put_off && !script.is_write => {
+        TargetGroups::One(group) if script.may_be_put_off && !script.is_write => {
             let target = cx.io.target_of(call);
-            host.send(&call.invocation, shard, target);
+            host.send(&call.invocation, group, target);
         }
-        TargetShards::One(shard) => host.run_on(call, shard),
-        TargetShards::None => scratch::run_without_keys(host, call),
-        TargetShards::Several => gather::run(host, call),
+        TargetGroups::One(group) => host.run_on(call, group),
+        TargetGroups::None => scratch::run_without_keys(host, call),
+        TargetGroups::Several => gather::run(host, call),
     }
 }
 
-/// Whether a script may use undeclared keys of other shards. The cluster port does not allow that.
+/// Whether a script may use undeclared keys of other groups. The cluster port does not allow that.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
     !script.names_its_keys
         && !invocation.caller.led_only
@@ -104,13 +104,13 @@ fn reads_locally(
     host: &impl ScriptHost,
     call: &ClientCall,
     script: &PreparedEval,
-    shards: TargetShards,
+    groups: TargetGroups,
 ) -> bool {
     let (cx, caller) = (host.cx(), call.invocation.caller);
-    let has_shortcut = match shards {
-        TargetShards::One(shard) => script.names_its_keys && cx.shared.leadership.leads(shard),
-        TargetShards::None => script.names_its_keys,
-        TargetShards::Several => false,
+    let has_shortcut = match groups {
+        TargetGroups::One(group) => script.names_its_keys && cx.shared.leadership.leads(group),
+        TargetGroups::None => script.names_its_keys,
+        TargetGroups::Several => false,
     };
     let is_eligible = !script.is_write && !has_shortcut && !caller.led_only;
     let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
@@ -284,7 +284,7 @@ fn prepare(
 pub(crate) fn run_forwarded(
     host: &mut impl ScriptHost,
     call: &Invocation,
-    shard: GroupId,
+    group: GroupId,
     target: ReplyTo,
 ) {
     let policy = match !call.command.is_write || host.admits_growth(call.database) {
@@ -292,11 +292,11 @@ pub(crate) fn run_forwarded(
         false => when_full(host, call.command, &call.args),
     };
     match policy {
-        WhenFull::Runs => host.ask(call, shard, None, target),
+        WhenFull::Runs => host.ask(call, group, None, target),
         WhenFull::Refused => host.cx_mut().complete_error(target, OOM),
         WhenFull::RunsCarefully => {
             let args = scripting::carefully(&call.args);
-            host.ask(&call.with_args(args.as_args()), shard, None, target);
+            host.ask(&call.with_args(args.as_args()), group, None, target);
         }
     }
 }

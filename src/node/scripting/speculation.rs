@@ -2,7 +2,7 @@
 //!
 //! The log entry of a script may allow replicas to defer it: if it has written nothing after a
 //! fixed number of instructions, all of them abandon it as if it had never run. The leader then
-//! runs it speculatively (`commands::scripting::speculative_run`), lending it the shard's data
+//! runs it speculatively (`commands::scripting::speculative_run`), lending it the group's data
 //! between turns. If it ends and the data has not changed, its reply stands. If it is about to
 //! write, it is proposed again and runs to its end.
 
@@ -95,17 +95,17 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         // Without keys, it runs on the only group, which has every slot.
         let (call, mut number) = (script.invocation(), GroupId(0));
         for_each_key(call.command.command, &call.args, |at, _| {
-            number = host.cx().shard_of(call.args.at(at));
+            number = host.cx().group_of(call.args.at(at));
         });
-        script.shard = number;
+        script.group = number;
         let cx = host.cx();
-        let shard = &cx.shards[cx.place(number)];
-        // Its log entry refers to library code that the shard stores.
-        if let Some(args) = with_code(&script.args.as_args(), &shard.databases) {
+        let group = &cx.groups[cx.place(number)];
+        // Its log entry refers to library code that the group stores.
+        if let Some(args) = with_code(&script.args.as_args(), &group.databases) {
             script.line = CommandLine::of(args);
         }
         let (shared, worker, databases) = (cx.shared.clone(), cx.number, cx.databases());
-        let (now, loan) = (shard.read_clock(cx.now()), Arc::new(Loan::default()));
+        let (now, loan) = (group.read_clock(cx.now()), Arc::new(Loan::default()));
         let (requested, borrowed) = (loan.clone(), loan.clone());
         let request = move || {
             let pending = PendingLoan(Some(requested.clone()));
@@ -121,31 +121,31 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
     }
 }
 
-/// Lends a shard's data while it is led here. The lease is checked when the script has ended.
-fn lend(cx: &Context, shard: GroupId, mut pending: PendingLoan) {
-    let shard = &cx.shards[cx.place(shard)];
-    if let Some(loan) = pending.0.take_if(|_| shard.leads()) {
-        loan.lend(&shard.databases, shard.version());
+/// Lends a group's data while it is led here. The lease is checked when the script has ended.
+fn lend(cx: &Context, group: GroupId, mut pending: PendingLoan) {
+    let group = &cx.groups[cx.place(group)];
+    if let Some(loan) = pending.0.take_if(|_| group.leads()) {
+        loan.lend(&group.databases, group.version());
     }
 }
 
-/// Accepts the result of a speculative run, or sends the script to its shard again.
+/// Accepts the result of a speculative run, or sends the script to its group again.
 fn validate(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun, loan: &Loan) {
-    let place = host.cx().place(script.shard);
-    let shard = &host.cx().shards[place];
+    let place = host.cx().place(script.group);
+    let group = &host.cx().groups[place];
     let invocation = script.invocation();
-    let is_current = loan.was_always_of(shard.version())
-        && host.local_read(place, script.shard) == LocalRead::Now
-        && !is_misrouted(host.cx(), &invocation, script.shard, &script.target);
+    let is_current = loan.was_always_of(group.version())
+        && host.local_read(place, script.group) == LocalRead::Now
+        && !is_misrouted(host.cx(), &invocation, script.group, &script.target);
     match result.outcome {
         SpeculationOutcome::Stopped | SpeculationOutcome::Killed => reply(host, script, result),
         SpeculationOutcome::Ended if is_current => reply(host, script, result),
         // The new leader may defer it again.
-        SpeculationOutcome::Lost => host.send(&invocation, script.shard, script.target),
+        SpeculationOutcome::Lost => host.send(&invocation, script.group, script.target),
         SpeculationOutcome::Ended | SpeculationOutcome::Writes => {
             let args = as_a_whole(&invocation.args);
             let invocation = invocation.with_args(args.as_args());
-            host.send(&invocation, script.shard, script.target);
+            host.send(&invocation, script.group, script.target);
         }
     }
 }

@@ -196,9 +196,9 @@ impl WorkerSearch {
         }
         self.feeds.retain(|&(place, database), _| {
             let is_indexed =
-                self.catalog.databases.contains_key(&database) && cx.shards[place].standing.is_held;
+                self.catalog.databases.contains_key(&database) && cx.groups[place].standing.is_held;
             if !is_indexed {
-                cx.shards[place]
+                cx.groups[place]
                     .databases
                     .keyspace_for_indexes(database)
                     .stop_tracking_for_indexes();
@@ -206,14 +206,14 @@ impl WorkerSearch {
             is_indexed
         });
         let (catalog, mut resized) = (self.catalog.clone(), Vec::new());
-        for place in 0..cx.shards.len() {
-            if !cx.shards[place].standing.is_held {
+        for place in 0..cx.groups.len() {
+            if !cx.groups[place].standing.is_held {
                 continue;
             }
             for &database in catalog.databases.keys() {
                 let feed = self.feeds.get_mut(&(place, database));
                 resized.extend(
-                    feed.is_some_and(|it| it.count_bytes(&mut cx.shards[place].databases))
+                    feed.is_some_and(|it| it.count_bytes(&mut cx.groups[place].databases))
                         .then_some(place),
                 );
                 self.refresh(cx, place, database);
@@ -280,7 +280,7 @@ impl WorkerSearch {
     ) -> Option<&mut Feed> {
         let feed = self.refresh(cx, place, database)?;
         while feed.is_scanning() {
-            feed.scan(&mut cx.shards[place].databases);
+            feed.scan(&mut cx.groups[place].databases);
             if cx.io.nanos() >= end_ns {
                 break;
             }
@@ -302,21 +302,21 @@ impl WorkerSearch {
     /// Gives the indexes of a replica's database all changes so far. `None` if it has no indexes, or is in the middle of
     /// an entry.
     fn refresh(&mut self, cx: &mut Context, place: usize, database: u16) -> Option<&mut Feed> {
-        let (shard, definitions) = (
-            &mut cx.shards[place],
+        let (group, definitions) = (
+            &mut cx.groups[place],
             self.catalog.databases.get(&database)?,
         );
-        let has_keys = shard.standing.is_held
-            && shard.meta.is_none()
-            && usize::from(database) < shard.databases.count();
-        if !has_keys || shard.is_paused() {
+        let has_keys = group.standing.is_held
+            && group.meta.is_none()
+            && usize::from(database) < group.databases.count();
+        if !has_keys || group.is_paused() {
             return None;
         }
         let feed = self
             .feeds
             .entry((place, database))
             .or_insert_with(|| Feed::new(database, self.node.clone()));
-        feed.refresh(&mut shard.databases, definitions, &self.has_many_changes);
+        feed.refresh(&mut group.databases, definitions, &self.has_many_changes);
         self.is_scanning |= feed.is_scanning();
         Some(feed)
     }

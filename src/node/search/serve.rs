@@ -14,9 +14,9 @@ use super::{Outcome, Request, SearchHost, Work, WorkerSearch, SCAN_SLICE_NS};
 use crate::context::{Context, LocalRead};
 use crate::os::reached;
 
+use crate::group::position::Position;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::position::Position;
 
 /// How long a search waits for this replica to reach the leader's position.
 const CATCH_UP_US_MAX: u64 = 50_000;
@@ -201,19 +201,19 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
     let (cx, group) = (host.cx(), call.group);
     let held = cx
         .place_here(group)
-        .filter(|at| cx.shards.get(*at).is_some_and(|it| it.standing.is_held));
+        .filter(|at| cx.groups.get(*at).is_some_and(|it| it.standing.is_held));
     let Some(place) = held else {
         return (call.done)(Outcome::retry(NO_REPLICA));
     };
-    let shard = &cx.shards[place];
-    let now = shard.read_clock(cx.now());
+    let local = &cx.groups[place];
+    let now = local.read_clock(cx.now());
     if let Work::Touch(keys) = &call.request.work {
-        let keyspace = shard.databases.keyspace(call.request.database);
+        let keyspace = local.databases.keyspace(call.request.database);
         keys.iter().for_each(|key| keyspace.mark_used(key, now));
         return (call.done)(Outcome::Done);
     }
     if host.local_read(place, group) == LocalRead::Now || planted!(SearchWithoutPosition) {
-        let position = shard.position(now);
+        let position = local.position(now);
         return wait_for(host, call, position);
     }
     let args = OwnedArgs::new([POSITION]);
@@ -251,10 +251,10 @@ impl WorkerSearch {
 
     fn start_or_keep(&mut self, waiting: Waiting, cx: &mut Context) {
         let place = cx.place(waiting.call.group);
-        if cx.shards[place].learn_commit(&waiting.position) {
+        if cx.groups[place].learn_commit(&waiting.position) {
             cx.mark_ready(place);
         }
-        match cx.shards[place].has_reached(&waiting.position) {
+        match cx.groups[place].has_reached(&waiting.position) {
             true => self.start(waiting.call, waiting.position, cx, place),
             false if cx.monotonic() < waiting.until => self.waiting.push(waiting),
             false => (waiting.call.done)(Outcome::retry(LAGGING)),
@@ -269,7 +269,7 @@ impl WorkerSearch {
             done,
             ..
         } = call;
-        if !cx.shards[place].has_keys_of(&slots) {
+        if !cx.groups[place].has_keys_of(&slots) {
             return done(Outcome::retry(REGROUPED));
         }
         self.take_up_catalog(cx);
@@ -287,7 +287,7 @@ impl WorkerSearch {
         };
         reached(
             "searches at a follower",
-            usize::from(!cx.shards[place].leads()),
+            usize::from(!cx.groups[place].leads()),
         );
         self.node.spawn(Box::new(move || {
             if Instant::now() >= request.deadline {

@@ -50,7 +50,7 @@ impl Shared {
         let gauges = NodeGauges {
             unix_s: wall_clock().0 / 1000,
             monotonic_us: monotonic_clock().0,
-            shards: u64::from(topology.founding_shards()) + topology.splits.len() as u64,
+            groups: u64::from(topology.founding_shards()) + topology.splits.len() as u64,
             memory_bytes: self.stats.sum(|worker| &worker.memory_bytes),
         };
         CacheReading::of(&self.stats, &self.settings.live(), &gauges)

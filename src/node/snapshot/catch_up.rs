@@ -1,4 +1,4 @@
-//! Snapshot transfer: a follower that is new or lags too far gets the shard's newest snapshot
+//! Snapshot transfer: a follower that is new or lags too far gets the group's newest snapshot
 //! file. The server moves the bytes, and `raft::install` installs them.
 
 mod files;
@@ -10,8 +10,8 @@ use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, Replica, Term};
 
 use super::writer::WorkerSnapshots;
 use crate::context::Context;
+use crate::group::GroupReplica;
 use crate::recovery::SnapshotSize;
-use crate::shard::Shard;
 use crate::state::permits::SnapshotPermit;
 
 pub use files::{Outgoing, ReceivedSnapshot, SnapshotFiles};
@@ -22,8 +22,8 @@ const STREAMING_BYTES: usize = 1 << 20;
 
 /// A snapshot that a follower needs.
 pub struct WantedSnapshot {
-    /// The shard's number on this node.
-    pub shard: GroupId,
+    /// The group's number on this node.
+    pub group: GroupId,
     /// The follower's node.
     pub to: NodeId,
     pub request: SnapshotRequest,
@@ -36,7 +36,7 @@ pub struct WantedSnapshot {
 impl WantedSnapshot {
     /// The local replica, if it still leads in the term of the request.
     fn leader<'a>(&self, cx: &'a Context) -> Option<&'a Replica> {
-        let replica = &cx.shards[cx.place(self.shard)].replica;
+        let replica = &cx.groups[cx.place(self.group)].replica;
         (replica.is_leader() && replica.term() == self.request.term).then_some(replica)
     }
 
@@ -55,20 +55,20 @@ impl WantedSnapshot {
         }
     }
 
-    /// Whether the shard is unavailable until the follower has its snapshot.
+    /// Whether the group is unavailable until the follower has its snapshot.
     pub fn is_urgent(&self, cx: &Context) -> bool {
         (self.leader(cx)).is_some_and(|it| it.quorum_waits_for(self.request.to))
     }
 
     /// Selects the follower's worker, modulo the number of workers on its node.
     pub fn worker(&self, cx: &Context) -> u16 {
-        cx.reader.worker_key(self.shard)
+        cx.reader.worker_key(self.group)
     }
 
     /// The transfer's header, without the fields about the file. `None` after a leader change.
     pub fn header(&self, cx: &Context) -> Option<Header> {
         self.leader(cx).map(|replica| Header {
-            group: replica.shard(),
+            group: replica.group(),
             from: replica.id(),
             to: self.request.to,
             term: self.request.term,
@@ -81,14 +81,14 @@ impl WantedSnapshot {
     /// Reports the outcome to the replica. Must be called for every transfer.
     pub fn report(&self, cx: &mut Context, ok: bool) {
         if self.leader(cx).is_some() {
-            let place = cx.place(self.shard);
-            (cx.shards[place].replica).report_snapshot(self.request.to, ok);
+            let place = cx.place(self.group);
+            (cx.groups[place].replica).report_snapshot(self.request.to, ok);
             cx.mark_ready(place);
         }
     }
 }
 
-/// Checks a snapshot that node `from` offers. Returns the number of the shard that needs it.
+/// Checks a snapshot that node `from` offers. Returns the number of the group that needs it.
 ///
 /// # Errors
 /// It is not to be received; this is the response for the sender.
@@ -98,17 +98,17 @@ pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<GroupI
     let Some(place) = cx.place_of_group(header.group) else {
         return refuse(format!("{name} does not belong to this worker"));
     };
-    let shard = &cx.shards[place];
-    if !shard.standing.is_held || shard.replica.id() != header.to {
+    let group = &cx.groups[place];
+    if !group.standing.is_held || group.replica.id() != header.to {
         return refuse(format!("replica {} of {name} is not here", header.to));
     }
-    if shard.node_of(sender).is_some_and(|node| node != from) {
+    if group.node_of(sender).is_some_and(|node| node != from) {
         return refuse(format!("replica {sender} of {name} is on another node"));
     }
-    if header.term < shard.replica.term() {
-        return refuse(format!("{name} is in term {}", shard.replica.term()));
+    if header.term < group.replica.term() {
+        return refuse(format!("{name} is in term {}", group.replica.term()));
     }
-    if shard.applied().0 >= header.index {
+    if group.applied().0 >= header.index {
         return Err(SnapshotAnswer::NotNeeded);
     }
     if cx.is_depended_on(place) {
@@ -119,7 +119,7 @@ pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<GroupI
     if !cx.log.may_follow {
         return refuse("the disk of this node is nearly full".into());
     }
-    Ok(shard.id)
+    Ok(group.id)
 }
 
 impl WorkerSnapshots {
@@ -138,17 +138,17 @@ impl WorkerSnapshots {
     /// Queues a transfer, which supersedes any earlier one for the same follower.
     pub(crate) fn request_transfer(
         &mut self,
-        shard: &mut Shard,
+        group: &mut GroupReplica,
         request: SnapshotRequest,
         now: Monotonic,
     ) {
-        let Some(to) = shard.node_of(request.to) else {
-            return shard.replica.report_snapshot(request.to, false);
+        let Some(to) = group.node_of(request.to) else {
+            return group.replica.report_snapshot(request.to, false);
         };
-        let shard = shard.id;
-        (self.transfers).retain(|it| (it.shard, it.request.to) != (shard, request.to));
+        let group = group.id;
+        (self.transfers).retain(|it| (it.group, it.request.to) != (group, request.to));
         self.transfers.push(WantedSnapshot {
-            shard,
+            group,
             to,
             at_least: request.place.index,
             since: now,
@@ -171,24 +171,24 @@ impl WorkerSnapshots {
             })
         };
         let at = first(true).or_else(|| first(only_urgent))?;
-        let place = cx.place(self.transfers[at].shard);
-        let shard = &mut cx.shards[place];
+        let place = cx.place(self.transfers[at].group);
+        let group = &mut cx.groups[place];
         // Without a disk, the whole snapshot is in memory.
         let bytes = match self.is_durable {
-            true => shard.databases.bytes().min(STREAMING_BYTES),
-            false => shard.databases.bytes(),
+            true => group.databases.bytes().min(STREAMING_BYTES),
+            false => group.databases.bytes(),
         };
         let permit = (cx.shared.overhead).admit_sending(bytes as u64, cx.live.maxmemory_bytes)?;
         let mut wanted = self.transfers.remove(at);
         // An older snapshot has the keys of all pieces.
-        wanted.at_least = shard
+        wanted.at_least = group
             .replica
             .begin_snapshot_transfer(&wanted.request)
-            .max(shard.divided_at());
+            .max(group.divided_at());
         Some((wanted, permit))
     }
 
-    /// Makes a received file the shard's newest snapshot, whether its data was installed or the
+    /// Makes a received file the group's newest snapshot, whether its data was installed or the
     /// replica had caught up by itself.
     pub(crate) fn adopt_file(
         &self,
@@ -197,21 +197,21 @@ impl WorkerSnapshots {
         covers: SnapshotPlace,
         file_bytes: u64,
     ) {
-        let shard = &mut cx.shards[place];
-        if !self.is_durable || covers.index < shard.snapshot_index {
+        let group = &mut cx.groups[place];
+        if !self.is_durable || covers.index < group.snapshot_index {
             return;
         }
-        shard.snapshot_index = covers.index;
+        group.snapshot_index = covers.index;
 
         cx.shared
             .snapshots
-            .set_covered(shard.id, shard.snapshot_index);
+            .set_covered(group.id, group.snapshot_index);
         let size = SnapshotSize {
             bytes: file_bytes,
-            memory_bytes: shard.databases.bytes() as u64,
+            memory_bytes: group.databases.bytes() as u64,
         };
-        cx.shared.snapshots.set_size(shard.id, size);
-        shard.replica.snapshot_is_durable(covers);
+        cx.shared.snapshots.set_size(group.id, size);
+        group.replica.snapshot_is_durable(covers);
         self.release_log(cx);
     }
 }

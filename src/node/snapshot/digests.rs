@@ -1,4 +1,4 @@
-//! Digests of a shard's state at one log index, for comparing its replicas while it serves.
+//! Digests of a group's state at one log index, for comparing its replicas while it serves.
 //!
 //! The coordinator (the server's `verify`) asks every replica to await a mark, has the leader
 //! append it (`ringfort_cluster::entry::mark`), and then polls for the results. A replica starts
@@ -19,20 +19,20 @@ pub use ringfort_store::Digest;
 
 use super::writer::WorkerSnapshots;
 use crate::context::Context;
-use crate::shard::standing::{Awaited, Walk};
-use crate::shard::Shard;
+use crate::group::standing::{Awaited, Walk};
+use crate::group::GroupReplica;
 pub use wire::{DigestAnswer, DigestAsk, DigestRequest};
 
 /// Concurrent comparisons per worker.
 const OPEN_MAX: usize = 16;
 /// An open comparison that is not polled for this long is cancelled.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a result is kept after the last poll. There is at most one per shard.
+/// How long a result is kept after the last poll. There is at most one per group.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 /// Bytes hashed between two clock readings.
 const STEP_BYTES: usize = 64 << 10;
 
-/// The comparisons of a worker's shards.
+/// The comparisons of a worker's groups.
 #[derive(Default)]
 pub struct Digests {
     by_place: BTreeMap<usize, Comparison>,
@@ -47,7 +47,7 @@ struct Comparison {
 }
 
 enum State {
-    /// The state is in the shard's [`Awaited`].
+    /// The state is in the group's [`Awaited`].
     Awaiting,
     Walking(Walk),
     Done(Walk),
@@ -63,27 +63,27 @@ impl Comparison {
         matches!(self.state, State::Walking(_))
     }
 
-    /// Takes over the walk if the shard has applied the mark.
-    fn sync(&mut self, shard: &mut Shard) {
-        if let (State::Awaiting, Awaited::Come(walk)) = (&self.state, &shard.standing.awaited) {
+    /// Takes over the walk if the group has applied the mark.
+    fn sync(&mut self, group: &mut GroupReplica) {
+        if let (State::Awaiting, Awaited::Come(walk)) = (&self.state, &group.standing.awaited) {
             self.state = State::Walking(**walk);
-            shard.standing.awaited = Awaited::Nothing;
+            group.standing.awaited = Awaited::Nothing;
         }
     }
 
-    fn cancel(&mut self, shard: &mut Shard, reason: &str) {
+    fn cancel(&mut self, group: &mut GroupReplica, reason: &str) {
         if self.is_open() {
             self.state = State::Failed(reason.into());
-            shard.standing.awaited = Awaited::Nothing;
-            shard.databases.end_capture();
+            group.standing.awaited = Awaited::Nothing;
+            group.databases.end_capture();
         }
     }
 
-    fn poll(&mut self, shard: &mut Shard) -> DigestAnswer {
-        self.sync(shard);
+    fn poll(&mut self, group: &mut GroupReplica) -> DigestAnswer {
+        self.sync(group);
         self.polled_at = Instant::now();
         match &self.state {
-            State::Awaiting => DigestAnswer::Awaiting(shard.replica.id(), shard.applied().0),
+            State::Awaiting => DigestAnswer::Awaiting(group.replica.id(), group.applied().0),
             State::Walking(walk) => DigestAnswer::Walking(walk.index, walk.digest.keys),
             State::Done(walk) => DigestAnswer::Done {
                 index: walk.index,
@@ -96,28 +96,28 @@ impl Comparison {
 }
 
 impl WorkerSnapshots {
-    /// Handles a digest request for a shard of this worker.
+    /// Handles a digest request for a group of this worker.
     pub fn answer_digest(&mut self, cx: &mut Context, request: DigestRequest) -> DigestAnswer {
-        let is_data_shard = request.shard.0 < cx.reader.map.ids();
-        let Some(place) = cx.held_place(request.shard).filter(|_| is_data_shard) else {
+        let is_data_group = request.group.0 < cx.reader.map.ids();
+        let Some(place) = cx.held_place(request.group).filter(|_| is_data_group) else {
             return DigestAnswer::failed("this node has no replica of the shard");
         };
-        let (shard, token) = (&mut cx.shards[place], request.token);
+        let (group, token) = (&mut cx.groups[place], request.token);
         let is_snapshotting = self.is_running_at(place);
         let known = self.digests.by_place.get_mut(&place);
         match (request.ask, known.filter(|known| known.token == token)) {
-            (DigestAsk::Mark, _) if !shard.leads() => {
+            (DigestAsk::Mark, _) if !group.leads() => {
                 DigestAnswer::busy("this node does not lead the shard")
             }
             (DigestAsk::Mark, _) => {
                 propose_mark(cx, place, token).map_or_else(DigestAnswer::busy, DigestAnswer::Marked)
             }
-            (DigestAsk::Await | DigestAsk::Tell, Some(known)) => known.poll(shard),
+            (DigestAsk::Await | DigestAsk::Tell, Some(known)) => known.poll(group),
             (DigestAsk::End, Some(known)) => {
-                known.cancel(shard, "the comparison was ended");
-                known.poll(shard)
+                known.cancel(group, "the comparison was ended");
+                known.poll(group)
             }
-            (DigestAsk::Await, None) => self.digests.start(place, shard, token, is_snapshotting),
+            (DigestAsk::Await, None) => self.digests.start(place, group, token, is_snapshotting),
             (DigestAsk::Tell | DigestAsk::End, None) => {
                 DigestAnswer::failed("unknown comparison: the node restarted, or it timed out")
             }
@@ -130,7 +130,7 @@ impl Digests {
         self.by_place.values().filter(|it| it.is_open()).count()
     }
 
-    /// Whether the shard's capture is in use, or may be at any moment.
+    /// Whether the group's capture is in use, or may be at any moment.
     pub(super) fn is_open_at(&self, place: usize) -> bool {
         self.by_place.get(&place).is_some_and(Comparison::is_open)
     }
@@ -138,7 +138,7 @@ impl Digests {
     fn start(
         &mut self,
         place: usize,
-        shard: &mut Shard,
+        group: &mut GroupReplica,
         token: u64,
         is_busy: bool,
     ) -> DigestAnswer {
@@ -149,46 +149,46 @@ impl Digests {
         } else if self.open() >= OPEN_MAX {
             return DigestAnswer::busy("too many shards are being compared");
         }
-        shard.standing.awaited = Awaited::Mark(token);
+        group.standing.awaited = Awaited::Mark(token);
         let comparison = Comparison {
             token,
             state: State::Awaiting,
             polled_at: Instant::now(),
         };
         self.by_place.insert(place, comparison);
-        DigestAnswer::Awaiting(shard.replica.id(), shard.applied().0)
+        DigestAnswer::Awaiting(group.replica.id(), group.applied().0)
     }
 
-    pub(crate) fn cancel(&mut self, place: usize, shard: &mut Shard, reason: &str) {
+    pub(crate) fn cancel(&mut self, place: usize, group: &mut GroupReplica, reason: &str) {
         if let Some(comparison) = self.by_place.get_mut(&place) {
-            comparison.cancel(shard, reason);
+            comparison.cancel(group, reason);
         }
     }
 
-    pub fn cancel_all(&mut self, shards: &mut [Shard], reason: &str) {
+    pub fn cancel_all(&mut self, groups: &mut [GroupReplica], reason: &str) {
         for (&place, comparison) in &mut self.by_place {
-            comparison.cancel(&mut shards[place], reason);
+            comparison.cancel(&mut groups[place], reason);
         }
     }
 
-    /// The shard's data is about to be replaced. A mark that is still awaited may arrive later.
-    pub(crate) fn on_data_replaced(&mut self, place: usize, shard: &mut Shard) {
+    /// The group's data is about to be replaced. A mark that is still awaited may arrive later.
+    pub(crate) fn on_data_replaced(&mut self, place: usize, group: &mut GroupReplica) {
         if let Some(comparison) = self.by_place.get_mut(&place) {
-            comparison.sync(shard);
+            comparison.sync(group);
             if comparison.is_walking() {
-                comparison.cancel(shard, "a snapshot replaced the data during the comparison");
+                comparison.cancel(group, "a snapshot replaced the data during the comparison");
             }
         }
     }
 
     /// Picks up walks that have started and expires idle comparisons. Returns whether there is a
     /// walk to continue.
-    pub(crate) fn maintain(&mut self, shards: &mut [Shard]) -> bool {
+    pub(crate) fn maintain(&mut self, groups: &mut [GroupReplica]) -> bool {
         self.by_place.retain(|&place, comparison| {
-            comparison.sync(&mut shards[place]);
+            comparison.sync(&mut groups[place]);
             let idle = comparison.polled_at.elapsed();
             if idle > POLL_TIMEOUT {
-                comparison.cancel(&mut shards[place], "the coordinator stopped polling");
+                comparison.cancel(&mut groups[place], "the coordinator stopped polling");
             }
             idle <= KEPT_FOR
         });
@@ -202,11 +202,11 @@ impl Digests {
     }
 
     /// Runs one slice of the first walk. Returns whether there is more to do.
-    pub(crate) fn step(&mut self, shards: &mut [Shard], slice: Duration) -> bool {
+    pub(crate) fn step(&mut self, groups: &mut [GroupReplica], slice: Duration) -> bool {
         let until = Instant::now() + slice;
         for (&place, comparison) in &mut self.by_place {
             if let State::Walking(walk) = &mut comparison.state {
-                while !(shards[place].databases).digest_step(STEP_BYTES, &mut walk.digest) {
+                while !(groups[place].databases).digest_step(STEP_BYTES, &mut walk.digest) {
                     if Instant::now() >= until {
                         return true;
                     }
@@ -219,20 +219,20 @@ impl Digests {
     }
 }
 
-/// Starts the walk if `entry`, which the shard has just applied, is the mark that it awaits.
+/// Starts the walk if `entry`, which the group has just applied, is the mark that it awaits.
 #[inline]
-pub(crate) fn check_for_mark(shard: &mut Shard, entry: &LogEntry) {
-    if let Awaited::Mark(token) = shard.standing.awaited {
+pub(crate) fn check_for_mark(group: &mut GroupReplica, entry: &LogEntry) {
+    if let Awaited::Mark(token) = group.standing.awaited {
         if entry.kind == EntryKind::Commands && mark_of(&entry.data) == Some(token) {
-            shard.standing.awaited = Awaited::Come(Box::new(Walk {
+            group.standing.awaited = Awaited::Come(Box::new(Walk {
                 index: entry.index,
-                digest: shard.databases.begin_digest(),
+                digest: group.databases.begin_digest(),
             }));
         }
     }
 }
 
-/// Proposes a mark: an entry that holds only the shard's clock and `token`. The writes of the
+/// Proposes a mark: an entry that holds only the group's clock and `token`. The writes of the
 /// current turn follow it.
 pub(crate) fn propose_mark(cx: &mut Context, place: usize, token: u64) -> Result<Index, String> {
     propose_stamped(cx, place, |clock_ms| {
@@ -243,19 +243,19 @@ pub(crate) fn propose_mark(cx: &mut Context, place: usize, token: u64) -> Result
     })
 }
 
-/// Proposes a small entry outside of a turn. `build` gets the shard's clock.
+/// Proposes a small entry outside of a turn. `build` gets the group's clock.
 pub(crate) fn propose_stamped(
     cx: &mut Context,
     place: usize,
     build: impl FnOnce(u64) -> Bytes,
 ) -> Result<Index, String> {
     let now = cx.refresh_clock();
-    let clock = cx.shards[place].read_clock(now);
+    let clock = cx.groups[place].read_clock(now);
     let entry = build(clock.0);
     if let Some(wal) = &mut cx.log.wal {
         let bytes = record_bytes(2, 1, entry.len());
         // A leader must log its clock even if a full disk is why it leaves.
-        let purpose = match cx.shards[place].standing.is_leaving {
+        let purpose = match cx.groups[place].standing.is_leaving {
             true => Purpose::Frees,
             false => Purpose::Grows,
         };
@@ -263,12 +263,12 @@ pub(crate) fn propose_stamped(
         reserved.map_err(|error| error.to_string())?;
         cx.io.stats.log_appended_bytes.add(bytes as u64);
     }
-    let shard = &mut cx.shards[place];
-    let proposed = shard.replica.propose(entry);
+    let group = &mut cx.groups[place];
+    let proposed = group.replica.propose(entry);
     proposed.map_err(|error| error.to_string())?;
     // Invariant 2: no later stamp is older.
-    shard.last_clock = clock;
-    let index = shard.replica.last_index();
+    group.last_clock = clock;
+    let index = group.replica.last_index();
     cx.mark_ready(place);
     Ok(index)
 }

@@ -1,4 +1,4 @@
-//! Point-in-time captures of shards: writing snapshots, sending them to followers, and digests.
+//! Point-in-time captures of groups: writing snapshots, sending them to followers, and digests.
 
 pub mod catch_up;
 mod codec;

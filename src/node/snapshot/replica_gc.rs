@@ -23,7 +23,7 @@ pub(crate) struct ReplicaGc(Vec<Cleanup>);
 
 struct Cleanup {
     group: GroupId,
-    /// The shard's number in the log and in snapshot files.
+    /// The group's number in the log and in snapshot files.
     number: GroupNumber,
     step: Step,
 }
@@ -108,13 +108,13 @@ impl Cleanup {
     }
 }
 
-/// Does the whole cleanup for the shard at `place`, blocking. No log record may be in flight.
+/// Does the whole cleanup for the group at `place`, blocking. No log record may be in flight.
 pub(crate) fn remove_now(
     cx: &mut Context,
     snapshots: &WorkerSnapshots,
     place: usize,
 ) -> Result<(), ReplicaError> {
-    let (group, number) = (cx.shards[place].replica.shard(), cx.shards[place].file_id);
+    let (group, number) = (cx.groups[place].replica.group(), cx.groups[place].file_id);
     let failed = |error: String| ReplicaError::Log(group, error);
     let removal = loop {
         match submit_removal(snapshots, number) {
@@ -139,7 +139,7 @@ fn text_if_full(error: WalError) -> String {
     }
 }
 
-/// Queues the durable removal of a shard's snapshots after any pending work on them. `None` if
+/// Queues the durable removal of a group's snapshots after any pending work on them. `None` if
 /// the disk thread's queue is full.
 fn submit_removal(snapshots: &WorkerSnapshots, number: GroupNumber) -> Option<Removal> {
     let (sender, removal) = sync_channel(1);

@@ -1,6 +1,6 @@
-//! Writes snapshots of a worker's shards and frees the log that they cover.
+//! Writes snapshots of a worker's groups and frees the log that they cover.
 //!
-//! One shard is copied at a time, in slices between turns, and the disk thread writes the file. A
+//! One group is copied at a time, in slices between turns, and the disk thread writes the file. A
 //! diskless node builds a snapshot in memory, and only when another node needs it.
 
 use std::collections::VecDeque;
@@ -21,11 +21,11 @@ use ringfort_store::{AccessHistory, CapturedLargeValue, Copied, Timestamp};
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
 use crate::context::Context;
-use crate::membership::shard_numbers::group_of_file;
+use crate::group::GroupReplica;
+use crate::membership::group_numbers::group_of_file;
 use crate::os::process::system_memory_bytes;
 use crate::os::scaled;
 use crate::recovery::{describe, snapshot_reserve, NodeStorage, SnapshotSize};
-use crate::shard::Shard;
 use crate::state::NodeState;
 
 /// Bytes copied between two clock readings; also the size of a chunk for the disk thread.
@@ -52,7 +52,7 @@ pub struct WorkerSnapshots {
     pub(super) is_durable: bool,
     /// Transfers to followers that the server has not started yet.
     pub(super) transfers: Vec<WantedSnapshot>,
-    /// A shard supports one capture at a time, so its snapshot and its digest exclude each other.
+    /// A group supports one capture at a time, so its snapshot and its digest exclude each other.
     pub digests: Digests,
     /// The logs of earlier runs.
     old: Option<Arc<OldSegments>>,
@@ -62,7 +62,7 @@ pub struct WorkerSnapshots {
     retry_at: Option<Instant>,
     /// The reserve is updated when the log passes this many appended bytes or leaves this segment.
     reserve_valid_until: (u64, u64),
-    /// By place, as of each shard's last visit: its bytes in memory, and its last snapshot.
+    /// By place, as of each group's last visit: its bytes in memory, and its last snapshot.
     sizes: Vec<(u64, SnapshotSize)>,
     /// The requests of backups that have been looked at.
     requests_seen: u64,
@@ -78,7 +78,7 @@ pub struct WorkerSnapshots {
 struct Running {
     place: usize,
     covers: SnapshotPlace,
-    /// The shard's size when the snapshot began.
+    /// The group's size when the snapshot began.
     memory_bytes: u64,
     keys: u64,
     /// Copied, but not yet accepted by the disk thread.
@@ -137,10 +137,10 @@ impl WorkerSnapshots {
         self.running.as_ref().is_some_and(|it| it.place == place)
     }
 
-    /// Queues a snapshot of every shard (BGSAVE).
+    /// Queues a snapshot of every group (BGSAVE).
     pub fn queue_all(&mut self, cx: &Context) {
         if cx.log.wal.is_some() {
-            (0..cx.shards.len()).for_each(|place| self.queue(cx, place));
+            (0..cx.groups.len()).for_each(|place| self.queue(cx, place));
         }
     }
 
@@ -169,7 +169,7 @@ impl WorkerSnapshots {
     pub(crate) fn interrupt(&mut self, cx: &mut Context, place: usize) {
         let was_running = self.is_running_at(place);
         self.cancel(place, &cx.shared);
-        (self.digests).cancel(place, &mut cx.shards[place], "the shard was split");
+        (self.digests).cancel(place, &mut cx.groups[place], "the shard was split");
         if was_running {
             self.queue(cx, place);
         }
@@ -180,7 +180,7 @@ impl WorkerSnapshots {
     }
 
     fn queue(&mut self, cx: &Context, place: usize) {
-        let is_held = cx.shards[place].standing.is_held;
+        let is_held = cx.groups[place].standing.is_held;
         if is_held && !self.is_running_at(place) && !self.queue.contains(&place) {
             self.queue.push_back(place);
             cx.shared.snapshots.running.fetch_add(1, Relaxed);
@@ -188,11 +188,11 @@ impl WorkerSnapshots {
     }
 
     /// Once per cycle: queues the snapshots that were requested and, if the log is too long, those
-    /// of the shards with its oldest entries.
+    /// of the groups with its oldest entries.
     pub(crate) fn cycle(&mut self, cx: &mut Context) {
         let requests = cx.shared.snapshots.requests.count();
         if std::mem::replace(&mut self.requests_seen, requests) != requests {
-            (0..cx.shards.len()).for_each(|place| self.queue_if_requested(cx, place));
+            (0..cx.groups.len()).for_each(|place| self.queue_if_requested(cx, place));
         }
         for at in 0..cx.active.places().len() {
             self.queue_if_requested(cx, cx.active.places()[at]);
@@ -215,19 +215,19 @@ impl WorkerSnapshots {
 
     /// A backup or a follower may need a newer snapshot, or the log in memory may be too long.
     fn queue_if_requested(&mut self, cx: &mut Context, place: usize) {
-        let shard = &mut cx.shards[place];
-        let is_held = shard.standing.is_held;
-        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id, is_held);
+        let group = &mut cx.groups[place];
+        let is_held = group.standing.is_held;
+        let is_for_backup = cx.shared.snapshots.requests.take(group.file_id, is_held);
         if !is_held {
             return;
         }
-        let is_needed = is_for_backup || shard.recovered_from().is_some();
-        if is_needed || self.is_durable && shard.replica.wants_snapshot() {
+        let is_needed = is_for_backup || group.recovered_from().is_some();
+        if is_needed || self.is_durable && group.replica.wants_snapshot() {
             self.queue_unless_failing(cx, place);
-        } else if shard.replica.wants_snapshot() {
+        } else if group.replica.wants_snapshot() {
             // A snapshot in memory is costly: truncate the log now, and build one only to send it.
-            let covers = applied_place(shard);
-            shard.replica.snapshot_is_durable(covers);
+            let covers = applied_place(group);
+            group.replica.snapshot_is_durable(covers);
         }
     }
 
@@ -243,11 +243,11 @@ impl WorkerSnapshots {
     /// Updates the disk space that the log must leave for snapshots, and how urgent they are.
     pub(crate) fn update_reserve(&mut self, cx: &Context) {
         let Some(wal) = &cx.log.wal else { return };
-        self.sizes.resize(cx.shards.len(), Default::default());
+        self.sizes.resize(cx.groups.len(), Default::default());
         for &place in cx.active.places() {
-            let shard = &cx.shards[place];
-            let last = cx.shared.snapshots.size(shard.id);
-            self.sizes[place] = (shard.databases.bytes() as u64, last);
+            let group = &cx.groups[place];
+            let last = cx.shared.snapshots.size(group.id);
+            self.sizes[place] = (group.databases.bytes() as u64, last);
         }
         let (stats, workers) = (&cx.io.stats, &cx.shared.stats);
         (stats.snapshot_need_bytes).set(snapshot_reserve(self.sizes.iter().copied()));
@@ -305,10 +305,10 @@ impl WorkerSnapshots {
         }
     }
 
-    /// Whether the next snapshot cannot wait, but its shard is paused for a large write.
-    pub(crate) fn is_blocked(&self, shards: &[Shard]) -> bool {
+    /// Whether the next snapshot cannot wait, but its group is paused for a large write.
+    pub(crate) fn is_blocked(&self, groups: &[GroupReplica]) -> bool {
         let next = self.queue.front().filter(|_| self.running.is_none());
-        self.is_short_of_space && next.is_some_and(|&place| shards[place].is_paused())
+        self.is_short_of_space && next.is_some_and(|&place| groups[place].is_paused())
     }
 
     /// Runs one slice. Returns whether another should follow soon.
@@ -318,7 +318,7 @@ impl WorkerSnapshots {
             return false;
         };
         match &running.phase {
-            Phase::Copying(_) => self.running = Some(running.copy(&mut cx.shards, until)),
+            Phase::Copying(_) => self.running = Some(running.copy(&mut cx.groups, until)),
             Phase::Finishing(done) => match done.try_recv() {
                 Ok(result) => self.complete(cx, running, result),
                 Err(_) => self.running = Some(running),
@@ -330,29 +330,29 @@ impl WorkerSnapshots {
     fn start_next(&mut self, cx: &mut Context) -> Option<Running> {
         let is_free = |place: &usize| !cx.must_keep_files(*place) || planted!(ParentSavedFirst);
         let place = self.queue.remove(self.queue.iter().position(is_free)?)?;
-        let shard = &mut cx.shards[place];
+        let group = &mut cx.groups[place];
         if self.is_short_of_space {
             (self.digests).cancel(
                 place,
-                shard,
+                group,
                 "the disk is full, so a snapshot took priority",
             );
         }
-        if self.digests.is_open_at(place) || shard.is_paused() {
+        if self.digests.is_open_at(place) || group.is_paused() {
             self.queue.push_back(place);
             return None;
         }
-        if !shard.standing.is_held {
+        if !group.standing.is_held {
             // The replica was dropped while it was queued.
             cx.shared.snapshots.running.fetch_sub(1, AcqRel);
             return None;
         }
-        let (meta, memory_bytes) = (describe(shard), shard.databases.bytes() as u64);
-        shard.databases.begin_capture(put_record);
+        let (meta, memory_bytes) = (describe(group), group.databases.bytes() as u64);
+        group.databases.begin_capture(put_record);
         let (disk_worker, disk) = (self.disk_worker.clone(), self.disk.clone());
         Some(Running {
             place,
-            covers: applied_place(shard),
+            covers: applied_place(group),
             memory_bytes,
             keys: 0,
             waiting: Copied::default(),
@@ -374,18 +374,18 @@ impl WorkerSnapshots {
         cx.shared.snapshots.running.fetch_sub(1, AcqRel);
         let wall = cx.wall();
         cx.active.wake(running.place);
-        let shard = &mut cx.shards[running.place];
+        let local = &mut cx.groups[running.place];
         match result {
             Ok(_) if !self.is_durable => cx.io.stats.snapshots_taken.add(1),
             Ok(info) => {
-                shard.snapshot_index = running.covers.index;
-                shard.note_saved();
-                cx.shared.joins.publish(shard, cx.clock.now);
+                local.snapshot_index = running.covers.index;
+                local.note_saved();
+                cx.shared.joins.publish(local, cx.clock.now);
                 cx.shared
                     .snapshots
-                    .set_covered(shard.id, shard.snapshot_index);
+                    .set_covered(local.id, local.snapshot_index);
                 // From now on, followers that lag behind this index get the snapshot.
-                shard.replica.snapshot_is_durable(running.covers);
+                local.replica.snapshot_is_durable(running.covers);
                 cx.io.stats.snapshots_taken.add(1);
                 let size = SnapshotSize {
                     bytes: info.bytes,
@@ -393,11 +393,11 @@ impl WorkerSnapshots {
                 };
                 cx.shared
                     .snapshots
-                    .written(shard.id, size, wall, &cx.shared.stats);
+                    .written(local.id, size, wall, &cx.shared.stats);
                 self.release_log(cx);
             }
             Err(error) => {
-                let group = shard.replica.shard().name();
+                let group = local.replica.group().name();
                 tracing::error!(%group, %error, "snapshot failed; the log grows until one succeeds");
                 cx.io.stats.snapshots_failed.add(1);
                 (cx.shared.snapshots.running).fetch_sub(self.queue.len(), AcqRel);
@@ -407,7 +407,7 @@ impl WorkerSnapshots {
         }
     }
 
-    /// Abandons the running snapshot of a shard whose data is about to be replaced.
+    /// Abandons the running snapshot of a group whose data is about to be replaced.
     pub(crate) fn cancel(&mut self, place: usize, shared: &NodeState) {
         if self.running.take_if(|it| it.place == place).is_some() {
             shared.snapshots.running.fetch_sub(1, AcqRel);
@@ -431,7 +431,7 @@ impl WorkerSnapshots {
 
 impl Running {
     /// Copies data to the disk thread until the slice ends or that thread's queue is full.
-    fn copy(mut self, shards: &mut [Shard], until: Instant) -> Self {
+    fn copy(mut self, groups: &mut [GroupReplica], until: Instant) -> Self {
         let (Phase::Copying(writer), waiting) = (&self.phase, &mut self.waiting) else {
             return self;
         };
@@ -452,7 +452,7 @@ impl Running {
                 return self;
             }
             let is_complete =
-                (shards[self.place].databases).capture_step(scaled(COPY_BYTES), waiting);
+                (groups[self.place].databases).capture_step(scaled(COPY_BYTES), waiting);
             self.keys += std::mem::take(&mut waiting.keys);
             if is_complete && waiting.is_empty() {
                 return self.finish();
@@ -474,32 +474,32 @@ impl Running {
     }
 }
 
-/// Log bytes until the next update of the reserve, which visits every active shard and so costs as much
+/// Log bytes until the next update of the reserve, which visits every active group and so costs as much
 /// as hundreds of writes.
 fn reserve_update_bytes(spare_bytes: u64, log_bytes_max: u64) -> u64 {
     let bytes = (spare_bytes / 256).min(log_bytes_max / 8);
     bytes.max(RESERVE_UPDATE_BYTES_MIN)
 }
 
-fn applied_place(shard: &Shard) -> SnapshotPlace {
-    let (index, term) = shard.applied();
+fn applied_place(group: &GroupReplica) -> SnapshotPlace {
+    let (index, term) = group.applied();
     SnapshotPlace {
         index,
         term,
-        membership: shard.membership.clone(),
+        membership: group.membership.clone(),
     }
 }
 
-/// Serializes a shard's data and loads it again (DEBUG RELOAD). No capture may be running.
-pub(crate) fn reload(shard: &mut Shard) {
-    let (databases, mut copied) = (&mut shard.databases, Copied::default());
+/// Serializes a group's data and loads it again (DEBUG RELOAD). No capture may be running.
+pub(crate) fn reload(group: &mut GroupReplica) {
+    let (databases, mut copied) = (&mut group.databases, Copied::default());
     databases.begin_capture(put_record);
     while !databases.capture_step(usize::MAX, &mut copied) {}
     let records = copied.into_records();
     databases.clear();
     for record in KeyRecords::new(&records) {
         let mut record = record.expect("just written");
-        (record.access).get_or_insert(AccessHistory::new(shard.last_clock, 0));
+        (record.access).get_or_insert(AccessHistory::new(group.last_clock, 0));
         let keyspace = databases.place_of_record(record.database);
         (keyspace.expect("just written")).set_recorded(record, Timestamp(0));
     }

@@ -7,14 +7,14 @@ use std::sync::Mutex;
 use ringfort_cluster::GroupId;
 use ringfort_store::Timestamp;
 
-use crate::membership::shard_numbers::ShardTable;
+use crate::group::GroupReplica;
+use crate::membership::group_numbers::GroupTable;
 use crate::os::lock::Lock;
-use crate::shard::Shard;
 
 #[derive(Default)]
 pub struct JoinBoard {
     /// By group: the version of its slots as applied, and in its durable snapshot.
-    versions: ShardTable<[AtomicU16; 2]>,
+    versions: GroupTable<[AtomicU16; 2]>,
     frozen: Mutex<BTreeMap<GroupId, FrozenSource>>,
 }
 
@@ -31,21 +31,21 @@ pub struct FrozenSource {
 
 impl JoinBoard {
     /// `now` is the steady clock.
-    pub(crate) fn publish(&self, shard: &Shard, now: Timestamp) {
+    pub(crate) fn publish(&self, group: &GroupReplica, now: Timestamp) {
         let (version, [applied, saved]) =
-            (shard.ownership().version, self.versions.entry(shard.id));
+            (group.ownership().version, self.versions.entry(group.id));
         let before = applied.swap(version, Ordering::AcqRel);
-        saved.store(shard.saved_version(), Ordering::Release);
-        if shard.frozen_for().is_some() {
+        saved.store(group.saved_version(), Ordering::Release);
+        if group.frozen_for().is_some() {
             let source = FrozenSource {
                 version,
-                clock: shard.applied_clock(),
-                ahead_ms: shard.clock_ahead_ms(now),
-                wall_ahead_ms: shard.databases.wall_ahead_ms(),
+                clock: group.applied_clock(),
+                ahead_ms: group.clock_ahead_ms(now),
+                wall_ahead_ms: group.databases.wall_ahead_ms(),
             };
-            self.frozen.locked().insert(shard.id, source);
-        } else if shard.slots().is_empty() || before != version {
-            self.frozen.locked().remove(&shard.id);
+            self.frozen.locked().insert(group.id, source);
+        } else if group.slots().is_empty() || before != version {
+            self.frozen.locked().remove(&group.id);
         }
     }
 

@@ -44,7 +44,7 @@ impl NodeState {
         node == self.node_id() || self.links.has(node) && !self.impairments.is_silent(node)
     }
 
-    /// Whether most shards have no leader that this node reaches, and an election will not help.
+    /// Whether most groups have no leader that this node reaches, and an election will not help.
     pub fn is_cut_off(&self) -> bool {
         self.serving.outage().is_some_and(|outage| {
             let (reachable, nodes) = self.reachable_nodes();

@@ -1,4 +1,4 @@
-//! The newest snapshot of each shard, and the number in progress, for all threads of the node.
+//! The newest snapshot of each group, and the number in progress, for all threads of the node.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -7,37 +7,37 @@ use std::sync::{Arc, Mutex};
 use ringfort_cluster::{GroupId, GroupNumber, Index};
 use ringfort_store::Timestamp;
 
-use crate::membership::shard_numbers::ShardTable;
+use crate::membership::group_numbers::GroupTable;
 use crate::metrics::stats::NodeStats;
 use crate::os::lock::Lock;
 
-/// The size of a shard's newest snapshot; zero before the first one.
+/// The size of a group's newest snapshot; zero before the first one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotSize {
     /// Of the file.
     pub bytes: u64,
-    /// Of the shard in memory when the snapshot was taken.
+    /// Of the group in memory when the snapshot was taken.
     pub memory_bytes: u64,
 }
 
-/// The shards of which a backup needs a newer snapshot than there is.
+/// The groups of which a backup needs a newer snapshot than there is.
 #[derive(Default)]
 pub struct SnapshotRequests {
-    /// By the number in the shard's files.
-    wanted: ShardTable<AtomicBool, GroupNumber>,
-    /// A request has found no replica of the shard on this node.
-    absent: ShardTable<AtomicBool, GroupNumber>,
+    /// By the number in the group's files.
+    wanted: GroupTable<AtomicBool, GroupNumber>,
+    /// A request has found no replica of the group on this node.
+    absent: GroupTable<AtomicBool, GroupNumber>,
     /// So that workers need not search `wanted` on every cycle.
     count: AtomicU64,
 }
 
 impl SnapshotRequests {
-    pub(crate) fn add_shard(&self, shard: GroupNumber) {
-        self.wanted.entry(shard);
+    pub(crate) fn add_group(&self, group: GroupNumber) {
+        self.wanted.entry(group);
     }
 
-    pub(crate) fn request(&self, shard: GroupNumber) {
-        if let Some(wanted) = self.wanted.get(shard) {
+    pub(crate) fn request(&self, group: GroupNumber) {
+        if let Some(wanted) = self.wanted.get(group) {
             wanted.store(true, Relaxed);
             self.count.fetch_add(1, Release);
         }
@@ -48,8 +48,8 @@ impl SnapshotRequests {
         self.count.fetch_add(1, Release);
     }
 
-    pub(crate) fn is_absent(&self, shard: GroupNumber) -> bool {
-        self.absent.get(shard).is_some_and(|it| it.load(Relaxed))
+    pub(crate) fn is_absent(&self, group: GroupNumber) -> bool {
+        self.absent.get(group).is_some_and(|it| it.load(Relaxed))
     }
 
     /// A number that grows with every request for a snapshot.
@@ -57,13 +57,13 @@ impl SnapshotRequests {
         self.count.load(Acquire)
     }
 
-    /// Whether a reader has requested a snapshot of the shard. Clears the request.
+    /// Whether a reader has requested a snapshot of the group. Clears the request.
     #[inline]
-    pub(crate) fn take(&self, shard: GroupNumber, is_held: bool) -> bool {
-        let wanted = self.wanted.entry(shard);
+    pub(crate) fn take(&self, group: GroupNumber, is_held: bool) -> bool {
+        let wanted = self.wanted.entry(group);
         let is_wanted = wanted.load(Relaxed) && wanted.swap(false, Relaxed);
         if is_held || is_wanted {
-            self.absent.entry(shard).store(!is_held, Relaxed);
+            self.absent.entry(group).store(!is_held, Relaxed);
         }
         is_wanted
     }
@@ -71,8 +71,8 @@ impl SnapshotRequests {
 
 #[derive(Default)]
 pub struct SnapshotStatus {
-    /// By shard: the last index that its durable snapshot covers, and that snapshot's size.
-    shards: ShardTable<(AtomicU64, Mutex<SnapshotSize>)>,
+    /// By group: the last index that its durable snapshot covers, and that snapshot's size.
+    groups: GroupTable<(AtomicU64, Mutex<SnapshotSize>)>,
     /// Snapshots that are queued or being written.
     pub running: AtomicUsize,
     pub(crate) requests: Arc<SnapshotRequests>,
@@ -89,25 +89,25 @@ impl SnapshotStatus {
         }
     }
 
-    pub fn covered(&self, shard: GroupId) -> Index {
-        Index(self.shards.entry(shard).0.load(Acquire))
+    pub fn covered(&self, group: GroupId) -> Index {
+        Index(self.groups.entry(group).0.load(Acquire))
     }
 
-    pub fn set_covered(&self, shard: GroupId, index: Index) {
-        self.shards.entry(shard).0.store(index.0, Release);
+    pub fn set_covered(&self, group: GroupId, index: Index) {
+        self.groups.entry(group).0.store(index.0, Release);
     }
 
-    pub fn size(&self, shard: GroupId) -> SnapshotSize {
-        *self.shards.entry(shard).1.locked()
+    pub fn size(&self, group: GroupId) -> SnapshotSize {
+        *self.groups.entry(group).1.locked()
     }
 
-    pub fn set_size(&self, shard: GroupId, size: SnapshotSize) {
-        *self.shards.entry(shard).1.locked() = size;
+    pub fn set_size(&self, group: GroupId, size: SnapshotSize) {
+        *self.groups.entry(group).1.locked() = size;
     }
 
     /// Records a snapshot that this node has written.
-    pub fn written(&self, shard: GroupId, size: SnapshotSize, now: Timestamp, stats: &NodeStats) {
-        self.set_size(shard, size);
+    pub fn written(&self, group: GroupId, size: SnapshotSize, now: Timestamp, stats: &NodeStats) {
+        self.set_size(group, size);
         self.last_ms.store(now.0, Relaxed);
         if self.running.load(Relaxed) == 0 {
             let changes = stats.sum(|worker| &worker.changes);
@@ -122,6 +122,6 @@ impl SnapshotStatus {
     }
 
     pub fn total_bytes(&self) -> u64 {
-        self.shards.values().map(|it| it.1.locked().bytes).sum()
+        self.groups.values().map(|it| it.1.locked().bytes).sum()
     }
 }

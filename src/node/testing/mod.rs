@@ -145,16 +145,16 @@ pub fn requests(worker: &Worker, lines: &[&str]) -> (Vec<u8>, Vec<Span>, Vec<Par
     (input, spans, requests)
 }
 
-/// A key that belongs to `shard`.
-pub fn key_in(worker: &Worker, shard: GroupId) -> String {
+/// A key that belongs to `group`.
+pub fn key_in(worker: &Worker, group: GroupId) -> String {
     let mut keys = (0..).map(|number| format!("key:{number}"));
-    let is_there = |key: &String| worker.cx.shard_of(key.as_bytes()) == shard;
+    let is_there = |key: &String| worker.cx.group_of(key.as_bytes()) == group;
     keys.find(is_there).expect("there are keys in every shard")
 }
 
-/// Two keys in each of the shards of [`Alone`].
+/// Two keys in each of the groups of [`Alone`].
 pub fn keys_in_both(worker: &Worker) -> Vec<String> {
-    let roots = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let roots = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let more = roots.iter().map(|root| format!("{{{root}}}"));
     roots.iter().cloned().chain(more).collect()
 }
@@ -168,7 +168,7 @@ pub fn settle(worker: &mut Worker) {
 }
 
 impl Alone {
-    /// Starts from the contents of `dir`, with two groups of one shard each. New shards have the first semantics version until a test
+    /// Starts from the contents of `dir`, with two groups of one shard each. New groups have the first semantics version until a test
     /// raises it.
     pub fn start(dir: &Path, durability: &str) -> Self {
         let flags = [
@@ -188,15 +188,15 @@ impl Alone {
         Self { worker, node }
     }
 
-    /// Sets keys of one shard. Does not end the turn.
+    /// Sets keys of one group. Does not end the turn.
     pub fn write(&mut self, place: usize, keys: Range<usize>, value: &str) {
         for key in keys {
             let text = format!("key:{key}");
             let args = OwnedArgs::new(["SET", &text, value]);
             let set = registry().find(b"SET").unwrap();
-            let shard = &mut self.worker.cx.shards[place];
-            let was_idle = shard.is_idle();
-            let asked = shard.queue_write(0, &args.as_args(), set, None, ReplyTo::NOBODY);
+            let group = &mut self.worker.cx.groups[place];
+            let was_idle = group.is_idle();
+            let asked = group.queue_write(0, &args.as_args(), set, None, ReplyTo::NOBODY);
             asked.unwrap();
             self.worker.mark_dirty(place, was_idle, 100);
         }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use ringfort_cluster::controller::{BegunOrder, Order, OrderRefused};
 use ringfort_cluster::{LogEntry, NodeId, Replica};
 
+use crate::group::GroupReplica;
 use crate::peer::PeerWorker;
-use crate::shard::Shard;
 use crate::{Shared, SharedWorker, Worker, WorkerGuard};
 
 /// Is called on the threads of all workers in this process.
@@ -17,11 +17,11 @@ pub trait Observer: Sync {
 
     fn before_turn(&self, worker: &mut Worker);
 
-    /// `shard` is the state after the entry.
-    fn applied(&self, shard: &Shard, entry: &LogEntry);
+    /// `group` is the state after the entry.
+    fn applied(&self, group: &GroupReplica, entry: &LogEntry);
 
-    /// A snapshot from the leader has replaced the shard's data.
-    fn installed(&self, shard: &Shard);
+    /// A snapshot from the leader has replaced the group's data.
+    fn installed(&self, group: &GroupReplica);
 
     /// Returns whether the frame is withheld from the worker with this number.
     fn intercepts(&self, worker: u16, from: NodeId, raft_frame: &Bytes) -> bool;
@@ -64,6 +64,6 @@ pub fn log_segment(worker: &Worker) -> u64 {
 }
 
 /// Whether a replica has nothing left to write to its log.
-pub fn is_persisted(shard: &Shard) -> bool {
-    !shard.standing.is_stirred && !shard.replica.is_writing()
+pub fn is_persisted(group: &GroupReplica) -> bool {
+    !group.standing.is_stirred && !group.replica.is_writing()
 }

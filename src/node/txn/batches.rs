@@ -13,7 +13,7 @@ use ringfort_protocol::Proto;
 use super::request::{Claim, TransactionRequest};
 use super::{driver, TxnHost};
 
-/// After this long a batch starts even though its keys are claimed: a shard of the transaction that
+/// After this long a batch starts even though its keys are claimed: a group of the transaction that
 /// claims them may have no leader.
 const WAIT_US_MAX: u64 = 200_000;
 
@@ -23,7 +23,7 @@ const MSETS_WEIGHT_MAX: usize = 16 * WEIGHT_MAX;
 /// All MSETs claim this in place of their keys, so one batch of them runs at a time.
 const MSET_CLAIM: Claim = Claim {
     hash: 0,
-    shard: GroupId(0),
+    group: GroupId(0),
 };
 
 /// What the members of a batch must have in common.

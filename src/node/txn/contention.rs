@@ -1,6 +1,6 @@
-//! What a worker has learned from aborted transactions: the shards' fences, and the keys that
+//! What a worker has learned from aborted transactions: the groups' fences, and the keys that
 //! transactions of other workers use too. Requests on such a hot key are sent to the leader of its
-//! shard (RF.DELEGATE). They meet there, and commit in batches instead of aborting each other.
+//! group (RF.DELEGATE). They meet there, and commit in batches instead of aborting each other.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -60,13 +60,13 @@ impl HotKey {
 pub(super) struct Contention {
     /// By the hash of its claim.
     hot: HashMap<u64, HotKey>,
-    /// Those that are not 0, by shard.
+    /// Those that are not 0, by group.
     fences: BTreeMap<GroupId, u64>,
 }
 
 impl Contention {
-    pub fn fence(&self, shard: GroupId) -> u64 {
-        self.fences.get(&shard).copied().unwrap_or(0)
+    pub fn fence(&self, group: GroupId) -> u64 {
+        self.fences.get(&group).copied().unwrap_or(0)
     }
 
     /// Learns from an aborted attempt. Returns whether it has met a conflict.
@@ -78,10 +78,10 @@ impl Contention {
     ) -> bool {
         let mut conflicts = Vec::new();
         for participant in &attempt.participants {
-            if participant.fence != self.fence(participant.shard) {
-                self.fences.insert(participant.shard, participant.fence);
+            if participant.fence != self.fence(participant.group) {
+                self.fences.insert(participant.group, participant.fence);
             }
-            conflicts.extend(participant.had_conflict.then_some(participant.shard));
+            conflicts.extend(participant.had_conflict.then_some(participant.group));
         }
         if !request.is_blind_write() && request.claims.len() <= MARKED_KEYS_MAX {
             if self.hot.len() >= HOT_KEYS_MAX {
@@ -90,7 +90,7 @@ impl Contention {
             let claims = request
                 .claims
                 .iter()
-                .filter(|it| conflicts.contains(&it.shard));
+                .filter(|it| conflicts.contains(&it.group));
             self.hot
                 .extend(claims.map(|it| (it.hash, HotKey::new(cx.monotonic()))));
         }
@@ -98,7 +98,7 @@ impl Contention {
         !conflicts.is_empty()
     }
 
-    /// The shard whose leader should coordinate the requests, unless that is this worker.
+    /// The group whose leader should coordinate the requests, unless that is this worker.
     fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
         let may_leave = !self.hot.is_empty() && cx.semantics() == Call::SEMANTICS_NEWEST;
@@ -111,23 +111,23 @@ impl Contention {
         let is_hot = |it: &&Claim| {
             (self.hot.get_mut(&it.hash)).is_some_and(|key| key.on_request(cx.monotonic()))
         };
-        let shard = claims.filter(is_hot).map(|it| it.shard).min()?;
-        let is_here = cx.shared.leadership.leads(shard) && cx.worker_of(shard) == cx.number;
-        (!is_here).then_some(shard)
+        let group = claims.filter(is_hot).map(|it| it.group).min()?;
+        let is_here = cx.shared.leadership.leads(group) && cx.worker_of(group) == cx.number;
+        (!is_here).then_some(group)
     }
 }
 
 /// Runs requests of one connection as one transaction, here or where their hot keys are led.
 pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) {
     let (transactions, cx) = host.transactions_and_cx();
-    let Some(shard) = transactions.contention.coordinator_of(cx, &members) else {
+    let Some(group) = transactions.contention.coordinator_of(cx, &members) else {
         return batches::add(host, members);
     };
     let mut request = TransactionRequest::batch(members);
     let mut args = request.with_texts();
     args.extend_front(["RF.DELEGATE"]);
     request.claims = Vec::new();
-    let (coordinator, steps) = Coordinator::forward(driver::new_id(cx), shard, args);
+    let (coordinator, steps) = Coordinator::forward(driver::new_id(cx), group, args);
     driver::run(host, coordinator, Some(request), steps);
 }
 
@@ -148,11 +148,11 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
     };
     let call = Invocation { line, ..*call };
     let mut request = TransactionRequest::new(cx, &call, target);
-    let place = (request.sealed_at()).and_then(|shard| cx.place_of_group(shard));
-    request.accepted_by = place.map(|place| cx.shards[place].replica.id());
-    // The shard that records its reply must take part in it, and a blind write needs no leader's help.
-    let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);
-    if (request.sealed_at()).is_some_and(|shard| !takes_part(shard) || request.is_blind_write()) {
+    let place = (request.sealed_at()).and_then(|group| cx.place_of_group(group));
+    request.accepted_by = place.map(|place| cx.groups[place].replica.id());
+    // The group that records its reply must take part in it, and a blind write needs no leader's help.
+    let takes_part = |group| named_keys(&call).iter().any(|it| cx.group_of(it) == group);
+    if (request.sealed_at()).is_some_and(|group| !takes_part(group) || request.is_blind_write()) {
         return cx.complete_error(target, INVALID);
     }
     batches::add(host, vec![request]);

@@ -1,9 +1,9 @@
 //! The coordinator of one transaction, as a pure state machine: replies come in, steps for the
 //! participants go out. The driver sends the steps and runs the command.
 //!
-//! A transaction first finds out what each shard has to do, in one of three ways:
-//! - Its commands split by shard (MULTI, MSET). No value is needed.
-//! - It runs on copies from this node's replicas, and each shard later checks the key versions.
+//! A transaction first finds out what each group has to do, in one of three ways:
+//! - Its commands split by group (MULTI, MSET). No value is needed.
+//! - It runs on copies from this node's replicas, and each group later checks the key versions.
 //! - It runs on keys that their leaders have locked (`locking`).
 //!
 //! It then commits with one round of log entries (`parallel`). Large transactions, and all of them
@@ -21,16 +21,16 @@ use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
 use crate::forward::misrouted::MISROUTED;
+use crate::group::locks::{LOST, TAKEN};
+use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
-use crate::shard::locks::{LOST, TAKEN};
-use crate::shard::wanted::Bounds;
 pub(super) use locking::COPY;
 
 pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a shard of the transaction; the command may or may not have been applied\r\n";
 
-/// How often a shard is queried before the client is told that the outcome is unknown.
+/// How often a group is queried before the client is told that the outcome is unknown.
 const QUERIES_MAX: u32 = 3;
-/// Larger effects on one shard use two-phase commit, which decodes them on other threads.
+/// Larger effects on one group use two-phase commit, which decodes them on other threads.
 pub(super) const STAGE_BYTES_MAX: usize = 512 << 10;
 /// The cost of one argument of an effect, in bytes copied. An effect of five takes a microsecond.
 const ARG_COST_BYTES: usize = 4 << 10;
@@ -38,17 +38,17 @@ const ARG_COST_BYTES: usize = 4 << 10;
 /// A command for the participant at an index.
 pub type Step = (usize, OwnedArgs);
 
-/// What the coordinator knows about one shard.
+/// What the coordinator knows about one group.
 #[derive(Default)]
 pub struct Participant {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// 0, or its number among the extra, read-only participants.
     extra: u32,
     /// The arguments of RF.LOCK after the id and the mode: the database, then the keys.
     lock: OwnedArgs,
     /// What it asks of the keys in `lock` that have not been fetched.
     pub bounds: Bounds,
-    /// The suffix of the mode ([`LockOptions`](crate::shard::values::LockOptions)).
+    /// The suffix of the mode ([`LockOptions`](crate::group::values::LockOptions)).
     pub lock_options: Vec<u8>,
     /// The number of keys in `lock` whose values have arrived.
     fetched: usize,
@@ -61,7 +61,7 @@ pub struct Participant {
     effect_args: usize,
     /// Its reply to RF.STAGE.
     replies: Vec<u8>,
-    /// The shard's fence, as far as is known.
+    /// The group's fence, as far as is known.
     pub fence: u64,
     /// It is locked before the others, and its locks are waited for.
     pub is_contended: bool,
@@ -84,10 +84,10 @@ pub struct Participant {
 }
 
 impl Participant {
-    /// A shard whose keys are fetched.
-    pub fn new(shard: GroupId, lock: OwnedArgs) -> Self {
+    /// A group whose keys are fetched.
+    pub fn new(group: GroupId, lock: OwnedArgs) -> Self {
         Self {
-            shard,
+            group,
             lock,
             ..Self::default()
         }
@@ -97,16 +97,16 @@ impl Participant {
         self.lock.extend([key]);
     }
 
-    /// A shard whose commands are known from the start.
-    pub fn with_effects(shard: GroupId, effects: Effects) -> Self {
+    /// A group whose commands are known from the start.
+    pub fn with_effects(group: GroupId, effects: Effects) -> Self {
         Self {
-            shard,
+            group,
             effects,
             ..Self::default()
         }
     }
 
-    /// The id under which its shard holds the locks. Locks of one id are released together.
+    /// The id under which its group holds the locks. Locks of one id are released together.
     fn id(&self, mut id: TransactionId) -> TransactionId {
         for (byte, mask) in id.0.iter_mut().zip(self.extra.to_le_bytes()) {
             *byte ^= mask;
@@ -126,7 +126,7 @@ pub enum Protocol {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The whole request was sent to one shard.
+    /// The whole request was sent to one group.
     Forwarded,
     /// Keys are being locked or copied.
     Locking,
@@ -179,7 +179,7 @@ pub enum CoordinatorAction {
     Retry,
     /// It has aborted cleanly, and the members of its batch are to run separately.
     OneByOne,
-    /// A shard has no record of it. Retry only if its commit was sent recently: otherwise the
+    /// A group has no record of it. Retry only if its commit was sent recently: otherwise the
     /// record may have existed and been dropped.
     RetryIfRecent,
 }
@@ -187,7 +187,7 @@ pub enum CoordinatorAction {
 /// See the module documentation.
 pub struct Coordinator {
     pub id: TransactionId,
-    /// Ordered by shard, followed by the extra ones.
+    /// Ordered by group, followed by the extra ones.
     pub participants: Vec<Participant>,
     pub protocol: Protocol,
     /// If many participants turn out to be only read, they are released before the others stage.
@@ -195,11 +195,11 @@ pub struct Coordinator {
     pub releases_readers: bool,
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
     pub ran_at: Timestamp,
-    /// The shard that records the replies of its delegated writes, if it has any.
+    /// The group that records the replies of its delegated writes, if it has any.
     pub sealed_at: Option<GroupId>,
-    /// The version of the shard map by which its keys were assigned to the participants.
+    /// The version of the group map by which its keys were assigned to the participants.
     pub map_version: u16,
-    /// How the shards' replies make up the client's, if they run its commands.
+    /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
     /// An index into `participants`; past their end if the command changed nothing.
@@ -213,7 +213,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// `participants` must be ordered by shard. If they have effects, the reply is `+OK`.
+    /// `participants` must be ordered by group. If they have effects, the reply is `+OK`.
     pub fn new(id: TransactionId, participants: Vec<Participant>, protocol: Protocol) -> Self {
         Self {
             id,
@@ -233,7 +233,7 @@ impl Coordinator {
         }
     }
 
-    /// The coordinator of commands that run on their shards, which also compute the replies.
+    /// The coordinator of commands that run on their groups, which also compute the replies.
     pub fn of_parts(
         id: TransactionId,
         participants: Vec<Participant>,
@@ -246,9 +246,9 @@ impl Coordinator {
         }
     }
 
-    /// Sends one command to `shard`, and passes its reply on.
-    pub fn forward(id: TransactionId, shard: GroupId, command: OwnedArgs) -> (Self, Vec<Step>) {
-        let only = Participant::new(shard, OwnedArgs::default());
+    /// Sends one command to `group`, and passes its reply on.
+    pub fn forward(id: TransactionId, group: GroupId, command: OwnedArgs) -> (Self, Vec<Step>) {
+        let only = Participant::new(group, OwnedArgs::default());
         let mut coordinator = Self::new(id, vec![only], Protocol::Parallel);
         let steps = coordinator.send_to_decider(Stage::Forwarded, command);
         (coordinator, steps)
@@ -256,25 +256,25 @@ impl Coordinator {
 
     /// The coordinator of an orphan. `first` is participant 0; `prepared`, the ids in its record, have logged effects.
     fn of_orphan(id: TransactionId, first: GroupId, prepared: &[u16]) -> Self {
-        let shards = std::iter::once(first)
+        let groups = std::iter::once(first)
             .chain(prepared.iter().copied().map(GroupId))
             .enumerate();
-        let participants = shards.map(|(at, shard)| Participant {
-            shard,
+        let participants = groups.map(|(at, group)| Participant {
+            group,
             is_prepared: at > 0,
             ..Participant::default()
         });
         Self::new(id, participants.collect(), Protocol::TwoPhase)
     }
 
-    /// Takes over a transaction that `shard` has committed and `others` may not have finished.
-    pub fn after_commit(id: TransactionId, shard: GroupId, others: &[u16]) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, shard, others);
+    /// Takes over a transaction that `group` has committed and `others` may not have finished.
+    pub fn after_commit(id: TransactionId, group: GroupId, others: &[u16]) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, group, others);
         let steps = coordinator.finish();
         (coordinator, steps)
     }
 
-    /// The work that a step causes at its shard, in bytes that could be copied in the same time.
+    /// The work that a step causes at its group, in bytes that could be copied in the same time.
     pub(super) fn cost(&self, at: usize, step: &Args) -> usize {
         let args = match step.at(0) {
             // Such steps are bounded, and must not be overtaken by the next transaction's.
@@ -337,13 +337,13 @@ impl Coordinator {
         }
     }
 
-    /// The command has run, with this reply and these effects on the shards of its keys.
+    /// The command has run, with this reply and these effects on the groups of its keys.
     pub fn executed(&mut self, reply: Vec<u8>, effects: Vec<(GroupId, Effects)>) -> Vec<Step> {
         self.reply = reply;
         let all = &mut self.participants;
         let writable = all.partition_point(|it| it.extra == 0);
-        for (shard, effects) in effects {
-            let at = all[..writable].binary_search_by_key(&shard, |it| it.shard);
+        for (group, effects) in effects {
+            let at = all[..writable].binary_search_by_key(&group, |it| it.group);
             all[at.expect("only fetched keys are written")].effects = effects;
         }
         let largest = all.iter().map(|it| it.effects.payload_bytes()).max();
@@ -414,7 +414,7 @@ impl Coordinator {
             }
         });
         if self.protocol != Protocol::TwoPhase {
-            // The steps of a retry follow these, and wait for them at their shards.
+            // The steps of a retry follow these, and wait for them at their groups.
             self.aborted();
         }
         steps

@@ -39,7 +39,7 @@ use crate::request::target::{ReplyTo, Waiter};
 /// all, and once the time that a command waits for a leader is over.
 const ATTEMPTS_MAX: u32 = 64;
 const LATE_ATTEMPTS_MAX: u32 = 8;
-/// A retry waits for the shard of its conflict, so only a bug leads to more conflicts than shards.
+/// A retry waits for the group of its conflict, so only a bug leads to more conflicts than groups.
 const CONFLICTS_MAX: u32 = ringfort_cluster::SLOTS as u32;
 /// The cost of freeing one key, in bytes of a large value.
 const FREE_KEY_COST_BYTES: usize = 100;
@@ -65,9 +65,9 @@ pub struct Transactions {
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,
-    /// By shard, the steps that drop commit records. They wait to share another step's log entry.
+    /// By group, the steps that drop commit records. They wait to share another step's log entry.
     pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,
-    /// The places of its shards that have a lock table.
+    /// The places of its groups that have a lock table.
     pub(super) locked: Vec<usize>,
     pool: std::sync::OnceLock<ThreadPool>,
     pub(super) large_steps: VecDeque<LargeStep>,
@@ -93,7 +93,7 @@ impl Transactions {
     }
 
     /// Bytes of the arguments, values and effects of the running transactions. Values that are
-    /// shared with their shard do not count.
+    /// shared with their group do not count.
     pub(crate) fn held_bytes(&self) -> usize {
         let bytes = |running: &RunningTransaction| {
             let args = running.request.iter().map(|it| it.payload_bytes());
@@ -122,7 +122,7 @@ pub(super) struct RunningTransaction {
     pub assumed: Option<(Box<AssumedRun>, usize)>,
     /// The keys that its scripts derive from list elements have been predicted.
     pub has_predicted: bool,
-    /// The large values of its effects, by shard. Shards of this process take them without a copy.
+    /// The large values of its effects, by group. Groups of this process take them without a copy.
     outputs: BTreeMap<GroupId, Vec<Gathered>>,
     /// The events and messages to publish after the commit.
     pub notifications: Notifications,
@@ -136,18 +136,18 @@ pub(super) fn new_id(cx: &mut Context) -> TransactionId {
 /// Starts an attempt.
 pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     let (transactions, cx) = host.transactions_and_cx();
-    // The id comes first: a shard that restarts after the next check refuses its epoch.
+    // The id comes first: a group that restarts after the next check refuses its epoch.
     let id = new_id(cx);
     let is_outdated = |it: &TransactionRequest| it.has_lost_its_replica(cx);
     if request.callers().iter().any(is_outdated) {
         return fail_members(request, SKIPPED.to_vec(), is_outdated).carry_out(host);
     }
-    let has_left = |shard: &GroupId| {
-        let has_split = !cx.reader.map.is_unchanged_since(*shard, 0);
-        has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.shard_of(it) != *shard)
+    let has_left = |group: &GroupId| {
+        let has_split = !cx.reader.map.is_unchanged_since(*group, 0);
+        has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) != *group)
     };
     if request.sealed_at().as_ref().is_some_and(has_left) {
-        // The shard that would record its delegated writes has lost their keys in a split.
+        // The group that would record its delegated writes has lost their keys in a split.
         let is_delegated = |it: &TransactionRequest| it.sealed_at().is_some();
         return fail_members(request, SKIPPED.to_vec(), is_delegated).carry_out(host);
     }
@@ -201,7 +201,7 @@ pub(super) fn run(
     advance(host, number, steps);
 }
 
-/// Delivers a participant's reply. A shard of this process returns locked values in `values`.
+/// Delivers a participant's reply. A group of this process returns locked values in `values`.
 pub(super) fn on_reply(
     host: &mut impl TxnHost,
     number: u32,
@@ -237,10 +237,10 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
             transactions
                 .batches
                 .release(&std::mem::take(&mut running.claims));
-        } else if let Some(shard) = running.coordinator.sealing_shard() {
+        } else if let Some(group) = running.coordinator.sealing_group() {
             // The next batch on a hot key then overlaps with this one's last round.
             let free: Vec<Claim>;
-            (free, running.claims) = running.claims.iter().partition(|it| it.shard == shard);
+            (free, running.claims) = running.claims.iter().partition(|it| it.group == group);
             transactions.batches.release(&free);
         }
         match running.coordinator.take_action() {
@@ -290,7 +290,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             return;
         };
         let name = args.as_args().at(0);
-        let shard = running.coordinator.participants[at].shard;
+        let group = running.coordinator.participants[at].group;
         let cost = running.coordinator.cost(at, &args.as_args());
         let mut values = Vec::new();
         if name == b"RF.COMMIT" || name == b"RF.STAGE" {
@@ -299,7 +299,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         }
         if name == b"RF.COMMIT" || name == b"RF.FINISH" {
             // Only these steps apply effects.
-            values = running.outputs.remove(&shard).unwrap_or_default();
+            values = running.outputs.remove(&group).unwrap_or_default();
         } else if name == b"RF.RELEASE" {
             // Drop the shared values, so that the next writer need not copy them.
             running.drop_values();
@@ -317,20 +317,20 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             ..target
         };
         if name == COPY {
-            local_copy::start(host, shard, args, target);
+            local_copy::start(host, group, args, target);
             continue;
         } else if name == b"RF.FORGET" {
             host.transactions()
                 .forgets
-                .entry(shard)
+                .entry(group)
                 .or_default()
                 .push(args);
             continue;
         } else if name == b"RF.FINISH" || name == b"RF.STAGE" || name == b"RF.COMMIT" {
-            send_forgets(host, shard);
+            send_forgets(host, group);
         }
         let step = Forwarded {
-            shard,
+            group,
             database,
             target,
             line: CommandLine::of(args),
@@ -339,16 +339,16 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
     }
 }
 
-/// Sends the RF.FORGET steps that wait for a shard. If one is lost, its record becomes an orphan.
-pub(super) fn send_forgets(host: &mut impl TxnHost, shard: GroupId) {
+/// Sends the RF.FORGET steps that wait for a group. If one is lost, its record becomes an orphan.
+pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
     for args in host
         .transactions()
         .forgets
-        .remove(&shard)
+        .remove(&group)
         .unwrap_or_default()
     {
         let step = Forwarded {
-            shard,
+            group,
             database: 0,
             target: ReplyTo::NOBODY,
             line: CommandLine::of(args),
@@ -379,9 +379,9 @@ fn after_abort(
     match action {
         CoordinatorAction::Failed(reply) => {
             let failed = coordinator.participants.iter().filter(|it| it.has_failed);
-            let failed: Vec<GroupId> = failed.map(|it| it.shard).collect();
+            let failed: Vec<GroupId> = failed.map(|it| it.group).collect();
             return fail_members(request, reply, |it| {
-                (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.shard_of(key)))
+                (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.group_of(key)))
             });
         }
         // Their senders send them again, unless they have given them up.
@@ -405,7 +405,7 @@ fn after_abort(
             && request.conflicts < CONFLICTS_MAX =>
         {
             request.conflicts += 1;
-            // Extra keys must be locked in shard order too, together with the others.
+            // Extra keys must be locked in group order too, together with the others.
             request.keys.extend(coordinator.extra_keys());
             request.keys.sort_unstable();
             request.keys.dedup();
@@ -518,11 +518,11 @@ fn execute(
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
 ) -> Vec<Step> {
-    // Its effects are assigned to shards by the current map.
+    // Its effects are assigned to groups by the current map.
     let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
     let version = std::mem::replace(&mut coordinator.map_version, map.version());
-    let mut shards = coordinator.participants.iter().map(|it| it.shard);
-    if !shards.all(|shard| map.is_unchanged_since(shard, version)) {
+    let mut groups = coordinator.participants.iter().map(|it| it.group);
+    if !groups.all(|group| map.is_unchanged_since(group, version)) {
         return coordinator.give_up(CoordinatorAction::Retry);
     }
     let replies = running.coordinator.take_values();
@@ -630,8 +630,8 @@ impl RunningTransaction {
             }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
-                for (shard, value) in outcome.values {
-                    self.outputs.entry(shard).or_default().push(value);
+                for (group, value) in outcome.values {
+                    self.outputs.entry(group).or_default().push(value);
                 }
                 self.coordinator.executed(outcome.reply, effects)
             }

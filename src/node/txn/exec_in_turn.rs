@@ -36,7 +36,7 @@ pub(super) fn run(
         return false;
     };
     let is_simple = (queue.commands()).all(|(it, _)| it.is_simple && it.single_key.is_some());
-    if !is_simple || !cx.shards[place].leads() || cx.shards[place].is_locked() {
+    if !is_simple || !cx.groups[place].leads() || cx.groups[place].is_locked() {
         return false;
     }
     let (caller, cx) = (Caller::of(session), host.cx_mut());
@@ -47,12 +47,12 @@ pub(super) fn run(
     let was_held = std::mem::replace(&mut cx.turn.is_held, true);
     for (command, args) in queue.commands() {
         let cx = host.cx_mut();
-        let (target, shard) = (cx.io.target(conn, caller, true), &mut cx.shards[place]);
-        let was_idle = shard.is_idle();
+        let (target, group) = (cx.io.target(conn, caller, true), &mut cx.groups[place]);
+        let was_idle = group.is_idle();
         cx.io.stats.changes.add(u64::from(command.is_write));
         let added = match command.is_write {
-            true => shard.queue_atomic_write(session.database, &args, command, target),
-            false => shard.queue_read(session.database, &args, command, target),
+            true => group.queue_atomic_write(session.database, &args, command, target),
+            false => group.queue_read(session.database, &args, command, target),
         };
         match added {
             Ok(bytes) => host.mark_dirty(place, was_idle, bytes),

@@ -81,7 +81,7 @@ fn plan_offloaded<H: TxnHost>(
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());
         }
-        let has_replica = |shard| shared.leadership.holds(shard);
+        let has_replica = |group| shared.leadership.holds(group);
         let mut coordinator = plan::two_phase(cluster, id, &request, has_replica);
         shared.task_as(worker, move |host: &mut H| {
             let (cx, args) = (host.cx_mut(), request.args.as_args());
@@ -140,7 +140,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let places = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let places = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let key = |name: &str, at: usize| format!("{{{}}}{name}{at}", places[at % 2]);
         let mut caller = FakeClient::of(worker);
         for (name, answer) in [("MSETNX", ":1 "), ("MSET", "+OK "), ("MULTI", ":1 ")] {
@@ -179,11 +179,11 @@ mod tests {
             .unwrap();
         let _entered = runtime.enter();
         let long = "x".repeat(VALUE_BYTES);
-        for shards in [[0, 0], [0, 1]] {
+        for groups in [[0, 0], [0, 1]] {
             let dir = tempfile::tempdir().unwrap();
             let mut alone = Alone::start(dir.path(), "everysec");
             let worker = &mut alone.worker;
-            let keys = shards.map(|shard| key_in(worker, GroupId(shard)));
+            let keys = groups.map(|group| key_in(worker, GroupId(group)));
             let keys = (0..6).map(|at| format!("{{{}}}{at}", keys[at % 2]));
             let keys: Vec<String> = keys.collect();
             let mut caller = FakeClient::of(worker);

@@ -4,7 +4,7 @@
 //! A client's request passes through `pipeline`, which keeps its connection's order, `contention`,
 //! which may send it to another node, and `batches`, where it joins others on the same keys.
 //! `coordinator` is the protocol, as a pure state machine. [`driver`] runs the coordinators of a
-//! worker and sends their steps to the shards like any other command, so a step finds the leader
+//! worker and sends their steps to the groups like any other command, so a step finds the leader
 //! wherever it is. `steps` is the participant's side, and `orphans` completes the transactions
 //! of coordinators that have died.
 
@@ -51,13 +51,13 @@ pub trait TxnHost: MultiKeyHost {
     /// Runs the slow script of a transaction on its own thread. Returns a result only on failure.
     fn start_slow_script(&self, number: u32, work: Box<Work>) -> Option<Worked>;
 
-    /// Whether a command for a shard of this worker may run here instead of being forwarded.
-    fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool;
+    /// Whether a command for a group of this worker may run here instead of being forwarded.
+    fn runs_here(&self, invocation: &Invocation, place: usize, group: GroupId) -> bool;
 
-    /// Adds a command to the turn of a shard that is led here, without checking its locks.
+    /// Adds a command to the turn of a group that is led here, without checking its locks.
     fn join_turn(&mut self, invocation: &Invocation, place: usize, target: ReplyTo);
 
-    /// Sends commands that were accepted here, but have not run, to their shard's next leader.
+    /// Sends commands that were accepted here, but have not run, to their group's next leader.
     fn take_back(&mut self, commands: Vec<Forwarded>);
 
     /// Runs a PUBLISH that has waited for earlier commands.

@@ -21,13 +21,13 @@ use ringfort_store::{Databases, EventFilter, Timestamp, Value};
 
 use super::coordinator::{Participant, STAGE_BYTES_MAX};
 use super::request::TransactionRequest;
+use crate::group::{values, wanted};
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
 use crate::multikey::scratch::scope_of;
 use crate::reply::io::Gathered;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
-use crate::shard::{values, wanted};
 
 /// Up to this cost, running [`Work`] is cheaper than handing it to another thread.
 const INLINE_COST_MAX: usize = 16 << 10;
@@ -35,7 +35,7 @@ const INLINE_COST_MAX: usize = 16 << 10;
 /// The size of more values is extrapolated.
 const SAMPLED_VALUES_MAX: usize = 4096;
 
-/// Keys that a shard locks and reads in one step: about a third of a millisecond.
+/// Keys that a group locks and reads in one step: about a third of a millisecond.
 const KEYS_PER_STEP: usize = 256;
 /// Participants are numbered with 16 bits. With more keys than this allows, each step gets more.
 const EXTRA_PARTICIPANTS_MAX: usize = 32 << 10;
@@ -75,7 +75,7 @@ pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
 /// The values that the participants have returned.
 #[derive(Default)]
 pub struct Inputs {
-    /// From shards of this process. One list per reply, because a single one would be copied as it
+    /// From groups of this process. One list per reply, because a single one would be copied as it
     /// grows.
     pub local: Vec<Vec<Gathered>>,
     /// Replies to RF.LOCK.
@@ -104,7 +104,7 @@ impl Inputs {
         self.local.iter().flatten()
     }
 
-    /// Bytes of the decoded values that are not shared with their shard. Long lists are sampled.
+    /// Bytes of the decoded values that are not shared with their group. Long lists are sampled.
     pub fn held_bytes(&self) -> usize {
         let bytes = |it: &Gathered| match &it.held.value {
             Value::Shared(_) | Value::ZeroCopy(_) => it.key.len(),
@@ -272,19 +272,19 @@ impl Work {
 
     fn extra_participants(&self, locked: &[Vec<u8>]) -> Vec<Participant> {
         let locked: HashSet<&[u8]> = locked.iter().map(Vec::as_slice).collect();
-        let mut by_shard: BTreeMap<GroupId, Vec<&Vec<u8>>> = BTreeMap::new();
+        let mut by_group: BTreeMap<GroupId, Vec<&Vec<u8>>> = BTreeMap::new();
         let extra = self.scratch.more_keys(&self.call.invocation(), self.now);
         for key in extra.keys.iter().filter(|key| !locked.contains(&key[..])) {
-            let shard = self.map.group_of_key(key);
-            by_shard.entry(shard).or_default().push(key);
+            let group = self.map.group_of_key(key);
+            by_group.entry(group).or_default().push(key);
         }
         let per_step = KEYS_PER_STEP.max(extra.keys.len() / EXTRA_PARTICIPANTS_MAX);
         let wanted = wanted::word(self.call.database, &extra);
         let mut participants = Vec::new();
-        for (shard, keys) in by_shard {
+        for (group, keys) in by_group {
             for keys in keys.chunks(per_step) {
                 let lock = OwnedArgs::new(std::iter::once(&wanted).chain(keys.iter().copied()));
-                participants.push(Participant::new(shard, lock));
+                participants.push(Participant::new(group, lock));
             }
         }
         participants
@@ -330,13 +330,13 @@ impl Work {
         let mut outcome = if is_killed || reply.starts_with(WANTS) {
             GatheredOutcome::without_effects(reply)
         } else {
-            let shard_of = |key: &[u8]| self.map.group_of_key(key);
-            let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, shard_of);
+            let group_of = |key: &[u8]| self.map.group_of_key(key);
+            let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, group_of);
             outcome.notifications.messages = said;
             outcome
         };
         Ok(WorkResult {
-            effects: effects_by_shard(&mut outcome, false),
+            effects: effects_by_group(&mut outcome, false),
             outcome,
             lookups,
             took_ns: began.elapsed().as_nanos() as u64,
@@ -346,9 +346,9 @@ impl Work {
     }
 }
 
-/// Takes the effects out of `outcome` and joins those of each shard. `may_stage`: they are
+/// Takes the effects out of `outcome` and joins those of each group. `may_stage`: they are
 /// committed in parallel unless they are large.
-pub(super) fn effects_by_shard(
+pub(super) fn effects_by_group(
     outcome: &mut GatheredOutcome,
     may_stage: bool,
 ) -> Vec<(GroupId, Effects)> {
@@ -359,15 +359,15 @@ pub(super) fn effects_by_shard(
     if !may_stage || bytes.sum::<usize>() > STAGE_BYTES_MAX / 2 {
         outcome.allow_for_expiry();
     }
-    let mut by_shard: BTreeMap<GroupId, Vec<Effect>> = BTreeMap::new();
-    for (shard, effect) in std::mem::take(&mut outcome.effects) {
-        by_shard.entry(shard).or_default().push(effect);
+    let mut by_group: BTreeMap<GroupId, Vec<Effect>> = BTreeMap::new();
+    for (group, effect) in std::mem::take(&mut outcome.effects) {
+        by_group.entry(group).or_default().push(effect);
     }
-    let joined = by_shard.into_iter().map(|(shard, it)| (shard, join(it)));
+    let joined = by_group.into_iter().map(|(group, it)| (group, join(it)));
     joined.collect()
 }
 
-/// Large effects are laid out as in the shard's log entry, so that the worker need not copy them.
+/// Large effects are laid out as in the group's log entry, so that the worker need not copy them.
 fn join(effects: Vec<Effect>) -> Effects {
     let sizes = effects.iter().map(|it| it.args.as_args().payload_bytes());
     let (bytes, largest) = (sizes.clone().sum::<usize>(), sizes.max().unwrap_or(0));

@@ -1,5 +1,5 @@
 //! Recovers transactions whose coordinator has died. Their locks expire, and the leaders of the
-//! shards that hold a record of them drive them to completion. Every step is idempotent.
+//! groups that hold a record of them drive them to completion. Every step is idempotent.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use ringfort_store::{TransactionId, TxnRecord};
 use super::coordinator::Coordinator;
 use super::driver::{self, RunningTransaction, Transactions};
 use super::{steps, TxnHost};
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// The interval between two scans for orphans.
 pub const SCAN_MS: u64 = 100;
@@ -28,30 +28,30 @@ const COMMITTED_RETRY_SCANS: u32 = 40;
 pub(super) const OUTCOME_KNOWN_US: u64 = 4_000_000;
 const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOME_KNOWN_US * 3 / 2);
 
-/// The number of scans that have seen each record, by shard and transaction.
+/// The number of scans that have seen each record, by group and transaction.
 pub(super) type Orphans = BTreeMap<(GroupId, TransactionId), u32>;
 
 impl Transactions {
-    /// Call when a shard starts to be led here.
-    pub(crate) fn inherit_records(&mut self, shard: &Shard) {
-        for (id, record) in shard.databases.txn_records() {
+    /// Call when a group starts to be led here.
+    pub(crate) fn inherit_records(&mut self, group: &GroupReplica) {
+        for (id, record) in group.databases.txn_records() {
             if !matches!(record, TxnRecord::Committed { .. }) {
                 let scans = PREPARED_SCANS_MIN - INHERITED_SCANS_MIN;
-                self.orphans.insert((shard.id, id), scans);
+                self.orphans.insert((group.id, id), scans);
             }
         }
     }
 
-    /// Scans the shards that are led here, and returns the records to recover now.
+    /// Scans the groups that are led here, and returns the records to recover now.
     fn find_orphans<'a>(
         &mut self,
-        led: impl Iterator<Item = &'a Shard>,
+        led: impl Iterator<Item = &'a GroupReplica>,
     ) -> Vec<(GroupId, TransactionId, TxnRecord)> {
         let (before, mut found) = (std::mem::take(&mut self.orphans), Vec::new());
-        for shard in led.filter(|shard| shard.databases.has_txn_records()) {
-            for (id, record) in shard.databases.txn_records() {
-                let scans = before.get(&(shard.id, id)).unwrap_or(&0) + 1;
-                self.orphans.insert((shard.id, id), scans);
+        for group in led.filter(|group| group.databases.has_txn_records()) {
+            for (id, record) in group.databases.txn_records() {
+                let scans = before.get(&(group.id, id)).unwrap_or(&0) + 1;
+                self.orphans.insert((group.id, id), scans);
                 let (min, retry) = match record {
                     TxnRecord::Committed { .. } => (COMMITTED_SCANS_MIN, COMMITTED_RETRY_SCANS),
                     _ => (PREPARED_SCANS_MIN, PREPARED_RETRY_SCANS),
@@ -61,7 +61,7 @@ impl Transactions {
                 let is_it =
                     |it: &RunningTransaction| it.request.is_some() && it.coordinator.id == id;
                 if is_due && !self.running.values().any(is_it) {
-                    found.push((shard.id, id, record));
+                    found.push((group.id, id, record));
                 }
             }
         }
@@ -71,13 +71,13 @@ impl Transactions {
 
 /// Drops old commit records and expires stale locks. To be called every [`CLEAN_UP_MS`].
 pub(crate) fn clean_up(host: &mut impl TxnHost) {
-    while let Some((&shard, _)) = host.transactions().forgets.first_key_value() {
-        driver::send_forgets(host, shard);
+    while let Some((&group, _)) = host.transactions().forgets.first_key_value() {
+        driver::send_forgets(host, group);
     }
     let cx = host.cx_mut();
     for at in 0..cx.active.places().len() {
         let place = cx.active.places()[at];
-        if cx.shards[place].leads() {
+        if cx.groups[place].leads() {
             steps::expire_locks(cx, place);
         }
     }
@@ -86,15 +86,15 @@ pub(crate) fn clean_up(host: &mut impl TxnHost) {
 /// Takes over orphans. To be called every [`SCAN_MS`].
 pub(crate) fn recover(host: &mut impl TxnHost) {
     let (transactions, cx) = host.transactions_and_cx();
-    for (shard, id, record) in transactions.find_orphans(cx.active_shards().filter(|it| it.leads()))
+    for (group, id, record) in transactions.find_orphans(cx.active_groups().filter(|it| it.leads()))
     {
         let (coordinator, steps) = match record {
-            TxnRecord::Committed { others } => Coordinator::after_commit(id, shard, &others),
+            TxnRecord::Committed { others } => Coordinator::after_commit(id, group, &others),
             TxnRecord::Prepared { decider, .. } => {
-                Coordinator::in_doubt(id, GroupId(decider), shard)
+                Coordinator::in_doubt(id, GroupId(decider), group)
             }
             TxnRecord::Staged { participants, .. } => {
-                Coordinator::unresolved(id, shard, &participants)
+                Coordinator::unresolved(id, group, &participants)
             }
         };
         driver::run(host, coordinator, None, steps);

@@ -4,7 +4,7 @@
 //! is then deferred, and so are all later writes of the connection. Transactions are deferred too,
 //! at least to the end of the turn. Once the earlier commands have their replies, the deferred ones
 //! are sent together. If they depend on each other, they run as one transaction, which keeps their
-//! order however many shards they use. So a pipeline takes two rounds, whatever its length. Only
+//! order however many groups they use. So a pipeline takes two rounds, whatever its length. Only
 //! reads of large values take more, because a transaction would copy the values for each of them.
 //!
 //! A node with one worker and no peers applies writes in order anyway, and skips all this.
@@ -62,7 +62,7 @@ struct Deferred {
 /// How a command runs by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
-    Shard(GroupId),
+    Group(GroupId),
     Split(Merge),
     Transaction,
 }
@@ -99,7 +99,7 @@ pub(crate) fn defers_simple(
 ) -> bool {
     let (cx, command) = (host.cx_mut(), call.invocation.command);
     if !session.is_ordered && !is_strict(cx) {
-        let (tag, shard) = (
+        let (tag, group) = (
             command.id as u32 + 1,
             cx.reader.fine_map.group_of(Slot(slot)),
         );
@@ -107,7 +107,7 @@ pub(crate) fn defers_simple(
             || cx
                 .io
                 .outbox(call.conn)
-                .try_write(tag, shard, command.signals)
+                .try_write(tag, group, command.signals)
         {
             return false;
         }
@@ -128,8 +128,8 @@ pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: Conn
 /// For a command that cannot be deferred: whether it has to run after all replies have arrived.
 pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
     let (command, is_strict) = (call.invocation.command, is_strict(cx));
-    // A command on all keys has no connection at its shards, so nothing would keep a retry in order.
-    let runs_alone = cx.io.is_unsharded
+    // A command on all keys has no connection at its groups, so nothing would keep a retry in order.
+    let runs_alone = cx.io.is_one_group
         && matches!(
             command.command.spread,
             Spread::Everywhere(_) | Spread::Cursor | Spread::Draw
@@ -218,13 +218,13 @@ fn may_take_long(cx: &Context, call: &Invocation) -> bool {
     let mut bytes = 0;
     for_each_key(command, &call.args, |at, _| {
         let key = call.args.at(at);
-        if let Some(shard) = cx
-            .place_here(cx.shard_of(key))
-            .map(|place| &cx.shards[place])
+        if let Some(group) = cx
+            .place_here(cx.group_of(key))
+            .map(|place| &cx.groups[place])
         {
-            let keyspace = shard.databases.keyspace(call.database);
+            let keyspace = group.databases.keyspace(call.database);
             bytes += keyspace
-                .key_bytes(key, shard.read_clock(cx.now()))
+                .key_bytes(key, group.read_clock(cx.now()))
                 .unwrap_or(0);
         }
     });
@@ -258,7 +258,7 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
         );
         footprint.tag = hash as u32 | 1 << 31;
     }
-    let mut shards = footprint
+    let mut groups = footprint
         .slots
         .iter()
         .map(|it| cx.reader.fine_map.group_of(Slot(*it)));
@@ -267,21 +267,21 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     let first = cx.reader.fine_map.group_of(slot);
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
-        _ if shards.all(|shard| shard == first) => Route::Shard(cx.reader.map.group_of(slot)),
+        _ if groups.all(|group| group == first) => Route::Group(cx.reader.map.group_of(slot)),
         Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
         _ => Route::Transaction,
     };
     match route {
-        Route::Shard(_) => footprint.shard = Some(first),
+        Route::Group(_) => footprint.group = Some(first),
         Route::Split(_) => footprint.may_repeat = snapshot_reads::applies_to(cx, command),
         Route::Transaction => footprint.may_repeat = true,
     }
     // In the only group, every command follows those that are deferred or may be repeated.
-    let is_unsharded = cx.io.is_unsharded;
-    footprint.has_unknown_keys |= is_unsharded;
+    let is_one_group = cx.io.is_one_group;
+    footprint.has_unknown_keys |= is_one_group;
     if is_strict(cx) {
         (footprint.is_write, footprint.signals, footprint.tag) = (true, true, 0);
-        footprint.shard = footprint.shard.filter(|_| is_unsharded);
+        footprint.group = footprint.group.filter(|_| is_one_group);
     }
     (route, footprint)
 }
@@ -424,12 +424,12 @@ fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_idle: b
     for Deferred { request, route, .. } in &group {
         let (call, target) = (&request.invocation(), request.target);
         match *route {
-            Route::Shard(shard) => host.send(call, shard, target),
+            Route::Group(local) => host.send(call, local, target),
             Route::Split(_) if snapshot_reads::applies_to(host.cx(), call.command) => {
                 snapshot_reads::start(host, call, target);
             }
             Route::Split(merge) => {
-                let (parts, join) = split_and_join(call, merge, |key| host.cx().shard_of(key));
+                let (parts, join) = split_and_join(call, merge, |key| host.cx().group_of(key));
                 send_parts(host, call, parts, join, target);
             }
             Route::Transaction => unreachable!("transactions are never independent"),
@@ -443,7 +443,7 @@ fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>) {
         [only] if only.claims.is_empty() && named_keys(&only.invocation()).is_empty() => {
             let (line, target) = (CommandLine::of(only.with_texts()), only.target);
             let call = Forwarded {
-                shard: GroupId(0),
+                group: GroupId(0),
                 database: only.database,
                 target,
                 line,

@@ -15,12 +15,12 @@ use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_M
 use super::driver::Transactions;
 use super::request::TransactionRequest;
 use crate::context::Context;
+use crate::group::values::LockOptions;
+use crate::group::wanted;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::exec_parts::split_exec;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::split;
-use crate::shard::values::LockOptions;
-use crate::shard::wanted;
 
 /// The size of the values that a script with very many undeclared keys may fetch at a time.
 const FOUND_BYTES_MAX: usize = 1 << 30;
@@ -58,7 +58,7 @@ pub(super) fn start(
     let mut coordinator = match by_commands(cx, id, request) {
         Some(coordinator) if coordinator.participants.len() == 1 && may_forward => {
             let whole = OwnedArgs::clone(&request.args);
-            return Coordinator::forward(id, coordinator.participants[0].shard, whole);
+            return Coordinator::forward(id, coordinator.participants[0].group, whole);
         }
         Some(coordinator) => coordinator,
         None => {
@@ -67,7 +67,7 @@ pub(super) fn start(
             }
             let participants = participants(transactions, cx, request, request.keys_to_fetch());
             let has_replicas =
-                (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.shard));
+                (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.group));
             let protocol = match cluster.has_versions {
                 true if request.has_found_many() => Protocol::TwoPhase,
                 true if has_replicas && request.may_run_unlocked() => Protocol::Optimistic,
@@ -80,14 +80,14 @@ pub(super) fn start(
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     for participant in &mut coordinator.participants {
-        participant.fence = transactions.contention.fence(participant.shard);
-        participant.is_contended = request.contended.contains(&participant.shard);
+        participant.fence = transactions.contention.fence(participant.group);
+        participant.is_contended = request.contended.contains(&participant.group);
     }
     let steps = coordinator.begin();
     (coordinator, steps)
 }
 
-/// The coordinator of a request whose commands can run on their shards, if it is one.
+/// The coordinator of a request whose commands can run on their groups, if it is one.
 fn by_commands(
     cx: &Context,
     id: TransactionId,
@@ -100,16 +100,16 @@ fn by_commands(
     if !cluster.has_versions || request.runs_scripts || has_many_keys(&call) {
         return None;
     }
-    let split = split_exec(&call, |key| cx.shard_of(key))?;
+    let split = split_exec(&call, |key| cx.group_of(key))?;
     let is_small =
         |(_, items): &(GroupId, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
-    let is_local = |(shard, _): &(GroupId, OwnedArgs)| cx.shared.leadership.holds_current(*shard);
+    let is_local = |(group, _): &(GroupId, OwnedArgs)| cx.shared.leadership.holds_current(*group);
     // Reads of locked keys need no log entries, and local replicas supply their large values.
     let reads_locally = !call.command.is_write && split.parts.iter().all(is_local);
     if !split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1 {
         return None;
     }
-    let participant = |(shard, items)| Participant::with_effects(shard, Effects::of_items(items));
+    let participant = |(group, items)| Participant::with_effects(group, Effects::of_items(items));
     let participants = split.parts.into_iter().map(participant).collect();
     Some(Coordinator::of_parts(
         id,
@@ -133,8 +133,8 @@ fn of_blind_write(
         false => Protocol::TwoPhase,
     };
     let database = request.database;
-    let participants = parts.into_iter().map(|(shard, args)| {
-        Participant::with_effects(shard, Effects::new(vec![Effect { database, args }]))
+    let participants = parts.into_iter().map(|(group, args)| {
+        Participant::with_effects(group, Effects::new(vec![Effect { database, args }]))
     });
     Coordinator::new(id, participants.collect(), protocol)
 }
@@ -168,7 +168,7 @@ pub(super) fn two_phase(
     }
 }
 
-/// The participants that fetch `keys`, ordered by shard.
+/// The participants that fetch `keys`, ordered by group.
 pub(super) fn participants<'a>(
     transactions: &Transactions,
     cx: &Context,
@@ -176,10 +176,10 @@ pub(super) fn participants<'a>(
     keys: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Vec<Participant> {
     let bare = request.needs_no_entries(&transactions.predictor);
-    let has_replica = |shard| !request.lacks_replica && cx.shared.leadership.holds_current(shard);
+    let has_replica = |group| !request.lacks_replica && cx.shared.leadership.holds_current(group);
     let mut participants = locks(Cluster::of(cx), request, keys, bare, has_replica);
     for participant in &mut participants {
-        participant.fence = transactions.contention.fence(participant.shard);
+        participant.fence = transactions.contention.fence(participant.group);
     }
     participants
 }
@@ -193,9 +193,9 @@ fn locks<'a>(
     has_replica: impl Fn(GroupId) -> bool,
 ) -> Vec<Participant> {
     let database = (request.only_database).map_or("*".into(), |it| it.to_string());
-    let shard_of = |key: &[u8]| cluster.map.group_of_key(key);
-    let has_replica = |shard| cluster.has_versions && has_replica(shard);
-    let mut by_shard: BTreeMap<GroupId, (Participant, Vec<_>)> = BTreeMap::new();
+    let group_of = |key: &[u8]| cluster.map.group_of_key(key);
+    let has_replica = |group| cluster.has_versions && has_replica(group);
+    let mut by_group: BTreeMap<GroupId, (Participant, Vec<_>)> = BTreeMap::new();
     let with_values = request.keys_with_values().filter(|_| cluster.has_bounds);
     let needs_value = |key: &&[u8]| {
         with_values
@@ -206,34 +206,34 @@ fn locks<'a>(
     for (key, without_values) in
         first.chain(keys.filter(|key| !needs_value(key)).map(|key| (key, 1)))
     {
-        let shard = shard_of(key);
+        let group = group_of(key);
         let new = || {
-            let word = match bare && !has_replica(shard) {
+            let word = match bare && !has_replica(group) {
                 true => wanted::bare(&database),
                 false => database.clone().into_bytes(),
             };
-            (Participant::new(shard, OwnedArgs::new([word])), Vec::new())
+            (Participant::new(group, OwnedArgs::new([word])), Vec::new())
         };
-        let (participant, _) = by_shard.entry(shard).or_insert_with(new);
+        let (participant, _) = by_group.entry(group).or_insert_with(new);
         participant.add_key(key);
         participant.bounds.without_values += without_values;
     }
     for guard in versioned_guards(&request.args.as_args()) {
-        let lock = by_shard.get_mut(&shard_of(guard.key));
+        let lock = by_group.get_mut(&group_of(guard.key));
         lock.into_iter().for_each(|(_, guards)| guards.push(guard));
     }
     let bytes_max = match cluster.has_bounds && request.reads_many_values() {
-        true => FOUND_BYTES_MAX / by_shard.len().max(1),
+        true => FOUND_BYTES_MAX / by_group.len().max(1),
         false => 0,
     };
-    let participants = by_shard
+    let participants = by_group
         .into_iter()
-        .map(|(shard, (mut participant, guards))| {
+        .map(|(group, (mut participant, guards))| {
             participant.bounds.bytes_max = bytes_max;
             participant.bounds.stamped = request.only_database.filter(|_| cluster.has_bounds);
             // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
             if cluster.has_versions || !guards.is_empty() {
-                participant.lock_options = LockOptions::encode(has_replica(shard), &guards);
+                participant.lock_options = LockOptions::encode(has_replica(group), &guards);
             }
             participant
         });

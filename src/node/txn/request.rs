@@ -41,7 +41,7 @@ const SCRIPT_WEIGHT: usize = 16;
 const WEIGHT_BYTES: usize = 256;
 const WEIGHT_ARGS: usize = 4;
 
-/// Whether a command writes without reading (MSET): its part for each shard is its effect there. A
+/// Whether a command writes without reading (MSET): its part for each group is its effect there. A
 /// call that lacks a value only fails, so it does not count.
 pub(super) fn is_blind_write(command: &Registered, args: &Args) -> bool {
     command.command.spread == Spread::ByKey(Merge::Ok) && args.len() % 2 == 1
@@ -51,7 +51,7 @@ pub(super) fn is_blind_write(command: &Registered, args: &Args) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub hash: u64,
-    pub shard: GroupId,
+    pub group: GroupId,
 }
 
 /// The state of a transaction that outlives its attempts.
@@ -73,9 +73,9 @@ pub struct TransactionRequest {
     /// Attempts that have met a conflict. They are not counted in `attempt`.
     pub(super) conflicts: u32,
     pub(super) retry_until: Monotonic,
-    /// The shards at which earlier attempts have met conflicts.
+    /// The groups at which earlier attempts have met conflicts.
     pub(super) contended: BTreeSet<GroupId>,
-    /// For SLOWLOG, over all attempts: the time of the command, and of the steps at the shards.
+    /// For SLOWLOG, over all attempts: the time of the command, and of the steps at the groups.
     pub(super) run_ns: u64,
     pub(super) steps_ns: u64,
     /// Scripts may use undeclared keys or be slow, and then run again.
@@ -84,7 +84,7 @@ pub struct TransactionRequest {
     pub(crate) is_batchable: bool,
     /// No earlier command of its connection is in flight, so it may take any route.
     pub(super) may_delegate: bool,
-    /// If another node has delegated it: the replica that led its shard when it arrived.
+    /// If another node has delegated it: the replica that led its group when it arrived.
     pub(super) accepted_by: Option<ReplicaId>,
     /// It must not run on unlocked copies.
     pub(super) needs_locks: bool,
@@ -114,8 +114,8 @@ impl TransactionRequest {
         if request.is_batchable && !request.is_blind_write() {
             for_each_key(command.command, &call.args, |at, _| {
                 let key = call.args.at(at);
-                let (hash, shard) = (hash_key((0, 0), key), cx.shard_of(key));
-                request.claims.push(Claim { hash, shard });
+                let (hash, group) = (hash_key((0, 0), key), cx.group_of(key));
+                request.claims.push(Claim { hash, group });
             });
         }
         request
@@ -247,20 +247,20 @@ impl TransactionRequest {
         }
     }
 
-    /// The shard whose sessions record its delegated writes, if it has any. All were sent to it.
+    /// The group whose sessions record its delegated writes, if it has any. All were sent to it.
     pub(super) fn sealed_at(&self) -> Option<GroupId> {
         let mut targets = self.callers().iter().map(|it| it.target);
-        targets.find_map(|it| it.waiter.session_request().map(|it| it.shard()))
+        targets.find_map(|it| it.waiter.session_request().map(|it| it.group()))
     }
 
-    /// Whether it is a delegated write whose accepting replica has been removed. The shard may then
+    /// Whether it is a delegated write whose accepting replica has been removed. The group may then
     /// have restarted empty, and lost the fence that would stop the write.
     pub(super) fn has_lost_its_replica(&self, cx: &Context) -> bool {
-        let Some((shard, replica)) = self.sealed_at().zip(self.accepted_by) else {
+        let Some((group, replica)) = self.sealed_at().zip(self.accepted_by) else {
             return false;
         };
         let topology = cx.shared.topology.current();
-        let place = topology.place_or_parents(shard);
+        let place = topology.place_or_parents(group);
         place.is_some_and(|it| it.replica_state(replica) == ReplicaIdState::Removed)
     }
 

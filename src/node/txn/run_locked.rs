@@ -14,7 +14,7 @@ use ringfort_store::{Timestamp, ValueRef};
 
 use super::coordinator::{CoordinatorAction, Protocol, Step};
 use super::driver::{RunningTransaction, Transactions, UNREADABLE};
-use super::offload::{effects_by_shard, Inputs};
+use super::offload::{effects_by_group, Inputs};
 use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
@@ -23,7 +23,7 @@ use crate::multikey::gathered::{database_range, GatheredOutcome};
 use crate::multikey::scratch;
 use crate::reply::io::Gathered;
 
-/// The first semantics version whose shards understand `RF.LOCK ... MORE`.
+/// The first semantics version whose groups understand `RF.LOCK ... MORE`.
 const LOCK_MORE_SINCE: u16 = 3;
 
 /// Returns None for a script that turns out to be slow: it has to run on another thread.
@@ -152,7 +152,7 @@ fn executed(
     outcome: Result<GatheredOutcome, CommandError>,
 ) -> Vec<Step> {
     let result = outcome.map(|mut outcome| {
-        let effects = effects_by_shard(
+        let effects = effects_by_group(
             &mut outcome,
             running.coordinator.protocol != Protocol::TwoPhase,
         );

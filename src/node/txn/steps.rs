@@ -1,5 +1,5 @@
-//! The participant's side of a transaction, on the worker of a shard: admits steps and commands
-//! as the shard's lock table decides, and resumes the commands that waited for locks.
+//! The participant's side of a transaction, on the worker of a group: admits steps and commands
+//! as the group's lock table decides, and resumes the commands that waited for locks.
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::FORGOTTEN;
@@ -10,10 +10,10 @@ use super::driver::Transactions;
 use super::TxnHost;
 use crate::context::Context;
 use crate::forward::misrouted::is_misrouted;
+use crate::group::locks::{Admission, RemoteCaller, LOST};
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::locks::{Admission, RemoteCaller, LOST};
 
 const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
 /// Not [`LOST`]: the transaction may have locked keys since the restart, and has to release them.
@@ -33,14 +33,14 @@ pub(super) struct LargeStep {
     cost: usize,
 }
 
-/// Whether a command may join the turn of a shard that is led here and has locks. If not, it now
+/// Whether a command may join the turn of a group that is led here and has locks. If not, it now
 /// waits for a lock or has been refused.
 #[cold]
-pub(crate) fn admit(cx: &mut Context, call: &Invocation, shard: GroupId, target: ReplyTo) -> bool {
-    let (place, now) = (cx.place(shard), cx.monotonic());
-    let admission = match refusal_after_restart(cx, call, shard) {
+pub(crate) fn admit(cx: &mut Context, call: &Invocation, group: GroupId, target: ReplyTo) -> bool {
+    let (place, now) = (cx.place(group), cx.monotonic());
+    let admission = match refusal_after_restart(cx, call, group) {
         Some(text) => Admission::Refused(text),
-        None => cx.shards[place].admit(call, target, now),
+        None => cx.groups[place].admit(call, target, now),
     };
     if let Admission::Refused(text) = admission {
         refuse(cx, call.command, target, text);
@@ -56,10 +56,10 @@ fn refuse(cx: &mut Context, command: &Registered, target: ReplyTo, text: &str) {
     }
 }
 
-/// The error for a step of a transaction that began before its shard restarted empty. The shard may
+/// The error for a step of a transaction that began before its group restarted empty. The group may
 /// have voted or decided then, so it neither does that again nor claims that it never did.
-fn refusal_after_restart(cx: &Context, step: &Invocation, shard: GroupId) -> Option<&'static str> {
-    let restarted_at = cx.shared.topology.restarted_at(shard);
+fn refusal_after_restart(cx: &Context, step: &Invocation, group: GroupId) -> Option<&'static str> {
+    let restarted_at = cx.shared.topology.restarted_at(group);
     two_phase::id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
     match step.command.command.name {
         "RF.STAGE" | "RF.COMMIT" => Some(RESTARTED),
@@ -68,7 +68,7 @@ fn refusal_after_restart(cx: &Context, step: &Invocation, shard: GroupId) -> Opt
     }
 }
 
-/// Gives the shard at `place` a lock table, which every turn then checks until it is empty. Must
+/// Gives the group at `place` a lock table, which every turn then checks until it is empty. Must
 /// precede each step.
 pub(crate) fn track_locks(host: &mut impl TxnHost, place: usize) {
     let locked = &mut host.transactions().locked;
@@ -76,23 +76,23 @@ pub(crate) fn track_locks(host: &mut impl TxnHost, place: usize) {
         locked.push(place);
     }
     let cx = host.cx_mut();
-    cx.shards[place].locks_mut();
+    cx.groups[place].locks_mut();
     cx.flush_wanted = true;
 }
 
-/// A step for the shard at `place` has to be held or forwarded. If it then fails, nothing else
+/// A step for the group at `place` has to be held or forwarded. If it then fails, nothing else
 /// would release the locks that a local coordinator has there.
 #[cold]
 pub(crate) fn on_step_held(cx: &mut Context, place: usize, step: &Invocation) {
     if let Some(id) = two_phase::id_of(&step.args) {
-        cx.shards[place].locks_mut().allow_expiry(id);
+        cx.groups[place].locks_mut().allow_expiry(id);
     }
 }
 
-/// Sends a step to its shard. `values` are the large values that it writes: a leader in this
+/// Sends a step to its group. `values` are the large values that it writes: a leader in this
 /// process takes them as they are.
 pub(crate) fn send(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathered>, cost: usize) {
-    let worker = host.cx().worker_of(step.shard);
+    let worker = host.cx().worker_of(step.group);
     if cost > QUEUED_COST_MIN {
         let large = LargeStep { step, values, cost };
         host.task(worker, move |there| {
@@ -106,22 +106,22 @@ pub(crate) fn send(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathere
     }
 }
 
-/// Adds a step to its shard's turn without copying its arguments or values.
+/// Adds a step to its group's turn without copying its arguments or values.
 fn add_write(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathered>) {
-    let (place, target) = (host.cx().place(step.shard), step.target);
+    let (place, target) = (host.cx().place(step.group), step.target);
     track_locks(host, place);
-    if !host.runs_here(&step.invocation(), place, step.shard)
-        || is_misrouted(host.cx(), &step.invocation(), step.shard, &target)
+    if !host.runs_here(&step.invocation(), place, step.group)
+        || is_misrouted(host.cx(), &step.invocation(), step.group, &target)
     {
         return host.run_forwarded(&step);
     }
     let cx = host.cx_mut();
-    if !admit(cx, &step.invocation(), step.shard, target) {
+    if !admit(cx, &step.invocation(), step.group, target) {
         return;
     }
     cx.io.stats.changes.add(1);
-    let was_idle = cx.shards[place].is_idle();
-    match cx.shards[place].queue_owned_write(step, values) {
+    let was_idle = cx.groups[place].is_idle();
+    match cx.groups[place].queue_owned_write(step, values) {
         Ok(bytes) => host.mark_dirty(place, was_idle, bytes),
         Err(error) => cx.complete_error(target, error.text()),
     }
@@ -150,25 +150,25 @@ pub(crate) fn admit_large(host: &mut impl TxnHost) {
     (cx.turn.is_held, cx.flush_wanted) = (was_held, true);
 }
 
-/// Adds the commands whose keys are free again to their shards' turns, in order.
+/// Adds the commands whose keys are free again to their groups' turns, in order.
 pub(super) fn release_unlocked(host: &mut impl TxnHost) {
     let mut at = 0;
     while let Some(&place) = host.transactions().locked.get(at) {
         let now = host.cx().monotonic();
-        for command in host.cx_mut().shards[place].take_unlocked(now) {
+        for command in host.cx_mut().groups[place].take_unlocked(now) {
             host.join_turn(&command.invocation(), place, command.target);
         }
-        match host.cx_mut().shards[place].drop_idle_locks() {
+        match host.cx_mut().groups[place].drop_idle_locks() {
             true => drop(host.transactions().locked.swap_remove(at)),
             false => at += 1,
         }
     }
 }
 
-/// Expires the stale locks of a shard, and fails the commands that have waited too long.
+/// Expires the stale locks of a group, and fails the commands that have waited too long.
 pub(super) fn expire_locks(cx: &mut Context, place: usize) {
     let now = cx.monotonic();
-    for command in cx.shards[place].expire_locks(now) {
+    for command in cx.groups[place].expire_locks(now) {
         let is_blocked = matches!(command.target.waiter, Waiter::Blocked(_));
         let text = if is_blocked { NOT_HERE } else { UNDECIDED };
         refuse(cx, command.command, command.target, text);
@@ -184,8 +184,8 @@ pub(crate) fn on_leader_change(
     same_term: bool,
 ) {
     let now = host.cx().monotonic();
-    let waiting = host.cx_mut().shards[place].on_leader_change(leads, same_term, now);
-    if host.cx().shards[place].is_locked() {
+    let waiting = host.cx_mut().groups[place].on_leader_change(leads, same_term, now);
+    if host.cx().groups[place].is_locked() {
         track_locks(host, place);
     }
     // A blocking command finds the next leader by itself.
@@ -202,7 +202,7 @@ impl Transactions {
     /// If it is alive after all, its transactions start over.
     pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: RemoteCaller) {
         for &place in &self.locked {
-            let locks = cx.shards[place].locks.as_mut();
+            let locks = cx.groups[place].locks.as_mut();
             for step in locks.map_or_else(Vec::new, |it| it.owner_gone(owner)) {
                 refuse(cx, step.command, step.target, LOST);
             }

@@ -1,4 +1,4 @@
-//! Tests of transactions over several shards.
+//! Tests of transactions over several groups.
 
 pub(crate) mod bare_streams;
 pub(crate) mod every_path;

@@ -15,7 +15,7 @@ pub(super) fn count_blind_write(io: &ReplyRouter, request: &TransactionRequest) 
     }
 }
 
-/// Takes a slow step, or a slow command of the request that a shard has run within a step.
+/// Takes a slow step, or a slow command of the request that a group has run within a step.
 pub(super) fn add_step(io: &mut ReplyRouter, request: &mut TransactionRequest, step: TimedCommand) {
     if step
         .arguments

@@ -82,7 +82,7 @@ impl Worker {
         self.cx.turn.outputs.clear();
     }
 
-    /// Whether the turn's writes must wait, because one of their shards has an entry being written,
+    /// Whether the turn's writes must wait, because one of their groups has an entry being written,
     /// or there is no space after the current record.
     #[inline]
     pub(super) fn waits_for_log(&mut self, dirty: &[usize]) -> bool {
@@ -97,11 +97,11 @@ impl Worker {
             self.await_log();
             return false;
         }
-        let mut shards = dirty.iter().map(|&place| &self.cx.shards[place]);
-        let bytes: usize = shards.clone().map(|shard| shard.pending_bytes()).sum();
+        let mut groups = dirty.iter().map(|&place| &self.cx.groups[place]);
+        let bytes: usize = groups.clone().map(|group| group.pending_bytes()).sum();
         let bytes = record_bytes(2 * dirty.len(), dirty.len(), bytes);
         let has_room = |wal: &mut Wal| wal.reserve(bytes, Purpose::Grows).is_ok();
-        shards.any(|shard| shard.replica.is_writing())
+        groups.any(|group| group.replica.is_writing())
             || !self.cx.log.wal.as_mut().is_some_and(has_room)
     }
 
@@ -200,7 +200,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let mut alone = Alone::start(dir.path(), durability);
             let worker = &mut alone.worker;
-            let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+            let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
             let [mut large_one, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
             large_one.send(worker, &["SET", &here, &long]);
             worker.flush_in_rounds();
@@ -244,7 +244,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let long = "x".repeat(LARGE);
         let mut caller = FakeClient::of(worker);
         caller.send(worker, &["SET", &here, &long]);

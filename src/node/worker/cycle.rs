@@ -25,7 +25,7 @@ pub const CYCLE_MS: u64 = 100;
 const _: () = assert!(CYCLE_MS == orphans::SCAN_MS);
 /// Statistics are published at this interval in cycles, and on request.
 const STATS_CYCLES: u32 = 5;
-/// With `maxmemory`, they are published on every cycle while one shard in this many is active.
+/// With `maxmemory`, they are published on every cycle while one group in this many is active.
 const ACTIVE_PART: usize = 8;
 const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
 const SWEEP_CYCLES: u32 = SECOND_CYCLES * SWEEP_SECONDS as u32;
@@ -38,12 +38,12 @@ impl Worker {
     pub fn cycle(&mut self) {
         self.cx.refresh_clock();
         self.cx.clock.cycles = self.cx.clock.cycles.wrapping_add(1);
-        self.cx.active.adopt(self.cx.shards.len());
+        self.cx.active.adopt(self.cx.groups.len());
         if self.cx.clock.cycles % SECOND_CYCLES == 0 {
             (self.cx.active).sweep((self.cx.clock.cycles / SECOND_CYCLES) as usize);
             // How much log a replica keeps depends on how long its followers have been silent.
             for &place in self.cx.active.places() {
-                (self.cx.shards[place].replica).follow_supports(self.cx.clock.monotonic);
+                (self.cx.groups[place].replica).follow_supports(self.cx.clock.monotonic);
             }
         }
         self.follow_clock();
@@ -61,10 +61,10 @@ impl Worker {
             // Turn buffers count against `maxmemory`. They would cause evictions, which enlarge
             // turns further.
             for &place in self.cx.active.places() {
-                self.cx.shards[place].shrink_turn();
+                self.cx.groups[place].shrink_turn();
             }
             if self.take_totals_due(is_due) {
-                self.publish_shards(false);
+                self.publish_groups(false);
             }
             self.publish_worker();
         }
@@ -106,14 +106,14 @@ impl Worker {
         self.snapshots.remove_spare_segments(&self.cx);
         self.check_log_space();
         crate::raft::check_follower_space(&mut self.raft, &mut self.cx);
-        let (shards, ahead_ms) = (&self.cx.shards, self.cx.clock.followed_ahead_ms);
-        (self.cx.active).end_cycle(|place| shards[place].needs_upkeep(ahead_ms));
+        let (groups, ahead_ms) = (&self.cx.groups, self.cx.clock.followed_ahead_ms);
+        (self.cx.active).end_cycle(|place| groups[place].needs_upkeep(ahead_ms));
         (self.cx.io.stats.groups_active).set(self.cx.active.places().len() as u64);
         self.cx.flush_wanted = true;
     }
 
-    /// Whether to add up all shards now. That is done at the interval of the statistics if anything
-    /// has happened, in between only if many shards have work, and otherwise once per sweep.
+    /// Whether to add up all groups now. That is done at the interval of the statistics if anything
+    /// has happened, in between only if many groups have work, and otherwise once per sweep.
     fn take_totals_due(&mut self, is_stats_cycle: bool) -> bool {
         let (cx, published) = (&mut self.cx, &mut self.published);
         let is_due = match is_stats_cycle {
@@ -123,35 +123,35 @@ impl Worker {
                     || cx.clock.cycles % SWEEP_CYCLES == 0
             }
             false => {
-                published.is_stale && cx.active.places().len() * ACTIVE_PART >= cx.shards.len()
+                published.is_stale && cx.active.places().len() * ACTIVE_PART >= cx.groups.len()
             }
         };
         published.is_stale &= !is_due;
         is_due
     }
 
-    /// Has the shards that are led here drop the sessions that are no longer used.
+    /// Has the groups that are led here drop the sessions that are no longer used.
     fn expire_sessions(&mut self) {
         for at in 0..self.cx.active.places().len() {
-            let shard = &self.cx.shards[self.cx.active.places()[at]];
+            let group = &self.cx.groups[self.cx.active.places()[at]];
             let time =
-                Timestamp((shard.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
-            if shard.leads() && shard.databases.sessions.has_unused_since(time) {
-                self.propose_own(&expire_args(time), 0, shard.id);
+                Timestamp((group.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
+            if group.leads() && group.databases.sessions.has_unused_since(time) {
+                self.propose_own(&expire_args(time), 0, group.id);
             }
         }
     }
 
-    /// Initializes the shards' clocks, which never go back before their last applied entry.
+    /// Initializes the groups' clocks, which never go back before their last applied entry.
     pub(crate) fn begin_with_clock(&mut self) {
         let now = self.cx.now();
-        for shard in &mut self.cx.shards {
-            shard.observe_stamp(now, None);
+        for group in &mut self.cx.groups {
+            group.observe_stamp(now, None);
         }
         self.follow_clock();
     }
 
-    /// Steers the shards' clocks towards the wall clock. If that was stepped, leaders log the
+    /// Steers the groups' clocks towards the wall clock. If that was stepped, leaders log the
     /// offset.
     fn follow_clock(&mut self) {
         let now = self.cx.now();
@@ -174,23 +174,23 @@ impl Worker {
             self.cx.active.wake_all();
         }
         for at in 0..self.cx.active.places().len() {
-            let shard = &mut self.cx.shards[self.cx.active.places()[at]];
-            let wall_ms = if shard.leads() { ahead_ms } else { settled_ms };
-            let Some(noted) = shard.follow_clock(now, wall_ms, since_ms) else {
+            let group = &mut self.cx.groups[self.cx.active.places()[at]];
+            let wall_ms = if group.leads() { ahead_ms } else { settled_ms };
+            let Some(noted) = group.follow_clock(now, wall_ms, since_ms) else {
                 continue;
             };
-            let number = shard.id;
-            if shard.meta.is_some() {
+            let number = group.id;
+            if group.meta.is_some() {
                 // The meta group has no TTLs.
-            } else if shard.semantics() < WALL_SINCE {
-                shard.follow_clock_forward(ahead_ms);
+            } else if group.semantics() < WALL_SINCE {
+                group.follow_clock_forward(ahead_ms);
             } else if may_note {
                 self.propose_own(&wall_args(noted), 0, number);
             }
         }
     }
 
-    /// Applies changes of the shard map, settings and users. It costs three loads if there are none.
+    /// Applies changes of the group map, settings and users. It costs three loads if there are none.
     #[inline]
     pub fn take_up_changes(&mut self) {
         self.take_up_map();
@@ -239,8 +239,8 @@ impl Worker {
     pub fn take_up_settings(&mut self) {
         self.cx.active.wake_all();
         self.evictor.configure(self.cx.shared.settings.live());
-        for shard in &mut self.cx.shards {
-            self.evictor.set_access_rules(shard);
+        for group in &mut self.cx.groups {
+            self.evictor.set_access_rules(group);
         }
         self.take_up_limits();
         notify::events::apply_setting(
@@ -257,53 +257,53 @@ impl Worker {
         );
     }
 
-    /// Proposes the encoding limits to shards that have other values. Call again when the semantics
+    /// Proposes the encoding limits to groups that have other values. Call again when the semantics
     /// version rises, because older nodes do not know all limits.
     pub(crate) fn take_up_limits(&mut self) {
         let limits = limits(&self.cx.live);
         let mut changed = Vec::new();
-        for shard in &self.cx.shards {
-            let limits = limits.known_under(shard.semantics());
-            if shard.leads() && shard.meta.is_none() && *shard.databases.limits() != limits {
-                changed.push((shard.id, limits));
+        for group in &self.cx.groups {
+            let limits = limits.known_under(group.semantics());
+            if group.leads() && group.meta.is_none() && *group.databases.limits() != limits {
+                changed.push((group.id, limits));
             }
         }
-        for (shard, limits) in changed {
-            self.propose_own(&limits_args(&limits), 0, shard);
+        for (group, limits) in changed {
+            self.propose_own(&limits_args(&limits), 0, group);
         }
     }
 
-    /// Proposes an internal command, if this node leads the shard.
-    pub(crate) fn propose_own(&mut self, args: &OwnedArgs, database: u16, shard: GroupId) {
-        self.propose_for(args, database, shard, ReplyTo::NOBODY);
+    /// Proposes an internal command, if this node leads the group.
+    pub(crate) fn propose_own(&mut self, args: &OwnedArgs, database: u16, group: GroupId) {
+        self.propose_for(args, database, group, ReplyTo::NOBODY);
     }
 
     pub(crate) fn propose_for(
         &mut self,
         args: &OwnedArgs,
         database: u16,
-        shard: GroupId,
+        group: GroupId,
         target: ReplyTo,
     ) {
-        if !self.cx.shards[self.cx.place(shard)].leads() {
+        if !self.cx.groups[self.cx.place(group)].leads() {
             return;
         }
         let invocation = Invocation::internal(args.as_args(), database);
-        self.ask(&invocation, shard, None, target);
+        self.ask(&invocation, group, None, target);
     }
 
     /// Publishes the worker's current statistics.
     pub fn publish(&mut self) {
-        self.publish_shards(true);
+        self.publish_groups(true);
         self.publish_worker();
     }
 
-    fn publish_shards(&mut self, is_thorough: bool) {
+    fn publish_groups(&mut self, is_thorough: bool) {
         let (stats, now) = (&self.cx.io.stats, self.cx.now());
         self.published
-            .publish_data(&mut self.cx.shards, now, stats, is_thorough);
+            .publish_data(&mut self.cx.groups, now, stats, is_thorough);
         (self.published).publish_replicas(
-            &self.cx.shards,
+            &self.cx.groups,
             &self.cx.shared.topology.current(),
             stats,
         );

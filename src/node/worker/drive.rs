@@ -7,6 +7,7 @@ use ringfort_cluster::LogEntry;
 use super::turn::TURN_BYTES_MAX;
 use super::Worker;
 use crate::context::Context;
+use crate::group::split::split_in;
 use crate::multikey::MultiKeyHost;
 use crate::notify;
 use crate::offload::large_applies;
@@ -14,7 +15,6 @@ use crate::os::clock::steady_clock;
 use crate::os::process::stop_the_process;
 use crate::raft::{self, leadership, RaftHost};
 use crate::request::look_ahead::LookupStep;
-use crate::shard::split::split_in;
 use crate::snapshot::digests::check_for_mark;
 
 /// A log write or fsync that takes longer is logged.
@@ -22,7 +22,7 @@ const SLOW_DISK_NS: u64 = 250_000_000;
 
 impl Worker {
     /// Drives the replicas at these places until they are idle, and empties the list. After
-    /// `TURN_BYTES_MAX`, replicated shards are left for the next turn, so that heartbeats flow.
+    /// `TURN_BYTES_MAX`, replicated groups are left for the next turn, so that heartbeats flow.
     pub(crate) fn drive(&mut self, active: &mut Vec<usize>) {
         if self.cx.log.is_writing_async() {
             return self.drive_during_async_write(active);
@@ -36,7 +36,7 @@ impl Worker {
             for at in 0..active.len() {
                 self.cx.prefetch_replica(active.get(at + 1).copied());
                 let place = active[at];
-                if bytes > TURN_BYTES_MAX && !self.cx.shards[place].standing.decides_alone {
+                if bytes > TURN_BYTES_MAX && !self.cx.groups[place].standing.decides_alone {
                     self.cx.turn.put_off.push(place);
                     self.cx.mark_ready(place);
                 } else if self.collect_ready(place) {
@@ -80,7 +80,7 @@ impl Worker {
             self.prefetch_turn(active, at + 1, LookupStep::Entry);
             let place = active[at];
             self.apply_committed(place);
-            if !self.cx.shards[place].replica.is_at_rest() {
+            if !self.cx.groups[place].replica.is_at_rest() {
                 active[left] = place;
                 left += 1;
             }
@@ -88,11 +88,11 @@ impl Worker {
         active.truncate(left);
     }
 
-    /// Prefetches the keys of a later shard while an earlier one is applied.
+    /// Prefetches the keys of a later group while an earlier one is applied.
     #[inline]
     fn prefetch_turn(&mut self, active: &[usize], at: usize, step: LookupStep) {
         if let Some(&place) = active.get(at) {
-            self.cx.shards[place].look_up_turn(step);
+            self.cx.groups[place].look_up_turn(step);
         }
     }
 
@@ -102,24 +102,24 @@ impl Worker {
         if !self.reserve_for_replica(place) && !planted!(FollowerIgnoresLogSpace) {
             return false;
         }
-        let shard = &mut self.cx.shards[place];
-        if !shard.replica.ready(&mut self.cx.turn.outputs) {
+        let group = &mut self.cx.groups[place];
+        if !group.replica.ready(&mut self.cx.turn.outputs) {
             return false;
         }
-        if !shard.standing.decides_alone {
+        if !group.standing.decides_alone {
             raft::handle_outputs(self, place);
         }
-        let shard = &mut self.cx.shards[place];
+        let group = &mut self.cx.groups[place];
         let Some(wal) = &mut self.cx.log.wal else {
             return true;
         };
-        let commit = shard.replica.known_commit_if_persisted();
+        let commit = group.replica.known_commit_if_persisted();
         for entry in &self.cx.turn.outputs.entries {
-            wal.push(shard.file_id, commit, entry);
+            wal.push(group.file_id, commit, entry);
         }
         let hard_state = self.cx.turn.outputs.hard_state;
         if let Some(state) = hard_state.filter(|_| !planted!(VoteNotWritten)) {
-            wal.push_hard_state(shard.file_id, state);
+            wal.push_hard_state(group.file_id, state);
         }
         true
     }
@@ -155,18 +155,18 @@ impl Worker {
     }
 
     pub(super) fn apply_committed(&mut self, place: usize) {
-        let shard = &mut self.cx.shards[place];
-        shard.replica.persisted(&mut self.cx.turn.outputs);
-        let was_alone = shard.standing.decides_alone;
+        let group = &mut self.cx.groups[place];
+        group.replica.persisted(&mut self.cx.turn.outputs);
+        let was_alone = group.standing.decides_alone;
         if !was_alone {
             raft::handle_outputs(self, place);
             leadership::refresh(self, place);
         }
         self.apply_all(place);
-        if !was_alone || !self.cx.shards[place].standing.leads {
+        if !was_alone || !self.cx.groups[place].standing.leads {
             leadership::refresh(self, place);
         }
-        if self.forwarding.has_waiting(self.cx.shards[place].id) {
+        if self.forwarding.has_waiting(self.cx.groups[place].id) {
             self.serve_held_soon(place);
         }
     }
@@ -176,13 +176,13 @@ impl Worker {
     #[cold]
     fn serve_held_soon(&mut self, place: usize) {
         let now = self.cx.refresh_monotonic();
-        let shard = &mut self.cx.shards[place];
-        if !shard.leads() {
+        let group = &mut self.cx.groups[place];
+        if !group.leads() {
             return;
         }
-        if shard.replica.lease_valid(now) {
+        if group.replica.lease_valid(now) {
             (self.forwarding.needs_retry, self.cx.flush_wanted) = (true, true);
-        } else if shard.replica.renew_lease(now) {
+        } else if group.replica.renew_lease(now) {
             self.cx.mark_ready(place);
         }
     }
@@ -196,16 +196,16 @@ impl Worker {
             place,
             self.feeds.propagation.is_on(),
         );
-        let shard = &mut self.cx.shards[place];
-        let mut last = shard.standing.taken_in.take();
+        let group = &mut self.cx.groups[place];
+        let mut last = group.standing.taken_in.take();
         let mut is_delayed = false;
         for entry in &self.cx.turn.outputs.committed {
-            if shard.delays(entry) {
+            if group.delays(entry) {
                 is_delayed = true;
                 continue;
             }
-            self.feeds.feed.note(shard.replica.shard(), entry);
-            if !shard.apply(entry, &mut self.cx.io) {
+            self.feeds.feed.note(group.replica.group(), entry);
+            if !group.apply(entry, &mut self.cx.io) {
                 continue;
             }
             if self.feeds.propagation.is_on() {
@@ -214,47 +214,47 @@ impl Worker {
                 let data = if is_join {
                     entry.data.clone()
                 } else {
-                    shard.take_propagated()
+                    group.take_propagated()
                 };
                 let entry = LogEntry { data, ..*entry };
-                self.feeds.propagation.add(shard.replica.shard(), &entry);
+                self.feeds.propagation.add(group.replica.group(), &entry);
             }
-            self.feeds.note_child(shard, entry.index);
-            check_for_mark(shard, entry);
+            self.feeds.note_child(group, entry.index);
+            check_for_mark(group, entry);
             #[cfg(feature = "testing")]
-            crate::testing::observe(|it| it.applied(shard, entry));
+            crate::testing::observe(|it| it.applied(group, entry));
             if is_membership(entry) {
-                let carried_out = shard.replica.apply_membership(entry);
+                let carried_out = group.replica.apply_membership(entry);
                 let membership = carried_out.expect("a committed change can be read");
                 // Invariant 8: log replay would arrive at the same membership.
                 assert!(
-                    membership == shard.membership,
+                    membership == group.membership,
                     "invariant 8: {} has {membership:?} and {:?}",
-                    shard.replica.shard().name(),
-                    shard.membership
+                    group.replica.group().name(),
+                    group.membership
                 );
             }
             last = Some(entry.index);
         }
         if let Some(index) = last {
-            shard.replica.applied(index);
-            if !shard.standing.leads {
-                shard.observe_stamp(steady_clock(), self.cx.clock.trusted_ahead_ms);
-                shard.note_applied();
+            group.replica.applied(index);
+            if !group.standing.leads {
+                group.observe_stamp(steady_clock(), self.cx.clock.trusted_ahead_ms);
+                group.note_applied();
             }
             self.evictor.note_changed(place);
         }
         if is_delayed {
             // The followers should apply a split at the same time as their leader.
-            self.cx.shards[place].replica.announce_commit();
+            self.cx.groups[place].replica.announce_commit();
             self.raft.refresh_membership(&mut self.cx, place);
             self.cx.note_splitting(place);
             self.cx.mark_ready(place);
         }
-        if let Some(commands) = self.cx.shards[place].take_lost_commands() {
+        if let Some(commands) = self.cx.groups[place].take_lost_commands() {
             crate::forward::take_back(self, commands);
         }
-        if self.cx.shards[place].is_paused() {
+        if self.cx.groups[place].is_paused() {
             large_applies::start(self, place);
         }
         if self.cx.turn.outputs.committed.iter().any(is_membership) {
@@ -263,11 +263,11 @@ impl Worker {
         }
         self.raft.publish_topology(&self.cx, place);
         self.publish_script_messages(ringfort_commands::scripting::take_published());
-        if self.cx.shards[place].databases.is_watched() {
-            let shard = &mut self.cx.shards[place];
+        if self.cx.groups[place].databases.is_watched() {
+            let group = &mut self.cx.groups[place];
             self.blocking
                 .waiters
-                .on_keys_changed(shard.id, shard.databases.take_changed());
+                .on_keys_changed(group.id, group.databases.take_changed());
         }
     }
 }
@@ -297,8 +297,8 @@ mod tests {
             let mut alone = Alone::start(dir.path(), durability);
             let worker = &mut alone.worker;
             let mut client = FakeClient::of(worker);
-            for shard in [0, 1] {
-                let key = key_in(worker, GroupId(shard));
+            for group in [0, 1] {
+                let key = key_in(worker, GroupId(group));
                 client.send(worker, &["SET", &key, &value]);
             }
             // A sync for each half megabyte would cost more than it saves.

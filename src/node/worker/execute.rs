@@ -1,4 +1,4 @@
-//! Carries out the [`Plan`] of a command, and takes commands to their shard.
+//! Carries out the [`Plan`] of a command, and takes commands to their group.
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::is_recorded;
@@ -11,10 +11,11 @@ use ringfort_store::{BegunLookup, WriteId};
 use super::Worker;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::dispatch::local_read::{local_read, may_read_key};
-use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, Paths, Plan};
+use crate::dispatch::plan::{plan, plan_by_keys, plan_on_group, Paths, Plan};
 use crate::dispatch::{noop_writes, observe};
 use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
+use crate::group::{KeyToRead, PendingCommand, ReplySink};
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
 use crate::multikey::{gather, random_key, scan, scratch, snapshot_reads, spread};
@@ -24,7 +25,6 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::scripting::scripts;
-use crate::shard::{KeyToRead, PendingCommand, ReplySink};
 use crate::txn::multi::{EXEC_OOM, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 use crate::txn::{contention, steps};
@@ -49,15 +49,15 @@ impl Worker {
         }
         let mut keys = LocalKeys::new();
         let plan = plan(self, call, prepared, self.paths(), &mut keys);
-        match prepared.shard().filter(|_| command.runs_on_shards) {
-            Some(shard) => {
-                session.wrote |= u64::from(command.is_write) * shard.bit();
+        match prepared.group().filter(|_| command.runs_on_shards) {
+            Some(group) => {
+                session.wrote |= u64::from(command.is_write) * group.bit();
                 let is_kept = pipeline::is_kept(&self.cx, session);
                 let seq = is_kept.then(|| self.cx.io.outbox(call.conn).next_place());
                 let is_deferred =
                     is_kept && pipeline::defers_simple(self, session, call, prepared.slot);
                 if !is_deferred {
-                    self.execute_on_shard(plan, call, prepared.key());
+                    self.execute_on_group(plan, call, prepared.key());
                 }
                 if let Some(seq) = seq {
                     let has_run = !is_deferred && matches!(plan, Plan::Read { .. });
@@ -126,10 +126,10 @@ impl Worker {
         self.execute_by_keys(plan, session, call, &mut keys);
     }
 
-    /// Plans and runs a command whose keys are all in `shard`.
-    pub(crate) fn route_to_shard(&mut self, call: &ClientCall, shard: GroupId) {
-        let plan = plan_on_shard(self, call, shard, self.paths());
-        self.execute_on_shard(plan, call, None);
+    /// Plans and runs a command whose keys are all in `group`.
+    pub(crate) fn route_to_group(&mut self, call: &ClientCall, group: GroupId) {
+        let plan = plan_on_group(self, call, group, self.paths());
+        self.execute_on_group(plan, call, None);
     }
 
     /// Carries out a plan from [`plan_by_keys`].
@@ -169,23 +169,23 @@ impl Worker {
                     spread::by_places(self, call, &present, Merge::Sum, Self::send_delete);
                 }
             }
-            plan => self.execute_on_shard(plan, call, None),
+            plan => self.execute_on_group(plan, call, None),
         }
     }
 
-    /// Carries out a plan for one shard. `key` is the command's only key, if its lookup has begun.
+    /// Carries out a plan for one group. `key` is the command's only key, if its lookup has begun.
     #[inline(always)]
-    fn execute_on_shard(&mut self, plan: Plan, call: &ClientCall, key: Option<BegunLookup>) {
+    fn execute_on_group(&mut self, plan: Plan, call: &ClientCall, key: Option<BegunLookup>) {
         #[cfg(test)]
         self.plans.push(plan);
         match plan {
             Plan::Read { place } => self.read(call, place, key),
-            Plan::ReadOnWorker(shard) => self.read_on_worker(call, shard),
-            Plan::Shard(shard) => {
+            Plan::ReadOnWorker(group) => self.read_on_worker(call, group),
+            Plan::Group(group) => {
                 let target = self.cx.io.target_of(call);
                 match key {
-                    Some(_) => self.ask(&call.invocation, shard, key, target),
-                    None => self.send(&call.invocation, shard, target),
+                    Some(_) => self.ask(&call.invocation, group, key, target),
+                    None => self.send(&call.invocation, group, target),
                 }
             }
             _ => unreachable!("not a plan for one shard"),
@@ -201,14 +201,14 @@ impl Worker {
         }
         let (command, database) = (invocation.command, invocation.database);
         let (seed, now, proto) = (cx.rng.next_u64(), cx.now(), invocation.caller.proto);
-        let read = cx.shards[place].read_call(invocation.args, database, now, seed, proto);
+        let read = cx.groups[place].read_call(invocation.args, database, now, seed, proto);
         let out = &mut cx.io.outbox(call.conn).out;
         let mark = out.len();
-        if cx.shards[place].read_at(command, &read, key.zip(command.single_key), out) {
+        if cx.groups[place].read_at(command, &read, key.zip(command.single_key), out) {
             return cx.io.end_reply(call, mark);
         }
         let pending = PendingCommand::read(cx.io.target_of(call), command, database);
-        cx.shards[place].offload_read(pending, &read, &mut cx.io);
+        cx.groups[place].offload_read(pending, &read, &mut cx.io);
         large_reads::start_queued(self);
     }
 
@@ -223,13 +223,13 @@ impl Worker {
     ) {
         let (cx, command, args) = (&mut self.cx, invocation.command, invocation.args);
         let (seed, now, database) = (cx.rng.next_u64(), cx.now(), invocation.database);
-        let (shard, mut out) = (&mut cx.shards[place], cx.io.buffers.take());
-        let read = shard.read_call(args, database, now, seed, target.proto);
+        let (group, mut out) = (&mut cx.groups[place], cx.io.buffers.take());
+        let read = group.read_call(args, database, now, seed, target.proto);
         let pending = PendingCommand::read(target, command, database);
-        let is_answered = shard.read_at(command, &read, key.zip(command.single_key), &mut out);
+        let is_answered = group.read_at(command, &read, key.zip(command.single_key), &mut out);
         match is_answered {
             true => cx.io.reply(&pending, &args, &out),
-            false => shard.offload_read(pending, &read, &mut cx.io),
+            false => group.offload_read(pending, &read, &mut cx.io),
         }
         cx.io.buffers.give_back(out);
         cx.flush_wanted |= target.worker != cx.number;
@@ -239,9 +239,9 @@ impl Worker {
     }
 
     #[inline(never)]
-    fn read_on_worker(&mut self, call: &ClientCall, shard: GroupId) {
-        let request = Forwarded::new(&call.invocation, shard, self.cx.io.target_of(call));
-        self.task(self.cx.worker_of(shard), move |there| {
+    fn read_on_worker(&mut self, call: &ClientCall, group: GroupId) {
+        let request = Forwarded::new(&call.invocation, group, self.cx.io.target_of(call));
+        self.task(self.cx.worker_of(group), move |there| {
             let (invocation, at) = (request.invocation(), request.command.single_key);
             match at.and_then(|at| KeyLookup::readable(there, &invocation, at)) {
                 Some(key) => there.read_for(&invocation, key.place, None, request.target),
@@ -251,73 +251,73 @@ impl Worker {
     }
 
     /// [`Dispatcher::send`] for a DEL of keys that are known to exist: it skips the no-op check.
-    fn send_delete(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
-        let place = self.cx.place(shard);
-        match self.accepts_writes_at_once(place, shard) {
+    fn send_delete(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
+        let place = self.cx.place(group);
+        match self.accepts_writes_at_once(place, group) {
             true => self.join_turn(invocation, place, None, target),
-            false => self.send(invocation, shard, target),
+            false => self.send(invocation, group, target),
         }
     }
 
-    /// Whether a write only has to be appended to the shard's entry: the shard is led here, and
+    /// Whether a write only has to be appended to the group's entry: the group is led here, and
     /// there are no locks, no held commands and no blocked clients to consider.
     #[inline(always)]
-    pub(super) fn accepts_writes_at_once(&self, place: usize, shard: GroupId) -> bool {
-        self.accepts_writes(place, shard)
-            && !self.cx.shards[place].is_locked()
+    pub(super) fn accepts_writes_at_once(&self, place: usize, group: GroupId) -> bool {
+        self.accepts_writes(place, group)
+            && !self.cx.groups[place].is_locked()
             && !self.blocking.is_used()
     }
 
     #[inline(always)]
-    fn accepts_writes(&self, place: usize, shard: GroupId) -> bool {
-        self.cx.shards[place].leads() && !self.forwarding.has_waiting(shard)
+    fn accepts_writes(&self, place: usize, group: GroupId) -> bool {
+        self.cx.groups[place].leads() && !self.forwarding.has_waiting(group)
     }
 
-    /// Whether a command for a shard of this worker runs on this node, or must be forwarded.
-    pub(super) fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
+    /// Whether a command for a group of this worker runs on this node, or must be forwarded.
+    pub(super) fn runs_here(&self, invocation: &Invocation, place: usize, group: GroupId) -> bool {
         match invocation.command.is_write {
-            true => self.accepts_writes(place, shard),
-            false => self.local_read(place, shard) != LocalRead::No,
+            true => self.accepts_writes(place, group),
+            false => self.local_read(place, group) != LocalRead::No,
         }
     }
 
-    /// Runs a command on a shard that is led here, or queues it while its keys are locked.
+    /// Runs a command on a group that is led here, or queues it while its keys are locked.
     pub(super) fn join_when_free(
         &mut self,
         invocation: &Invocation,
-        shard: GroupId,
+        group: GroupId,
         target: ReplyTo,
     ) {
-        let place = self.cx.place(shard);
+        let place = self.cx.place(group);
         if invocation.command.command.flags.has(Flags::PROTOCOL) {
             steps::track_locks(self, place);
         }
         let cx = &mut self.cx;
-        if !cx.shards[place].is_locked() || steps::admit(cx, invocation, shard, target) {
+        if !cx.groups[place].is_locked() || steps::admit(cx, invocation, group, target) {
             self.join_turn(invocation, place, None, target);
         }
     }
 
     /// At the leader: runs a command that may block, wraps another, or reads the Raft group's state.
     #[cold]
-    pub(super) fn run_special(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
+    pub(super) fn run_special(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
         let (command, args) = (invocation.command.command, &invocation.args);
         let waits = command.waits.filter(|waits| waits.is_wanted(args));
         match waits.zip(WaiterId::of(&target)) {
-            Some((waits, id)) => blocking::enqueue(self, invocation, shard, waits, id, target),
+            Some((waits, id)) => blocking::enqueue(self, invocation, group, waits, id, target),
             None if command.name == SEARCH_PART => {
-                search::serve::answer(self, invocation, shard, target)
+                search::serve::answer(self, invocation, group, target)
             }
             None if matches!(command.run, Run::Group) => {
-                let place = self.cx.place(shard);
+                let place = self.cx.place(group);
                 blocking::wait_replicas::answer(self, args, place, target);
             }
             None if command.name == "RF.DELEGATE" => contention::accept(self, invocation, target),
-            None => self.join_when_free(invocation, shard, target),
+            None => self.join_when_free(invocation, group, target),
         }
     }
 
-    /// Adds a command to the turn of the shard at `place`, which this node leads.
+    /// Adds a command to the turn of the group at `place`, which this node leads.
     pub(super) fn join_turn(
         &mut self,
         invocation: &Invocation,
@@ -327,31 +327,31 @@ impl Worker {
     ) {
         let (command, args, database) = (invocation.command, &invocation.args, invocation.database);
         let id = self.identity_of(command, &target);
-        let was_idle = self.cx.shards[place].is_idle();
+        let was_idle = self.cx.groups[place].is_idle();
         self.cx.io.stats.changes.add(u64::from(command.is_write));
-        let shard = &mut self.cx.shards[place];
+        let group = &mut self.cx.groups[place];
         let added = if command.is_special && command.command.name == "RF.AFTER" {
             self.cx.flush_wanted = true;
             let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) else {
                 return;
             };
-            let shard = &mut self.cx.shards[place];
-            let added = shard.queue_read(database, &read.args, read.command, target);
-            added.inspect(|_| shard.mark_snapshot_read())
+            let group = &mut self.cx.groups[place];
+            let added = group.queue_read(database, &read.args, read.command, target);
+            added.inspect(|_| group.mark_snapshot_read())
         } else if !command.is_write {
-            shard.queue_read(database, args, command, target)
+            group.queue_read(database, args, command, target)
         } else if command.is_special && command.command.flags.has(Flags::BY_CODE) {
-            shard.queue_function(id, database, args, command, target)
+            group.queue_function(id, database, args, command, target)
         } else {
             let hash = key.map(|key| key.hash);
-            shard.queue_write_once(id, database, args, command, hash, target)
+            group.queue_write_once(id, database, args, command, hash, target)
         };
         match added {
             Ok(bytes) => self.mark_dirty(place, was_idle, bytes),
             Err(error) => return self.cx.complete_error(target, error.text()),
         }
         if self.blocking.is_used() && command.is_write {
-            blocking::after_write(self, invocation, self.cx.shards[place].id, &target);
+            blocking::after_write(self, invocation, self.cx.groups[place].id, &target);
         }
     }
 
@@ -386,16 +386,16 @@ impl Dispatcher for Worker {
         &mut self.cx
     }
 
-    fn send(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
-        match self.cx.worker_of(shard) == self.cx.number {
-            true => self.ask(invocation, shard, None, target),
-            false => self.hand_over(Forwarded::new(invocation, shard, target)),
+    fn send(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
+        match self.cx.worker_of(group) == self.cx.number {
+            true => self.ask(invocation, group, None, target),
+            false => self.hand_over(Forwarded::new(invocation, group, target)),
         }
     }
 
     fn hand_over(&mut self, forwarded: Forwarded) {
         let (cx, target) = (&mut self.cx, forwarded.target);
-        let to = cx.worker_of(forwarded.shard);
+        let to = cx.worker_of(forwarded.group);
         if to == cx.number {
             return self.run_forwarded(&forwarded);
         }
@@ -408,33 +408,33 @@ impl Dispatcher for Worker {
         cx.flush_wanted = true;
     }
 
-    /// The general path: every command for a shard passes here, unless a fast path has run it.
+    /// The general path: every command for a group passes here, unless a fast path has run it.
     fn ask(
         &mut self,
         invocation: &Invocation,
-        shard: GroupId,
+        group: GroupId,
         key: Option<BegunLookup>,
         target: ReplyTo,
     ) {
-        let (command, place) = (invocation.command, self.cx.place(shard));
+        let (command, place) = (invocation.command, self.cx.place(group));
         let is_step = command.command.flags.has(Flags::PROTOCOL);
         if is_step {
             steps::track_locks(self, place);
         }
-        if !self.runs_here(invocation, place, shard) {
+        if !self.runs_here(invocation, place, group) {
             if is_step {
                 steps::on_step_held(&mut self.cx, place, invocation);
             }
-            return forward::submit(self, invocation, shard, target);
+            return forward::submit(self, invocation, group, target);
         }
-        if key.is_none() && is_misrouted(&self.cx, invocation, shard, &target) {
-            return self.reroute(invocation, shard, target);
+        if key.is_none() && is_misrouted(&self.cx, invocation, group, &target) {
+            return self.reroute(invocation, group, target);
         }
         if command.is_special {
-            return self.run_special(invocation, shard, target);
+            return self.run_special(invocation, group, target);
         }
         let cx = &mut self.cx;
-        if cx.shards[place].is_locked() && !steps::admit(cx, invocation, shard, target) {
+        if cx.groups[place].is_locked() && !steps::admit(cx, invocation, group, target) {
             return;
         }
         let is_noop = invocation.args.len() >= command.may_idle_from
@@ -442,7 +442,7 @@ impl Dispatcher for Worker {
             // If a reply without a record is lost, its write looks as if it had yet to run.
             && (self.identity_of(command, &target).is_none() || planted!(NoOpNotLogged))
             && !self.cx.io.follows_others(&target)
-&& self.local_read(place, shard) == LocalRead::Now
+&& self.local_read(place, group) == LocalRead::Now
             && noop_writes::answer_target(&mut self.cx, invocation, place, key, target);
         if !is_noop {
             self.join_turn(invocation, place, key, target);
@@ -450,9 +450,9 @@ impl Dispatcher for Worker {
     }
 
     fn run_forwarded(&mut self, forwarded: &Forwarded) {
-        let (shard, target) = (forwarded.shard, forwarded.target);
-        if target.worker != self.cx.number && self.forwarding.origins.was_refused(&target, shard) {
-            return forward::inbound::refuse(self, target, shard);
+        let (group, target) = (forwarded.group, forwarded.target);
+        if target.worker != self.cx.number && self.forwarding.origins.was_refused(&target, group) {
+            return forward::inbound::refuse(self, target, group);
         }
         let invocation = forwarded.invocation();
         let command = invocation.command;
@@ -463,23 +463,23 @@ impl Dispatcher for Worker {
             return self.cx.complete_error(target, error);
         }
         match command.command.is_scripting() {
-            true => scripts::run_forwarded(self, &invocation, shard, target),
-            false => self.ask(&invocation, shard, None, target),
+            true => scripts::run_forwarded(self, &invocation, group, target),
+            false => self.ask(&invocation, group, None, target),
         }
     }
 
     #[inline(always)]
-    fn local_read(&self, place: usize, shard: GroupId) -> LocalRead {
-        let (replica, now) = (&self.cx.shards[place], self.cx.monotonic());
-        local_read(replica, shard, &self.raft.healing, &self.forwarding, now)
+    fn local_read(&self, place: usize, group: GroupId) -> LocalRead {
+        let (replica, now) = (&self.cx.groups[place], self.cx.monotonic());
+        local_read(replica, group, &self.raft.healing, &self.forwarding, now)
     }
 
     #[inline(always)]
     fn may_read_key(&self, place: usize, key: KeyToRead) -> bool {
-        let (shard, now) = (&self.cx.shards[place], self.cx.monotonic());
+        let (group, now) = (&self.cx.groups[place], self.cx.monotonic());
         // Only a leader publishes key-miss events.
-        may_read_key(shard, key, &self.raft.healing, &self.forwarding, now)
-            && (!self.cx.events.misses || shard.leads())
+        may_read_key(group, key, &self.raft.healing, &self.forwarding, now)
+            && (!self.cx.events.misses || group.leads())
     }
 
     #[inline]
@@ -487,7 +487,7 @@ impl Dispatcher for Worker {
         let cx = &mut self.cx;
         if was_idle {
             cx.turn.dirty.push(place);
-            cx.shards[place].turn_begins(cx.io.last_reading());
+            cx.groups[place].turn_begins(cx.io.last_reading());
         }
         cx.flush_wanted = true;
         cx.turn.bytes += bytes;

@@ -31,7 +31,7 @@ impl FollowerReads {
 
     pub(super) fn tick(&self, cx: &mut Context, now: Monotonic) {
         if now < self.renew_until && staleness_us(cx) > 0 {
-            (0..cx.shards.len()).for_each(|place| renew_proof(cx, place, now));
+            (0..cx.groups.len()).for_each(|place| renew_proof(cx, place, now));
         }
     }
 }
@@ -41,33 +41,33 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
     let (invocation, command) = (&call.invocation, call.invocation.command.command);
     let is_plain_read =
         invocation.command.reads_named_keys && !command.flags.has(Flags::CLUSTER_LIMITED);
-    let shard = match Slots::of(invocation.command, &invocation.args) {
+    let group = match Slots::of(invocation.command, &invocation.args) {
         Slots::One(slot) if is_plain_read && staleness_us(&worker.cx) > 0 => {
             worker.cx.reader.map.group_of(Slot(slot))
         }
         _ => return false,
     };
-    let owner = worker.cx.worker_of(shard);
+    let owner = worker.cx.worker_of(group);
     if owner != worker.cx.number {
-        let request = Forwarded::new(invocation, shard, worker.cx.io.target_of(call));
+        let request = Forwarded::new(invocation, group, worker.cx.io.target_of(call));
         let is_tls = session.is_tls;
         worker.task(owner, move |it| run_for_other_worker(it, &request, is_tls));
         return true;
     }
-    let may_read = is_fresh(worker, shard);
+    let may_read = is_fresh(worker, group);
     if may_read {
         let target = worker.cx.io.target_of(call);
-        worker.read_for(invocation, worker.cx.place(shard), None, target);
+        worker.read_for(invocation, worker.cx.place(group), None, target);
     }
     may_read
 }
 
 fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) {
     let (invocation, target) = (request.invocation(), request.target);
-    if !is_misrouted(&worker.cx, &invocation, request.shard, &target)
-        && is_fresh(worker, request.shard)
+    if !is_misrouted(&worker.cx, &invocation, request.group, &target)
+        && is_fresh(worker, request.group)
     {
-        return worker.read_for(&invocation, worker.cx.place(request.shard), None, target);
+        return worker.read_for(&invocation, worker.cx.place(request.group), None, target);
     }
     let (cx, args) = (&mut worker.cx, &invocation.args);
     match cx
@@ -81,27 +81,27 @@ fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) 
 }
 
 /// Whether the applied state is within the staleness bound. Also keeps the proof renewed.
-fn is_fresh(worker: &mut Worker, shard: GroupId) -> bool {
+fn is_fresh(worker: &mut Worker, group: GroupId) -> bool {
     let cx = &mut worker.cx;
-    let (place, now) = (cx.place(shard), cx.monotonic());
+    let (place, now) = (cx.place(group), cx.monotonic());
     worker.follower_reads.renew_until = now.plus_us(RENEW_FOR_US);
-    let shard = &cx.shards[place];
+    let group = &cx.groups[place];
     // A prepared transaction may be committed elsewhere, and a wrong clock misjudges TTLs.
-    let is_fresh = shard.standing.is_held
-        && !shard.standing.is_misaligned
+    let is_fresh = group.standing.is_held
+        && !group.standing.is_misaligned
         && worker.raft.healing.may_serve(now)
         && !cx.shared.clock_check.is_far()
-        && shard.replica.is_fresh(now, staleness_us(cx))
-        && !shard.databases.has_prepared();
+        && group.replica.is_fresh(now, staleness_us(cx))
+        && !group.databases.has_prepared();
     renew_proof(cx, place, now);
     is_fresh
 }
 
 /// Requests the next proof when half of the current one is used up.
 fn renew_proof(cx: &mut Context, place: usize, now: Monotonic) {
-    let (half_us, shard) = (staleness_us(cx) / 2, &mut cx.shards[place]);
-    let follows = shard.standing.is_held && !shard.standing.leads && !shard.standing.decides_alone;
-    if follows && !shard.replica.is_fresh(now, half_us) && shard.replica.ask_how_fresh(now) {
+    let (half_us, group) = (staleness_us(cx) / 2, &mut cx.groups[place]);
+    let follows = group.standing.is_held && !group.standing.leads && !group.standing.decides_alone;
+    if follows && !group.replica.is_fresh(now, half_us) && group.replica.ask_how_fresh(now) {
         cx.mark_ready(place);
     }
 }

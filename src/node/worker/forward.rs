@@ -29,18 +29,18 @@ impl ForwardHost for Worker {
     }
 
     fn run_held(&mut self, held: &Forwarded) {
-        let (invocation, shard) = (held.invocation(), held.shard);
+        let (invocation, group) = (held.invocation(), held.group);
         if held.command.command.spread == Spread::Cursor {
             scan::run_for(self, &invocation, held.target, false);
         } else if held.command.is_special {
-            self.run_special(&invocation, shard, held.target);
+            self.run_special(&invocation, group, held.target);
         } else {
-            self.join_when_free(&invocation, shard, held.target);
+            self.join_when_free(&invocation, group, held.target);
         }
     }
 
-    fn reroute(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
-        Worker::reroute(self, invocation, shard, target);
+    fn reroute(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
+        Worker::reroute(self, invocation, group, target);
     }
 
     fn note_own_request(&mut self, request: u64, author: u32) {
@@ -57,7 +57,7 @@ pub fn on_frame(worker: &mut Worker, from: PeerWorker, frame: &[u8]) -> bool {
     })
 }
 
-/// `version` is that of the sender's shard map, if the frame has named one.
+/// `version` is that of the sender's group map, if the frame has named one.
 fn on_record(
     worker: &mut Worker,
     from: PeerWorker,
@@ -87,7 +87,7 @@ fn on_record(
                 Some(command) if command.command.command.spread == Spread::Cursor => {
                     scan::run_for(worker, &command.invocation(), command.target, false);
                 }
-                Some(command) => match worker.cx.worker_of(command.shard) {
+                Some(command) => match worker.cx.worker_of(command.group) {
                     owner if owner == worker.cx.number => worker.run_forwarded(&command),
                     owner => {
                         let version = *version;
@@ -106,8 +106,8 @@ fn on_record(
             forward::on_slow_report(worker, request, codec::decode(commands).ok()?);
         }
         ForwardRecord::Unblock(unblock) => on_unblock(worker, from, unblock),
-        ForwardRecord::Probe { request, shard } => {
-            inbound::answer_probe(worker, from, request, shard)
+        ForwardRecord::Probe { request, group } => {
+            inbound::answer_probe(worker, from, request, group)
         }
         ForwardRecord::GoAway => worker.task_everywhere(move |it| shutdown::on_go_away(it, from)),
         ForwardRecord::Release => worker.forwarding.handshake.released(from),
@@ -136,14 +136,14 @@ fn on_record(
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {
-    if worker.cx.reader.map.knows(unblock.shard) {
+    if worker.cx.reader.map.knows(unblock.group) {
         let id = WaiterId::Remote {
             worker: worker.cx.number,
             origin: worker.forwarding.origins.number_of(from),
             request: unblock.request,
         };
-        worker.task(worker.cx.worker_of(unblock.shard), move |there| {
-            blocking::unblock(there, unblock.shard, id, unblock.reason);
+        worker.task(worker.cx.worker_of(unblock.group), move |there| {
+            blocking::unblock(there, unblock.group, id, unblock.reason);
         });
     }
 }
@@ -173,7 +173,7 @@ pub(super) fn on_node_lost(worker: &mut Worker, node: NodeId) {
 pub fn on_incoming_up(worker: &mut Worker, peer: PeerWorker) {
     worker.forwarding.handshake.caller_connected(peer);
     worker.task_everywhere(move |there| {
-        (0..there.cx.shards.len()).for_each(|place| there.evictor.note_missed_reads(place));
+        (0..there.cx.groups.len()).for_each(|place| there.evictor.note_missed_reads(place));
         there.cx.active.wake_all();
         let can_reply = there.cx.shared.links.can_reply(peer.node, there.cx.number);
         there.forwarding.set_can_reply(peer.node, can_reply);

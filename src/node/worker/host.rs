@@ -60,7 +60,7 @@ impl BlockingHost for Worker {
         &self.snapshots.disk_worker
     }
 
-    fn run_on_leader(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
-        self.join_when_free(invocation, shard, target);
+    fn run_on_leader(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
+        self.join_when_free(invocation, group, target);
     }
 }

@@ -9,10 +9,10 @@ use ringfort_store::Databases;
 
 use super::Worker;
 use crate::context::Dispatcher;
+use crate::group::discard;
 use crate::raft::{joins, leadership};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::discard;
 
 /// A source is kept this long after its join, so that other nodes can still settle their sessions with it.
 const RETIRE_AFTER_US: u64 = 15_000_000;
@@ -39,7 +39,7 @@ impl Worker {
                 .filter_map(|it| self.cx.held_place(it))
                 .collect::<Vec<_>>()
             {
-                self.cx.shards[place].databases.begin_merging();
+                self.cx.groups[place].databases.begin_merging();
                 self.cx.note_splitting(place);
             }
         }
@@ -48,26 +48,26 @@ impl Worker {
             let place = self.cx.active.places()[at];
             self.drop_unneeded_keys(place);
             // Any other snapshot may be that of a source, which has to wait for this one.
-            if self.cx.shards[place].has_unsaved_join()
+            if self.cx.groups[place].has_unsaved_join()
                 && (is_due || self.snapshots.pending() > 0 || topology.pending_child().is_some())
             {
                 self.snapshots.queue_unless_failing(&self.cx, place);
             }
         }
         let cx = &self.cx;
-        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.shards[it.0].id));
+        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.groups[it.0].id));
     }
 
     /// Tells the other workers that the slots or the frozen keys at `place` may have changed.
     pub(super) fn publish_ownership(&self, place: usize) {
         let cx = &self.cx;
-        cx.shared.joins.publish(&cx.shards[place], cx.now());
+        cx.shared.joins.publish(&cx.groups[place], cx.now());
     }
 
     /// The worker's map has a group at `place` that has joined another one.
     pub(super) fn note_source(&mut self, place: usize) {
         let sources = &mut self.splits.joins.sources;
-        if !self.cx.is_retired(self.cx.shards[place].id) && sources.iter().all(|it| it.0 != place) {
+        if !self.cx.is_retired(self.cx.groups[place].id) && sources.iter().all(|it| it.0 != place) {
             sources.push((place, self.cx.refresh_monotonic()));
         }
     }
@@ -78,27 +78,27 @@ impl Worker {
         let old = sources.filter(|it| {
             self.cx.monotonic().since_us(it.1) >= RETIRE_AFTER_US || planted!(RetiredAtOnce)
         });
-        let mut shards = old
-            .map(|it| &self.cx.shards[it.0])
+        let mut groups = old
+            .map(|it| &self.cx.groups[it.0])
             .filter(|it| it.standing.is_held && it.slots().is_empty());
-        shards
+        groups
             .find(|it| !it.databases.has_txn_records() || planted!(RetiredAtOnce))
             .map(|it| it.id)
     }
 
     /// The leader of the target logs the join as soon as the source has frozen on its node.
     pub(super) fn lead_join(&mut self, place: usize) {
-        let shard = &self.cx.shards[place];
-        if !shard.may_log_split()
-            || shard.standing.is_handing_over()
-            || shard.databases.is_sorting()
+        let group = &self.cx.groups[place];
+        if !group.may_log_split()
+            || group.standing.is_handing_over()
+            || group.databases.is_sorting()
         {
             return;
         }
         if let Some((entry, clock)) = joins::pending_join(&self.cx, place) {
             // A key that the source has seen expire must not come back.
             if !planted!(JoinTurnsClockBack) {
-                self.cx.shards[place].advance_clock_to(clock);
+                self.cx.groups[place].advance_clock_to(clock);
             }
             self.close_for_split(place, entry);
         }
@@ -119,25 +119,25 @@ impl Worker {
 
     /// Returns whether the target at `place` has the keys for this entry. If not, asks the source for them.
     pub(super) fn fetch_keys(&mut self, place: usize, entry: &RegroupEntry) -> bool {
-        let (shard, version) = (&self.cx.shards[place], entry.version);
-        let (Some(source), target, home) = (shard.lacks_keys_for(entry), shard.id, self.cx.number)
+        let (group, version) = (&self.cx.groups[place], entry.version);
+        let (Some(source), target, home) = (group.lacks_keys_for(entry), group.id, self.cx.number)
         else {
             return true;
         };
         let worker = self.cx.worker_of_group(source);
-        if let Some(worker) = worker.filter(|_| self.cx.shards[place].begin_fetching_keys()) {
+        if let Some(worker) = worker.filter(|_| self.cx.groups[place].begin_fetching_keys()) {
             self.task(worker, move |there| {
                 let keys = there.take_keys(there.cx.place(source), version);
                 there.task(home, move |home| home.deliver_keys(target, version, keys));
             });
         }
-        self.cx.shards[place].lacks_keys_for(entry).is_none()
+        self.cx.groups[place].lacks_keys_for(entry).is_none()
     }
 
     fn take_keys(&mut self, place: usize, version: u16) -> Option<Databases> {
-        self.cx.shards[place].frozen_for()?;
+        self.cx.groups[place].frozen_for()?;
         self.snapshots.interrupt(&mut self.cx, place);
-        let keys = self.cx.shards[place].take_frozen_keys(version);
+        let keys = self.cx.groups[place].take_frozen_keys(version);
         self.publish_ownership(place);
         self.evictor.note_changed(place);
         self.raft.refresh_membership(&mut self.cx, place);
@@ -147,19 +147,19 @@ impl Worker {
 
     fn deliver_keys(&mut self, target: GroupId, version: u16, keys: Option<Databases>) {
         let place = self.cx.place(target);
-        let shard = &mut self.cx.shards[place];
+        let group = &mut self.cx.groups[place];
         // A snapshot may have replaced the join meanwhile.
-        let Some((index, _)) = shard.delayed_split().filter(|it| it.1.version == version) else {
+        let Some((index, _)) = group.delayed_split().filter(|it| it.1.version == version) else {
             return keys.into_iter().for_each(discard);
         };
         match keys {
-            Some(keys) => shard.give_keys(keys),
+            Some(keys) => group.give_keys(keys),
             None => {
                 tracing::error!(
                     group = target.0,
                     "the keys of a join are missing on this node; requesting a snapshot"
                 );
-                shard.replica.skip_by_snapshot(index);
+                group.replica.skip_by_snapshot(index);
             }
         }
         self.cx.note_splitting(place);
@@ -168,10 +168,10 @@ impl Worker {
 
     /// The target at `place` has durably applied the join to this version.
     pub(super) fn on_joined(&mut self, place: usize, source: GroupId, version: u16) {
-        let shard = &mut self.cx.shards[place];
-        tracing::info!(group = shard.id.0, source = source.0, "groups joined");
+        let group = &mut self.cx.groups[place];
+        tracing::info!(group = group.id.0, source = source.0, "groups joined");
         if self.cx.log.wal.is_none() {
-            shard.note_saved();
+            group.note_saved();
         }
         self.splits.joins.last_applied = self.cx.monotonic();
         self.evictor.note_changed(place);
@@ -180,9 +180,9 @@ impl Worker {
 
     /// Drops the frozen keys at `place` if the join is over, and the target has not needed them on this node.
     fn drop_unneeded_keys(&mut self, place: usize) {
-        let (shard, cx) = (&self.cx.shards[place], &self.cx);
-        let version = shard.ownership().version;
-        if shard.frozen_for().is_some()
+        let (group, cx) = (&self.cx.groups[place], &self.cx);
+        let version = group.ownership().version;
+        if group.frozen_for().is_some()
             && cx.shared.topology.map_version() >= version
             && !cx.is_depended_on(place)
         {

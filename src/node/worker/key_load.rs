@@ -9,7 +9,7 @@ use crate::metrics::key_load::SampledRead;
 /// Called every cycle: counts the replies to sampled reads, and ends a session that is over.
 pub(super) fn cycle(worker: &mut Worker) {
     for read in worker.sampler.key_load.take_reads() {
-        let owner = worker.cx.worker_of(worker.cx.shard_of(&read.key));
+        let owner = worker.cx.worker_of(worker.cx.group_of(&read.key));
         worker.task(owner, move |there| count_reply(there, &read));
     }
     let tracker = &worker.cx.shared.hot_keys;
@@ -26,14 +26,14 @@ pub(super) fn cycle(worker: &mut Worker) {
     }
 }
 
-/// A node without a replica of the key's shard counts nothing.
+/// A node without a replica of the key's group counts nothing.
 fn count_reply(worker: &Worker, read: &SampledRead) {
-    let place = worker.cx.place_here(worker.cx.shard_of(&read.key));
-    let Some(shard) = place.and_then(|place| worker.cx.shards.get(place)) else {
+    let place = worker.cx.place_here(worker.cx.group_of(&read.key));
+    let Some(group) = place.and_then(|place| worker.cx.groups.get(place)) else {
         return;
     };
-    let keyspace = shard.databases.keyspace(read.database);
-    if let Ok(Some(value)) = keyspace.peek_str(&read.key, shard.read_clock(worker.cx.now())) {
+    let keyspace = group.databases.keyspace(read.database);
+    if let Ok(Some(value)) = keyspace.peek_str(&read.key, group.read_clock(worker.cx.now())) {
         worker.sampler.key_load.note_reply(read, value.len());
     }
 }

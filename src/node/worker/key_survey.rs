@@ -3,9 +3,9 @@
 
 use crate::api::{BigKey, KeySurveyView};
 use crate::context::Context;
+use crate::group::GroupReplica;
 use crate::metrics::key_census::{sizes_of, DatabaseSizes, KeyCensus};
 use crate::metrics::sampled_reads::SampledReads;
-use crate::shard::Shard;
 
 /// The survey ends this long after the last request for it.
 const WANTED_FOR_MS: u64 = 120_000;
@@ -59,9 +59,9 @@ impl KeySurvey {
 
     /// Records a sampled read. Any local replica is good enough to say whether it is a hit.
     pub fn note_read(&mut self, cx: &Context, database: u16, key: &[u8], weight: u32) {
-        let is_hit = shard_of(cx, key).map(|shard| {
-            let keyspace = shard.databases.keyspace(database);
-            keyspace.contains(key, shard.read_clock(cx.now()))
+        let is_hit = group_of(cx, key).map(|group| {
+            let keyspace = group.databases.keyspace(database);
+            keyspace.contains(key, group.read_clock(cx.now()))
         });
         (self.reads).record((database, key), is_hit, weight, cx.now().0);
     }
@@ -72,15 +72,15 @@ impl KeySurvey {
             return;
         }
         let census = self.running.get_or_insert_with(|| {
-            let places = led_shards(cx).map(|(place, _)| place).collect();
+            let places = led_groups(cx).map(|(place, _)| place).collect();
             KeyCensus::new(places, &led_sizes(cx), samples_of_worker(cx))
         });
-        while let Some(place) = census.next_shard() {
+        while let Some(place) = census.next_group() {
             if cx.io.nanos() >= deadline {
                 return;
             }
-            let shard = &cx.shards[place];
-            census.step(&shard.databases, shard.read_clock(now));
+            let group = &cx.groups[place];
+            census.step(&group.databases, group.read_clock(now));
         }
         self.complete = self.running.take();
         self.next_pass_ms = now.0 + PAUSE_MS;
@@ -104,9 +104,9 @@ fn refreshed(cx: &Context, big: &BigKey) -> Option<BigKey> {
         return Some(big.clone());
     }
     let name = &big.key.name.0;
-    let shard = shard_of(cx, name)?;
-    let keyspace = shard.databases.keyspace(big.key.database);
-    let now = shard.read_clock(cx.now());
+    let group = group_of(cx, name)?;
+    let keyspace = group.databases.keyspace(big.key.database);
+    let now = group.read_clock(cx.now());
     Some(BigKey {
         key: big.key.clone(),
         kind: keyspace.peek(name, now)?.type_name().into(),
@@ -114,20 +114,20 @@ fn refreshed(cx: &Context, big: &BigKey) -> Option<BigKey> {
     })
 }
 
-/// The replica of the key's shard, if this worker has one.
-fn shard_of<'a>(cx: &'a Context, key: &[u8]) -> Option<&'a Shard> {
-    let shard = cx.shards.get(cx.place_here(cx.shard_of(key))?)?;
-    shard.standing.is_held.then_some(shard)
+/// The replica of the key's group, if this worker has one.
+fn group_of<'a>(cx: &'a Context, key: &[u8]) -> Option<&'a GroupReplica> {
+    let group = cx.groups.get(cx.place_here(cx.group_of(key))?)?;
+    group.standing.is_held.then_some(group)
 }
 
 /// Only leaders count their keys, so that each key counts once.
-fn led_shards(cx: &Context) -> impl Iterator<Item = (usize, &Shard)> {
-    let shards = cx.shards.iter().enumerate();
-    shards.filter(|(_, shard)| shard.leads() && shard.meta.is_none())
+fn led_groups(cx: &Context) -> impl Iterator<Item = (usize, &GroupReplica)> {
+    let groups = cx.groups.iter().enumerate();
+    groups.filter(|(_, group)| group.leads() && group.meta.is_none())
 }
 
 fn led_sizes(cx: &Context) -> DatabaseSizes {
-    sizes_of(led_shards(cx).map(|(_, shard)| &shard.databases))
+    sizes_of(led_groups(cx).map(|(_, group)| &group.databases))
 }
 
 fn samples_of_worker(cx: &Context) -> u64 {

@@ -14,16 +14,16 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 const ROOM_WAIT_STEP: Duration = Duration::from_millis(1);
 
 impl Worker {
-    /// Reserves space for the record of the `dirty` shards.
+    /// Reserves space for the record of the `dirty` groups.
     pub(super) fn reserve(&mut self, dirty: &[usize]) -> Result<(), WalError> {
         if dirty.is_empty() {
             return Ok(());
         }
         let bytes: usize = dirty
             .iter()
-            .map(|&place| self.cx.shards[place].pending_bytes())
+            .map(|&place| self.cx.groups[place].pending_bytes())
             .sum();
-        // Each shard may also have a new term to write.
+        // Each group may also have a new term to write.
         self.reserve_bytes(record_bytes(2 * dirty.len(), dirty.len(), bytes))
     }
 
@@ -59,7 +59,7 @@ impl Worker {
     /// entry of a term. None of that can be refused, so without space the replica stays silent.
     #[inline]
     pub(super) fn reserve_for_replica(&mut self, place: usize) -> bool {
-        let (wal, replica) = (&mut self.cx.log.wal, &self.cx.shards[place].replica);
+        let (wal, replica) = (&mut self.cx.log.wal, &self.cx.groups[place].replica);
         let reserve = |wal: &mut Wal| wal.reserve_more(replica.unwritten()?).err();
         let Some(error) = wal.as_mut().and_then(reserve) else {
             return true;
@@ -78,7 +78,7 @@ impl Worker {
         // During a background write, only the current segment counts.
         if !cx.log.is_writing_async() {
             (cx.shared.impairments).note(Impairment::DiskFull, cx.monotonic());
-            cx.shards[place].replica.discard_messages();
+            cx.groups[place].replica.discard_messages();
         }
         let flush_wanted = cx.flush_wanted;
         cx.mark_ready(place);
@@ -145,7 +145,7 @@ impl Worker {
         }
     }
 
-    /// Fails the writes of the `dirty` shards, and runs the reads that were queued between them.
+    /// Fails the writes of the `dirty` groups, and runs the reads that were queued between them.
     pub(crate) fn refuse(&mut self, dirty: &[usize], error: &WalError) {
         let text = if error.is_full() {
             self.cx.io.stats.health.count(ServerError::DiskFull);
@@ -160,8 +160,8 @@ impl Worker {
         self.publish_write_error();
         let (cx, reply) = (&mut self.cx, format!("-{text}\r\n"));
         for &place in dirty {
-            cx.shards[place].refuse_writes(reply.as_bytes(), &mut cx.io);
-            cx.shards[place].propose(cx.clock.now, cx.rng.next_u64(), &mut cx.io);
+            cx.groups[place].refuse_writes(reply.as_bytes(), &mut cx.io);
+            cx.groups[place].propose(cx.clock.now, cx.rng.next_u64(), &mut cx.io);
         }
     }
 

@@ -16,7 +16,7 @@ impl MemoryHost for Worker {
         (&mut self.evictor, &mut self.cx, self.peers.as_mut())
     }
 
-    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: GroupId) {
-        self.propose_for(args, database, shard, ReplyTo::EVICTION);
+    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, group: GroupId) {
+        self.propose_for(args, database, group, ReplyTo::EVICTION);
     }
 }

@@ -1,4 +1,4 @@
-//! A worker: a share of the node's shards and connections, and the subsystems that serve them. This
+//! A worker: a share of the node's groups and connections, and the subsystems that serve them. This
 //! folder is the top layer. It runs the request path and the turn, and has one file per subsystem
 //! that implements the subsystem's host trait. Knows no sockets.
 
@@ -9,6 +9,7 @@ mod drive;
 mod execute;
 mod follower_reads;
 pub mod forward;
+mod group_map;
 pub(crate) mod host;
 mod joins;
 mod key_load;
@@ -23,7 +24,6 @@ mod raft;
 mod requests;
 mod sampling;
 mod search;
-mod shard_map;
 mod shard_totals;
 pub(crate) mod shared_worker;
 mod splits;
@@ -51,8 +51,8 @@ use ringfort_store::{EventFilter, HashSeed, Rng};
 
 use super::blocking::Blocking;
 use super::forward::Forwarding;
+use super::group::GroupReplica;
 use super::host::NodeHost;
-use super::shard::Shard;
 use crate::changefeed::feed::WorkerFeeds;
 use crate::context::clock::WorkerClock;
 use crate::context::log::WorkerLog;
@@ -122,7 +122,7 @@ pub struct WorkerParts {
     pub workers: u16,
     /// [`RequestReader::map`] and [`RequestReader::next_map`].
     pub maps: (GroupMap, GroupMap),
-    pub shards: Vec<Shard>,
+    pub groups: Vec<GroupReplica>,
     pub io: ReplyRouter,
     pub shared: Arc<Shared>,
     pub live: LiveView,
@@ -136,9 +136,9 @@ impl Worker {
     fn new(parts: WorkerParts) -> Self {
         let host = NodeHost::new(parts.shared.clone(), parts.number);
         parts.shared.busy_scripts.join(Some(parts.number));
-        let first = parts.shards.first();
+        let first = parts.groups.first();
         let key_load = KeyLoadSampler::new(parts.shared.hot_keys.clone());
-        let hash_seed = first.map_or_else(HashSeed::default, |shard| shard.databases.seed());
+        let hash_seed = first.map_or_else(HashSeed::default, |group| group.databases.seed());
         let names = CommandNames::of(parts.shared.settings.startup()).map(Arc::new);
         let reader = RequestReader::new(
             parts.maps.clone(),
@@ -160,7 +160,7 @@ impl Worker {
                 live: parts.live,
                 clock: WorkerClock::new(),
                 rng: Rng::new(parts.seed),
-                shards: parts.shards,
+                groups: parts.groups,
                 splitting: Vec::new(),
                 active: Default::default(),
                 turn: WorkerTurn::default(),
@@ -251,14 +251,14 @@ impl Worker {
         worker
     }
 
-    /// Leaves each shard at the semantics version of its snapshot and log.
+    /// Leaves each group at the semantics version of its snapshot and log.
     pub(crate) fn start_at_stored_semantics(parts: WorkerParts) -> Self {
         let mut worker = Self::new(parts);
         worker.cx.io.map_version = worker.cx.reader.map.version();
-        worker.align_shards();
+        worker.align_groups();
         worker.take_up_map();
-        worker.cx.active.adopt(worker.cx.shards.len());
-        (worker.cx.shards.iter())
+        worker.cx.active.adopt(worker.cx.groups.len());
+        (worker.cx.groups.iter())
             .for_each(|it| worker.cx.shared.joins.publish(it, worker.cx.now()));
         worker.begin_with_clock();
         #[cfg(feature = "testing")]
@@ -266,7 +266,7 @@ impl Worker {
         let mut places = crate::raft::start(&mut worker);
         worker.drive(&mut places);
         worker.advance_splits();
-        (0..worker.cx.shards.len())
+        (0..worker.cx.groups.len())
             .for_each(|place| worker.raft.publish_topology(&worker.cx, place));
         worker.take_up_settings();
         worker.flush();

@@ -30,8 +30,8 @@ impl MultiKeyHost for Worker {
         large_applies::after_all(self, task);
     }
 
-    fn forward(&mut self, invocation: &Invocation, shard: GroupId, target: ReplyTo) {
-        crate::forward::submit(self, invocation, shard, target);
+    fn forward(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
+        crate::forward::submit(self, invocation, group, target);
     }
 
     fn resolve_key_listings(

@@ -1,4 +1,4 @@
-//! Commands that run on the connection or the node, and touch no shard.
+//! Commands that run on the connection or the node, and touch no group.
 
 use ringfort_commands::scripting::busy::is_idle;
 use ringfort_commands::{

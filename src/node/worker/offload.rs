@@ -4,9 +4,9 @@ use ringfort_cluster::GroupId;
 use ringfort_durability::wal::record_bytes;
 
 use super::Worker;
+use crate::group::large_write::LargeWrite;
 use crate::offload::{Offload, OffloadHost};
 use crate::request::invocation::Invocation;
-use crate::shard::large_write::LargeWrite;
 
 impl OffloadHost for Worker {
     #[inline]
@@ -20,9 +20,9 @@ impl OffloadHost for Worker {
     }
 
     #[inline(always)]
-    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
+    fn accepts_plain_write(&self, invocation: &Invocation, place: usize, group: GroupId) -> bool {
         let command = invocation.command;
-        command.is_write && !command.is_special && self.accepts_writes_at_once(place, shard)
+        command.is_write && !command.is_special && self.accepts_writes_at_once(place, group)
     }
 
     fn propose_large_write(&mut self, place: usize, write: LargeWrite) {
@@ -35,8 +35,8 @@ impl OffloadHost for Worker {
         let cx = &mut self.cx;
         cx.io.stats.changes.add(1);
         let (now, seed) = (cx.refresh_clock(), cx.rng.next_u64());
-        cx.shards[place].propose_large(write, now, seed, &mut cx.io);
-        cx.turn.rounds.begin(&cx.shards, &[place], &cx.io);
+        cx.groups[place].propose_large(write, now, seed, &mut cx.io);
+        cx.turn.rounds.begin(&cx.groups, &[place], &cx.io);
         self.drive(&mut vec![place]);
     }
 

@@ -46,12 +46,12 @@ impl RaftHost for Worker {
     }
 
     fn on_leadership_gained(&mut self, place: usize) {
-        self.transactions.inherit_records(&self.cx.shards[place]);
+        self.transactions.inherit_records(&self.cx.groups[place]);
         notify::events::on_leadership_gained(self, place, self.feeds.propagation.is_on());
     }
 
-    fn on_leadership_lost(&mut self, shard: GroupId) {
-        self.blocking.waiters.on_leadership_lost(shard);
+    fn on_leadership_lost(&mut self, group: GroupId) {
+        self.blocking.waiters.on_leadership_lost(group);
     }
 
     fn on_role_changed(
@@ -66,9 +66,9 @@ impl RaftHost for Worker {
         forward::take_back(self, unproposed);
     }
 
-    fn on_leader_changed(&mut self, shard: GroupId, leader: Option<NodeId>) {
+    fn on_leader_changed(&mut self, group: GroupId, leader: Option<NodeId>) {
         let (forwarding, links) = self.forwarding();
-        forwarding.on_leader_change(shard, leader, &links);
+        forwarding.on_leader_change(group, leader, &links);
         self.cx.flush_wanted = true;
     }
 
@@ -81,15 +81,15 @@ impl RaftHost for Worker {
         forward::on_removed(self);
     }
 
-    fn on_shard_cleared(&mut self, place: usize) {
+    fn on_group_cleared(&mut self, place: usize) {
         self.publish_ownership(place);
-        self.evictor.set_access_rules(&mut self.cx.shards[place]);
+        self.evictor.set_access_rules(&mut self.cx.groups[place]);
         self.evictor.note_changed(place);
     }
 
     fn on_snapshot_installed(&mut self, place: usize) {
         self.publish_ownership(place);
-        self.evictor.set_access_rules(&mut self.cx.shards[place]);
+        self.evictor.set_access_rules(&mut self.cx.groups[place]);
         self.evictor.note_missed_reads(place);
         self.note_split_in_data(place);
     }
@@ -105,7 +105,7 @@ impl RaftTransport for PeerOutbox {
     }
 
     fn send(&mut self, node: NodeId, from: &Replica, message: &Message, is_awaited: bool) -> bool {
-        self.push_raft(node, (from.shard(), from.epoch()), message, is_awaited)
+        self.push_raft(node, (from.group(), from.epoch()), message, is_awaited)
     }
 
     fn send_removed(&mut self, node: NodeId, group: GroupId, replica: ReplicaId) {

@@ -249,14 +249,14 @@ impl Worker {
         let Some(command) = prepared.command.filter(|_| prepared.is_here) else {
             return;
         };
-        let shard = || &self.cx.shards[usize::from(prepared.shard_place)];
-        // A write looks its key up when it is applied. For now it needs only the shard's entry.
+        let group = || &self.cx.groups[usize::from(prepared.group_place)];
+        // A write looks its key up when it is applied. For now it needs only the group's entry.
         match step {
             LookupStep::Segment if command.is_write => {}
-            LookupStep::Place if command.is_write => shard().prefetch_write(),
-            LookupStep::Entry if command.is_write => shard().prefetch_write_tails(),
+            LookupStep::Place if command.is_write => group().prefetch_write(),
+            LookupStep::Entry if command.is_write => group().prefetch_write_tails(),
             _ => {
-                let keyspace = shard().databases.keyspace(session.database);
+                let keyspace = group().databases.keyspace(session.database);
                 look_up(keyspace, prepared.hash, &mut prepared.place, step);
             }
         }

@@ -9,12 +9,12 @@ use crate::api::KeySurveyView;
 use crate::clients::ConnKey;
 use crate::context::Context;
 use crate::dispatch::shared_reads::ReadingThread;
+use crate::group::staged::StagedWrites;
 use crate::metrics::cache_counters::SampledRequest;
 use crate::metrics::hot_keys::HotKeySampler;
 use crate::metrics::key_load::KeyLoadSampler;
 use crate::request::target::{Seq, Waiter};
 use crate::request::PipelinePart;
-use crate::shard::staged::StagedWrites;
 
 /// Further keys of a sampled request are ignored.
 const KEYS_OF_REQUEST_MAX: usize = 16;

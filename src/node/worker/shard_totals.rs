@@ -4,8 +4,8 @@ use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::report::DatabaseSize;
 use ringfort_store::{CompressedTotals, Keyspace, Observer, Timestamp};
 
+use crate::group::GroupReplica;
 use crate::metrics::stats::WorkerStats;
-use crate::shard::Shard;
 
 /// Decides when the totals may be out of date.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Published {
     /// added up only if one was accessed or a leadership has changed.
     pub fn publish_data(
         &mut self,
-        shards: &mut [Shard],
+        shards: &mut [GroupReplica],
         now: Timestamp,
         stats: &WorkerStats,
         is_thorough: bool,
@@ -54,7 +54,7 @@ impl Published {
     }
 }
 
-fn publish_sizes(shards: &[Shard], now: Timestamp, stats: &WorkerStats) {
+fn publish_sizes(shards: &[GroupReplica], now: Timestamp, stats: &WorkerStats) {
     let (mut sizes, mut led_sizes) = (Vec::new(), Vec::new());
     let mut compressed = CompressedTotals::default();
     for shard in shards {
@@ -105,22 +105,27 @@ fn take_counts(keyspace: &mut Keyspace, database: u16, leads: bool, stats: &Work
 
 impl Published {
     /// The roles of the worker's replicas, counted by their shards.
-    pub fn publish_replicas(&mut self, shards: &[Shard], topology: &Topology, stats: &WorkerStats) {
+    pub fn publish_replicas(
+        &mut self,
+        shards: &[GroupReplica],
+        topology: &Topology,
+        stats: &WorkerStats,
+    ) {
         if std::mem::replace(&mut self.epoch, topology.epoch) != topology.epoch {
             self.shard_counts = vec![0; topology.groups.len()];
             for group in topology.groups_of_shards() {
                 self.shard_counts[group.as_usize()] += 1;
             }
         }
-        let count = |is_counted: &dyn Fn(&Shard) -> bool| -> u64 {
+        let count = |is_counted: &dyn Fn(&GroupReplica) -> bool| -> u64 {
             let counted = shards.iter().filter(|it| is_counted(it));
             counted
                 .filter_map(|it| self.shard_counts.get(it.id.as_usize()))
                 .sum()
         };
-        let votes = |shard: &Shard| shard.membership.votes(shard.replica.id());
-        stats.shards.set(count(&|_| true));
-        stats.shards_led.set(count(&Shard::leads));
+        let votes = |shard: &GroupReplica| shard.membership.votes(shard.replica.id());
+        stats.groups.set(count(&|_| true));
+        stats.shards_led.set(count(&GroupReplica::leads));
         (stats.shards_voting).set(count(&|it| it.standing.is_held && votes(it)));
         (stats.shards_learning).set(count(&|it| it.standing.is_held && !votes(it)));
     }

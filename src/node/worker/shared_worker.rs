@@ -29,7 +29,7 @@ impl Viewable for Worker {
     #[inline]
     fn view(&self) -> ReadView<'_> {
         ReadView {
-            shards: &self.cx.shards,
+            groups: &self.cx.groups,
             map_version: self.cx.reader.map.version(),
             healing: &self.raft.healing,
             forwarding: &self.forwarding,

@@ -1,8 +1,8 @@
-//! Takes a worker's shards through the changes of their slots (docs/design.md, "Divisions" and "Joins").
+//! Takes a worker's groups through the changes of their slots (docs/design.md, "Divisions" and "Joins").
 //!
 //! The leader logs the split when no transaction is in progress. Every replica delays the committed
 //! entry until its keys are sorted and the child has a place. It then applies the entry and
-//! [adopts](super::shard_map) the new map in one step, between two turns.
+//! [adopts](super::group_map) the new map in one step, between two turns.
 
 use ringfort_cluster::controller::{JoinStage, RegroupProgress};
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
@@ -10,12 +10,12 @@ use ringfort_cluster::{HardState, Index, Monotonic, SlotSet, Stamp};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
 use super::Worker;
+use crate::group::standing::Splitting;
 use crate::os::process::stop_the_process;
 use crate::os::scaled;
 use crate::raft::{children, joins, leadership};
 use crate::recovery::ChildDisposition;
 use crate::request::target::{ConnKey, Seq};
-use crate::shard::standing::Splitting;
 use crate::snapshot::digests::propose_stamped;
 use crate::txn::steps;
 
@@ -48,9 +48,9 @@ impl Worker {
     /// Prepares for the division or join that is under way. To be called on every tick.
     pub(super) fn prepare_split(&mut self) {
         if let Some((place, split)) = children::pending_split(&self.cx) {
-            let shard = &mut self.cx.shards[place];
-            if shard.delayed_split().is_none() && !shard.membership.is_unknown() {
-                shard.begin_sorting(&split);
+            let group = &mut self.cx.groups[place];
+            if group.delayed_split().is_none() && !group.membership.is_unknown() {
+                group.begin_sorting(&split);
                 self.cx.note_splitting(place);
             }
         }
@@ -125,10 +125,10 @@ impl Worker {
     pub(super) fn sort_step(&mut self) -> bool {
         let cx = &mut self.cx;
         let mut places = cx.splitting.iter().copied();
-        let Some(place) = places.find(|&place| cx.shards[place].has_unsorted_keys()) else {
+        let Some(place) = places.find(|&place| cx.groups[place].has_unsorted_keys()) else {
             return false;
         };
-        if cx.shards[place].databases.sort_step(scaled(SLICE_KEYS)) {
+        if cx.groups[place].databases.sort_step(scaled(SLICE_KEYS)) {
             cx.shared.topology.wake();
             cx.flush_wanted = true;
         }
@@ -140,16 +140,16 @@ impl Worker {
         let waits = waits_for_transactions(&entry);
         self.splits.drain_us = (2 * self.splits.drain_us).clamp(DRAIN_US_MIN, DRAIN_US_MAX);
         let until = self.cx.refresh_monotonic().plus_us(self.splits.drain_us);
-        let shard = &mut self.cx.shards[place];
-        shard.standing.splitting = Some(Box::new(Splitting {
+        let group = &mut self.cx.groups[place];
+        group.standing.splitting = Some(Box::new(Splitting {
             entry,
-            term: shard.replica.term(),
-            based_on: shard.replica.epoch(),
+            term: group.replica.term(),
+            based_on: group.replica.epoch(),
             until,
             is_proposed: false,
         }));
-        if waits && shard.is_locked() {
-            shard.locks_mut().set_closed(true);
+        if waits && group.is_locked() {
+            group.locks_mut().set_closed(true);
             steps::track_locks(self, place);
         }
         self.cx.note_splitting(place);
@@ -168,19 +168,19 @@ impl Worker {
         }
         let cx = &mut self.cx;
         cx.splitting.retain(|&place| {
-            let shard = &cx.shards[place];
-            shard.standing.splitting.is_some()
-                || shard.delayed_split().is_some()
-                || shard.has_unsorted_keys()
-                || shard.holds_join()
-                || shard.standing.is_misaligned && shard.replica.is_leader()
+            let group = &cx.groups[place];
+            group.standing.splitting.is_some()
+                || group.delayed_split().is_some()
+                || group.has_unsorted_keys()
+                || group.holds_join()
+                || group.standing.is_misaligned && group.replica.is_leader()
         });
     }
 
     /// A group that was restarted empty does not know of the changes of its slots, so its leader has to log them.
     fn assign_if_reset(&mut self, place: usize) {
-        let shard = &self.cx.shards[place];
-        if !shard.standing.is_misaligned || !shard.may_log_split() {
+        let group = &self.cx.groups[place];
+        if !group.standing.is_misaligned || !group.may_log_split() {
             return;
         }
         // The change that is under way is logged again in the usual way.
@@ -192,24 +192,24 @@ impl Worker {
             0
         };
         let is_behind = |slots: &&SlotSet| {
-            *slots != shard.slots() || map.last_join_into(shard.id) > shard.ownership().version
+            *slots != group.slots() || map.last_join_into(group.id) > group.ownership().version
         };
-        let entry = (map.slots(shard.id).filter(is_behind)).map(|slots| RegroupEntry {
+        let entry = (map.slots(group.id).filter(is_behind)).map(|slots| RegroupEntry {
             version,
             slots: slots.clone(),
             step: RegroupStep::Assign,
         });
-        if let Some(entry) = entry.filter(|it| !shard.ownership().covers(it)) {
+        if let Some(entry) = entry.filter(|it| !group.ownership().covers(it)) {
             self.close_for_split(place, entry);
         }
     }
 
     fn propose_split(&mut self, place: usize) {
         let is_waiting = |worker: &Self| {
-            let splitting = worker.cx.shards[place].standing.splitting.as_deref();
+            let splitting = worker.cx.groups[place].standing.splitting.as_deref();
             splitting.filter(|it| !it.is_proposed).cloned()
         };
-        let is_alone = self.cx.shards[place].standing.decides_alone;
+        let is_alone = self.cx.groups[place].standing.decides_alone;
         if is_alone && is_waiting(self).is_some() {
             // Its turn may have a part of a command, which must stay in one record with the others.
             self.flush();
@@ -218,29 +218,29 @@ impl Worker {
             return;
         };
         let now = self.cx.refresh_monotonic();
-        let shard = &mut self.cx.shards[place];
-        let is_void = shard.replica.epoch() != splitting.based_on || shard.replica.is_changing();
+        let group = &mut self.cx.groups[place];
+        let is_void = group.replica.epoch() != splitting.based_on || group.replica.is_changing();
         let has_transactions =
-            shard.databases.has_prepared() || shard.locks.as_ref().is_some_and(|it| it.has_bound());
+            group.databases.has_prepared() || group.locks.as_ref().is_some_and(|it| it.has_bound());
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
         let may_propose =
             !(is_void || has_transactions && waits_for_transactions(&splitting.entry));
-        let semantics = shard.semantics();
+        let semantics = group.semantics();
         let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
         let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();
 
-        let shard = &mut self.cx.shards[place];
+        let group = &mut self.cx.groups[place];
         if !is_proposed {
             let is_over = is_void || now >= splitting.until;
-            shard.standing.splitting.take_if(|_| is_over);
-            shard
+            group.standing.splitting.take_if(|_| is_over);
+            group
                 .locks
                 .iter_mut()
                 .for_each(|it| it.set_closed(!is_over));
             self.cx.flush_wanted |= is_over;
             return;
         }
-        shard.standing.splitting = Some(Box::new(Splitting {
+        group.standing.splitting = Some(Box::new(Splitting {
             is_proposed: true,
             ..splitting
         }));
@@ -252,53 +252,53 @@ impl Worker {
         }
     }
 
-    /// Applies the delayed split of the shard at `place`, if it is ready. Returns whether it did.
+    /// Applies the delayed split of the group at `place`, if it is ready. Returns whether it did.
     fn apply_split(&mut self, place: usize) -> bool {
-        let shard = &mut self.cx.shards[place];
-        let Some((index, split)) = shard.delayed_split() else {
+        let local = &mut self.cx.groups[place];
+        let Some((index, split)) = local.delayed_split() else {
             return false;
         };
-        if shard.applied().0.next() != index {
+        if local.applied().0.next() != index {
             return false;
         }
-        shard.begin_sorting(&split);
+        local.begin_sorting(&split);
         let is_sorted =
-            shard.is_sorted_for(&split) || shard.databases.sort_step(scaled(SLICE_KEYS));
+            local.is_sorted_for(&split) || local.databases.sort_step(scaled(SLICE_KEYS));
         if !is_sorted || !self.is_prepared_for(place, &split) {
             return false;
         }
-        // Blocked commands leave the shard while it is closed. Their keys may be about to move.
+        // Blocked commands leave the group while it is closed. Their keys may be about to move.
         self.await_log();
         self.end_turn(false);
         self.await_log();
-        let is_unchanged = (self.cx.shards[place].delayed_split()).is_some_and(|it| it.0 == index);
+        let is_unchanged = (self.cx.groups[place].delayed_split()).is_some_and(|it| it.0 == index);
         if !is_unchanged || !self.make_durable(place, index) {
             return false;
         }
 
         let disposition = children::disposition(&self.cx, place, &split);
         self.snapshots.interrupt(&mut self.cx, place);
-        let is_new = !self.cx.shards[place].ownership().covers(&split);
+        let is_new = !self.cx.groups[place].ownership().covers(&split);
         if self.cx.log.wal.is_some()
             && matches!(split.step, RegroupStep::Assign | RegroupStep::Divide(_))
         {
             // Its last snapshot has the keys of both groups.
             self.snapshots.queue_unless_failing(&self.cx, place);
         }
-        self.cx.turn.outputs.committed = self.cx.shards[place].release_split();
+        self.cx.turn.outputs.committed = self.cx.groups[place].release_split();
         let was_held = std::mem::replace(&mut self.cx.turn.is_held, true);
         self.apply_all(place);
         self.cx.turn.outputs.committed.clear();
-        let child = self.cx.shards[place].take_child();
+        let child = self.cx.groups[place].take_child();
         if let Some(child) = child.filter(|_| disposition == ChildDisposition::Kept) {
             let child = children::begin(self, place, child);
-            self.evictor.set_access_rules(&mut self.cx.shards[child]);
+            self.evictor.set_access_rules(&mut self.cx.groups[child]);
             self.evictor.note_changed(child);
         }
         self.cx.turn.is_held = was_held;
 
         let (group, slots, version) =
-            (self.cx.shards[place].id.name(), &split.slots, split.version);
+            (self.cx.groups[place].id.name(), &split.slots, split.version);
         match split.step {
             RegroupStep::Freeze { target } if is_new => self.on_frozen(place, target),
             RegroupStep::Join { source, .. } if is_new => self.on_joined(place, source, version),
@@ -306,7 +306,7 @@ impl Worker {
             RegroupStep::Assign | RegroupStep::Divide(_) => {
                 let child = split.child().map(|it| it.id.0);
                 if version > 0 {
-                    self.cx.shards[place].note_divided(index);
+                    self.cx.groups[place].note_divided(index);
                 }
                 let (first, last) = (
                     slots.iter().next().map(|it| it.0),
@@ -331,16 +331,16 @@ impl Worker {
 
     /// Whether the other replicas of this node are ready for an entry of the one at `place`.
     fn is_prepared_for(&mut self, place: usize, entry: &RegroupEntry) -> bool {
-        let shard = &self.cx.shards[place];
+        let group = &self.cx.groups[place];
         match entry.step {
             RegroupStep::Assign => true,
             // A replay must have applied the join when it reads the child's entries, and may read the source's log later.
             RegroupStep::Divide(_) => {
-                !shard.has_unsaved_join()
+                !group.has_unsaved_join()
                     && children::disposition(&self.cx, place, entry) != ChildDisposition::Unknown
             }
             // The target may be its parent, and each would wait for the other's snapshot.
-            RegroupStep::Freeze { .. } => shard.recovered_from().is_none(),
+            RegroupStep::Freeze { .. } => group.recovered_from().is_none(),
             RegroupStep::Join { .. } => self.fetch_keys(place, entry),
         }
     }
@@ -349,7 +349,7 @@ impl Worker {
     /// A restart must find it before the child's entries. And once another node has seen the split,
     /// a power failure must not undo it. Returns false if the log is full.
     fn make_durable(&mut self, place: usize, commit: Index) -> bool {
-        let (shard, wal) = (&self.cx.shards[place], self.cx.log.wal.as_mut());
+        let (group, wal) = (&self.cx.groups[place], self.cx.log.wal.as_mut());
         let Some(wal) = wal.filter(|_| !planted!(SplitNotRecorded)) else {
             return true;
         };
@@ -358,10 +358,10 @@ impl Worker {
         }
         let state = HardState {
             commit,
-            ..shard.replica.hard_state()
+            ..group.replica.hard_state()
         };
         wal.begin();
-        wal.push_hard_state(shard.file_id, state);
+        wal.push_hard_state(group.file_id, state);
         let synced = wal.write().and_then(|_| wal.sync());
         synced.unwrap_or_else(|error| stop_the_process(&error));
         self.cx.io.stats.log_syncs.add(1);

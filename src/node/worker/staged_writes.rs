@@ -1,6 +1,6 @@
 //! Simple writes that a thread stages without the worker lock, when several threads serve clients.
 //! Each thread builds its own entries and submits them once per turn. A batch that cannot simply
-//! join its shard's turn takes the general path, write by write.
+//! join its group's turn takes the general path, write by write.
 
 use ringfort_settings::PipelineOrder;
 
@@ -8,29 +8,29 @@ use super::Worker;
 use crate::clients::ConnKey;
 use crate::context::{Context, Dispatcher};
 use crate::dispatch::shared_reads::{ReadingThread, Requester};
+use crate::group::staged::StagedWrites;
 use crate::memory::eviction::driver::has_room;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::reader::{PreparedCommand, RequestReader};
 use crate::request::target::{ReplyTo, Seq, Waiter};
 use crate::request::PipelinePart;
-use crate::shard::staged::StagedWrites;
 
 /// Beyond this the writes are submitted early, while they are still in the CPU cache. With half as
-/// much, each shard's batch would be so small that a write would cost 10 % more.
+/// much, each group's batch would be so small that a write would cost 10 % more.
 const BYTES_MAX: usize = 512 << 10;
 /// A write's buffer is prefetched this many requests ahead.
 const PREFETCH_AHEAD: usize = 4;
-/// After a batch could not join a shard's turn, this many writes for the shard are not staged.
+/// After a batch could not join a group's turn, this many writes for the group are not staged.
 const BACKOFF_WRITES: u32 = 1_000;
 
 /// The writes that one thread has staged.
 pub struct ThreadTurn {
     worker: u16,
-    /// The version of the shard map by which the writes were staged.
+    /// The version of the group map by which the writes were staged.
     map_version: u16,
-    /// By the place of the shard.
-    shards: Vec<StagedWrites>,
+    /// By the place of the group.
+    groups: Vec<StagedWrites>,
     /// The places that have staged writes.
     dirty: Vec<u16>,
     /// Each run of writes, in order: its connection and length.
@@ -49,7 +49,7 @@ impl ThreadTurn {
         Self {
             worker: reader.number,
             map_version: reader.map.version(),
-            shards: Vec::new(),
+            groups: Vec::new(),
             backoff: Vec::new(),
             dirty: Vec::new(),
             runs: Vec::new(),
@@ -103,7 +103,7 @@ impl ThreadTurn {
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
             let next = part.requests.get(at + PREFETCH_AHEAD);
             if let Some(next) =
-                next.and_then(|it| self.shards.get(usize::from(it.prepared.shard_place)))
+                next.and_then(|it| self.groups.get(usize::from(it.prepared.group_place)))
             {
                 next.prefetch_next();
             }
@@ -112,7 +112,7 @@ impl ThreadTurn {
                 conn: conn.place,
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
-                is_unsharded: false,
+                is_one_group: false,
             };
             let is_ordered =
                 order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
@@ -120,7 +120,7 @@ impl ThreadTurn {
                 return false;
             }
             // A write that takes the general path is compressed there.
-            let backoff = self.backoff.get(usize::from(prepared.shard_place));
+            let backoff = self.backoff.get(usize::from(prepared.group_place));
             let is_staged = backoff.is_none_or(|&writes| writes == 0);
             let form = is_staged.then(|| thread.rewritten(invocation));
             let Some(form) = form.flatten() else {
@@ -154,9 +154,9 @@ impl ThreadTurn {
         invocation: &Invocation,
         waiter: Waiter,
     ) -> bool {
-        let place = usize::from(prepared.shard_place);
-        if place >= self.shards.len() {
-            self.shards.resize_with(place + 1, StagedWrites::default);
+        let place = usize::from(prepared.group_place);
+        if place >= self.groups.len() {
+            self.groups.resize_with(place + 1, StagedWrites::default);
             self.backoff.resize(place + 1, 0);
         }
         if self.backoff[place] > 0 {
@@ -171,14 +171,14 @@ impl ThreadTurn {
             untouched: caller.untouched,
             author: caller.author,
         };
-        let shard = &mut self.shards[place];
-        let was_empty = shard.is_empty();
+        let group = &mut self.groups[place];
+        let was_empty = group.is_empty();
         let (database, args) = (invocation.database, &invocation.args);
-        let Some(bytes) = shard.add(database, args, command, prepared.hash, target) else {
+        let Some(bytes) = group.add(database, args, command, prepared.hash, target) else {
             return false;
         };
         if was_empty {
-            self.dirty.push(prepared.shard_place);
+            self.dirty.push(prepared.group_place);
         }
         self.bytes += bytes;
         self.grows |= command.takes_memory;
@@ -189,7 +189,7 @@ impl ThreadTurn {
     pub fn submit(&mut self, worker: &mut Worker) {
         worker.cx.refresh_clock();
         worker.take_up_changes();
-        // A shard without pending writes takes the batch without copying it.
+        // A group without pending writes takes the batch without copying it.
         worker.end_turn_before();
         let reserve = |(conn, count)| reserve_replies(&mut worker.cx, conn, count);
         let first_seqs: Vec<u64> = self.runs.drain(..).map(reserve).collect();
@@ -204,20 +204,20 @@ impl ThreadTurn {
         }
         let may_join = may_join && self.map_version == worker.cx.reader.map.version();
         for place in self.dirty.drain(..).map(usize::from) {
-            let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id);
+            let (writes, group) = (&mut self.groups[place], worker.cx.groups[place].id);
             writes.for_each_target(|target| {
                 if let Waiter::Client {
-                    seq, is_unsharded, ..
+                    seq, is_one_group, ..
                 } = &mut target.waiter
                 {
-                    *is_unsharded = worker.cx.io.is_unsharded;
+                    *is_one_group = worker.cx.io.is_one_group;
                     *seq = Seq(first_seqs[(seq.0 >> 32) as usize] + u64::from(seq.0 as u32));
                 }
             });
             worker.sampler.sample_writes(&worker.cx, writes);
-            let (was_idle, count) = (worker.cx.shards[place].is_idle(), writes.len());
-            let joins = may_join && worker.accepts_writes_at_once(place, shard);
-            if let Some(Some(bytes)) = joins.then(|| worker.cx.shards[place].join(writes)) {
+            let (was_idle, count) = (worker.cx.groups[place].is_idle(), writes.len());
+            let joins = may_join && worker.accepts_writes_at_once(place, group);
+            if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].join(writes)) {
                 worker.cx.io.stats.changes.add(count as u64);
                 worker.mark_dirty(place, was_idle, bytes);
                 continue;
@@ -225,7 +225,7 @@ impl ThreadTurn {
             self.backoff[place] = BACKOFF_WRITES;
             for at in 0..writes.len() {
                 let (write, args) = writes.get(at);
-                worker.run_forwarded(&Forwarded::again(write, &args, shard));
+                worker.run_forwarded(&Forwarded::again(write, &args, group));
             }
             writes.clear();
         }

@@ -1,5 +1,5 @@
-//! The end of a turn: proposes one entry per shard, writes them as one log record, applies what is
-//! committed, and sends replies and messages (docs/design.md, "One entry per shard and turn").
+//! The end of a turn: proposes one entry per group, writes them as one log record, applies what is
+//! committed, and sends replies and messages (docs/design.md, "One entry per group and turn").
 
 use super::{forward, Worker};
 use crate::forward::peer_outbox::PeerOutbox;
@@ -15,7 +15,7 @@ use crate::{blocking, notify, raft};
 /// A turn ends early when its entries exceed this.
 pub(super) const TURN_BYTES_MAX: usize = 4 << 20;
 /// The limit when a turn costs neither an fsync nor a Raft round. This much is still in the CPU
-/// cache when it is copied to the log and to the shard.
+/// cache when it is copied to the log and to the group.
 const CACHED_TURN_BYTES_MAX: usize = 512 << 10;
 /// At least this many bytes of Raft messages are sent before the leader writes its own log.
 const SEND_EARLY_BYTES: usize = 16 << 10;
@@ -173,19 +173,19 @@ impl Worker {
         is_written
     }
 
-    /// Proposes the entries of the dirty shards, and drives all replicas that have work.
+    /// Proposes the entries of the dirty groups, and drives all replicas that have work.
     fn commit(&mut self, may_wait: bool) -> bool {
         let now = self.cx.refresh_clock();
         raft::healing::check_lease(self);
         let cx = &mut self.cx;
         let mut dirty = std::mem::take(&mut cx.turn.dirty);
-        // A shard with only reads needs no room in the log.
+        // A group with only reads needs no room in the log.
         dirty.retain(|&place| {
-            let has_writes = cx.shards[place].has_writes();
+            let has_writes = cx.groups[place].has_writes();
             cx.active.wake(place);
             if !has_writes {
-                cx.shards[place].propose(now, cx.rng.next_u64(), &mut cx.io);
-                if cx.shards[place].is_locked() && !cx.shards[place].standing.decides_alone {
+                cx.groups[place].propose(now, cx.rng.next_u64(), &mut cx.io);
+                if cx.groups[place].is_locked() && !cx.groups[place].standing.decides_alone {
                     // An RF.LOCK may have told the followers the commit index.
                     cx.mark_ready(place);
                 }
@@ -198,7 +198,7 @@ impl Worker {
         };
         let (cx, mut waiting) = (&mut self.cx, Vec::new());
         let (rounds, bytes) = (&mut cx.turn.rounds, cx.turn.bytes);
-        let waits_for_round = may_wait && rounds.keeps(&cx.shards, &dirty, bytes, &cx.io);
+        let waits_for_round = may_wait && rounds.keeps(&cx.groups, &dirty, bytes, &cx.io);
         if waits_for_round || self.waits_for_log(&dirty) {
             std::mem::swap(&mut waiting, &mut dirty);
         } else {
@@ -216,10 +216,10 @@ impl Worker {
         let is_written = !dirty.is_empty() || cx.log.write_error.is_none();
         for (at, &place) in dirty.iter().enumerate() {
             cx.prefetch_replica(dirty.get(at + 1).copied());
-            cx.shards[place].propose(now, cx.rng.next_u64(), &mut cx.io);
+            cx.groups[place].propose(now, cx.rng.next_u64(), &mut cx.io);
         }
         if waiting.is_empty() {
-            cx.turn.rounds.begin(&cx.shards, &dirty, &cx.io);
+            cx.turn.rounds.begin(&cx.groups, &dirty, &cx.io);
         }
         raft::take_ready_replicas(cx, &mut dirty);
         if !cx.turn.put_off.is_empty() {
@@ -236,17 +236,17 @@ impl Worker {
         is_written
     }
 
-    /// Removes and returns the shards whose writes are throttled so that a follower can catch up.
+    /// Removes and returns the groups whose writes are throttled so that a follower can catch up.
     fn take_delayed(&self, dirty: &mut Vec<usize>) -> Vec<usize> {
         let mut delayed = Vec::new();
         dirty.retain(|&place| {
-            let shard = &self.cx.shards[place];
-            if shard.standing.decides_alone {
+            let group = &self.cx.groups[place];
+            if group.standing.decides_alone {
                 return true;
             }
-            let delay_us = shard.replica.write_delay_us(shard.pending_bytes());
+            let delay_us = group.replica.write_delay_us(group.pending_bytes());
             let (ticks, now) = (&self.cx.io.ticks, self.cx.io.last_reading());
-            let waits = ticks.delta_as_nanos(shard.turn_began(), now) < delay_us * 1_000;
+            let waits = ticks.delta_as_nanos(group.turn_began(), now) < delay_us * 1_000;
             delayed.extend(waits.then_some(place));
             !waits
         });

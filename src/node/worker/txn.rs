@@ -31,8 +31,8 @@ impl TxnHost for Worker {
         speculation::start_in_transaction(self, number, work)
     }
 
-    fn runs_here(&self, invocation: &Invocation, place: usize, shard: GroupId) -> bool {
-        Worker::runs_here(self, invocation, place, shard)
+    fn runs_here(&self, invocation: &Invocation, place: usize, group: GroupId) -> bool {
+        Worker::runs_here(self, invocation, place, group)
     }
 
     fn join_turn(&mut self, invocation: &Invocation, place: usize, target: ReplyTo) {
@@ -105,7 +105,7 @@ impl ScriptHost for Worker {
         self.host.functions()
     }
 
-    fn run_on(&mut self, call: &ClientCall, shard: GroupId) {
-        self.route_to_shard(call, shard);
+    fn run_on(&mut self, call: &ClientCall, group: GroupId) {
+        self.route_to_group(call, group);
     }
 }

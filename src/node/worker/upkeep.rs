@@ -14,7 +14,7 @@ impl Worker {
     pub fn tick_groups(&mut self) {
         self.take_up_map();
         self.prepare_split();
-        self.cx.active.adopt(self.cx.shards.len());
+        self.cx.active.adopt(self.cx.groups.len());
         raft::conditions::tick(self.raft_parts());
         raft::handover::tick(self);
         crate::forward::tick(self);
@@ -33,17 +33,17 @@ impl Worker {
     fn capture_step(&mut self) -> bool {
         let has_snapshots = self.snapshots.pending() > 0;
         let digests = &mut self.snapshots.digests;
-        let has_digests = digests.maintain(&mut self.cx.shards);
+        let has_digests = digests.maintain(&mut self.cx.groups);
         if digests.takes_slice(has_snapshots) && has_digests {
             let slice = Duration::from_micros(self.cx.live.snapshot_slice_us);
-            return digests.step(&mut self.cx.shards, slice) || has_snapshots;
+            return digests.step(&mut self.cx.groups, slice) || has_snapshots;
         }
         self.snapshot_step() || has_digests
     }
 
     /// A slice of a snapshot.
     pub fn snapshot_step(&mut self) -> bool {
-        if self.snapshots.is_blocked(&self.cx.shards) {
+        if self.snapshots.is_blocked(&self.cx.groups) {
             large_applies::wait_for_all(self);
         }
         self.snapshots.step(&mut self.cx)
@@ -63,9 +63,9 @@ impl Worker {
         if self.cx.shared.pause.active(now).is_some() {
             return false;
         }
-        let sweeps = self.expiry.scan(&mut self.cx.shards, now);
+        let sweeps = self.expiry.scan(&mut self.cx.groups, now);
         for sweep in &sweeps {
-            self.propose_own(&sweep.args, sweep.database, sweep.shard);
+            self.propose_own(&sweep.args, sweep.database, sweep.group);
         }
         let log = &self.cx.log;
         let is_log_busy = log.is_writing_async() || log.is_slow(self.cx.monotonic());
@@ -73,7 +73,7 @@ impl Worker {
             (true, _) => {}
             // Waiting for the disk would block all clients. The next cycle continues the scan.
             (false, true) => self.cx.flush_wanted = true,
-            // Unreplicated shards apply the sweeps now, so that they count against the time budget.
+            // Unreplicated groups apply the sweeps now, so that they count against the time budget.
             (false, false) => _ = self.flush(),
         }
         self.cx.note_event("expire-cycle", ticks);
@@ -83,7 +83,7 @@ impl Worker {
     /// A slice of defragmentation, if one is due. Returns the time after which to call again.
     pub fn defrag_step(&mut self) -> Duration {
         let (ticks, cx) = (self.cx.io.ticks.raw(), &mut self.cx);
-        let pause = (self.defrag).step(&mut cx.shards, &cx.live, &cx.io.stats.defrag);
+        let pause = (self.defrag).step(&mut cx.groups, &cx.live, &cx.io.stats.defrag);
         cx.note_event("active-defrag-cycle", ticks);
         pause
     }
@@ -91,12 +91,12 @@ impl Worker {
     /// DEBUG RELOAD.
     pub fn reload(&mut self) {
         self.flush();
-        (self.snapshots.digests).cancel_all(&mut self.cx.shards, "DEBUG RELOAD");
-        // A running snapshot owns the shard's capture, so it has to finish first.
+        (self.snapshots.digests).cancel_all(&mut self.cx.groups, "DEBUG RELOAD");
+        // A running snapshot owns the group's capture, so it has to finish first.
         while self.snapshot_step() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.cx.shards.iter_mut().for_each(reload);
+        self.cx.groups.iter_mut().for_each(reload);
         self.cx.active.wake_all();
     }
 }

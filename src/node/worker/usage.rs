@@ -11,25 +11,25 @@ use ringfort_settings::Id;
 
 use super::Worker;
 use crate::context::Context;
+use crate::group::GroupReplica;
 use crate::health::low_disk_bytes;
 use crate::memory::eviction::{Evictor, BASE_BYTES};
-use crate::shard::Shard;
 use crate::shared::Shared;
 
 /// One worker's part of a [`NodeUsage`].
 pub struct WorkerUsage {
     bytes: u64,
     has_log: bool,
-    shards: Vec<ShardUsage>,
+    groups: Vec<ShardUsage>,
     split: Option<RegroupProgress>,
 }
 
-/// The sizes of each shard, by place. Adding them up visits every database, so they are kept while
-/// the shard is unchanged.
+/// The sizes of each group, by place. Adding them up visits every database, so they are kept while
+/// the group is unchanged.
 #[derive(Default)]
 pub(super) struct KnownSizes(Vec<Option<(SizesBasis, ShardUsage)>>);
 
-/// A shard's group, applied index and bytes, and [`Evictor::estimates_version`].
+/// A group's id, applied index and bytes, and [`Evictor::estimates_version`].
 type SizesBasis = (GroupId, Index, usize, u64);
 
 impl WorkerUsage {
@@ -38,7 +38,7 @@ impl WorkerUsage {
             bytes: 0,
             split: worker.regroup_progress(),
             has_log: worker.cx.log.wal.is_some(),
-            shards: Vec::new(),
+            groups: Vec::new(),
         };
         let Worker {
             cx,
@@ -47,24 +47,24 @@ impl WorkerUsage {
             ..
         } = worker;
         let estimates = evictor.estimates_version();
-        known_sizes.0.resize(cx.shards.len(), None);
-        for (shard, known) in cx.shards.iter().zip(&mut known_sizes.0) {
-            if !shard.standing.is_held || shard.meta.is_some() {
+        known_sizes.0.resize(cx.groups.len(), None);
+        for (local, known) in cx.groups.iter().zip(&mut known_sizes.0) {
+            if !local.standing.is_held || local.meta.is_some() {
                 continue;
             }
-            let (group, bytes) = (shard.replica.shard(), shard.databases.bytes());
-            let basis = (group, shard.applied().0, bytes, estimates);
+            let (group, bytes) = (local.replica.group(), local.databases.bytes());
+            let basis = (group, local.applied().0, bytes, estimates);
             known.take_if(|(known, _)| *known != basis);
-            let (_, sizes) = known.get_or_insert_with(|| (basis, sizes_of(cx, evictor, shard)));
-            let of_shard = ShardUsage {
-                load: shard.load.load(cx.now()),
+            let (_, sizes) = known.get_or_insert_with(|| (basis, sizes_of(cx, evictor, local)));
+            let of_group = ShardUsage {
+                load: local.load.load(cx.now()),
                 ..sizes.clone()
             };
             usage.bytes += bytes as u64;
-            if of_shard != ShardUsage::default() {
-                usage.shards.push(ShardUsage {
+            if of_group != ShardUsage::default() {
+                usage.groups.push(ShardUsage {
                     shard: group,
-                    ..of_shard
+                    ..of_group
                 });
             }
         }
@@ -72,10 +72,10 @@ impl WorkerUsage {
     }
 }
 
-/// Sets neither the shard nor its load.
-fn sizes_of(cx: &Context, evictor: &Evictor, shard: &Shard) -> ShardUsage {
+/// Sets neither the group nor its load.
+fn sizes_of(cx: &Context, evictor: &Evictor, group: &GroupReplica) -> ShardUsage {
     let mut usage = ShardUsage::default();
-    let keyspaces = (0..=u16::MAX).zip(shard.databases.in_use());
+    let keyspaces = (0..=u16::MAX).zip(group.databases.in_use());
     for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
         let evictable_bytes = evictor.evictable_bytes_in(database, keyspace);
         usage.evictable_bytes += evictable_bytes;
@@ -112,7 +112,7 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
         split: (parts.iter().filter_map(|part| part.split))
             .max_by_key(|it| it.precedence())
             .or(room),
-        shards: parts.into_iter().flat_map(|part| part.shards).collect(),
+        shards: parts.into_iter().flat_map(|part| part.groups).collect(),
     }
 }
 

@@ -33,8 +33,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
+use ringfort_node::group::large_write::{LargeWrite, LargeWriteTarget};
 use ringfort_node::offload::large_writes;
-use ringfort_node::shard::large_write::{LargeWrite, LargeWriteTarget};
 use ringfort_node::{
     planted, ConnectionPermit, ParsedRequest, PartStop, Pending, PipelinePart, Session, Slice,
     Worker, PIPELINE_MAX, PIPELINE_PART_MAX,

@@ -87,7 +87,7 @@ impl ControlPlane {
         loop {
             let step = move |there: &mut Worker| {
                 let place = there.cx.held_place(group)?;
-                Some((walk.step(&there.cx.shards[place].databases), walk))
+                Some((walk.step(&there.cx.groups[place].databases), walk))
             };
             let stepped = self.query_group(group, step).await;
             let stepped = stepped.map_err(|error| conflict(error.to_string()))?;

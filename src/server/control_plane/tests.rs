@@ -12,9 +12,9 @@ use ringfort_cluster::{
     Config, Index, MetaCommand, NodeId, Replica, ReplicaId, Restored, Term as ClusterTerm,
 };
 use ringfort_commands::cluster::RedisClusterView;
+use ringfort_node::group::GroupReplica;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::raft::meta::Proposed;
-use ringfort_node::shard::Shard;
 use ringfort_node::{peers_of, raft, wall_clock, LoadedNode, Shared, WorkerParts};
 use ringfort_store::{Databases, Limits};
 
@@ -27,14 +27,14 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 const SHARDS: u16 = 4;
 const CLUSTER: ClusterId = ClusterId(5);
 
-fn meta_shard(voters: &[u64]) -> Shard {
+fn meta_shard(voters: &[u64]) -> GroupReplica {
     let voters = || voters.iter().copied().map(ReplicaId);
     let config = Config::new(META_GROUP, ReplicaId(1));
     let replica = Replica::new(&config, Restored::fresh(voters())).unwrap();
     let databases = Databases::new(1, (1, 2), Limits::default());
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
-    let mut shard = Shard::new(META_GROUP, databases, replica, nowhere, time);
+    let mut shard = GroupReplica::new(META_GROUP, databases, replica, nowhere, time);
     shard.file_id = ringfort_cluster::GroupNumber(SHARDS);
     shard.membership = Membership::of_voters(voters());
     shard.meta = Some(Box::default());
@@ -44,19 +44,19 @@ fn meta_shard(voters: &[u64]) -> Shard {
 
 /// The first node holds everything, the others hold nothing.
 fn give_replicas(parts: &mut [WorkerParts], is_first: bool) {
-    for shard in parts.iter_mut().flat_map(|parts| &mut parts.shards) {
+    for shard in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
         shard.standing.is_held = is_first;
         // A shard without replicas has no leader.
         shard.standing.nodes = vec![(ReplicaId(1), NodeId(1))];
     }
     // The node may already have an entry for the meta group.
     for parts in parts.iter_mut() {
-        parts.shards.retain(|shard| shard.id != META_GROUP);
+        parts.groups.retain(|shard| shard.id != META_GROUP);
     }
     let home = usize::from(SHARDS) % parts.len();
     let mut shard = meta_shard(&[1]);
     shard.standing.is_held = is_first;
-    parts[home].shards.push(shard);
+    parts[home].groups.push(shard);
 }
 
 fn view_of(node: &TestNode) -> Arc<RedisClusterView> {

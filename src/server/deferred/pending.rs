@@ -131,7 +131,7 @@ async fn save(local: &Local) -> Vec<u8> {
 async fn walk(local: &Local, mut request: impl SlotQuery) -> Vec<u8> {
     loop {
         let reader = local.worker.lock().cx.reader.clone();
-        let Some(shard) = request.next_shard(&reader.map) else {
+        let Some(shard) = request.next_group(&reader.map) else {
             return request.reply();
         };
         let (done, walked) = oneshot::channel();
@@ -141,7 +141,7 @@ async fn walk(local: &Local, mut request: impl SlotQuery) -> Vec<u8> {
             there.flush();
             let now = there.cx.refresh_clock();
             request.step(
-                &there.cx.shards[there.cx.place(shard)],
+                &there.cx.groups[there.cx.place(shard)],
                 &there.cx.reader.map,
                 now,
             );

@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: polls the leaders of the shards that a connection has written to, until enough
+//! WAIT and WAITAOF: polls the leaders of the groups that a connection has written to, until enough
 //! replicas have the writes or the timeout expires. The connection's earlier commands are answered
 //! first, so the leaders have applied all its writes by then.
 
@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
-/// The replication status by shard.
+/// The replication status by group.
 type Known = BTreeMap<GroupId, ReplicationStatus>;
 
 /// Waits and returns the reply.
@@ -40,9 +40,9 @@ pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknow
     let reply = loop {
         let map = local.worker.lock().cx.reader.map.clone();
         if std::mem::replace(&mut version, map.version()) != map.version() {
-            known = shards(&map, asked.wrote)
+            known = groups(&map, asked.wrote)
                 .into_iter()
-                .map(|shard| (shard, ReplicationStatus::default()))
+                .map(|group| (group, ReplicationStatus::default()))
                 .collect();
         }
         ask_all(local, &mut known, asked.synced.is_some(), deadline).await;
@@ -75,9 +75,9 @@ fn left(deadline: Option<Instant>) -> Duration {
     })
 }
 
-/// The shards that a connection may have written to. All shards if it wrote nothing: the reply then
+/// The groups that a connection may have written to. All groups if it wrote nothing: the reply then
 /// counts the replicas.
-fn shards(map: &GroupMap, wrote: u64) -> Vec<GroupId> {
+fn groups(map: &GroupMap, wrote: u64) -> Vec<GroupId> {
     // Its keys may have been written in another group.
     let is_written = |group: &GroupId| {
         wrote == 0 || (map.predecessors(*group).iter()).any(|it| wrote & it.bit() != 0)
@@ -89,20 +89,20 @@ async fn ask_all(local: &Local, known: &mut Known, syncs: bool, deadline: Option
     let (sender, mut results) = unbounded_channel();
     {
         let mut worker = local.worker.lock();
-        for (shard, status) in known.iter() {
-            query(&mut *worker, *shard, *status, syncs, sender.clone());
+        for (group, status) in known.iter() {
+            query(&mut *worker, *group, *status, syncs, sender.clone());
         }
     }
     drop(sender);
     local.want_turn();
     let all = async {
-        while let Some((shard, status)) = results.recv().await {
+        while let Some((group, status)) = results.recv().await {
             if let Some(status) = status {
-                known.insert(shard, status);
+                known.insert(group, status);
             }
         }
     };
-    // A shard without a leader does not respond for a while.
+    // A group without a leader does not respond for a while.
     let limit = deadline.map_or(RESPONSE_TIMEOUT, |_| {
         left(deadline).clamp(POLL_MAX, RESPONSE_TIMEOUT)
     });

@@ -47,9 +47,9 @@ pub(crate) struct CatchUp {
     local: Local,
     home: Arc<LocalNode>,
     links: Rc<WorkerLinks>,
-    /// The shard and receiver of each outgoing transfer.
+    /// The group and receiver of each outgoing transfer.
     sending: RefCell<Vec<Transfer>>,
-    /// The number of the newest incoming transfer, by shard.
+    /// The number of the newest incoming transfer, by group.
     receiving: RefCell<HashMap<GroupId, u64>>,
     numbers: Cell<u64>,
 }
@@ -70,7 +70,7 @@ impl CatchUp {
 type Transfer = (GroupId, u128);
 
 fn transfer_of(wanted: &WantedSnapshot) -> Transfer {
-    (wanted.shard, u128::from(wanted.request.to.get()))
+    (wanted.group, u128::from(wanted.request.to.get()))
 }
 
 /// Starts the transfers that followers need, up to the limit. Call it periodically.
@@ -105,10 +105,10 @@ async fn send(state: Rc<CatchUp>, wanted: WantedSnapshot, permit: SnapshotPermit
     let result = timeout(TRANSFER_TIMEOUT, transfer(&state, &wanted))
         .await
         .unwrap_or_else(|_| Err("the transfer timed out".into()));
-    let (shard, to) = (wanted.shard, wanted.to);
+    let (held, to) = (wanted.group, wanted.to);
     let group = {
         let cx = &local.worker.lock().cx;
-        cx.shards[cx.place(shard)].replica.shard().name()
+        cx.groups[cx.place(held)].replica.group().name()
     };
     match &result {
         Ok(bytes) => tracing::info!(
@@ -121,11 +121,11 @@ async fn send(state: Rc<CatchUp>, wanted: WantedSnapshot, permit: SnapshotPermit
     let is_over = {
         let mut sending = state.sending.borrow_mut();
         sending.retain(|other| *other != transfer_of(&wanted));
-        !sending.iter().any(|(other, _)| *other == shard)
+        !sending.iter().any(|(other, _)| *other == held)
     };
     if is_over {
         let files = snapshot_files(local);
-        let _ = spawn_blocking(move || files.clear_sent(shard)).await;
+        let _ = spawn_blocking(move || files.clear_sent(held)).await;
     }
     drop(permit);
     if result.is_err() && planted!(FailedTransferNotReported) {
@@ -156,7 +156,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         ..header
     };
     let worker = match planted!(SnapshotToWrongWorker) {
-        true => wanted.shard.0,
+        true => wanted.group.0,
         false => wanted.worker(&local.worker.lock().cx),
     };
     let target = DialTarget {
@@ -188,19 +188,19 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
     }
 }
 
-/// Opens the shard's newest snapshot, and has one written if none is recent enough.
+/// Opens the group's newest snapshot, and has one written if none is recent enough.
 async fn find(local: &Local, wanted: &WantedSnapshot) -> Result<Outgoing, String> {
-    let (shard, to) = (wanted.shard, wanted.request.to);
+    let (group, to) = (wanted.group, wanted.request.to);
     let at_least = wanted.at_least;
     let mut is_logged = false;
     loop {
         let files = snapshot_files(local);
-        match blocking(move || files.newest(shard, at_least, to)).await? {
+        match blocking(move || files.newest(group, at_least, to)).await? {
             Ok(Some(file)) => return Ok(file),
             Ok(None) => {}
             // A new snapshot will replace it.
             Err(error) if !is_logged => {
-                tracing::error!(shard = shard.0, %error, "cannot open the snapshot to send; writing a new one");
+                tracing::error!(shard = group.0, %error, "cannot open the snapshot to send; writing a new one");
                 is_logged = true;
             }
             Err(_) => {}
@@ -208,7 +208,7 @@ async fn find(local: &Local, wanted: &WantedSnapshot) -> Result<Outgoing, String
         {
             let worker = &mut *local.worker.lock();
             wanted.check_useful(&worker.cx)?;
-            let place = worker.cx.place(shard);
+            let place = worker.cx.place(group);
             worker.snapshots.queue_unless_failing(&worker.cx, place);
         }
         sleep(POLL_INTERVAL).await;
@@ -259,7 +259,7 @@ impl Pace {
     ) -> Result<(), &'static str> {
         let is_awaited = || {
             let cx = &local.worker.lock().cx;
-            let replica = &cx.shards[cx.place(wanted.shard)].replica;
+            let replica = &cx.groups[cx.place(wanted.group)].replica;
             replica.write_delay_us(usize::MAX) > 0 || wanted.is_urgent(cx)
         };
         let (own, limit) = {
@@ -318,21 +318,21 @@ async fn receive(state: Rc<CatchUp>, mut stream: StreamReceiver) {
     }
 }
 
-/// Registers a shard's newest incoming transfer until it is dropped.
+/// Registers a group's newest incoming transfer until it is dropped.
 struct Receiving {
     state: Rc<CatchUp>,
-    shard: GroupId,
+    group: GroupId,
     number: u64,
 }
 
 impl Receiving {
-    fn begin(state: &Rc<CatchUp>, shard: GroupId) -> Self {
+    fn begin(state: &Rc<CatchUp>, group: GroupId) -> Self {
         let number = state.numbers.get() + 1;
         state.numbers.set(number);
-        state.receiving.borrow_mut().insert(shard, number);
+        state.receiving.borrow_mut().insert(group, number);
         Self {
             state: state.clone(),
-            shard,
+            group,
             number,
         }
     }
@@ -340,7 +340,7 @@ impl Receiving {
     /// A newer transfer supersedes this one.
     fn check_newest(&self) -> Result<(), String> {
         let newest = self.state.receiving.borrow();
-        match newest.get(&self.shard) == Some(&self.number) {
+        match newest.get(&self.group) == Some(&self.number) {
             true => Ok(()),
             false => Err("superseded by another transfer of this shard".into()),
         }
@@ -351,7 +351,7 @@ impl Drop for Receiving {
     fn drop(&mut self) {
         if self.check_newest().is_ok() {
             let receiving = &self.state.receiving;
-            receiving.borrow_mut().remove(&self.shard);
+            receiving.borrow_mut().remove(&self.group);
         }
     }
 }
@@ -362,14 +362,14 @@ async fn take(state: &Rc<CatchUp>, stream: &mut StreamReceiver) -> Result<Snapsh
     let node = stream.from.node;
     let header = Header::decode(&stream.header).map_err(|error| error.to_string())?;
     let judge = || check_offer(&local.worker.lock().cx, node, &header);
-    let shard = match judge() {
-        Ok(shard) => shard,
+    let group = match judge() {
+        Ok(group) => group,
         Err(answer) => return Ok(answer),
     };
-    let receiving = Receiving::begin(state, shard);
+    let receiving = Receiving::begin(state, group);
     let files = snapshot_files(local);
     let (number, announced, place) = (receiving.number, header.clone(), files.clone());
-    let mut file = blocking(move || place.begin(shard, &announced, number)).await??;
+    let mut file = blocking(move || place.begin(group, &announced, number)).await??;
     loop {
         let chunk = stream.next_chunk().await;
         receiving.check_newest()?;
@@ -390,9 +390,9 @@ async fn take(state: &Rc<CatchUp>, stream: &mut StreamReceiver) -> Result<Snapsh
     };
     let loaded = in_background(load).await??;
     let has =
-        ringfort_node::raft::install::offer(&mut *local.worker.lock(), shard, &header, loaded);
+        ringfort_node::raft::install::offer(&mut *local.worker.lock(), group, &header, loaded);
     local.want_turn();
-    clear(files, shard, &header, has).await?;
+    clear(files, group, &header, has).await?;
     match has {
         true => Ok(SnapshotAnswer::TakenIn),
         false => Err("the replica declined the snapshot".into()),
@@ -414,14 +414,14 @@ async fn room_to_load(local: &Local, bytes: u64) -> SnapshotPermit {
 /// Removes the snapshot that is now redundant: the older ones, or the rejected one.
 async fn clear(
     files: SnapshotFiles,
-    shard: GroupId,
+    group: GroupId,
     header: &Header,
     has: bool,
 ) -> Result<(), String> {
     let index = header.index;
     blocking(move || match has && !planted!(ReceivedSnapshotRemoved) {
-        true => files.clear_below(shard, index),
-        false => files.remove(shard, index),
+        true => files.clear_below(group, index),
+        false => files.remove(group, index),
     })
     .await
 }

@@ -172,7 +172,7 @@ fn an_abandoned_waiter_pops_nothing() {
     let (nodes, key) = with_key();
     // A leader exists, but has not answered the command sent to another node.
     let lose_sight_of_leaders = |worker: &mut Worker| {
-        for shard in &mut worker.cx.shards {
+        for shard in &mut worker.cx.groups {
             let nodes = &mut shard.standing.nodes;
             nodes.iter_mut().for_each(|(_, node)| *node = NodeId(99));
         }

@@ -304,14 +304,14 @@ fn has_all_links(node: &TestNode) -> bool {
 /// Every shard has a voter on every node.
 fn place_replicas(parts: &mut [WorkerParts], me: u64) {
     let voters = || (1..=NODES).map(ReplicaId);
-    for shard in parts.iter_mut().flat_map(|parts| &mut parts.shards) {
+    for shard in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
         // Drop the meta group: its single-node topology would override this placement.
         if shard.meta.take().is_some() {
             shard.standing.is_held = false;
             continue;
         }
         let restored = Restored::fresh(voters());
-        let config = Config::new(shard.replica.shard(), ReplicaId(me));
+        let config = Config::new(shard.replica.group(), ReplicaId(me));
         shard.replica = Replica::new(&config, restored).expect("a fresh replica");
         shard.membership = Membership::of_voters(voters());
         shard.meta = None;

@@ -34,7 +34,7 @@ impl TestNode {
         let (tell, told) = channel();
         self.shared().task(0, move |worker| {
             let place = worker.cx.place(shard);
-            let keyspace = worker.cx.shards[place].databases.keyspace_mut(0);
+            let keyspace = worker.cx.groups[place].databases.keyspace_mut(0);
             keyspace.set_str(b"odd", b"one", Deadline::None, Timestamp(0));
             tell.send(()).unwrap();
         });
@@ -177,7 +177,7 @@ fn copies_that_were_disturbed_are_compared_again() {
                 worker
                     .snapshots
                     .digests
-                    .cancel_all(&mut worker.cx.shards, "a test disturbs it")
+                    .cancel_all(&mut worker.cx.groups, "a test disturbs it")
             });
             std::thread::sleep(Duration::from_millis(2));
         }

@@ -198,7 +198,7 @@ impl Replica {
         }
     }
 
-    /// Stops renewing the standing read leases. Call it when the offset between the shard's time and the steady clock
+    /// Stops renewing the standing read leases. Call it when the offset between the group's time and the steady clock
     /// differs from the one that the holders were given.
     pub fn end_standing_grants(&mut self) {
         self.grants.grants.iter().for_each(Grant::end_standing);

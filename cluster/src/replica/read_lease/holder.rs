@@ -19,7 +19,7 @@ pub struct ReadLease {
     pub asked: Monotonic,
     /// When the grant arrived.
     pub received: Monotonic,
-    /// The shard's time at the leader, at some moment between those two.
+    /// The group's time at the leader, at some moment between those two.
     pub leader_clock_ms: u64,
 }
 
@@ -29,7 +29,7 @@ struct Held {
     term: u64,
     /// Entries up to here may have been committed without this replica.
     base: Index,
-    /// The support that renews it, and how far the shard's time is ahead of the leader's steady clock.
+    /// The support that renews it, and how far the group's time is ahead of the leader's steady clock.
     standing: Option<(Arc<Support>, u64)>,
 }
 

@@ -65,7 +65,7 @@ fn a_follower_keeps_a_bounded_tail() {
     assert!(replica.first_index() > Index(11) && !replica.wants_snapshot());
 }
 
-/// Tails of 16 MiB a shard, with nobody behind, were a GiB of memory on every node, and each entry went to memory that no cache knew.
+/// Tails of 16 MiB a group, with nobody behind, were a GiB of memory on every node, and each entry went to memory that no cache knew.
 #[test]
 fn while_nobody_is_behind_hardly_anything_is_kept() {
     let (mut replica, mut outputs) = leader_with(&small());
@@ -88,7 +88,7 @@ fn a_silent_follower_costs_no_memory_and_no_snapshot() {
     assert!(!replica.wants_snapshot());
 }
 
-/// A node that was killed and came back seconds later was sent every shard anew by snapshot, 770 MB at once, because a silent follower's tail
+/// A node that was killed and came back seconds later was sent every group anew by snapshot, 770 MB at once, because a silent follower's tail
 /// was full after five seconds of writes.
 #[test]
 fn for_a_follower_that_may_soon_be_back_as_much_is_kept_as_for_one_that_is_behind() {
@@ -295,7 +295,7 @@ fn an_allowance_bounds_the_log_at_once_and_refuses_no_write() {
 }
 
 #[test]
-fn a_shared_group_keeps_the_tails_of_all_its_shards() {
+fn a_shared_group_keeps_the_tails_of_all_its_groups() {
     let (mut replica, mut outputs) = leader_with(&small());
     replica.set_log_allowance(LogAllowance {
         shards: 2,
@@ -322,18 +322,18 @@ fn a_log_that_is_full_for_a_follower_refuses_no_write() {
 }
 
 #[test]
-fn a_shared_group_accepts_the_uncommitted_entries_of_all_its_shards() {
-    for shards in [1, 3] {
+fn a_shared_group_accepts_the_uncommitted_entries_of_all_its_groups() {
+    for groups in [1, 3] {
         let (mut replica, _) = leader_with(&Config {
             uncommitted_bytes_max: 1 << 20,
             ..config(1)
         });
         replica.set_log_allowance(LogAllowance {
-            shards,
+            shards: groups,
             ..LogAllowance::UNLIMITED
         });
         let accepted = (0..100).take_while(|_| replica.propose(vec![0; 1 << 18]).is_ok());
-        assert_eq!(accepted.count(), 4 * shards);
+        assert_eq!(accepted.count(), 4 * groups);
     }
 }
 

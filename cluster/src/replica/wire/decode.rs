@@ -3,9 +3,9 @@
 
 use super::{
     expected, first_expectation, Envelope, Fields, Kind, Packet, WireError, COMMIT, COMMIT_TERM,
-    CONTEXT, CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FIELDS, FRAME_BYTES_MAX, FROM, INDEX, KINDS,
-    KIND_MASK, LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT,
-    SHARD, TERM, TO, TOKEN_BYTES_MAX, WIRE_VERSION,
+    CONTEXT, CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FIELDS, FRAME_BYTES_MAX, FROM, GROUP, INDEX, KINDS,
+    KIND_MASK, LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, TERM,
+    TO, TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
@@ -63,12 +63,12 @@ impl MessageReader {
             None => return Err(damaged()),
         };
         let fields = self.fields(kind)?;
-        let shard = u16::try_from(fields[SHARD]).map_err(|_| damaged())?;
-        let shard = GroupId(shard);
+        let group = u16::try_from(fields[GROUP]).map_err(|_| damaged())?;
+        let group = GroupId(group);
         let Some(msg_type) = msg_type else {
             let replica = ReplicaId(fields[FROM]);
             return match head == Kind::Gone as u8 {
-                true => Ok(Packet::Gone { shard, replica }),
+                true => Ok(Packet::Gone { group, replica }),
                 false => Err(damaged()),
             };
         };
@@ -81,7 +81,7 @@ impl MessageReader {
             _ => {}
         }
         let envelope = Envelope {
-            shard,
+            group,
             epoch: Epoch(fields[EPOCH]),
             from: ReplicaId(fields[FROM]),
             to: ReplicaId(fields[TO]),

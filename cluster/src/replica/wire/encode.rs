@@ -2,8 +2,8 @@
 
 use super::{
     expected, first_expectation, Fields, Kind, WireError, COMMIT, COMMIT_TERM, CONTEXT,
-    CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FRAME_BYTES_MAX, FRAME_BYTES_SOFT, FROM, INDEX, KINDS,
-    LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, SHARD, TERM, TO,
+    CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FRAME_BYTES_MAX, FRAME_BYTES_SOFT, FROM, GROUP, INDEX, KINDS,
+    LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, TERM, TO,
     TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
@@ -67,11 +67,11 @@ impl FrameBuilder {
     /// encoded at all. The frame is unchanged on error.
     pub fn push(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
-        self.push_deferrable(shard, epoch, message)?;
+        self.push_deferrable(group, epoch, message)?;
         self.is_awaited = true;
         Ok(())
     }
@@ -84,7 +84,7 @@ impl FrameBuilder {
     /// As for [`FrameBuilder::push`].
     pub fn push_deferrable(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
@@ -94,7 +94,7 @@ impl FrameBuilder {
             _ => Vec::new(),
         };
         self.make_room(RECORD_BYTES_MAX + snapshot.len() + entries_bytes(message)?)?;
-        self.put_record(kind, flags, &fields_of(shard, epoch, kind, message));
+        self.put_record(kind, flags, &fields_of(group, epoch, kind, message));
         if kind == Kind::Append {
             self.put_entries(message);
         }
@@ -106,10 +106,10 @@ impl FrameBuilder {
     ///
     /// # Errors
     /// [`WireError::Full`].
-    pub fn push_gone(&mut self, shard: GroupId, replica: ReplicaId) -> Result<(), WireError> {
+    pub fn push_gone(&mut self, group: GroupId, replica: ReplicaId) -> Result<(), WireError> {
         self.make_room(RECORD_BYTES_MAX)?;
         let mut fields = Fields::default();
-        (fields[SHARD], fields[FROM]) = (u64::from(shard.get()), replica.get());
+        (fields[GROUP], fields[FROM]) = (u64::from(group.get()), replica.get());
         self.put_record(Kind::Gone, 0, &fields);
         self.is_awaited = true;
         Ok(())
@@ -264,9 +264,9 @@ fn kind_of(message: &Message) -> Result<(Kind, u8), WireError> {
     Ok((kind, flags))
 }
 
-fn fields_of(shard: GroupId, epoch: Epoch, kind: Kind, message: &Message) -> Fields {
+fn fields_of(group: GroupId, epoch: Epoch, kind: Kind, message: &Message) -> Fields {
     let mut fields = Fields::default();
-    fields[SHARD] = u64::from(shard.get());
+    fields[GROUP] = u64::from(group.get());
     fields[EPOCH] = epoch.get();
     fields[FROM] = message.from;
     fields[TO] = message.to;

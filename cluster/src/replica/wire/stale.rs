@@ -6,7 +6,7 @@ use crate::replica::{Membership, Message};
 use crate::types::ReplicaId;
 use raft::eraftpb::MessageType;
 
-/// The replica of the shard on this node.
+/// The replica of the group on this node.
 #[derive(Debug, Clone, Copy)]
 pub struct Mine<'a> {
     pub id: ReplicaId,
@@ -29,7 +29,7 @@ pub enum MessageVerdict {
     Unknown,
 }
 
-/// Decides what to do with a message. `tombstone` is the shard's highest replica id that was destroyed on this node.
+/// Decides what to do with a message. `tombstone` is the group's highest replica id that was destroyed on this node.
 #[must_use]
 pub fn judge(
     envelope: &Envelope,
@@ -71,7 +71,7 @@ mod tests {
 
     fn envelope(from: u64, to: u64, epoch: u64) -> Envelope {
         Envelope {
-            shard: GroupId(3),
+            group: GroupId(3),
             epoch: Epoch(epoch),
             from: ReplicaId(from),
             to: ReplicaId(to),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_is_not_here_is_answered_with_its_tombstone_or_is_unknown() {
+    fn a_group_that_is_not_here_is_answered_with_its_tombstone_or_is_unknown() {
         let message = message(MessageType::MsgAppend);
         let judged = |to, tombstone: Option<u64>| {
             judge(

@@ -16,17 +16,17 @@ fn read(frame: Bytes) -> Result<Vec<Packet>, WireError> {
     MessageReader::new(frame)?.collect()
 }
 
-fn heartbeat(shard: u16, context: u64) -> (GroupId, Epoch, Message) {
+fn heartbeat(group: u16, context: u64) -> (GroupId, Epoch, Message) {
     let message = Message {
         msg_type: MessageType::MsgHeartbeat,
-        from: 1 + 3 * u64::from(shard),
-        to: 2 + 3 * u64::from(shard),
+        from: 1 + 3 * u64::from(group),
+        to: 2 + 3 * u64::from(group),
         term: 7,
-        commit: 1_000_000 + u64::from(shard) * 331,
+        commit: 1_000_000 + u64::from(group) * 331,
         context: Bytes::copy_from_slice(&context.to_le_bytes()),
         ..Default::default()
     };
-    (GroupId(shard), Epoch(4), message)
+    (GroupId(group), Epoch(4), message)
 }
 
 fn numbers() -> impl Strategy<Value = u64> {
@@ -118,15 +118,15 @@ proptest! {
     ) {
         let mut frame = FrameBuilder::new();
         let mut expected = Vec::new();
-        for (shard, epoch, message) in sent {
-            let (shard, epoch) = (GroupId(shard), Epoch(epoch));
-            frame.push(shard, epoch, &message).unwrap();
+        for (group, epoch, message) in sent {
+            let (group, epoch) = (GroupId(group), Epoch(epoch));
+            frame.push(group, epoch, &message).unwrap();
             let (from, to) = (ReplicaId(message.from), ReplicaId(message.to));
-            expected.push(Packet::Message(Envelope { shard, epoch, from, to }, message));
+            expected.push(Packet::Message(Envelope { group, epoch, from, to }, message));
         }
-        let (shard, replica) = (GroupId(gone.0), ReplicaId(gone.1));
-        frame.push_gone(shard, replica).unwrap();
-        expected.push(Packet::Gone { shard, replica });
+        let (group, replica) = (GroupId(gone.0), ReplicaId(gone.1));
+        frame.push_gone(group, replica).unwrap();
+        expected.push(Packet::Gone { group, replica });
         let bytes = frame.bytes();
         let frame = joined(&frame.finish());
         prop_assert_eq!(frame.len(), bytes);
@@ -164,11 +164,11 @@ proptest! {
 }
 
 #[test]
-fn heartbeats_of_many_shards_cost_a_few_bytes_each() {
+fn heartbeats_of_many_groups_cost_a_few_bytes_each() {
     let mut frame = FrameBuilder::new();
-    for shard in 0..64 {
-        let (shard, epoch, message) = heartbeat(shard, 500 + u64::from(shard % 3));
-        frame.push(shard, epoch, &message).unwrap();
+    for group in 0..64 {
+        let (group, epoch, message) = heartbeat(group, 500 + u64::from(group % 3));
+        frame.push(group, epoch, &message).unwrap();
     }
     let bytes = frame.bytes();
     assert!(bytes <= 64 * 8, "{bytes} bytes for 64 heartbeats");
@@ -177,12 +177,12 @@ fn heartbeats_of_many_shards_cost_a_few_bytes_each() {
 
 #[test]
 fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
-    let (shard, epoch, mut message) = heartbeat(0, 0);
+    let (group, epoch, mut message) = heartbeat(0, 0);
     message.msg_type = MessageType::MsgAppend;
     message.context = Bytes::new();
     append(&mut message, vec![(1, false, vec![9; 2 << 20])]);
     let mut frame = FrameBuilder::new();
-    frame.push(shard, epoch, &message).unwrap();
+    frame.push(group, epoch, &message).unwrap();
     let pieces = frame.finish();
     assert_eq!(pieces[1].as_ptr(), message.entries[0].data.as_ptr());
 
@@ -198,12 +198,12 @@ fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
 /// An entry of 5 KB in the log's tail kept the whole read buffer alive, which no budget counted.
 #[test]
 fn an_entry_that_shares_its_frame_with_others_does_not_pin_it() {
-    let (shard, epoch, mut message) = heartbeat(0, 0);
+    let (group, epoch, mut message) = heartbeat(0, 0);
     message.msg_type = MessageType::MsgAppend;
     message.context = Bytes::new();
     append(&mut message, vec![(1, false, vec![9; 100_000])]);
     let mut frame = FrameBuilder::new();
-    frame.push(shard, epoch, &message).unwrap();
+    frame.push(group, epoch, &message).unwrap();
     let frame = joined(&frame.finish());
     let packets = read(frame.clone()).unwrap();
     assert!(frame.is_unique() && packets.len() == 1);
@@ -214,8 +214,8 @@ fn a_frame_is_empty_again_when_it_is_finished() {
     let mut frame = FrameBuilder::new();
     assert!(frame.is_empty() && frame.finish().is_empty());
     for _ in 0..2 {
-        let (shard, epoch, message) = heartbeat(5, 1);
-        frame.push(shard, epoch, &message).unwrap();
+        let (group, epoch, message) = heartbeat(5, 1);
+        frame.push(group, epoch, &message).unwrap();
         assert_eq!(frame.messages(), 1);
         assert_eq!(read(joined(&frame.finish())).unwrap().len(), 1);
     }
@@ -269,15 +269,15 @@ fn a_count_beyond_all_bounds_is_refused_without_allocating() {
 
 #[test]
 fn a_frame_says_when_nobody_waits_for_its_answers() {
-    let (shard, epoch, message) = heartbeat(3, 9);
+    let (group, epoch, message) = heartbeat(3, 9);
     let mut frame = FrameBuilder::new();
-    frame.push_deferrable(shard, epoch, &message).expect("room");
-    frame.push_deferrable(shard, epoch, &message).expect("room");
+    frame.push_deferrable(group, epoch, &message).expect("room");
+    frame.push_deferrable(group, epoch, &message).expect("room");
     let packets = read(joined(&frame.finish())).expect("as it was written");
     assert_eq!(packets.len(), 3);
     assert_eq!(packets[2], Packet::Deferrable);
-    frame.push_deferrable(shard, epoch, &message).expect("room");
-    frame.push(shard, epoch, &message).expect("room");
+    frame.push_deferrable(group, epoch, &message).expect("room");
+    frame.push(group, epoch, &message).expect("room");
     let packets = read(joined(&frame.finish())).expect("as it was written");
     assert_eq!(packets.len(), 2, "one that is awaited makes the frame so");
     assert!(frame.finish().is_empty(), "an empty frame says nothing");

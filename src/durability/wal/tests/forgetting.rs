@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// What a replay of shard 1 comes to: its entries' terms and indexes.
+/// What a replay of group 1 comes to: its entries' terms and indexes.
 fn replayed(disk: &SharedDisk, last_stop: LastStop) -> (Recovered, Vec<(u64, u64)>) {
     let mut entries = Vec::new();
     let recovered = recover(disk, dir(), after(last_stop), |view| {
         for item in view.items.iter() {
             match item {
                 RecordItem::Forget(GroupNumber(1)) => entries.clear(),
-                RecordItem::Entries(run) if run.shard == GroupNumber(1) => {
+                RecordItem::Entries(run) if run.group == GroupNumber(1) => {
                     entries.extend(run.entries().map(|entry| (run.term.0, entry.index.0)));
                 }
                 _ => {}
@@ -20,14 +20,14 @@ fn replayed(disk: &SharedDisk, last_stop: LastStop) -> (Recovered, Vec<(u64, u64
     (recovered.unwrap(), entries)
 }
 
-fn put_state(wal: &mut Wal, shard: u16, state: HardState) {
+fn put_state(wal: &mut Wal, group: u16, state: HardState) {
     wal.begin();
-    wal.push_hard_state(GroupNumber(shard), state);
+    wal.push_hard_state(GroupNumber(group), state);
     wal.write().unwrap();
 }
 
 #[test]
-fn nothing_of_a_forgotten_shard_comes_back_and_all_of_its_successor_does() {
+fn nothing_of_a_forgotten_group_comes_back_and_all_of_its_successor_does() {
     let (disk, shared, mut wal) = fresh();
     put_state(&mut wal, 1, state(7, 3));
     put_state(&mut wal, 2, state(5, 1));
@@ -62,7 +62,7 @@ fn nothing_of_a_forgotten_shard_comes_back_and_all_of_its_successor_does() {
 }
 
 #[test]
-fn a_checkpoint_says_nothing_of_a_forgotten_shard() {
+fn a_checkpoint_says_nothing_of_a_forgotten_group() {
     let (disk, shared, mut wal) = fresh();
     put_state(&mut wal, 1, state(7, 3));
     wal.forget(&[GroupNumber(1)]).unwrap();
@@ -75,9 +75,9 @@ fn a_checkpoint_says_nothing_of_a_forgotten_shard() {
     assert!(!recovered.hard_states().contains_key(&GroupNumber(1)));
 }
 
-/// No snapshot ever covers the entries of a shard that is gone.
+/// No snapshot ever covers the entries of a group that is gone.
 #[test]
-fn a_forgotten_shard_keeps_no_segment_alive() {
+fn a_forgotten_group_keeps_no_segment_alive() {
     let none = |_: GroupNumber| Index(0);
     let (disk, shared, mut wal) = fresh();
     fill_to(&mut wal, 1, 1, 3);

@@ -123,7 +123,7 @@ fn a_power_cut_while_a_file_is_recycled_does_no_harm() {
 }
 
 /// Segments were once freed wherever all their entries were covered. A new leader's entry in a freed one had cut off the
-/// tail that an older segment, kept for another shard, still held: the tail came back after a restart.
+/// tail that an older segment, kept for another group, still held: the tail came back after a restart.
 #[test]
 fn segments_are_freed_oldest_first_so_that_replaced_entries_stay_dead() {
     let (disk, shared, mut wal) = fresh();
@@ -134,7 +134,7 @@ fn segments_are_freed_oldest_first_so_that_replaced_entries_stay_dead() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, filled + 1, 3);
     wal.sync().unwrap();
-    let covered = |shard: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
+    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(group.0)]);
     assert_eq!(wal.release(&covered), 0);
     assert_eq!(
         wal.oldest_holders(&covered),
@@ -142,19 +142,19 @@ fn segments_are_freed_oldest_first_so_that_replaced_entries_stay_dead() {
     );
     disk.process_crash();
     let (_, seen) = read(&shared, dir());
-    let of_shard: Vec<(u64, u64)> = seen
+    let of_group: Vec<(u64, u64)> = seen
         .iter()
         .filter(|e| e.0 == 1)
         .map(|e| (e.1, e.2))
         .collect();
     assert_eq!(
-        of_shard,
+        of_group,
         [(1, 1), (1, 2), (2, 1)],
         "the replacement comes after what it replaces"
     );
 }
 
-/// The same over a restart, which may give the shard to another worker: its new log must not be freed while an older one
+/// The same over a restart, which may give the group to another worker: its new log must not be freed while an older one
 /// still holds the tail that the new log cuts off.
 #[test]
 fn a_new_log_is_freed_only_after_the_old_ones() {
@@ -168,7 +168,7 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, 1, 5);
     wal.sync().unwrap();
-    let covered = |shard: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(shard.0)]);
+    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(group.0)]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (0, 0)
@@ -177,7 +177,7 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
         wal.oldest_holders(&covered),
         [GroupNumber(1), GroupNumber(2)]
     );
-    let covered = |shard: GroupNumber| Index([0, 2, 1, u64::MAX][usize::from(shard.0)]);
+    let covered = |group: GroupNumber| Index([0, 2, 1, u64::MAX][usize::from(group.0)]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (1, 3)
@@ -217,26 +217,26 @@ fn another_number_of_workers_takes_over_the_old_logs() {
             })
             .collect();
         for (worker, wal) in wals.iter_mut().enumerate() {
-            for shard in (0..6).filter(|shard| shard % workers as usize == worker) {
-                put(wal, shard as u16, u64::from(workers), first, 50);
+            for group in (0..6).filter(|group| group % workers as usize == worker) {
+                put(wal, group as u16, u64::from(workers), first, 50);
             }
-            // Not before all shards of all workers are covered: the old logs hold them all.
+            // Not before all groups of all workers are covered: the old logs hold them all.
             assert_eq!(wal.release(&all), 0);
         }
         disk.process_crash();
     }
     let (recovered, seen) = read(&shared, dir());
-    for shard in 0..6u16 {
-        let of_shard: Vec<(u64, u64)> = seen
+    for group in 0..6u16 {
+        let of_group: Vec<(u64, u64)> = seen
             .iter()
-            .filter(|e| e.0 == shard)
+            .filter(|e| e.0 == group)
             .map(|e| (e.1, e.2))
             .collect();
-        assert_eq!(of_shard, [(2, 1), (3, 2), (1, 3)]);
+        assert_eq!(of_group, [(2, 1), (3, 2), (1, 3)]);
     }
     let old = recovered.old_segments();
     assert!(old.bytes() > 0);
-    let covered = |shard: GroupNumber| Index(if shard.0 == 5 { 0 } else { 99 });
+    let covered = |group: GroupNumber| Index(if group.0 == 5 { 0 } else { 99 });
     assert_eq!(old.oldest_holders(&covered), []);
     assert_eq!(
         old.release(&covered),

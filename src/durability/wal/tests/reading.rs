@@ -13,7 +13,7 @@ fn entries_and_hard_states_survive_restarts_on_real_files() {
         let states: Vec<(GroupNumber, HardState)> = recovered
             .hard_states()
             .iter()
-            .map(|(shard, state)| (*shard, *state))
+            .map(|(group, state)| (*group, *state))
             .collect();
         let last_term = states.iter().map(|(_, state)| state.term.0).max();
         assert_eq!(last_term, (round > 1).then_some(round - 1));
@@ -39,7 +39,7 @@ fn entries_and_hard_states_survive_restarts_on_real_files() {
 }
 
 #[test]
-fn a_torn_record_vanishes_for_all_its_shards() {
+fn a_torn_record_vanishes_for_all_its_groups() {
     let (disk, shared, mut wal) = fresh();
     put(&mut wal, 1, 1, 1, 100);
     wal.begin();

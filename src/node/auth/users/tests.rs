@@ -177,7 +177,7 @@ fn waiting(worker: &mut Worker, words: &[&str]) -> FakeClient {
 }
 
 fn heard(worker: &mut Worker, client: &mut FakeClient) -> String {
-    // The shard notifies the connection's worker.
+    // The group notifies the connection's worker.
     for _ in 0..3 {
         worker.flush();
         worker.receive();

@@ -1,4 +1,4 @@
-//! Randomized test: clients block on lists and sorted sets in two shards while others push, pop,
+//! Randomized test: clients block on lists and sorted sets in two groups while others push, pop,
 //! rename and delete those keys.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ const WAITERS: usize = 6;
 struct Wait {
     keys: Vec<String>,
     is_of_lists: bool,
-    is_of_one_shard: bool,
+    is_of_one_group: bool,
     /// Earlier arrivals must be served first.
     arrival: u64,
 }
@@ -71,9 +71,9 @@ impl World<'_> {
         let Some(at) = free else { return };
         let count = 1 + rng.below(3);
         let keys: Vec<String> = (0..count).map(|_| self.key(rng)).collect();
-        let shard = |key: &String| self.worker.cx.shard_of(key.as_bytes());
-        let is_of_one_shard = keys.iter().all(|key| shard(key) == shard(&keys[0]));
-        if !is_of_one_shard {
+        let group = |key: &String| self.worker.cx.group_of(key.as_bytes());
+        let is_of_one_group = keys.iter().all(|key| group(key) == group(&keys[0]));
+        if !is_of_one_group {
             // It does not join the turn; it runs on the applied state.
             self.collect_replies();
         }
@@ -88,7 +88,7 @@ impl World<'_> {
         self.clients[at].1 = Some(Wait {
             keys,
             is_of_lists,
-            is_of_one_shard,
+            is_of_one_group,
             arrival: self.arrivals,
         });
     }
@@ -148,9 +148,9 @@ impl World<'_> {
             }
         }
         for (key, wait) in served {
-            // A multi-shard command is notified first and runs later, so it can be overtaken.
+            // A multi-group command is notified first and runs later, so it can be overtaken.
             let is_before = |other: &Wait| {
-                other.is_of_one_shard
+                other.is_of_one_group
                     && other.arrival < wait.arrival
                     && other.is_of_lists == wait.is_of_lists
                     && other.keys.contains(&key)

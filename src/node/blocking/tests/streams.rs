@@ -1,4 +1,4 @@
-//! Randomized test: XREADGROUP and XREAD block on streams in two shards while entries are added.
+//! Randomized test: XREADGROUP and XREAD block on streams in two groups while entries are added.
 
 use std::collections::{BTreeMap, BTreeSet};
 

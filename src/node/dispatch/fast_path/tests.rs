@@ -8,8 +8,8 @@ use crate::testing::{key_in, requests, Alone, FakeClient};
 use crate::Worker;
 use ringfort_commands::ReplyMode;
 
-/// Publishes a cluster view in which this node leads the first shard and another node the second.
-fn lead_first_shard(worker: &Worker) {
+/// Publishes a cluster view in which this node leads the first group and another node the second.
+fn lead_first_group(worker: &Worker) {
     let node = |id: &str, port, first, last| ViewNode {
         id: id.into(),
         host: "10.0.0.1".into(),
@@ -30,7 +30,7 @@ fn heard(prepare: fn(&mut Session), lines: &[&str]) -> Vec<(String, bool)> {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
-    lead_first_shard(worker);
+    lead_first_group(worker);
     let (here, there) = (key_in(worker, GroupId(0)), key_in(worker, GroupId(1)));
     let mut client = FakeClient::of(worker);
     prepare(&mut client.session);
@@ -98,7 +98,7 @@ fn what_holds_for_a_row_of_commands_ends_with_one_that_changes_the_session() {
     let worker = &mut alone.worker;
     let mut client = FakeClient::of(worker);
     client.session.is_cluster = true;
-    lead_first_shard(worker);
+    lead_first_group(worker);
     let incr = format!("INCR {}", key_in(worker, GroupId(0)));
     client.send_part(worker, &[&incr, &incr, "MULTI", &incr]);
     worker.flush();

@@ -1,6 +1,6 @@
 //! Finds out what became of in-flight commands whose replies may never come.
 //!
-//! A shard is *in doubt* when its leader changes or a link breaks while it has commands in flight.
+//! A group is *in doubt* when its leader changes or a link breaks while it has commands in flight.
 //! Its new commands are then held, and the current leader is asked to *settle* the session. That is a
 //! log entry after which no earlier command of the session can be applied, and which returns the
 //! recorded replies. The commands that have none were not applied, and are sent again in order.
@@ -15,13 +15,13 @@ use super::{ForwardAction, ForwardView, Forwarding, Sent, PROBE};
 
 /// Even with a shorter `unavailable-wait-ms`, a transfer of leadership must not fail commands.
 const DOUBT_US_MIN: u64 = 200_000;
-/// A shard without a local replica is probed on every tick once its leader has been silent for so
+/// A group without a local replica is probed on every tick once its leader has been silent for so
 /// many. Its replicas take longer to elect another one.
 const SILENT_TICKS: u64 = 6;
 /// The interval of probes while only blocking commands are in flight.
 const BLOCKED_PROBE_TICKS: u64 = 10;
 
-/// A shard in doubt.
+/// A group in doubt.
 pub(super) struct Doubt {
     /// The time and the tick at which its commands are given up.
     until: (Monotonic, u64),
@@ -45,12 +45,12 @@ impl Doubt {
 }
 
 impl Forwarding {
-    /// Puts a shard in doubt, unless it is. The caller must schedule a turn.
-    pub(super) fn doubt(&mut self, shard: GroupId, view: &impl ForwardView) -> &mut Doubt {
+    /// Puts a group in doubt, unless it is. The caller must schedule a turn.
+    pub(super) fn doubt(&mut self, group: GroupId, view: &impl ForwardView) -> &mut Doubt {
         let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
         self.needs_retry = true;
-        self.held.entry(shard).or_default();
-        self.doubts.entry(shard).or_insert(Doubt {
+        self.held.entry(group).or_default();
+        self.doubts.entry(group).or_insert(Doubt {
             until,
             request: None,
             wanted: Vec::new(),
@@ -60,18 +60,18 @@ impl Forwarding {
         })
     }
 
-    /// `leader` is the shard's new leader, as far as is known.
+    /// `leader` is the group's new leader, as far as is known.
     pub(super) fn doubt_previous_leader(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
-        if self.has_sent_elsewhere(shard, leader) || self.doubts.contains_key(&shard) {
+        if self.has_sent_elsewhere(group, leader) || self.doubts.contains_key(&group) {
             let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
-            let doubt = self.doubt(shard, view);
+            let doubt = self.doubt(group, view);
             doubt.drop_request(|to| to != leader || to.is_none());
-            // The shard has a majority, so it is worth waiting for even if this leader fails too.
+            // The group has a majority, so it is worth waiting for even if this leader fails too.
             doubt.until = if leader.is_some() { until } else { doubt.until };
         }
     }
@@ -81,59 +81,59 @@ impl Forwarding {
             doubt.drop_request(|to| to == Some(node));
         }
         let sent = self.sent.values().filter(|sent| sent.to == node);
-        for shard in sent.map(|sent| sent.held.shard()).collect::<Vec<_>>() {
-            self.doubt(shard, view);
+        for group in sent.map(|sent| sent.held.group()).collect::<Vec<_>>() {
+            self.doubt(group, view);
         }
     }
 
     /// Whether a request is a read that has run without an earlier write, which was skipped. Its
     /// reply is then treated as lost, so that it is repeated after that write.
     #[inline]
-    pub(super) fn has_missed_a_write(&self, shard: GroupId, request: u64) -> bool {
-        let skipped = self.doubts.get(&shard).and_then(|it| it.first_skipped);
+    pub(super) fn has_missed_a_write(&self, group: GroupId, request: u64) -> bool {
+        let skipped = self.doubts.get(&group).and_then(|it| it.first_skipped);
         skipped.is_some_and(|skipped| {
             (self.sent.get(&request))
                 .is_some_and(|it| !it.held.is_write() && it.held.number > skipped)
         })
     }
 
-    /// Takes the next step for a shard that may be in doubt. Returns whether it still is.
-    pub(super) fn resolve_doubt(&mut self, shard: GroupId, view: &impl ForwardView) -> bool {
-        let Some(doubt) = self.doubts.get(&shard) else {
+    /// Takes the next step for a group that may be in doubt. Returns whether it still is.
+    pub(super) fn resolve_doubt(&mut self, group: GroupId, view: &impl ForwardView) -> bool {
+        let Some(doubt) = self.doubts.get(&group) else {
             return false;
         };
-        let is_of_shard = |sent: &Sent| sent.held.shard() == shard;
-        let records = self.sent.values().filter(|it| is_of_shard(it));
+        let is_of_group = |sent: &Sent| sent.held.group() == group;
+        let records = self.sent.values().filter(|it| is_of_group(it));
         let mut wanted: Vec<u64> = records.filter_map(|it| it.record).collect();
-        let needs_fence = (doubt.needs_fence || !wanted.is_empty()) && !view.is_retired(shard);
+        let needs_fence = (doubt.needs_fence || !wanted.is_empty()) && !view.is_retired(group);
         if !needs_fence || self.is_past(doubt.until, view) {
             self.give_up(
-                |sent, _| is_of_shard(sent),
+                |sent, _| is_of_group(sent),
                 |_| WriteOutcome::Unknown,
                 None,
                 view,
             );
             wanted.clear();
         }
-        let doubt = self.doubts.get_mut(&shard).expect("it was just seen");
+        let doubt = self.doubts.get_mut(&group).expect("it was just seen");
         if !needs_fence {
-            self.doubts.remove(&shard);
+            self.doubts.remove(&group);
             return false;
         }
         doubt.needs_fence |= wanted.is_empty();
         if doubt.request.is_none() && self.previous_leaders.ticks >= doubt.retry_at {
-            self.settle(shard, wanted, view);
+            self.settle(group, wanted, view);
         }
         true
     }
 
-    fn settle(&mut self, shard: GroupId, wanted: Vec<u64>, view: &impl ForwardView) {
-        let to = self.next_node(shard, view);
-        if !view.leads(shard) && (to.is_none() || !self.count_retry(shard)) {
+    fn settle(&mut self, group: GroupId, wanted: Vec<u64>, view: &impl ForwardView) {
+        let to = self.next_node(group, view);
+        if !view.leads(group) && (to.is_none() || !self.count_retry(group)) {
             return;
         }
-        let to = to.filter(|_| !view.leads(shard));
-        let request = self.next_request(shard, view);
+        let to = to.filter(|_| !view.leads(group));
+        let request = self.next_request(group, view);
         let mut last = request.id();
         if planted!(LateCopyApplied) {
             last.sequence = 0;
@@ -141,53 +141,53 @@ impl Forwarding {
         let (head, args) = (self.own_head(request, view), settle_args(last, &wanted));
         self.actions
             .push_back(ForwardAction::Own { to, head, args });
-        if view.remote_replicas(shard).is_some() {
-            self.hints.entry(shard).or_default().leader = to;
+        if view.remote_replicas(group).is_some() {
+            self.hints.entry(group).or_default().leader = to;
         }
-        let doubt = self.doubts.get_mut(&shard).expect("it is in doubt");
+        let doubt = self.doubts.get_mut(&group).expect("it is in doubt");
         (doubt.request, doubt.wanted) = (Some((request.request, to)), wanted);
     }
 
-    /// Takes the request that is to settle a shard, if it is this one. Returns its node.
-    pub(super) fn take_settling(&mut self, shard: GroupId, request: u64) -> Option<Option<NodeId>> {
-        let doubt = self.doubts.get_mut(&shard)?;
+    /// Takes the request that is to settle a group, if it is this one. Returns its node.
+    pub(super) fn take_settling(&mut self, group: GroupId, request: u64) -> Option<Option<NodeId>> {
+        let doubt = self.doubts.get_mut(&group)?;
         Some(doubt.request.take_if(|it| it.0 == request)?.1)
     }
 
     /// The request that [`Forwarding::take_settling`] has taken was refused by `to`.
     pub(super) fn on_settling_refused(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         to: Option<NodeId>,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
         // A node that names itself has just been elected, and will soon accept commands.
-        let hint = self.hints.entry(shard).or_default();
+        let hint = self.hints.entry(group).or_default();
         (hint.refused_by, hint.leader) = (to, leader);
-        *self.refusals.entry(shard).or_default() += 1;
+        *self.refusals.entry(group).or_default() += 1;
         self.needs_retry |=
-            leader.is_some() && (leader == to || view.remote_replicas(shard).is_some());
+            leader.is_some() && (leader == to || view.remote_replicas(group).is_some());
     }
 
     /// Handles the reply to the request that [`Forwarding::take_settling`] has taken.
     pub(super) fn on_settled(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         leader: Option<NodeId>,
         reply: &[u8],
         view: &impl ForwardView,
     ) {
-        let mut doubt = self.doubts.remove(&shard).expect("it had a request");
+        let mut doubt = self.doubts.remove(&group).expect("it had a request");
         self.needs_retry = true;
         let Some((fence, outcomes)) = read_settlement(reply) else {
             // A leader with a full disk still serves reads, so the fence alone must not hold them.
             doubt.needs_fence &= !reply.starts_with(b"-MISCONF");
             doubt.retry_at = self.previous_leaders.ticks + 1;
-            self.doubts.insert(shard, doubt);
+            self.doubts.insert(group, doubt);
             return;
         };
-        let session = self.shard_session(shard);
+        let session = self.group_session(group);
         session.sequence = session.sequence.max(fence);
         let outcomes: BTreeMap<u64, WriteOutcome> =
             doubt.wanted.into_iter().zip(outcomes).collect();
@@ -196,18 +196,18 @@ impl Forwarding {
             outcome => outcome.copied().unwrap_or(WriteOutcome::Unknown),
         };
         self.give_up(
-            |sent, _| sent.held.shard() == shard,
+            |sent, _| sent.held.group() == group,
             outcome_of,
             leader,
             view,
         );
-        // The shard has a leader, so none of its commands has waited in vain.
-        for held in self.held.entry(shard).or_default() {
+        // The group has a leader, so none of its commands has waited in vain.
+        for held in self.held.entry(group).or_default() {
             held.until = None;
         }
     }
 
-    /// Asks other replicas who leads the shards that have no local replica and a silent leader. A
+    /// Asks other replicas who leads the groups that have no local replica and a silent leader. A
     /// paused or unreachable node keeps its links for longer than an election takes.
     pub(super) fn probe_silent_leaders(&mut self, view: &impl ForwardView) {
         let ticks = self.previous_leaders.ticks;
@@ -217,17 +217,17 @@ impl Forwarding {
         };
         let silent = self.sent.values().filter(is_silent);
         let mut silent: BTreeMap<GroupId, NodeId> =
-            silent.map(|it| (it.held.shard(), it.to)).collect();
-        for (&shard, doubt) in &self.doubts {
+            silent.map(|it| (it.held.group(), it.to)).collect();
+        for (&group, doubt) in &self.doubts {
             match doubt.request {
-                Some((_, Some(to))) => silent.insert(shard, to),
-                _ => silent.remove(&shard),
+                Some((_, Some(to))) => silent.insert(group, to),
+                _ => silent.remove(&group),
             };
         }
-        for (shard, silent) in silent {
-            let replicas = view.remote_replicas(shard).unwrap_or_default().iter();
+        for (group, silent) in silent {
+            let replicas = view.remote_replicas(group).unwrap_or_default().iter();
             let others = replicas.filter(|it| it.1 != silent && self.is_usable(it.1, view));
-            let request = self.request_of(shard, PROBE).request;
+            let request = self.request_of(group, PROBE).request;
             let probes: Vec<_> = others
                 .map(|it| ForwardAction::Probe(it.1, request))
                 .collect();
@@ -238,22 +238,22 @@ impl Forwarding {
     /// Handles a refusal if it answers a probe, and returns whether it does.
     pub(super) fn on_probed(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         request: u64,
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) -> bool {
-        let is_probe = request == self.request_of(shard, PROBE).request;
+        let is_probe = request == self.request_of(group, PROBE).request;
         let leader = leader.filter(|it| self.is_usable(*it, view));
-        if is_probe && leader.is_some() && view.remote_replicas(shard).is_some() {
+        if is_probe && leader.is_some() && view.remote_replicas(group).is_some() {
             let is_awaited = |doubt: &Doubt| doubt.request.is_some_and(|it| it.1 == leader);
-            let is_new = match self.doubts.get(&shard) {
+            let is_new = match self.doubts.get(&group) {
                 Some(doubt) => !is_awaited(doubt),
-                None => self.has_sent_elsewhere(shard, leader),
+                None => self.has_sent_elsewhere(group, leader),
             };
             if let Some(leader) = leader.filter(|_| is_new) {
-                self.replace_silent_leader(shard, leader);
-                self.doubt(shard, view).request = None;
+                self.replace_silent_leader(group, leader);
+                self.doubt(group, view).request = None;
             }
         }
         is_probe

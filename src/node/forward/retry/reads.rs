@@ -37,7 +37,7 @@ impl Held {
 
     /// The hashes of its keys, and [`ALL_KEYS`] if it keeps its order with commands on any key.
     pub(super) fn for_each_key(&self, mut visit: impl FnMut(u64)) {
-        if self.command.target.waiter.is_unsharded() && !planted!(OneGroupReadNotLogged) {
+        if self.command.target.waiter.is_one_group() && !planted!(OneGroupReadNotLogged) {
             visit(ALL_KEYS);
         }
         let (command, args) = (self.command.command.command, self.command.args.as_args());
@@ -80,7 +80,7 @@ impl Forwarding {
             requests.extend(reads.map(|it| it.2));
         });
         for request in requests {
-            let copy = self.next_request(write.shard(), view);
+            let copy = self.next_request(write.group(), view);
             let head = self.own_head(copy, view);
             let read = self.sent.get_mut(&request).expect("it is in flight");
             Self::remove_read(&mut self.unlogged_reads, &read.held, request);

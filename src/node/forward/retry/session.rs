@@ -1,5 +1,5 @@
-//! The sender's side of a worker's session: numbers its commands, and tells each shard which replies
-//! have arrived, so that the shard can drop them.
+//! The sender's side of a worker's session: numbers its commands, and tells each group which replies
+//! have arrived, so that the group can drop them.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,23 @@ use crate::forward::wire::Head;
 use crate::os::scaled;
 use crate::request::identity::{SessionRequest, SEQUENCE_MAX, SEQUENCE_PER_MS};
 
-/// A shard drops a session that has not been used for this long.
+/// A group drops a session that has not been used for this long.
 pub const SESSION_IDLE_MS: u64 = 300_000;
 /// A session is used this often while one of its commands is blocked.
 const KEEP_ALIVE_MS: u64 = SESSION_IDLE_MS / 5;
 /// Sequence numbers are consecutive until they are this far behind the wall clock.
 const SEQUENCE_LAG_MS: u64 = 1000;
 
-/// What a record costs at its shard in addition to the reply.
+/// What a record costs at its group in addition to the reply.
 const RECORD_BYTES: usize = 16;
 /// Records of this size are acknowledged on the next tick. Fewer are not worth a log entry.
 const ACK_BYTES: usize = 4 << 10;
 /// Records of this size are acknowledged at once.
 const ACK_AT_ONCE_BYTES: usize = 1 << 20;
 
-/// The session's state for one shard.
+/// The session's state for one group.
 #[derive(Default)]
-pub(super) struct ShardSession {
+pub(super) struct GroupSession {
     /// The last sequence number.
     pub sequence: u64,
     /// The size of the records that are no longer needed, and the highest sequence number of them.
@@ -42,7 +42,7 @@ pub(super) struct ShardSession {
     acknowledged_ms: u64,
 }
 
-/// The lowest sequence numbers whose records a shard must keep.
+/// The lowest sequence numbers whose records a group must keep.
 #[derive(Clone, Copy)]
 struct Needed {
     below: u64,
@@ -51,34 +51,34 @@ struct Needed {
 
 impl Forwarding {
     #[inline]
-    pub(super) fn shard_session(&mut self, shard: GroupId) -> &mut ShardSession {
-        let at = shard.as_usize();
-        if at >= self.shards.len() {
-            self.shards.resize_with(at + 1, ShardSession::default);
+    pub(super) fn group_session(&mut self, group: GroupId) -> &mut GroupSession {
+        let at = group.as_usize();
+        if at >= self.groups.len() {
+            self.groups.resize_with(at + 1, GroupSession::default);
         }
-        &mut self.shards[at]
+        &mut self.groups[at]
     }
 
-    pub(super) fn request_of(&self, shard: GroupId, sequence: u64) -> SessionRequest {
+    pub(super) fn request_of(&self, group: GroupId, sequence: u64) -> SessionRequest {
         let session = self.session;
-        SessionRequest::new(WriteId { session, sequence }, shard)
+        SessionRequest::new(WriteId { session, sequence }, group)
     }
 
     #[inline]
     pub(super) fn next_request(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         view: &impl ForwardView,
     ) -> SessionRequest {
         // Whatever the clock shows, numbers must remain for the commands.
         let clock = (view.wall_ms().saturating_mul(SEQUENCE_PER_MS)).min(SEQUENCE_MAX / 16 * 15);
-        let last = &mut self.shard_session(shard).sequence;
+        let last = &mut self.group_session(group).sequence;
         *last = match *last + SEQUENCE_LAG_MS * SEQUENCE_PER_MS < clock {
             true => clock,
             false => (*last).max(super::PROBE) + 1,
         };
         let sequence = *last;
-        self.request_of(shard, sequence)
+        self.request_of(group, sequence)
     }
 
     /// The header of a command of the session itself.
@@ -86,9 +86,9 @@ impl Forwarding {
         Head {
             request: request.request,
             session: request.session,
-            round: self.round(request.shard()),
-            restarted_at: view.restarted_at(request.shard()),
-            shard: request.shard(),
+            round: self.round(request.group()),
+            restarted_at: view.restarted_at(request.group()),
+            group: request.group(),
             database: 0,
             proto: Proto::Resp2,
             untouched: false,
@@ -102,11 +102,11 @@ impl Forwarding {
         let Some(sequence) = sent.record else {
             return;
         };
-        let (shard, may_block) = (sent.held.shard(), sent.held.may_block());
+        let (group, may_block) = (sent.held.group(), sent.held.may_block());
         if may_block && (reply.is_empty() || is_null(reply)) {
             return;
         }
-        let session = self.shard_session(shard);
+        let session = self.group_session(group);
         session.answered_bytes += RECORD_BYTES + reply.len();
         match may_block {
             true => session.answered_blocking.push(sequence),
@@ -115,24 +115,24 @@ impl Forwarding {
     }
 
     #[inline]
-    pub(super) fn acknowledge_if_large(&mut self, shard: GroupId, view: &impl ForwardView) {
-        if self.shard_session(shard).answered_bytes >= ACK_AT_ONCE_BYTES {
-            self.acknowledge(Some(shard), view);
+    pub(super) fn acknowledge_if_large(&mut self, group: GroupId, view: &impl ForwardView) {
+        if self.group_session(group).answered_bytes >= ACK_AT_ONCE_BYTES {
+            self.acknowledge(Some(group), view);
         }
     }
 
-    /// Sends the acknowledgements that are due, to one shard or to all.
+    /// Sends the acknowledgements that are due, to one group or to all.
     #[cold]
     pub(super) fn acknowledge(&mut self, only: Option<GroupId>, view: &impl ForwardView) {
         let all = only
-            .map_or(0..self.shards.len() as u16, |it| it.0..it.0 + 1)
+            .map_or(0..self.groups.len() as u16, |it| it.0..it.0 + 1)
             .map(GroupId);
-        let is_due = |shard: &GroupId| {
-            let bytes = self.shards[shard.as_usize()].answered_bytes;
-            bytes >= scaled(ACK_BYTES) && !self.has_waiting(*shard)
+        let is_due = |group: &GroupId| {
+            let bytes = self.groups[group.as_usize()].answered_bytes;
+            bytes >= scaled(ACK_BYTES) && !self.has_waiting(*group)
         };
-        let none_needed = |shard: GroupId| {
-            let below = self.shards[shard.as_usize()].sequence + 1;
+        let none_needed = |group: GroupId| {
+            let below = self.groups[group.as_usize()].sequence + 1;
             let blocking_below = below;
             Needed {
                 below,
@@ -143,19 +143,19 @@ impl Forwarding {
         let mut due: BTreeMap<GroupId, Needed> = due.collect();
         let kept_alive_ms = view.wall_ms().saturating_sub(KEEP_ALIVE_MS);
         for sent in self.sent.values().filter(|_| only.is_none()) {
-            let shard = sent.held.shard();
+            let group = sent.held.group();
             let is_old = |sequence| sequence / SEQUENCE_PER_MS < kept_alive_ms;
             if sent.record.is_some_and(is_old)
-                && self.shards[shard.as_usize()].acknowledged_ms < kept_alive_ms
+                && self.groups[group.as_usize()].acknowledged_ms < kept_alive_ms
             {
-                due.insert(shard, none_needed(shard));
+                due.insert(group, none_needed(group));
             }
         }
         if due.is_empty() {
             return;
         }
         for sent in self.sent.values().filter(|_| !planted!(AcknowledgedEarly)) {
-            if let Some((needed, sequence)) = due.get_mut(&sent.held.shard()).zip(sent.record) {
+            if let Some((needed, sequence)) = due.get_mut(&sent.held.group()).zip(sent.record) {
                 let lowest = match sent.held.may_block() {
                     true => &mut needed.blocking_below,
                     false => &mut needed.below,
@@ -163,29 +163,29 @@ impl Forwarding {
                 *lowest = sequence.min(*lowest);
             }
         }
-        for (shard, needed) in due {
-            self.send_acknowledgement(shard, needed, view);
+        for (group, needed) in due {
+            self.send_acknowledgement(group, needed, view);
         }
     }
 
     /// It may get lost, because the next one covers the same records.
-    fn send_acknowledgement(&mut self, shard: GroupId, needed: Needed, view: &impl ForwardView) {
-        let to = self.next_node(shard, view);
-        if to.is_none() && !view.leads(shard) {
+    fn send_acknowledgement(&mut self, group: GroupId, needed: Needed, view: &impl ForwardView) {
+        let to = self.next_node(group, view);
+        if to.is_none() && !view.leads(group) {
             // Not at once again, with every reply.
-            self.shard_session(shard).answered_bytes =
-                if view.is_retired(shard) { 0 } else { ACK_BYTES };
+            self.group_session(group).answered_bytes =
+                if view.is_retired(group) { 0 } else { ACK_BYTES };
             return;
         }
-        let below = self.request_of(shard, needed.below).id();
-        let session = self.shard_session(shard);
+        let below = self.request_of(group, needed.below).id();
+        let session = self.group_session(group);
         let answered = std::mem::take(&mut session.answered_blocking);
         let args = acknowledge_args(below, needed.blocking_below, &answered);
         // An earlier command, such as one that waits for a lock, can hold the others back.
         let is_complete = session.answered_last < needed.below;
         session.answered_bytes = if is_complete { 0 } else { ACK_BYTES };
         session.acknowledged_ms = view.wall_ms();
-        let head = self.own_head(self.request_of(shard, super::UNANSWERED), view);
+        let head = self.own_head(self.request_of(group, super::UNANSWERED), view);
         self.actions
             .push_back(ForwardAction::Own { to, head, args });
     }

@@ -13,7 +13,7 @@ use super::{ForwardView, Forwarding, Held};
 use crate::reply::io::Forwarded;
 use crate::request::target::Waiter;
 
-/// One member of its family, for each shard whose commands are held.
+/// One member of its family, for each group whose commands are held.
 pub(super) type Families = BTreeMap<GroupId, GroupId>;
 
 /// A held command that is to be routed again.
@@ -52,9 +52,9 @@ impl Forwarding {
     }
 
     fn unite_families(&mut self, one: GroupId, other: GroupId) {
-        let [kept, ended] = [one, other].map(|shard| {
-            self.held.entry(shard).or_default();
-            *self.families.entry(shard).or_insert(shard)
+        let [kept, ended] = [one, other].map(|group| {
+            self.held.entry(group).or_default();
+            *self.families.entry(group).or_insert(group)
         });
         let members = self.families.values_mut().filter(|it| **it == ended);
         members.for_each(|it| *it = kept);
@@ -71,18 +71,18 @@ impl Forwarding {
         // A transaction keeps its own order. It may also be waiting for one of the held steps.
         let sent = self.sent.values().map(|sent| &sent.held.command);
         let sent = sent.filter(|it| !matches!(it.target.waiter, Waiter::Transaction { .. }));
-        let shards = self.families.keys().copied();
-        let undecided = shards.filter(|it| self.doubts.contains_key(it) || !view.is_drained(*it));
-        let awaited = sent.map(|it| it.shard).chain(undecided);
+        let groups = self.families.keys().copied();
+        let undecided = groups.filter(|it| self.doubts.contains_key(it) || !view.is_drained(*it));
+        let awaited = sent.map(|it| it.group).chain(undecided);
         let waiting: Vec<GroupId> = awaited
             .filter_map(|it| self.families.get(&it).copied())
             .collect();
 
         let mut all: Vec<Held> = Vec::new();
-        self.families.retain(|shard, oldest| {
+        self.families.retain(|group, oldest| {
             if !waiting.contains(oldest) {
                 // The empty queue keeps them waiting until the usual retry.
-                all.extend(self.held.entry(*shard).or_default().drain(..));
+                all.extend(self.held.entry(*group).or_default().drain(..));
             }
             waiting.contains(oldest)
         });

@@ -75,7 +75,7 @@ fn submit_from(forwarding: &mut Forwarding, conn: u32, line: &str, view: &View) 
             conn,
             uses,
             seq,
-            is_unsharded: false,
+            is_one_group: false,
         },
         ..ReplyTo::NOBODY
     };
@@ -105,7 +105,7 @@ fn next_request(forwarding: &mut Forwarding, view: &View) -> Result<Option<u64>,
 
 /// Regression: the write was applied again, after a later one had overwritten it.
 #[test]
-fn a_write_without_a_record_is_sent_again_unless_its_shard_has_restarted_since() {
+fn a_write_without_a_record_is_sent_again_unless_its_group_has_restarted_since() {
     for (before, after, is_sent) in [(0, 0, true), (5, 5, true), (0, 5, false), (5, 9, false)] {
         let (mut forwarding, mut view) = (sender(), View::default());
         view.restarted_at = Epoch(before);

@@ -26,12 +26,12 @@ pub(crate) fn cycle(
     let budgets = budgets(cx);
     let topology = cx.shared.topology.current();
     log_shares.shared_shards = topology.sharing.as_ref().map(|_| topology.shard_count());
-    let (log, catch_up_log) = log_shares.divide(&mut cx.shards, cx.active.places(), &budgets);
+    let (log, catch_up_log) = log_shares.divide(&mut cx.groups, cx.active.places(), &budgets);
     let links = peers.as_mut().map_or(0, |peers| {
         peers.set_link_budget(budgets.link);
         peers.link_bytes()
     });
-    let locks = cx.active_shards().filter_map(|shard| shard.locks.as_ref());
+    let locks = cx.active_groups().filter_map(|shard| shard.locks.as_ref());
     let locks: usize = locks.map(|locks| locks.waiting_bytes()).sum();
     let gauges = &cx.shared.overhead.workers[usize::from(cx.number)];
     gauges.log.set(log as u64);

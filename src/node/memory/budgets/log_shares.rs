@@ -5,7 +5,7 @@ use ringfort_cluster::replica::LogAllowance;
 use ringfort_cluster::{Index, SLOTS};
 
 use super::MemoryBudgets;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// After this many cycles without an entry, a shard keeps log only for lagging followers.
 const IDLE_CYCLES: u32 = 10;
@@ -82,7 +82,7 @@ impl LogShares {
     /// that count against `log` and against `catch_up_log`.
     pub fn divide(
         &mut self,
-        shards: &mut [Shard],
+        shards: &mut [GroupReplica],
         active: &[usize],
         budgets: &MemoryBudgets,
     ) -> (usize, usize) {
@@ -124,7 +124,7 @@ impl LogShares {
         self.bytes
     }
 
-    fn limit(&self, shards: &mut [Shard], active: &[usize], budgets: &MemoryBudgets) {
+    fn limit(&self, shards: &mut [GroupReplica], active: &[usize], budgets: &MemoryBudgets) {
         let bytes = |budget: u64| usize::try_from(budget).unwrap_or(usize::MAX);
         let (log, catch_up) = (bytes(budgets.log), bytes(budgets.catch_up_log));
         let held = self.logs.iter().filter(|it| it.is_held).count();
@@ -157,7 +157,7 @@ impl LogShares {
         }
     }
 
-    fn shards_in(&self, group: &Shard) -> usize {
+    fn shards_in(&self, group: &GroupReplica) -> usize {
         let of = |all: usize| group.slots().len() * all.min(TAILS_MAX) / usize::from(SLOTS);
         self.shared_shards
             .filter(|_| group.meta.is_none())

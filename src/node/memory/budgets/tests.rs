@@ -21,16 +21,16 @@ fn budgets_scale_with_maxmemory_and_are_per_node() {
 }
 
 #[test]
-fn a_busy_shard_gets_what_idle_ones_do_not_need() {
+fn a_busy_group_gets_what_idle_ones_do_not_need() {
     assert_eq!(fair_shares(100, &[10, 0, 500, 10]), [10, 0, 80, 10]);
     assert_eq!(fair_shares(100, &[90, 20, 500]), [40, 20, 40]);
     assert_eq!(fair_shares(100, &[5, 0, 45]), [10, 0, 90]);
     assert_eq!(fair_shares(100, &[0, 0]), [0, 0]);
 }
 
-/// A shard whose entries were larger than its allowance never held any, so it never got more.
+/// A group whose entries were larger than its allowance never held any, so it never got more.
 #[test]
-fn recent_writes_are_a_demand_until_the_shard_is_idle() {
+fn recent_writes_are_a_demand_until_the_group_is_idle() {
     let mut activity = LogActivity::default();
     activity.note(Index(1), 300_000);
     assert!(activity.demand(0) >= 300_000 && !activity.is_idle());

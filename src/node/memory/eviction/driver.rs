@@ -7,7 +7,7 @@ use ringfort_protocol::OwnedArgs;
 use super::{Body, EvictionHost, EvictionMessage, Evictor, EVICTION_SINCE};
 use crate::context::{Context, Dispatcher};
 use crate::forward::peer_outbox::PeerOutbox;
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 /// An idle worker looks for missed access history at this interval, in cycles.
 const HISTORY_CYCLES: u32 = 10;
@@ -17,33 +17,33 @@ pub(crate) trait MemoryHost: Dispatcher {
     /// The outbox is `None` without a peer port.
     fn eviction_parts(&mut self) -> (&mut Evictor, &mut Context, Option<&mut PeerOutbox>);
 
-    /// Adds an eviction command to the turn of `shard`, if it is led here.
-    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, shard: GroupId);
+    /// Adds an eviction command to the turn of `group`, if it is led here.
+    fn propose_eviction(&mut self, args: &OwnedArgs, database: u16, group: GroupId);
 }
 
 struct Replicas<'a>(&'a Context, Option<&'a PeerOutbox>);
 
 impl EvictionHost for Replicas<'_> {
     fn places(&self) -> usize {
-        self.0.shards.len()
+        self.0.groups.len()
     }
 
     fn active_places(&self) -> impl Iterator<Item = usize> {
         self.0.active.places().iter().copied()
     }
 
-    fn shard(&self, place: usize) -> &Shard {
-        &self.0.shards[place]
+    fn group(&self, place: usize) -> &GroupReplica {
+        &self.0.groups[place]
     }
 
     fn reaches_leader(&self, place: usize) -> bool {
-        let (Self(cx, peers), shard) = (self, self.shard(place));
+        let (Self(cx, peers), group) = (self, self.group(place));
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
-        let may_send = shard.semantics() >= EVICTION_SINCE;
+        let may_send = group.semantics() >= EVICTION_SINCE;
         // The meta group has no keys.
-        cx.reader.map.knows(shard.id)
-            && shard.frozen_for().is_none()
-            && (shard.leads() || may_send && shard.leader_node().is_some_and(is_linked))
+        cx.reader.map.knows(group.id)
+            && group.frozen_for().is_none()
+            && (group.leads() || may_send && group.leader_node().is_some_and(is_linked))
     }
 }
 
@@ -76,7 +76,7 @@ fn evict(host: &mut impl MemoryHost) {
     let (evictor, cx, peers) = host.eviction_parts();
     let (now, mut rng, begun) = (cx.now(), cx.rng.fork(), cx.io.ticks.raw());
     let has_arrived =
-        |shard| (cx.held_place(shard)).is_some_and(|at| cx.shards[at].applied().0 > Index::ZERO);
+        |group| (cx.held_place(group)).is_some_and(|at| cx.groups[at].applied().0 > Index::ZERO);
     (evictor.node.reservations).copy_to(&mut evictor.reserved, now, has_arrived);
     let step = evictor.step(&Replicas(cx, peers.as_deref()), now, &mut rng);
     if !step.is_near_limit {
@@ -84,13 +84,13 @@ fn evict(host: &mut impl MemoryHost) {
     }
     for request in step.requests {
         let (_, cx, peers) = host.eviction_parts();
-        let shard = &cx.shards[cx.place(request.shard)];
-        if let (Body::Evict(victims), true) = (&request.body, shard.leads()) {
-            let commands = victims.commands(shard);
-            propose(host, &commands, request.database, request.shard);
+        let group = &cx.groups[cx.place(request.group)];
+        if let (Body::Evict(victims), true) = (&request.body, group.leads()) {
+            let commands = victims.commands(group);
+            propose(host, &commands, request.database, request.group);
         } else if planted!(EvictionNotForwarded) {
             continue;
-        } else if let Some((leader, peers)) = shard.leader_node().zip(peers) {
+        } else if let Some((leader, peers)) = group.leader_node().zip(peers) {
             peers.push_eviction(leader, &request.encode());
         }
     }
@@ -105,33 +105,33 @@ fn evict(host: &mut impl MemoryHost) {
     }
 }
 
-fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, shard: GroupId) {
+fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, group: GroupId) {
     let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
     for args in commands {
-        host.propose_eviction(args, database, shard);
+        host.propose_eviction(args, database, group);
     }
     host.cx_mut().turn.is_held = was_held;
 }
 
-/// Passes a message from another node to the worker of its shard. False if it is malformed.
+/// Passes a message from another node to the worker of its group. False if it is malformed.
 pub(crate) fn receive(host: &mut impl MemoryHost, from: NodeId, bytes: &[u8]) -> bool {
     let Some(message) = EvictionMessage::decode(bytes) else {
         return false;
     };
     // The sender has applied a division before this node. Any message may be lost.
-    if !host.cx().reader.map.knows(message.shard) {
+    if !host.cx().reader.map.knows(message.group) {
         return true;
     }
-    let worker = host.cx().worker_of(message.shard);
+    let worker = host.cx().worker_of(message.group);
     host.task(worker, move |host| handle(host, from, &message));
     true
 }
 
 fn handle(host: &mut impl MemoryHost, from: NodeId, message: &EvictionMessage) {
     let (evictor, cx, _) = host.eviction_parts();
-    let (now, place) = (cx.refresh_clock(), cx.place(message.shard));
-    let response = evictor.receive(message, place, &cx.shards[place], now);
-    propose(host, &response.commands, message.database, message.shard);
+    let (now, place) = (cx.refresh_clock(), cx.place(message.group));
+    let response = evictor.receive(message, place, &cx.groups[place], now);
+    propose(host, &response.commands, message.database, message.group);
     let (evictor, cx, mut peers) = host.eviction_parts();
     if let Some((reply, peers)) = response.reply.zip(peers.as_mut()) {
         peers.push_eviction(from, &reply.encode());
@@ -160,10 +160,10 @@ impl Evictor {
         if periods != self.ruled_periods {
             self.period_log2_min = periods.iter().map(|it| it.1).min().unwrap_or(0);
             self.ruled_periods = periods;
-            (cx.shards.iter_mut()).for_each(|shard| self.set_access_rules(shard));
+            (cx.groups.iter_mut()).for_each(|group| self.set_access_rules(group));
         }
         for &place in cx.active.places() {
-            self.refresh_access_rules(&mut cx.shards[place]);
+            self.refresh_access_rules(&mut cx.groups[place]);
         }
         if cx.active.has_work()
             || self.history.is_awaiting()
@@ -180,16 +180,16 @@ impl Evictor {
         let Some((request, peers)) = request.zip(peers) else {
             return;
         };
-        let (me, shard) = (cx.shared.node_id(), &cx.shards[cx.place(request.shard)]);
-        let nodes = shard.standing.nodes.iter().map(|&(_, node)| node);
-        let mut nodes = shard.leader_node().into_iter().chain(nodes);
+        let (me, group) = (cx.shared.node_id(), &cx.groups[cx.place(request.group)]);
+        let nodes = group.standing.nodes.iter().map(|&(_, node)| node);
+        let mut nodes = group.leader_node().into_iter().chain(nodes);
         if let Some(node) = nodes.find(|&node| node != me && peers.can_forward(node)) {
             peers.push_eviction(node, &request.encode());
             cx.flush_wanted = true;
         }
     }
 
-    /// Sends the reads that this worker has served to the other replicas of their shards.
+    /// Sends the reads that this worker has served to the other replicas of their groups.
     fn report_reads(&mut self, cx: &mut Context, peers: &mut PeerOutbox) {
         self.reports_due_at.0 = cx.now().0 + self.report_interval_ms();
         if self.pools.is_empty()
@@ -198,9 +198,9 @@ impl Evictor {
             return;
         }
         let me = cx.shared.node_id();
-        for shard in &cx.shards {
-            for bytes in EvictionMessage::reads_of(shard).map(|it| it.encode()) {
-                for &(_, node) in &shard.standing.nodes {
+        for group in &cx.groups {
+            for bytes in EvictionMessage::reads_of(group).map(|it| it.encode()) {
+                for &(_, node) in &group.standing.nodes {
                     if node != me && peers.has_room(node) {
                         peers.push_eviction(node, &bytes);
                     }

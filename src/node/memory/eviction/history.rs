@@ -36,21 +36,21 @@ impl HistoryFetch {
         self.awaited.is_some()
     }
 
-    /// The next request, for any other replica of its shard.
+    /// The next request, for any other replica of its group.
     pub fn request(&mut self, host: &impl EvictionHost, now: Timestamp) -> Option<EvictionMessage> {
         let mut first = 0;
         if let Some((place, since)) = self.awaited {
             if now.0.saturating_sub(since.0) < PAGE_TIMEOUT_MS {
                 return None;
             }
-            // A shard that does not answer must not block the others.
+            // A group that does not answer must not block the others.
             first = place + 1;
         }
         self.awaited = None;
         self.next.resize(host.places(), Some(Cursor::default()));
         for place in (first..host.places()).chain(0..first) {
-            let shard = host.shard(place);
-            let keyspaces = shard.databases.in_use();
+            let group = host.group(place);
+            let keyspaces = group.databases.in_use();
             let is_reported = |at: usize| keyspaces[at].access.rules.reports_reads;
             let Some(cursor) = self.next[place].filter(|_| host.reaches_leader(place)) else {
                 continue;
@@ -66,7 +66,7 @@ impl HistoryFetch {
             let is_resumed = database == usize::from(cursor.database);
             let body = Body::FetchHistory(if is_resumed { cursor.from } else { 0 });
             self.awaited = Some((place, now));
-            return Some(EvictionMessage::new(shard, database as u16, body));
+            return Some(EvictionMessage::new(group, database as u16, body));
         }
         None
     }

@@ -1,10 +1,10 @@
 //! Eviction messages between nodes (semantics version 8 and later). They may be lost.
 //!
 //! ```text
-//! reads     1 u8 | shard u16 | database u16 | n x ( hash u64 | access 5 bytes )
-//! evict     2 u8 | shard u16 | database u16 | flags u8 | n x ( access 5 bytes | length u32 | key )
-//! fetch     3 u8 | shard u16 | database u16 | from u64
-//! history   4 u8 | shard u16 | database u16 | next u64 | n x ( hash u64 | access 5 bytes )
+//! reads     1 u8 | group u16 | database u16 | n x ( hash u64 | access 5 bytes )
+//! evict     2 u8 | group u16 | database u16 | flags u8 | n x ( access 5 bytes | length u32 | key )
+//! fetch     3 u8 | group u16 | database u16 | from u64
+//! history   4 u8 | group u16 | database u16 | next u64 | n x ( hash u64 | access 5 bytes )
 //! ```
 //!
 //! Numbers are little-endian. Flags: 1, only keys with a TTL; 2, spare keys that were used since.
@@ -16,7 +16,7 @@ use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
 
 use super::EVICTION_SINCE;
 use crate::forward::codec::{put_sized, take_array, take_sized};
-use crate::shard::Shard;
+use crate::group::GroupReplica;
 
 const READS: u8 = 1;
 const EVICT: u8 = 2;
@@ -28,10 +28,10 @@ const REPORT_BYTES: usize = 8 + AccessHistory::BYTES;
 /// Keys in one page of history: a few tenths of a millisecond on each side.
 const PAGE_KEYS: usize = 4096;
 
-/// A message about one database of one shard.
+/// A message about one database of one group.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EvictionMessage {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub database: u16,
     pub(super) body: Body,
 }
@@ -58,51 +58,51 @@ pub(super) struct Victims {
 /// What the receiver of a message has to do.
 #[derive(Default)]
 pub struct EvictionResponse {
-    /// To be proposed in the message's shard and database.
+    /// To be proposed in the message's group and database.
     pub commands: Vec<OwnedArgs>,
     pub reply: Option<EvictionMessage>,
 }
 
 impl EvictionMessage {
-    pub(super) fn new(shard: &Shard, database: u16, body: Body) -> Self {
+    pub(super) fn new(group: &GroupReplica, database: u16, body: Body) -> Self {
         Self {
-            shard: shard.id,
+            group: group.id,
             database,
             body,
         }
     }
 
-    /// The reads that a shard has recorded since the last call.
-    pub fn reads_of(shard: &Shard) -> impl Iterator<Item = Self> + '_ {
-        let keyspaces = shard.databases.touched(Observer::AccessReports);
+    /// The reads that a group has recorded since the last call.
+    pub fn reads_of(group: &GroupReplica) -> impl Iterator<Item = Self> + '_ {
+        let keyspaces = group.databases.touched(Observer::AccessReports);
         keyspaces.filter_map(|(database, keyspace)| {
             let reports = keyspace.take_access_reports();
-            (!reports.is_empty()).then(|| Self::new(shard, database, Body::Reads(reports)))
+            (!reports.is_empty()).then(|| Self::new(group, database, Body::Reads(reports)))
         })
     }
 
-    /// Handles the message at this node's replica of its shard.
-    pub(super) fn receive(&self, shard: &Shard, now: Timestamp) -> EvictionResponse {
+    /// Handles the message at this node's replica of its group.
+    pub(super) fn receive(&self, group: &GroupReplica, now: Timestamp) -> EvictionResponse {
         let (mut response, database) = (EvictionResponse::default(), self.database);
-        if usize::from(database) >= shard.databases.count() || !shard.standing.is_held {
+        if usize::from(database) >= group.databases.count() || !group.standing.is_held {
             return response;
         }
-        let (keyspace, clock) = (shard.databases.keyspace(database), shard.read_clock(now));
+        let (keyspace, clock) = (group.databases.keyspace(database), group.read_clock(now));
         match &self.body {
             Body::Reads(reports) | Body::History(_, reports) => {
                 keyspace.merge_access_reports(reports, clock);
             }
-            Body::Evict(_) if !shard.leads() => {}
+            Body::Evict(_) if !group.leads() => {}
             Body::Evict(victims) if victims.flags & SPARES_USED == 0 => {
-                response.commands = victims.commands(shard);
+                response.commands = victims.commands(group);
             }
             Body::Evict(victims) => {
                 let confirmed = keyspace.confirm_victims(victims.iter(), clock);
-                response.commands = victims.commands_for(confirmed.into_iter(), shard);
+                response.commands = victims.commands_for(confirmed.into_iter(), group);
             }
             Body::FetchHistory(from) => {
                 let (reports, next) = keyspace.access_reports_from(*from, PAGE_KEYS);
-                response.reply = Some(Self::new(shard, database, Body::History(next, reports)));
+                response.reply = Some(Self::new(group, database, Body::History(next, reports)));
             }
         }
         response
@@ -115,8 +115,8 @@ impl EvictionMessage {
             Body::FetchHistory(from) => (FETCH_HISTORY, &from.to_le_bytes(), &[]),
             Body::History(next, reports) => (HISTORY, &next.to_le_bytes(), reports),
         };
-        let (shard, database) = (self.shard.0.to_le_bytes(), self.database.to_le_bytes());
-        let mut bytes = [&[kind][..], &shard, &database, head].concat();
+        let (group, database) = (self.group.0.to_le_bytes(), self.database.to_le_bytes());
+        let mut bytes = [&[kind][..], &group, &database, head].concat();
         if let Body::Evict(victims) = &self.body {
             bytes.extend(&victims.encoded);
         }
@@ -132,7 +132,7 @@ impl EvictionMessage {
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes;
         let [kind] = take_array(bytes)?;
-        let shard = u16::from_le_bytes(take_array(bytes)?);
+        let group = u16::from_le_bytes(take_array(bytes)?);
         let database = u16::from_le_bytes(take_array(bytes)?);
         let body = match kind {
             READS => Body::Reads(take_reports(bytes)?),
@@ -148,7 +148,7 @@ impl EvictionMessage {
             _ => return None,
         };
         Some(Self {
-            shard: GroupId(shard),
+            group: GroupId(group),
             database,
             body,
         })
@@ -175,11 +175,15 @@ impl Victims {
     }
 
     /// The commands that evict all victims, without checking whether they were used since.
-    pub fn commands(&self, shard: &Shard) -> Vec<OwnedArgs> {
-        self.commands_for(self.iter().map(|(key, _)| key), shard)
+    pub fn commands(&self, group: &GroupReplica) -> Vec<OwnedArgs> {
+        self.commands_for(self.iter().map(|(key, _)| key), group)
     }
 
-    fn commands_for<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, of: &Shard) -> Vec<OwnedArgs> {
+    fn commands_for<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+        of: &GroupReplica,
+    ) -> Vec<OwnedArgs> {
         let mut keys = keys.peekable();
         if of.semantics() >= EVICTION_SINCE && keys.peek().is_some() {
             return vec![evict_args(self.flags & WITH_TTL_ONLY != 0, keys)];
@@ -233,7 +237,7 @@ mod tests {
             ),
         ] {
             let message = EvictionMessage {
-                shard: GroupId(63),
+                group: GroupId(63),
                 database: 15,
                 body,
             };

@@ -1,4 +1,4 @@
-//! How cold a key is under each eviction policy. Coldness is comparable across shards; the coldest
+//! How cold a key is under each eviction policy. Coldness is comparable across groups; the coldest
 //! keys are evicted.
 //!
 //! S3-FIFO is after Yang, Zhang, Qiu, Yue, Rashmi: "FIFO queues are all you need for cache
@@ -56,7 +56,7 @@ pub(super) struct KeyUse {
 }
 
 impl KeyUse {
-    /// `clock` is the time of the key's shard.
+    /// `clock` is the time of the key's group.
     #[inline]
     pub fn of(candidate: &EvictionCandidate, clock: Timestamp) -> Self {
         let ttl_ms = |at: Timestamp| at.0.min(i64::MAX as u64) as i64 - clock.0 as i64;

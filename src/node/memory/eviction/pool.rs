@@ -4,7 +4,7 @@
 //! A random sample, weighted by bytes, gives the *cutoff*: the coldness of the coldest few percent
 //! of the node's data. A *hand* sweeps each keyspace, all at the same pace through the hash space,
 //! and takes the keys beyond the cutoff. So every key is visited once in a lap whatever the size of
-//! its shard, and a shard loses keys only if they are cold for the whole node.
+//! its group, and a group loses keys only if they are cold for the whole node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -47,7 +47,7 @@ const ADAPTATION_PART: f64 = 0.025;
 /// The distance that a hand travels in one pass over its keyspace.
 const LAP: u128 = 1 << 64;
 /// A hand passes about this many keys before the next one moves, and at most a sixteenth of a lap.
-/// Each shard with victims costs a log entry, so a batch should come from few shards.
+/// Each group with victims costs a log entry, so a batch should come from few groups.
 const STRIDE_KEYS: usize = 1024;
 const STRIDES_PER_LAP_MIN: usize = 16;
 
@@ -123,10 +123,10 @@ pub(super) struct PoolContext<'a, H> {
 }
 
 impl<H: EvictionHost> PoolContext<'_, H> {
-    /// The keyspace of a hand, unless the shard's data was replaced.
+    /// The keyspace of a hand, unless the group's data was replaced.
     fn keyspace(&self, hand: &Hand) -> Option<&Keyspace> {
-        let shard = self.host.shard(hand.place);
-        shard.databases.in_use().get(usize::from(hand.database))
+        let group = self.host.group(hand.place);
+        group.databases.in_use().get(usize::from(hand.database))
     }
 
     /// The same if the sample covers it, and the time by which its keys are ranked.
@@ -155,7 +155,7 @@ struct Hand {
     /// How far it has travelled, in units of hashes. The hand that is most strides behind moves
     /// next.
     position: u128,
-    /// How far the shard's time was ahead of the steady clock at the latest sample. A follower's
+    /// How far the group's time was ahead of the steady clock at the latest sample. A follower's
     /// estimate can jump, which must not move all keys beyond the cutoff. `None` if the leader was
     /// unreachable: the keyspace was not sampled, so the cutoff says nothing about it.
     sampled_ahead_ms: Option<i64>,
@@ -170,7 +170,7 @@ struct PendingRequest {
     last_victim: (Box<[u8]>, AccessHistory),
     /// The hand's position before the request: it must not reach the same keys again.
     position: u128,
-    /// Of the shard, when that was last checked.
+    /// Of the group, when that was last checked.
     applied: Index,
     term: Term,
     sent_at: Timestamp,
@@ -180,7 +180,7 @@ struct PendingRequest {
 #[derive(Clone, Copy, Default)]
 struct Cutoff {
     coldness: f64,
-    /// How much of the colder data is in this worker's shards.
+    /// How much of the colder data is in this worker's groups.
     own_part: f64,
     /// Each node with a copy of the data sees the same deficit and acts on it, so one of three
     /// replicas evicts a third. If the others have room, it needs a few more round trips.
@@ -252,7 +252,7 @@ impl EvictionPool {
         self.evictable_of(&self.usage)
     }
 
-    /// How much of a database, or of its part in one shard, may be evicted.
+    /// How much of a database, or of its part in one group, may be evicted.
     pub fn evictable_of(&self, usage: &DatabaseUsage) -> u64 {
         let estimate = match self.key.policy.is_volatile() {
             true if usage.keys_with_ttl < usage.keys => {
@@ -437,19 +437,19 @@ impl EvictionPool {
                 continue;
             };
             let (key, access) = victims.iter().last().expect("a pass has a victim");
-            let shard = context.host.shard(hand.place);
+            let group = context.host.group(hand.place);
             self.pending.push(PendingRequest {
                 place: hand.place,
                 database: hand.database,
                 bytes: pass.bytes,
                 last_victim: (key.into(), access),
                 position: pass.start,
-                applied: shard.applied().0,
-                term: shard.replica.term(),
+                applied: group.applied().0,
+                term: group.replica.term(),
                 sent_at: context.now,
             });
             requests.push(EvictionMessage::new(
-                shard,
+                group,
                 hand.database,
                 Body::Evict(victims),
             ));
@@ -510,7 +510,7 @@ impl EvictionPool {
             }
         }
         let copies = |hand: &Hand| {
-            let members = &context.host.shard(hand.place).membership;
+            let members = &context.host.group(hand.place).membership;
             members.voters.len() + members.learners.len()
         };
         let copies = self.hands.iter().map(copies).max().unwrap_or(1).max(1);
@@ -541,10 +541,10 @@ impl EvictionPool {
         let before = std::mem::take(&mut self.hands);
         let mut strides = STRIDES_PER_LAP_MIN;
         for place in 0..context.host.places() {
-            let shard = context.host.shard(place);
-            let ahead_ms = shard.clock_ahead_ms(context.now);
+            let group = context.host.group(place);
+            let ahead_ms = group.clock_ahead_ms(context.now);
             let sampled_ahead_ms = context.host.reaches_leader(place).then_some(ahead_ms);
-            let keyspaces = shard.databases.in_use();
+            let keyspaces = group.databases.in_use();
             let (first, count) = self.key.database.map_or((0, usize::MAX), |it| (it, 1));
             for (keyspace, database) in keyspaces
                 .iter()
@@ -670,16 +670,16 @@ fn hand_at(hands: &[Hand], place: usize, database: u16) -> Option<usize> {
 
 impl PendingRequest {
     fn is_over(&mut self, host: &impl EvictionHost, now: Timestamp) -> bool {
-        let shard = host.shard(self.place);
+        let group = host.group(self.place);
         if now.0.saturating_sub(self.sent_at.0) >= REQUEST_TIMEOUT_MS {
             return true;
         }
-        if std::mem::replace(&mut self.applied, shard.applied().0) == shard.applied().0 {
+        if std::mem::replace(&mut self.applied, group.applied().0) == group.applied().0 {
             return false;
         }
         let (key, access) = &self.last_victim;
-        let keyspace = shard.databases.in_use().get(usize::from(self.database));
+        let keyspace = group.databases.in_use().get(usize::from(self.database));
         let stored = keyspace.and_then(|keyspace| keyspace.access_of(key, Timestamp(0)));
-        stored != Some(*access) || shard.replica.term() != self.term
+        stored != Some(*access) || group.replica.term() != self.term
     }
 }

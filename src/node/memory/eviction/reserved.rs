@@ -35,12 +35,12 @@ pub(super) struct ReservedBytes(Vec<(Resource, u64)>);
 impl NodeReservations {
     pub fn replace(&self, reservations: Vec<Reservation>, now: Timestamp) {
         let mut state = self.state.locked();
-        (state.arrived).retain(|shard| reservations.iter().any(|it| it.shard == *shard));
+        (state.arrived).retain(|group| reservations.iter().any(|it| it.shard == *group));
         self.is_any.store(!reservations.is_empty(), Relaxed);
         (state.reservations, state.until) = (reservations, Timestamp(now.0 + VALID_MS));
     }
 
-    /// Updates a worker's copy. `has_arrived` is true for the shards of which that worker has data.
+    /// Updates a worker's copy. `has_arrived` is true for the groups of which that worker has data.
     #[inline]
     pub fn copy_to(
         &self,
@@ -57,12 +57,16 @@ impl NodeReservations {
             *state = State::default();
             return self.is_any.store(false, Relaxed);
         }
-        for Reservation { shard, bytes } in &state.reservations {
-            if state.arrived.contains(shard) {
+        for Reservation {
+            shard: group,
+            bytes,
+        } in &state.reservations
+        {
+            if state.arrived.contains(group) {
                 continue;
             }
-            match has_arrived(*shard) {
-                true => state.arrived.push(*shard),
+            match has_arrived(*group) {
+                true => state.arrived.push(*group),
                 false => copy.0.extend(bytes),
             }
         }

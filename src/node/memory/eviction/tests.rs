@@ -32,8 +32,8 @@ impl Cache {
         };
         cache.configure("maxmemory", &LIMIT_BYTES.to_string());
         cache.configure("maxmemory-policy", policy);
-        for shard in &mut cache.worker().cx.shards {
-            shard.use_semantics(EVICTION_SINCE);
+        for group in &mut cache.worker().cx.groups {
+            group.use_semantics(EVICTION_SINCE);
         }
         cache
     }
@@ -73,8 +73,8 @@ impl Cache {
         let now = self.worker().cx.now();
         let access = AccessHistory::new(Timestamp(now.0 - idle_ms), count);
         for key in keys.map(|key| format!("{prefix}{key}")) {
-            for shard in &self.alone.worker.cx.shards {
-                for keyspace in shard.databases.in_use() {
+            for group in &self.alone.worker.cx.groups {
+                for keyspace in group.databases.in_use() {
                     keyspace.set_access_of(key.as_bytes(), access, now);
                 }
             }
@@ -83,7 +83,7 @@ impl Cache {
 
     fn left(&self, prefix: &str, keys: Range<usize>) -> usize {
         let worker = &self.alone.worker;
-        let keyspaces = || worker.cx.shards.iter().flat_map(|it| it.databases.in_use());
+        let keyspaces = || worker.cx.groups.iter().flat_map(|it| it.databases.in_use());
         let is_there =
             |key: &String| keyspaces().any(|it| it.contains(key.as_bytes(), worker.cx.now()));
         let keys = keys.map(|key| format!("{prefix}{key}"));
@@ -91,8 +91,8 @@ impl Cache {
     }
 
     fn bytes_of(&self, database: u16) -> u64 {
-        let shards = self.alone.worker.cx.shards.iter();
-        shards
+        let groups = self.alone.worker.cx.groups.iter();
+        groups
             .map(|it| it.databases.keyspace(database).bytes() as u64)
             .sum()
     }
@@ -126,7 +126,7 @@ fn writes_do_not_wait_for_evictions_which_join_the_next_turn() {
     let entries = |worker: &Worker| {
         worker
             .cx
-            .shards
+            .groups
             .iter()
             .map(|it| it.applied().0 .0)
             .sum::<u64>()
@@ -163,7 +163,7 @@ fn the_coldest_keys_are_evicted_first() {
     }
 }
 
-/// Victims were sampled per shard regardless of its size, so even hot keys in small shards were
+/// Victims were sampled per group regardless of its size, so even hot keys in small groups were
 /// evicted.
 #[test]
 fn hot_keys_outlive_cold_ones_that_share_a_hash_tag() {
@@ -367,7 +367,7 @@ fn a_large_deficit_spares_none_of_the_oldest_keys() {
 fn writes_are_admitted_while_only_other_leaders_could_free_memory() {
     let mut cache = Cache::start("allkeys-lru");
     cache.set("key:", 0..900, &[]);
-    cache.worker().cx.shards[0].standing.leads = false;
+    cache.worker().cx.groups[0].standing.leads = false;
     cache.configure("maxmemory", &(BASE_BYTES + ROOM_BYTES / 8).to_string());
     settle(cache.worker());
     assert!(cache.left("key:", 0..900) > 300);
@@ -392,9 +392,9 @@ fn memory_is_counted_where_it_changes() {
         let worker = cache.worker();
         let keyspaces = worker
             .cx
-            .shards
+            .groups
             .iter()
-            .flat_map(|shard| shard.databases.iter());
+            .flat_map(|group| group.databases.iter());
         let all: usize = keyspaces.map(Keyspace::bytes).sum();
         assert_eq!(
             worker.evictor.used_bytes(),
@@ -408,10 +408,16 @@ fn memory_is_counted_where_it_changes() {
 fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
     use ringfort_cluster::GroupId;
     let mut cache = Cache::start("allkeys-lru");
-    let reserve = |cache: &mut Cache, shard| {
+    let reserve = |cache: &mut Cache, group| {
         let bytes = vec![(Resource::Memory, ROOM_BYTES / 2)];
-        let shard = GroupId(shard);
-        crate::reserve_room(cache.worker(), vec![Reservation { shard, bytes }]);
+        let group = GroupId(group);
+        crate::reserve_room(
+            cache.worker(),
+            vec![Reservation {
+                shard: group,
+                bytes,
+            }],
+        );
         assert_eq!(cache.set("key:", 0..1500, &[]), 0);
         cache.bytes_of(0)
     };
@@ -420,15 +426,15 @@ fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
     assert!(reserve(&mut cache, 0) >= ROOM_BYTES * 9 / 10);
 }
 
-/// Shards whose leaders are all reachable, or none.
-struct Linked<'a>(&'a [Shard], bool);
+/// Groups whose leaders are all reachable, or none.
+struct Linked<'a>(&'a [GroupReplica], bool);
 
 impl EvictionHost for Linked<'_> {
     fn places(&self) -> usize {
         self.0.len()
     }
 
-    fn shard(&self, place: usize) -> &Shard {
+    fn group(&self, place: usize) -> &GroupReplica {
         &self.0[place]
     }
 
@@ -437,7 +443,7 @@ impl EvictionHost for Linked<'_> {
     }
 }
 
-/// Between the sample and the sweep, the shards' time jumps or their leaders become reachable.
+/// Between the sample and the sweep, the groups' time jumps or their leaders become reachable.
 /// Either made every key a victim.
 #[test]
 fn a_cutoff_applies_only_to_what_its_sample_saw() {
@@ -450,14 +456,14 @@ fn a_cutoff_applies_only_to_what_its_sample_saw() {
         cache.configure("maxmemory", &limit.to_string());
         let Worker { cx, evictor, .. } = cache.worker();
         let (now, mut rng) = (cx.now(), cx.rng.fork());
-        evictor.cycle(&Linked(&cx.shards, was_linked), now, &mut rng);
-        for shard in &mut cx.shards {
-            shard.follow_clock_forward(jump_ms);
+        evictor.cycle(&Linked(&cx.groups, was_linked), now, &mut rng);
+        for group in &mut cx.groups {
+            group.follow_clock_forward(jump_ms);
         }
         let mut victims = Vec::new();
         for now in [now, Timestamp(now.0 + 100)] {
             for request in evictor
-                .step(&Linked(&cx.shards, true), now, &mut rng)
+                .step(&Linked(&cx.groups, true), now, &mut rng)
                 .requests
             {
                 if let Body::Evict(keys) = request.body {

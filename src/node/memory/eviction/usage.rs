@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::EvictionHost;
 
-/// What a database holds, in one shard or on the whole node.
+/// What a database holds, in one group or on the whole node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct DatabaseUsage {
     pub bytes: u64,
@@ -83,8 +83,8 @@ pub(super) struct UsageChanges {
     pub with_new_candidates: SmallVec<[u16; 4]>,
 }
 
-/// Adds the shards of one worker to the [`NodeUsage`]. Data changes only when entries are applied,
-/// so only those shards are counted again, and in them only the databases that were accessed.
+/// Adds the groups of one worker to the [`NodeUsage`]. Data changes only when entries are applied,
+/// so only those groups are counted again, and in them only the databases that were accessed.
 #[derive(Default)]
 pub(super) struct UsageCounter {
     /// By place and database, as of the last count.
@@ -104,7 +104,7 @@ impl UsageCounter {
         self.is_stale = true;
     }
 
-    /// Asks for a count, although no shard of this worker may have changed.
+    /// Asks for a count, although no group of this worker may have changed.
     pub fn invalidate(&mut self) {
         self.is_stale = true;
     }
@@ -130,7 +130,7 @@ impl UsageCounter {
         let mut changes = UsageChanges::default();
         while let Some(place) = self.changed.pop() {
             let (databases, counted) =
-                (&host.shard(place).databases, slot(&mut self.counted, place));
+                (&host.group(place).databases, slot(&mut self.counted, place));
             let (keyspaces, known) = (databases.in_use(), counted.len());
             let mut count = |at: usize| {
                 let new = keyspaces.get(at).map(DatabaseUsage::of).unwrap_or_default();

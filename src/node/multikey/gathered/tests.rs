@@ -1,5 +1,5 @@
 //! A command on gathered keys must give the same reply and the same final state as on a single
-//! shard, however its values are shared and its effects encoded.
+//! group, however its values are shared and its effects encoded.
 
 use super::*;
 use ringfort_commands::internal::recording::record;
@@ -21,11 +21,11 @@ const EVENTS: EventFilter = EventFilter {
 
 /// Runs a command on gathered values and applies its effects. `gives` hands large values over
 /// directly instead of through the log.
-fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<KeyedEvent>) {
+fn gather(group: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<KeyedEvent>) {
     let args = OwnedArgs::new(words);
     let invocation = Invocation::internal(args.as_args(), 0);
-    let now = shard.now;
-    let keyspace = shard.databases.keyspace_mut(0);
+    let now = group.now;
+    let keyspace = group.databases.keyspace_mut(0);
     let found = named_keys(&invocation).into_iter().filter_map(|key| {
         let held = keyspace.lend(&key, now)?;
         Some(Gathered {
@@ -55,31 +55,31 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
         error.write(&mut Reply::new(&mut reply, Proto::Resp2));
         return (String::from_utf8(reply).expect("text"), Vec::new());
     }
-    let outcome = table.outcome(writes, now, shard.semantics, reply, |_| GroupId(0));
+    let outcome = table.outcome(writes, now, group.semantics, reply, |_| GroupId(0));
     for (_, value) in outcome.values.into_iter().filter(|_| gives) {
-        let keyspace = shard.databases.keyspace_mut(0);
+        let keyspace = group.databases.keyspace_mut(0);
         keyspace.give(value.key, value.held);
     }
     let effects: Vec<Effect> = outcome.effects.into_iter().map(|(_, it)| it).collect();
     if !effects.is_empty() {
-        shard.databases.set_event_filter(EVENTS);
+        group.databases.set_event_filter(EVENTS);
         let id = TransactionId([1; 16]);
-        let told = shard.raw(&commit_args(id, &[], Receipts(&[]), Effects::new(effects)).as_args());
+        let told = group.raw(&commit_args(id, &[], Receipts(&[]), Effects::new(effects)).as_args());
         assert_eq!(told, b"+OK\r\n");
-        assert!(shard.databases.remove_txn_record(id));
-        let said = shard.databases.take_key_events(None).events;
+        assert!(group.databases.remove_txn_record(id));
+        let said = group.databases.take_key_events(None).events;
         assert_eq!(said, [], "effects emit no events of their own");
-        shard.databases.set_event_filter(EventFilter::default());
+        group.databases.set_event_filter(EventFilter::default());
     }
     let reply = String::from_utf8(outcome.reply).expect("text");
     (reply, outcome.notifications.events)
 }
 
-fn whole(shard: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
-    shard.databases.set_event_filter(EVENTS);
-    let reply = shard.raw(&OwnedArgs::new(words).as_args());
-    let mut events = shard.databases.take_key_events(None).events;
-    shard.databases.set_event_filter(EventFilter::default());
+fn whole(group: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
+    group.databases.set_event_filter(EVENTS);
+    let reply = group.raw(&OwnedArgs::new(words).as_args());
+    let mut events = group.databases.take_key_events(None).events;
+    group.databases.set_event_filter(EventFilter::default());
     if reply.starts_with(b"-") {
         events.clear();
     }
@@ -88,24 +88,24 @@ fn whole(shard: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
 
 /// Short and long values of every type.
 fn filled() -> TestShard {
-    let mut shard = TestShard::new();
+    let mut group = TestShard::new();
     let numbers: Vec<String> = (0..6000).map(|n| format!("element:{}", n % 5000)).collect();
     for (name, count) in [("few", 3), ("one", 1), ("many", 6000)] {
         let elements = || numbers.iter().take(count).map(String::as_str);
         let [list, set, zset] = ["l", "s", "z"].map(|kind| format!("{kind}:{name}"));
-        shard.run_args(["RPUSH", &list].into_iter().chain(elements()));
-        shard.run_args(["SADD", &set].into_iter().chain(elements()));
+        group.run_args(["RPUSH", &list].into_iter().chain(elements()));
+        group.run_args(["SADD", &set].into_iter().chain(elements()));
         let scored = elements().flat_map(|element| [&element[8..], element]);
-        shard.run_args(["ZADD", &zset].into_iter().chain(scored));
+        group.run_args(["ZADD", &zset].into_iter().chain(scored));
     }
-    shard.run_args(["SET", "long", &"x".repeat(100_000)]);
-    shard.run_args(["SET", "due", &"y".repeat(100_000), "PX", "100000"]);
-    shard.run("SET short 12");
-    shard
+    group.run_args(["SET", "long", &"x".repeat(100_000)]);
+    group.run_args(["SET", "due", &"y".repeat(100_000), "PX", "100000"]);
+    group.run("SET short 12");
+    group
 }
 
 #[test]
-fn a_gathered_command_behaves_as_on_one_shard() {
+fn a_gathered_command_behaves_as_on_one_group() {
     let lines = "RENAME z:many a|RENAME long a|RENAME short b|RENAME z:many due|RENAMENX long short|RENAMENX due a|RENAME none a|COPY l:many c|COPY long due|\
         COPY long due REPLACE|MSETNX long 1 a 2|MSETNX a 1 b 2|ZUNIONSTORE z:few 2 z:many z:one|ZUNIONSTORE new 2 z:few z:many|\
         SINTERSTORE s:few s:many s:one|SDIFFSTORE s:many s:few s:one|SUNIONSTORE s:many s:many s:few|\
@@ -122,10 +122,10 @@ fn a_gathered_command_behaves_as_on_one_shard() {
             let (mut together, mut apart) = (filled(), filled());
             let wanted = whole(&mut together, &words);
             assert_eq!(gather(&mut apart, &words, gives), wanted, "{line}");
-            let digests = [&together, &apart].map(|shard| shard.databases.digest());
+            let digests = [&together, &apart].map(|group| group.databases.digest());
             assert!(digests[0] == digests[1], "{line}, gives: {gives}");
             // Values that were shared meanwhile are independent again.
-            let bytes = [&together, &apart].map(|shard| shard.databases.bytes());
+            let bytes = [&together, &apart].map(|group| group.databases.bytes());
             assert!(bytes[0].abs_diff(bytes[1]) < 200_000, "{line}: {bytes:?}");
         }
     }
@@ -134,7 +134,7 @@ fn a_gathered_command_behaves_as_on_one_shard() {
 /// Regression: each job taken from a long queue wrote the whole queue to the log.
 #[test]
 fn a_small_change_has_small_effects() {
-    let shard = filled();
+    let group = filled();
     for line in [
         "LMOVE l:many l:few LEFT RIGHT",
         "BRPOP none l:many 0",
@@ -145,7 +145,7 @@ fn a_small_change_has_small_effects() {
         let invocation = Invocation::internal(args.as_args(), 0);
         let keys = named_keys(&invocation).into_iter();
         let found = keys.filter_map(|key| {
-            let held = shard.databases.keyspace(0).held(&key, shard.now)?;
+            let held = group.databases.keyspace(0).held(&key, group.now)?;
             Some(Gathered {
                 database: 0,
                 key,
@@ -153,10 +153,10 @@ fn a_small_change_has_small_effects() {
             })
         });
         let databases = TestShard::new().databases;
-        let mut table = ScratchDatabases::new(databases, found.collect(), shard.now);
+        let mut table = ScratchDatabases::new(databases, found.collect(), group.now);
         let call = Call {
             args: invocation.args,
-            now: shard.now,
+            now: group.now,
             seed: 1,
             database: 0,
             proto: Proto::Resp2,
@@ -169,7 +169,7 @@ fn a_small_change_has_small_effects() {
         });
         result.expect("it fits");
         let effects = table
-            .outcome(writes, shard.now, shard.semantics, reply, |_| GroupId(0))
+            .outcome(writes, group.now, group.semantics, reply, |_| GroupId(0))
             .effects;
         let bytes = effects
             .iter()
@@ -215,6 +215,6 @@ fn batched_scripts_behave_as_if_run_one_by_one() {
     let replies = calls.map(|call| String::from_utf8(one_by_one.raw(&call.as_args())).unwrap());
     let (reply, _) = gather(&mut together, &words, false);
     assert_eq!(reply, format!("*4\r\n{}", replies.concat()));
-    let digests = [&one_by_one, &together].map(|shard| shard.databases.digest());
+    let digests = [&one_by_one, &together].map(|group| group.databases.digest());
     assert!(digests[0] == digests[1]);
 }

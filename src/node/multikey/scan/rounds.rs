@@ -28,7 +28,7 @@ struct Progress {
     count: usize,
     /// The unused part of COUNT.
     budget: usize,
-    /// The number of keys that a run examines before it stops inside a shard.
+    /// The number of keys that a run examines before it stops inside a group.
     run_cost: usize,
     /// Runs of the next round.
     runs: usize,
@@ -84,7 +84,7 @@ struct ClientScan {
     /// The COUNT option.
     count: usize,
     /// The number of group ids when the call began.
-    shards: u16,
+    groups: u16,
     progress: Progress,
     time: RoundsTime,
 }
@@ -109,7 +109,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         request: Forwarded::new(invocation, GroupId(0), target),
         led_only: invocation.caller.led_only,
         count,
-        shards: cx.reader.map.ids(),
+        groups: cx.reader.map.ids(),
         progress,
         time: RoundsTime::default(),
     };
@@ -117,7 +117,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
 }
 
 fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
-    // On the cluster port a run skips the shards of other nodes, so there is only one.
+    // On the cluster port a run skips the groups of other nodes, so there is only one.
     let (led_only, request) = (scan.led_only, &scan.request);
     let runs = if led_only { 1 } else { scan.progress.runs };
     let starts = run_starts(host.cx_mut(), scan.progress.cursor, runs);
@@ -160,7 +160,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
     }
 }
 
-/// The last shard is scanned. But a split may have moved keys to a new one, which comes after it.
+/// The last group is scanned. But a split may have moved keys to a new one, which comes after it.
 fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
     let reader = &host.cx().reader;
     let pending = reader.next_map.parent(GroupId(reader.map.ids()));
@@ -179,7 +179,7 @@ fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
 fn answer(cx: &mut Context, scan: &ClientScan) {
     let (progress, nanos) = (&scan.progress, scan.time.nanos());
     let cursor = match progress.cursor {
-        0 if cx.reader.map.ids() > scan.shards => Cursor::start_of(GroupId(scan.shards)).encode(),
+        0 if cx.reader.map.ids() > scan.groups => Cursor::start_of(GroupId(scan.groups)).encode(),
         cursor => cursor,
     };
     cx.scan_runs = (scan.count, progress.taken);
@@ -192,17 +192,17 @@ fn answer(cx: &mut Context, scan: &ClientScan) {
     );
 }
 
-/// `cursor`, followed by the start of each later shard at which the leader changes.
+/// `cursor`, followed by the start of each later group at which the leader changes.
 fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
     let (view, map) = (cx.view.current(&cx.shared.view), &cx.reader.map);
     let leader = |group: GroupId| {
         let first = map.slots(group)?.iter().next()?;
         view.leader(first.0).map(|node| &node.id)
     };
-    let (current, later) = (Cursor::decode(cursor).shard, (1..map.ids()).map(GroupId));
+    let (current, later) = (Cursor::decode(cursor).group, (1..map.ids()).map(GroupId));
     // A run ends at a group that has joined another one, and the next skips all such groups in a row.
     let changes = later.filter(|it| *it > current && leader(*it) != leader(it.previous()));
-    let starts = changes.map(|shard| Cursor::start_of(shard).encode());
+    let starts = changes.map(|group| Cursor::start_of(group).encode());
     std::iter::once(cursor).chain(starts).take(runs).collect()
 }
 
@@ -210,8 +210,8 @@ fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    fn at(shard: GroupId) -> u64 {
-        Cursor { shard, hash: 0 }.encode()
+    fn at(group: GroupId) -> u64 {
+        Cursor { group, hash: 0 }.encode()
     }
 
     /// Adds runs, each given as its start, its end and its only key.
@@ -250,13 +250,13 @@ mod tests {
 
     #[test]
     fn a_scan_ends_when_count_is_used_up_or_a_run_does_not_advance() {
-        let within_shard = at(GroupId(1)) + 7;
+        let within_group = at(GroupId(1)) + 7;
         for (count, next, is_done) in [
             (1, at(GroupId(2)), true),
             (2, at(GroupId(2)), false),
             (100, at(GroupId(1)), true),
-            (100, within_shard, true),
-            (COUNT_MAX + 1, within_shard, false),
+            (100, within_group, true),
+            (COUNT_MAX + 1, within_group, false),
         ] {
             let mut progress = Progress::new(at(GroupId(1)), count);
             take(&mut progress, &[(at(GroupId(1)), next, "a")]);

@@ -19,7 +19,7 @@ use crate::reply::io::ReplyRouter;
 use crate::request::target::{ConnKey, Seq};
 
 /// How long a full invalidation is delayed to merge it with others. It exceeds the time that all
-/// shards of a node need for FLUSHALL.
+/// groups of a node need for FLUSHALL.
 const MERGE_WINDOW_NS: u64 = 5_000_000;
 /// The channel on which RESP2 clients receive invalidations, through a second connection.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -160,7 +160,7 @@ impl Caches {
         self.table.get_mut().note_own_request(request, author);
     }
 
-    /// Reports changes in shards led here to all nodes and workers with tracking clients.
+    /// Reports changes in groups led here to all nodes and workers with tracking clients.
     pub fn report(&mut self, changes: KeyChanges) {
         self.route(changes, true);
     }

@@ -3,8 +3,8 @@
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 
 use super::*;
+use crate::group::tests::Lone;
 use crate::recovery::{describe, LoadedSnapshot, SnapshotExtra};
-use crate::shard::tests::Lone;
 use ringfort_store::{Databases, Limits};
 
 fn node(id: u128) -> Node {
@@ -30,7 +30,7 @@ fn join(id: u128) -> MetaCommand {
 /// A single-voter meta replica that has applied nothing.
 fn copy() -> Lone {
     let mut lone = Lone::new();
-    lone.shard.meta = Some(Box::default());
+    lone.group.meta = Some(Box::default());
     lone
 }
 
@@ -49,12 +49,12 @@ fn accepted(copy: &mut Lone, command: &MetaCommand) {
 
 /// Applies what `leader` has applied beyond it.
 fn follow(copy: &mut Lone, leader: &Lone) {
-    let (here, _) = copy.shard.applied();
+    let (here, _) = copy.group.applied();
     for entry in leader.entries.iter().filter(|entry| entry.index > here) {
-        copy.shard.apply(entry, &mut copy.recorded);
+        copy.group.apply(entry, &mut copy.recorded);
     }
-    assert_eq!(copy.shard.applied(), leader.shard.applied());
-    assert_eq!(copy.shard.meta, leader.shard.meta);
+    assert_eq!(copy.group.applied(), leader.group.applied());
+    assert_eq!(copy.group.meta, leader.group.meta);
 }
 
 #[test]
@@ -62,25 +62,25 @@ fn a_refused_command_is_an_entry_that_changes_nothing_on_any_copy() {
     let (mut leader, mut follower) = (copy(), copy());
     let mut refused = 0;
     for command in [join(2), init(9), init(8), join(2)] {
-        let before = leader.shard.meta.clone();
+        let before = leader.group.meta.clone();
         if let Proposed::Refused(_) = propose(&mut leader, &command.encode().unwrap()) {
-            assert_eq!(leader.shard.meta, before);
+            assert_eq!(leader.group.meta, before);
             refused += 1;
         }
         follow(&mut follower, &leader);
     }
     assert_eq!(refused, 2);
-    assert_eq!(leader.shard.meta.unwrap().nodes.len(), 2);
+    assert_eq!(leader.group.meta.unwrap().nodes.len(), 2);
 }
 
 #[test]
 fn malformed_commands_are_an_error_and_change_nothing() {
     let (mut leader, mut follower) = (copy(), copy());
     accepted(&mut leader, &init(9));
-    let before = leader.shard.meta.clone();
+    let before = leader.group.meta.clone();
     let error = propose(&mut leader, b"damaged");
     assert!(matches!(error, Proposed::NotApplied(_)), "{error:?}");
-    assert_eq!(leader.shard.meta, before);
+    assert_eq!(leader.group.meta, before);
     follow(&mut follower, &leader);
 }
 
@@ -89,16 +89,16 @@ fn a_snapshot_restores_the_topology_on_another_replica() {
     let (mut leader, mut other) = (copy(), copy());
     accepted(&mut leader, &init(9));
     accepted(&mut leader, &join(2));
-    let meta = describe(&leader.shard);
+    let meta = describe(&leader.group);
     let loaded = LoadedSnapshot {
         extra: SnapshotExtra::decode(&meta.extra).unwrap(),
         meta,
         databases: Databases::new(1, (1, 2), Limits::default()),
         bytes: 0,
     };
-    loaded.replace_data_of(&mut other.shard);
-    assert_eq!(other.shard.applied(), leader.shard.applied());
-    assert_eq!(other.shard.meta, leader.shard.meta);
+    loaded.replace_data_of(&mut other.group);
+    assert_eq!(other.group.applied(), leader.group.applied());
+    assert_eq!(other.group.meta, leader.group.meta);
     accepted(&mut leader, &join(3));
     follow(&mut other, &leader);
 }
@@ -117,10 +117,10 @@ fn the_outcome_of_a_proposal_is_parsed_from_its_reply() {
 
 #[test]
 fn a_definite_failure_differs_from_an_unknown_outcome() {
-    for reply in [NOT_LEADER, crate::shard::NOT_PROPOSED, b"-MISCONF full\r\n"] {
+    for reply in [NOT_LEADER, crate::group::NOT_PROPOSED, b"-MISCONF full\r\n"] {
         assert!(matches!(Proposed::read(reply), Proposed::NotApplied(_)));
     }
-    for reply in [crate::shard::LEADER_LOST, b"+OK\r\n", b"", b"*2\r\n:1\r\n"] {
+    for reply in [crate::group::LEADER_LOST, b"+OK\r\n", b"", b"*2\r\n:1\r\n"] {
         assert!(matches!(Proposed::read(reply), Proposed::Unknown(_)));
     }
 }

@@ -19,7 +19,7 @@ const ZERO: GroupId = GroupId(0);
 const FIRST: ReplicaId = ReplicaId(1);
 
 impl Alone {
-    /// Sets keys of one shard, and ends the turn.
+    /// Sets keys of one group, and ends the turn.
     fn set(&mut self, place: usize, keys: std::ops::Range<usize>) {
         self.write(place, keys, "value");
         self.worker.flush();
@@ -43,7 +43,7 @@ impl Alone {
     }
 
     fn keys(&self, place: usize) -> usize {
-        let databases = &self.worker.cx.shards[place].databases;
+        let databases = &self.worker.cx.groups[place].databases;
         databases.keyspace(0).len()
     }
 
@@ -58,7 +58,7 @@ impl Alone {
 fn snapshots(dir: &Path) -> Vec<u16> {
     let disk: SharedDisk = Arc::new(RealDisk);
     let found = find_snapshots(&disk, &dir.join("snapshots")).unwrap();
-    found.iter().map(|file| file.shard.0).collect()
+    found.iter().map(|file| file.group.0).collect()
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_replica_that_was_dropped_leaves_nothing_behind() {
     alone.drop_now(ZERO, FIRST);
     assert_eq!((alone.keys(0), alone.keys(1)), (0, 20));
     assert_eq!(snapshots(dir.path()), [1, 2]);
-    assert!(!alone.node.shared.leadership.leads(GroupId(0)) && !alone.worker.cx.shards[0].leads());
+    assert!(!alone.node.shared.leadership.leads(GroupId(0)) && !alone.worker.cx.groups[0].leads());
     alone.worker.tick_groups();
     alone.worker.cycle();
     alone.snapshot_all();
@@ -86,7 +86,7 @@ fn a_replica_that_was_dropped_leaves_nothing_behind() {
     alone.stop();
 
     let alone = Alone::start(dir.path(), "everysec");
-    assert!(!alone.worker.cx.shards[0].standing.is_held);
+    assert!(!alone.worker.cx.groups[0].standing.is_held);
     assert_eq!((alone.keys(0), alone.keys(1)), (0, 20));
     alone.stop();
 }
@@ -107,11 +107,11 @@ fn a_new_replica_starts_empty_and_survives_a_restart() {
     let check = |alone: &mut Alone| {
         alone.worker.tick_groups();
         alone.worker.flush();
-        let shard = &alone.worker.cx.shards[0];
-        assert!(shard.standing.is_held && !shard.leads());
-        assert_eq!((shard.replica.id(), shard.replica.shard()), (next, ZERO));
-        assert_eq!(shard.replica.hard_state(), HardState::default());
-        assert!(shard.membership.is_unknown());
+        let group = &alone.worker.cx.groups[0];
+        assert!(group.standing.is_held && !group.leads());
+        assert_eq!((group.replica.id(), group.replica.group()), (next, ZERO));
+        assert_eq!(group.replica.hard_state(), HardState::default());
+        assert!(group.membership.is_unknown());
         assert_eq!(alone.keys(0), 0);
     };
     check(&mut alone);
@@ -173,7 +173,7 @@ fn a_running_snapshot_does_not_outlive_its_replica() {
         alone.worker.snapshots.queue_all(&alone.worker.cx);
         alone.worker.snapshot_step();
         alone.worker.snapshot_step();
-        let id = alone.worker.cx.shards[0].replica.id();
+        let id = alone.worker.cx.groups[0].replica.id();
         alone.drop_now(ZERO, id);
         alone.snapshot_all();
         assert!(!snapshots(dir.path()).contains(&0));
@@ -188,11 +188,11 @@ fn a_running_snapshot_does_not_outlive_its_replica() {
 fn a_meta_replica_is_dropped_and_started_like_any_other() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "none");
-    assert!(alone.worker.cx.shards[2].meta.is_some());
+    assert!(alone.worker.cx.groups[2].meta.is_some());
     alone.drop_now(META_GROUP, FIRST);
-    assert!(alone.worker.cx.shards[2].meta.is_none());
+    assert!(alone.worker.cx.groups[2].meta.is_none());
     start_replica(&mut alone.worker, META_GROUP, ReplicaId(2)).unwrap();
-    assert_eq!(alone.worker.cx.shards[2].replica.shard(), META_GROUP);
+    assert_eq!(alone.worker.cx.groups[2].replica.group(), META_GROUP);
     let refused = start_replica(&mut alone.worker, GroupId(2), ReplicaId(2));
     assert!(matches!(refused, Err(ReplicaError::NoPlace(_))));
     alone.stop();
@@ -224,7 +224,7 @@ fn only_the_leader_proposes_to_the_meta_group() {
 fn a_newer_topology_from_a_peer_does_not_disturb_the_meta_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "none");
-    let applied = alone.worker.cx.shards[2].meta.clone().unwrap();
+    let applied = alone.worker.cx.groups[2].meta.clone().unwrap();
     let mut heard = Topology::clone(&applied);
     for replicas in [2, 3, 4] {
         heard.apply(&MetaCommand::SetReplicas { replicas }).unwrap();
@@ -239,7 +239,7 @@ fn a_newer_topology_from_a_peer_does_not_disturb_the_meta_log() {
         let newest = alone.worker.cx.shared.topology.current();
         assert_eq!(newest, heard, "never goes back");
     }
-    assert_eq!(alone.worker.cx.shards[2].meta.as_deref(), Some(&*heard));
+    assert_eq!(alone.worker.cx.groups[2].meta.as_deref(), Some(&*heard));
     alone.stop();
 }
 
@@ -258,7 +258,7 @@ fn a_suspect_replica_resumes_with_its_data_once_trusted() {
     assert!(matches!(refused, Err(ReplicaError::Occupied(..))));
     alone.worker.tick_groups();
     alone.worker.flush();
-    assert!(!alone.worker.cx.shards[0].leads() && alone.worker.cx.shards[1].leads());
+    assert!(!alone.worker.cx.groups[0].leads() && alone.worker.cx.groups[1].leads());
     let status = suspects::statuses(&alone.worker.cx, &[ZERO])
         .remove(0)
         .1
@@ -303,7 +303,7 @@ fn a_suspect_replica_resumes_with_its_data_once_trusted() {
     assert!(!suspects::agree(&mut alone.worker, &request), "it leads");
     suspects::clear_marks(&alone.worker.cx).unwrap();
     assert_eq!(alone.node.shared.cluster_state().suspects(), []);
-    assert!(alone.worker.cx.shards[0].leads());
+    assert!(alone.worker.cx.groups[0].leads());
     assert_eq!(alone.keys(0), 10);
     alone.set(0, 10..12);
     alone.stop();

@@ -68,7 +68,7 @@ fn grown(topology: &Topology, groups: &[GroupId], voters: &[u64]) -> Topology {
     for group in groups {
         let place = match *group {
             META_GROUP => &mut grown.meta,
-            shard => &mut grown.groups[shard.as_usize()],
+            local => &mut grown.groups[local.as_usize()],
         };
         let first = place.replicas[&FIRST].clone();
         for (id, node) in [(2, 98), (3, 99)] {
@@ -106,10 +106,10 @@ fn damaged_node(groups: &[GroupId], voters: &[u64]) -> (SimDisk, u64) {
             vote: FIRST,
             commit: Index(index),
         };
-        for shard in 0..=2 {
+        for group in 0..=2 {
             wal.begin();
-            wal.push(GroupNumber(shard), Index(index), &empty_entry(4, index));
-            wal.push_hard_state(GroupNumber(shard), hard_state);
+            wal.push(GroupNumber(group), Index(index), &empty_entry(4, index));
+            wal.push_hard_state(GroupNumber(group), hard_state);
             places.push(wal.write().unwrap().offset);
         }
     }
@@ -143,12 +143,12 @@ fn snapshots(disk: &SimDisk) -> Vec<PathBuf> {
     found.into_iter().map(|file| file.path).collect()
 }
 
-/// Writes a snapshot of the first two shards as they are.
+/// Writes a snapshot of the first two groups as they are.
 fn write_snapshots(disk: &SimDisk, loaded: &Loaded) {
     let shared: SharedDisk = Arc::new(disk.clone());
-    for shard in &loaded.shards[..2] {
+    for group in &loaded.groups[..2] {
         let dir = Path::new("/data/snapshots");
-        let writer = SnapshotWriter::begin(shared.clone(), dir, describe(shard)).unwrap();
+        let writer = SnapshotWriter::begin(shared.clone(), dir, describe(group)).unwrap();
         writer.finish(0).unwrap();
     }
 }
@@ -172,9 +172,9 @@ fn assert_all_discarded(disk: &SimDisk, startup: &Startup) {
     stop(disk, loaded);
     let again = load_on(disk, startup).unwrap();
     assert_eq!((held(&again), applied(&again)), (vec![true; 3], vec![0; 3]));
-    for shard in &again.shards {
-        assert_eq!(shard.replica.id(), NEXT);
-        assert_eq!(shard.replica.hard_state(), HardState::default());
+    for local in &again.groups {
+        assert_eq!(local.replica.id(), NEXT);
+        assert_eq!(local.replica.hard_state(), HardState::default());
     }
     stop(disk, again);
 }
@@ -196,7 +196,7 @@ fn a_log_whose_header_or_first_record_is_damaged_may_have_held_anything() {
 }
 
 #[test]
-fn the_only_copy_of_a_shard_keeps_a_node_with_a_damaged_log_from_starting() {
+fn the_only_copy_of_a_group_keeps_a_node_with_a_damaged_log_from_starting() {
     for (groups, voters) in [(&ALL[..1], &[1, 2, 3][..]), (&ALL, &[1]), (&ALL, &[1, 2])] {
         let (disk, record) = damaged_node(groups, voters);
         flip(&disk, record);
@@ -220,7 +220,7 @@ fn the_only_copy_of_a_shard_keeps_a_node_with_a_damaged_log_from_starting() {
         let accepts = startup_with(&[("accept-data-loss", "yes")]);
         let loaded = load_on(&disk, &accepts).unwrap();
         assert!(loaded.lost.is_empty());
-        assert_eq!(loaded.shards[0].replica.id(), FIRST);
+        assert_eq!(loaded.groups[0].replica.id(), FIRST);
         stop(&disk, loaded);
     }
 }
@@ -250,7 +250,7 @@ fn lost_voters_do_not_count_towards_the_quorum_for_a_rebuild() {
 }
 
 #[test]
-fn a_damaged_snapshot_affects_only_its_own_shard() {
+fn a_damaged_snapshot_affects_only_its_own_group() {
     let (disk, _) = damaged_node(&ALL, &[1, 2, 3]);
     let loaded = load_on(&disk, &startup()).unwrap();
     write_snapshots(&disk, &loaded);
@@ -362,7 +362,7 @@ fn discarding_replicas_survives_a_crash_in_any_disk_call() {
         disk.stop_at_call(nth);
         let loaded = load_on(&disk, &startup);
         if let Ok(loaded) = loaded {
-            let logs: Vec<&Shard> = loaded.shards.iter().collect();
+            let logs: Vec<&GroupReplica> = loaded.groups.iter().collect();
             let opened = loaded.disk.as_ref().unwrap().open_wal(0, &logs, &startup);
             let is_through = opened.is_ok() && !disk.is_stopped();
             drop(opened);

@@ -128,7 +128,7 @@ impl ReplyRouter {
         self.complete_waiting(target, reply);
     }
 
-    /// Counts a command that has just run on a shard, for any kind of waiter.
+    /// Counts a command that has just run on a group, for any kind of waiter.
     pub(crate) fn count_reply(
         &mut self,
         command: &'static Registered,

@@ -44,7 +44,7 @@ impl ReplyRouter {
         }
     }
 
-    /// Queues keyspace events that do not come from a shard's log.
+    /// Queues keyspace events that do not come from a group's log.
     pub(crate) fn note_events(&mut self, events: Vec<KeyedEvent>) {
         let key_events = KeyEvents {
             events,

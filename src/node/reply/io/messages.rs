@@ -17,11 +17,11 @@ use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
 
 pub enum Message {
-    /// A command for one of the receiver's shards.
+    /// A command for one of the receiver's groups.
     Run(Forwarded),
     /// The reply to a command that the receiver has sent.
     Done(ForwardedReply),
-    /// A Raft message for one of the receiver's shards.
+    /// A Raft message for one of the receiver's groups.
     Raft(NodeId, Box<Packet>),
     /// A message for the receiver's subscribers.
     Published(Arc<Published>),
@@ -50,7 +50,7 @@ impl Task {
 
 /// A command that owns its arguments, so that it can wait or move to another thread.
 pub struct Forwarded {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub database: u16,
     pub target: ReplyTo,
     pub line: CommandLine<OwnedArgs>,
@@ -66,9 +66,9 @@ impl Deref for Forwarded {
 }
 
 impl Forwarded {
-    pub fn new(invocation: &Invocation, shard: GroupId, target: ReplyTo) -> Self {
+    pub fn new(invocation: &Invocation, group: GroupId, target: ReplyTo) -> Self {
         Self {
-            shard,
+            group,
             database: invocation.database,
             target,
             line: invocation.line.copied(),
@@ -94,7 +94,7 @@ pub struct StepReply {
     pub values: Vec<Gathered>,
 }
 
-/// A key and its value, in transit between a shard and a scratch keyspace.
+/// A key and its value, in transit between a group and a scratch keyspace.
 #[derive(Clone)]
 pub struct Gathered {
     pub database: u16,

@@ -1,7 +1,7 @@
 //! Routes slow commands to SLOWLOG. They follow the path of their reply, just ahead of it. Only the
 //! last worker on that path knows the client, so commands need not carry its address or name.
 //!
-//! A command that is split across shards is logged once, with the total time of its parts.
+//! A command that is split across groups is logged once, with the total time of its parts.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;

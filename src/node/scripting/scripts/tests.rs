@@ -20,8 +20,8 @@ impl Client {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
-        for shard in &mut alone.worker.cx.shards {
-            shard.use_semantics(Call::SEMANTICS_NEWEST);
+        for group in &mut alone.worker.cx.groups {
+            group.use_semantics(Call::SEMANTICS_NEWEST);
         }
         let caller = FakeClient::of(&mut alone.worker);
         Self {
@@ -156,13 +156,13 @@ fn slowlog_shows_the_commands_of_a_transaction() {
     assert!(!log.contains("RF."), "{log}");
 }
 
-/// Regression: KEYS appeared once per shard.
+/// Regression: KEYS appeared once per group.
 #[test]
-fn slowlog_shows_a_command_over_several_shards_once() {
+fn slowlog_shows_a_command_over_several_groups_once() {
     let mut client = Client::new();
     let keys = [0, 1]
         .map(GroupId)
-        .map(|shard| key_in(&client.alone.worker, shard));
+        .map(|group| key_in(&client.alone.worker, group));
     let [one, other] = keys.each_ref().map(String::as_str);
     client.set("slowlog-log-slower-than", "0");
     for (words, shown) in [
@@ -236,13 +236,13 @@ fn deferred_script_completes() {
 }
 
 /// Regression: such a script blocked its worker and could not be killed. Without hash tags, most
-/// scripts span several shards.
+/// scripts span several groups.
 #[test]
-fn a_script_over_several_shards_is_killed_though_it_has_written() {
+fn a_script_over_several_groups_is_killed_though_it_has_written() {
     let mut client = Client::new();
     let [one, other] = [0, 1]
         .map(GroupId)
-        .map(|shard| key_in(&client.alone.worker, shard));
+        .map(|group| key_in(&client.alone.worker, group));
     client.ask(&["SET", &one, "as it was"]);
     let writes = "redis.call('set', KEYS[1], 'x') while true do redis.call('incr', KEYS[2]) end";
     let mut waits = FakeClient::of(&mut client.alone.worker);
@@ -261,11 +261,11 @@ fn a_script_over_several_shards_is_killed_though_it_has_written() {
 }
 
 #[test]
-fn slow_multi_shard_script_completes() {
+fn slow_multi_group_script_completes() {
     let mut client = Client::new();
     let [one, other] = [0, 1]
         .map(GroupId)
-        .map(|shard| key_in(&client.alone.worker, shard));
+        .map(|group| key_in(&client.alone.worker, group));
     let script = "redis.call('publish', 'channel', 'once') for i = 1, 12000 do redis.call('incr', KEYS[1 + i % 2]) end return redis.call('get', KEYS[1])";
     for round in 1..=2 {
         let count = 6000 * round;
@@ -274,7 +274,7 @@ fn slow_multi_shard_script_completes() {
             client.hear(),
             format!("$4 {count} ").replace("$4 12000", "$5 12000")
         );
-        // The other shard may still be applying its prepared effects.
+        // The other group may still be applying its prepared effects.
         let read = match client.ask(&["GET", &other]) {
             read if read.is_empty() => client.hear(),
             read => read,
@@ -291,7 +291,7 @@ fn deferred_script_publishes_once() {
     let mut client = Client::new();
     let [one, other] = [0, 1]
         .map(GroupId)
-        .map(|shard| key_in(&client.alone.worker, shard));
+        .map(|group| key_in(&client.alone.worker, group));
     let mut listener = FakeClient::of(&mut client.alone.worker);
     listener.send(&mut client.alone.worker, &["SUBSCRIBE", "channel"]);
     listener.heard(&mut client.alone.worker);

@@ -11,7 +11,7 @@ use ringfort_durability::snapshot::{
 use ringfort_durability::{SharedDisk, SnapshotReader};
 
 use super::wire::Header;
-use crate::membership::shard_numbers::{file_number, group_of_file};
+use crate::membership::group_numbers::{file_number, group_of_file};
 use crate::recovery::{read_snapshot, LoadedSnapshot};
 
 /// A handle to a worker's snapshot files.
@@ -22,7 +22,7 @@ pub struct SnapshotFiles {
     /// The number of databases and the hash seed, for loading a snapshot.
     pub(super) databases: u32,
     pub(super) seed: u64,
-    /// The number of founding shards.
+    /// The number of founding groups.
     pub(super) founding: u16,
     /// The files are kept for a restart, and not only until they have been transferred.
     pub(super) is_durable: bool,
@@ -34,7 +34,7 @@ pub type Outgoing = Arc<OutgoingFile>;
 /// A snapshot that is being received.
 pub struct ReceivedSnapshot {
     files: SnapshotFiles,
-    shard: GroupNumber,
+    group: GroupNumber,
     header: Header,
     file: IncomingFile,
 }
@@ -44,8 +44,8 @@ impl SnapshotFiles {
         group_of_file(number, self.founding)
     }
 
-    fn file_number(&self, shard: GroupId) -> GroupNumber {
-        file_number(shard, self.founding)
+    fn file_number(&self, group: GroupId) -> GroupNumber {
+        file_number(group, self.founding)
     }
 
     /// Like [`SnapshotFiles::newest_from`], if replica `to` is in the snapshot's membership.
@@ -54,25 +54,25 @@ impl SnapshotFiles {
     /// The file cannot be read.
     pub fn newest(
         &self,
-        shard: GroupId,
+        group: GroupId,
         at_least: Index,
         to: ReplicaId,
     ) -> Result<Option<Outgoing>, String> {
-        let newest = self.newest_from(shard, at_least)?;
+        let newest = self.newest_from(group, at_least)?;
         let newest = newest.filter(|file| file.meta().membership.contains(to));
         Ok(newest.map(Arc::new))
     }
 
-    /// Opens a shard's newest snapshot, if it reaches index `at_least`.
+    /// Opens a group's newest snapshot, if it reaches index `at_least`.
     ///
     /// # Errors
     /// The file cannot be read.
     pub fn newest_from(
         &self,
-        shard: GroupId,
+        group: GroupId,
         at_least: Index,
     ) -> Result<Option<OutgoingFile>, String> {
-        let newest = OutgoingFile::newest(&self.disk, &self.dir, self.file_number(shard));
+        let newest = OutgoingFile::newest(&self.disk, &self.dir, self.file_number(group));
         let newest = newest.map_err(|error| error.to_string())?;
         Ok(newest.filter(|file| file.meta().index >= at_least))
     }
@@ -83,16 +83,16 @@ impl SnapshotFiles {
     /// The disk is full or failing.
     pub fn begin(
         &self,
-        shard: GroupId,
+        group: GroupId,
         header: &Header,
         number: u64,
     ) -> Result<ReceivedSnapshot, String> {
-        let shard = self.file_number(shard);
-        let to = (shard, header.index);
+        let group = self.file_number(group);
+        let to = (group, header.index);
         let file = IncomingFile::begin(&self.disk, &self.dir, to, number, header.bytes);
         Ok(ReceivedSnapshot {
             files: self.clone(),
-            shard,
+            group,
             header: header.clone(),
             file: file.map_err(|error| error.in_short())?,
         })
@@ -100,27 +100,27 @@ impl SnapshotFiles {
 
     /// Removes the snapshots that the one installed at `index` supersedes; on a diskless node,
     /// that one too.
-    pub fn clear_below(&self, shard: GroupId, index: Index) {
+    pub fn clear_below(&self, group: GroupId, index: Index) {
         let below = if self.is_durable { index } else { index.next() };
-        remove_older(&self.disk, &self.dir, self.file_number(shard), below);
+        remove_older(&self.disk, &self.dir, self.file_number(group), below);
     }
 
-    /// On a diskless node, frees the snapshots of a shard after they have been sent.
-    pub fn clear_sent(&self, shard: GroupId) {
+    /// On a diskless node, frees the snapshots of a group after they have been sent.
+    pub fn clear_sent(&self, group: GroupId) {
         if !self.is_durable {
             remove_older(
                 &self.disk,
                 &self.dir,
-                self.file_number(shard),
+                self.file_number(group),
                 Index(u64::MAX),
             );
         }
     }
 
     /// Removes a received snapshot that the replica has rejected.
-    pub fn remove(&self, shard: GroupId, index: Index) {
-        if let Err(error) = remove_snapshot(&self.disk, &self.dir, self.file_number(shard), index) {
-            tracing::warn!(shard = shard.0, %error, "cannot remove a rejected snapshot");
+    pub fn remove(&self, group: GroupId, index: Index) {
+        if let Err(error) = remove_snapshot(&self.disk, &self.dir, self.file_number(group), index) {
+            tracing::warn!(shard = group.0, %error, "cannot remove a rejected snapshot");
         }
     }
 }
@@ -145,7 +145,7 @@ impl ReceivedSnapshot {
             SnapshotReader::open(&files.disk, temp).map_err(in_short)?;
             return Err("the snapshot contains invalid data".into());
         };
-        if (loaded.meta.shard, loaded.meta.term) != (self.shard, self.header.index_term) {
+        if (loaded.meta.group, loaded.meta.term) != (self.group, self.header.index_term) {
             return Err("the snapshot does not match its header".into());
         }
         if !loaded.meta.membership.contains(to) {

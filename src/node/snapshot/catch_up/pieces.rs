@@ -28,10 +28,10 @@ impl WantedSnapshot {
 
     fn is_too_large(&self, cx: &Context) -> bool {
         let (shard, topology) = (
-            &cx.shards[cx.place(self.shard)],
+            &cx.groups[cx.place(self.group)],
             cx.shared.topology.current(),
         );
-        let all: usize = cx.shards.iter().map(|it| it.databases.bytes()).sum();
+        let all: usize = cx.groups.iter().map(|it| it.databases.bytes()).sum();
         let bytes_max = (all / PIECE_PART)
             .min(cx.live.shard_max_bytes as usize)
             .max(scaled(PIECE_BYTES_MIN));
@@ -49,12 +49,12 @@ impl WantedSnapshot {
     /// The follower's replica of an ancestor may still have the keys of all pieces. Its snapshot frees them.
     fn follows_ancestor(&self, cx: &Context) -> bool {
         let (group, map) = (
-            cx.shards[cx.place(self.shard)].replica.shard(),
+            cx.groups[cx.place(self.group)].replica.group(),
             &cx.reader.map,
         );
         std::iter::successors(map.parent(group), |it| map.parent(*it))
             .filter_map(|it| cx.held_place(it))
-            .any(|place| cx.shards[place].replica.owes_snapshot(self.request.to))
+            .any(|place| cx.groups[place].replica.owes_snapshot(self.request.to))
     }
 }
 
@@ -65,6 +65,6 @@ impl WorkerSnapshots {
             .transfers
             .iter()
             .filter(|it| it.may_wait(cx) && it.is_too_large(cx));
-        waiting.map(|it| cx.shards[cx.place(it.shard)].id).min()
+        waiting.map(|it| cx.groups[cx.place(it.group)].id).min()
     }
 }

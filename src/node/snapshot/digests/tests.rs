@@ -1,4 +1,4 @@
-//! Digests of a changing shard against those of an idle one, and how a worker handles marks.
+//! Digests of a changing group against those of an idle one, and how a worker handles marks.
 
 use proptest::prelude::*;
 use ringfort_cluster::{GroupId, ReplicaId};
@@ -47,18 +47,18 @@ fn line(kind: u8, n: u32) -> String {
     }
 }
 
-fn apply(shard: &mut testing::TestShard, &(kind, n): &(u8, u32)) {
+fn apply(group: &mut testing::TestShard, &(kind, n): &(u8, u32)) {
     // A little time passes with every third command, and some go to another database.
-    shard.advance(u64::from(n % 3 == 0));
-    shard.database = u16::from(n % 11 == 0);
-    shard.run(&line(kind, n));
+    group.advance(u64::from(n % 3 == 0));
+    group.database = u16::from(n % 11 == 0);
+    group.run(&line(kind, n));
 }
 
 fn commands(max: usize) -> impl Strategy<Value = Vec<(u8, u32)>> {
     proptest::collection::vec((0u8..20, any::<u32>()), 1..max)
 }
 
-/// The shard as it comes back from a snapshot.
+/// The group as it comes back from a snapshot.
 fn restored(databases: &Databases) -> Databases {
     let mut all = Vec::new();
     for number in 0..databases.count() as u16 {
@@ -87,31 +87,31 @@ proptest! {
         every in 1usize..30,
         step_bytes in 1usize..2000,
     ) {
-        let mut shard = testing::TestShard::new();
-        before.iter().for_each(|command| apply(&mut shard, command));
-        let wanted = shard.databases.digest();
-        prop_assert_eq!(restored(&shard.databases).digest(), wanted);
-        let mut sum = shard.databases.begin_digest();
+        let mut group = testing::TestShard::new();
+        before.iter().for_each(|command| apply(&mut group, command));
+        let wanted = group.databases.digest();
+        prop_assert_eq!(restored(&group.databases).digest(), wanted);
+        let mut sum = group.databases.begin_digest();
         let mut is_done = false;
         for (turn, command) in during.iter().enumerate() {
-            apply(&mut shard, command);
+            apply(&mut group, command);
             if turn % every == 0 && !is_done {
-                is_done = shard.databases.digest_step(step_bytes, &mut sum);
+                is_done = group.databases.digest_step(step_bytes, &mut sum);
             }
         }
         while !is_done {
-            is_done = shard.databases.digest_step(step_bytes, &mut sum);
+            is_done = group.databases.digest_step(step_bytes, &mut sum);
         }
         prop_assert_eq!(sum, wanted);
     }
 }
 
 fn digest_of(lines: &[&str]) -> Digest {
-    let mut shard = testing::TestShard::new();
+    let mut group = testing::TestShard::new();
     for line in lines {
-        shard.run(line);
+        group.run(line);
     }
-    shard.databases.digest()
+    group.databases.digest()
 }
 
 #[test]
@@ -158,17 +158,17 @@ fn replica_local_state_does_not_affect_the_digest() {
 
 #[test]
 fn an_expired_key_counts_until_it_is_removed() {
-    let mut shard = testing::TestShard::new();
-    shard.run("SET k v PX 10");
-    let before = shard.databases.digest();
-    shard.advance(20);
-    assert_eq!(shard.run("GET k"), "$-1");
-    assert_eq!(shard.databases.digest(), before);
-    let mut sum = shard.databases.begin_digest();
-    assert_eq!(shard.run("RF.SWEEP 0 -1"), ":1");
-    while !shard.databases.digest_step(1, &mut sum) {}
+    let mut group = testing::TestShard::new();
+    group.run("SET k v PX 10");
+    let before = group.databases.digest();
+    group.advance(20);
+    assert_eq!(group.run("GET k"), "$-1");
+    assert_eq!(group.databases.digest(), before);
+    let mut sum = group.databases.begin_digest();
+    assert_eq!(group.run("RF.SWEEP 0 -1"), ":1");
+    while !group.databases.digest_step(1, &mut sum) {}
     assert_eq!(sum, before);
-    assert_eq!(shard.databases.digest(), digest_of(&[]));
+    assert_eq!(group.databases.digest(), digest_of(&[]));
 }
 
 // ---- on a worker
@@ -179,7 +179,7 @@ impl Alone {
         self.worker.snapshots.answer_digest(
             &mut self.worker.cx,
             DigestRequest {
-                shard: ZERO,
+                group: ZERO,
                 token,
                 ask,
             },
@@ -194,7 +194,7 @@ impl Alone {
             panic!("{answer:?}");
         };
         self.worker.flush();
-        assert_eq!(self.worker.cx.shards[0].applied().0, index);
+        assert_eq!(self.worker.cx.groups[0].applied().0, index);
         index
     }
 
@@ -203,7 +203,7 @@ impl Alone {
     }
 
     fn digest(&self) -> Digest {
-        self.worker.cx.shards[0].databases.digest()
+        self.worker.cx.groups[0].databases.digest()
     }
 }
 
@@ -224,7 +224,7 @@ fn the_digest_is_of_the_state_at_the_mark_while_writes_continue() {
             panic!("{answer:?}");
         };
         alone.worker.flush();
-        assert_eq!(alone.worker.cx.shards[0].applied().0, index.next());
+        assert_eq!(alone.worker.cx.groups[0].applied().0, index.next());
         assert_eq!(
             alone.ask(DigestAsk::Tell, 5),
             DigestAnswer::Walking(index, 0)
@@ -273,7 +273,7 @@ fn an_unawaited_or_replayed_mark_starts_nothing() {
 }
 
 #[test]
-fn a_snapshot_and_a_digest_of_one_shard_wait_for_each_other() {
+fn a_snapshot_and_a_digest_of_one_group_wait_for_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     alone.write(0, 0..2000, "v");
@@ -359,7 +359,7 @@ fn replacing_the_data_cancels_a_walk_but_not_an_awaited_mark() {
         .worker
         .snapshots
         .digests
-        .on_data_replaced(0, &mut alone.worker.cx.shards[0]);
+        .on_data_replaced(0, &mut alone.worker.cx.groups[0]);
     let index = alone.mark(1);
     let answer = alone.ask(DigestAsk::Tell, 1);
     assert_eq!(answer, DigestAnswer::Walking(index, 0));
@@ -367,7 +367,7 @@ fn replacing_the_data_cancels_a_walk_but_not_an_awaited_mark() {
         .worker
         .snapshots
         .digests
-        .on_data_replaced(0, &mut alone.worker.cx.shards[0]);
+        .on_data_replaced(0, &mut alone.worker.cx.groups[0]);
     let answer = alone.ask(DigestAsk::Tell, 1);
     assert!(matches!(answer, DigestAnswer::Failed(_)), "{answer:?}");
     assert!(!alone.worker.background_step());
@@ -381,14 +381,14 @@ fn replacing_the_data_cancels_a_walk_but_not_an_awaited_mark() {
 }
 
 #[test]
-fn only_a_local_data_shard_has_a_digest() {
+fn only_a_local_data_group_has_a_digest() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
-    for shard in [2, 700, u16::MAX].map(GroupId) {
+    for group in [2, 700, u16::MAX].map(GroupId) {
         let answer = alone.worker.snapshots.answer_digest(
             &mut alone.worker.cx,
             DigestRequest {
-                shard,
+                group,
                 token: 1,
                 ask: DigestAsk::Await,
             },
@@ -407,7 +407,7 @@ fn only_a_local_data_shard_has_a_digest() {
 }
 
 #[test]
-fn the_limits_of_a_shard_are_part_of_its_state() {
+fn the_limits_of_a_group_are_part_of_its_state() {
     let one = Databases::new(1, (1, 2), Limits::default());
     let other = Limits {
         set_max_intset_entries: 7,

@@ -13,7 +13,7 @@ const VERSION: u16 = 1;
 pub enum DigestAsk {
     /// Hash the state at the mark, once the mark is applied.
     Await,
-    /// Append the mark to the shard's log.
+    /// Append the mark to the group's log.
     Mark,
     /// Report progress.
     Tell,
@@ -21,10 +21,10 @@ pub enum DigestAsk {
     End,
 }
 
-/// A request about one shard. The token identifies the comparison and its mark.
+/// A request about one group. The token identifies the comparison and its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct DigestRequest {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub token: u64,
     pub ask: DigestAsk,
 }
@@ -109,7 +109,7 @@ mod tests {
             DigestAsk::End,
         ] {
             let request = DigestRequest {
-                shard: GroupId(7),
+                group: GroupId(7),
                 token: u64::MAX,
                 ask,
             };

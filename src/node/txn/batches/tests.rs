@@ -64,7 +64,7 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
-    let [key, other] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let [key, other] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut callers = [(); 3].map(|()| FakeClient::of(worker));
     for _ in 0..3 {
         callers[0].send(worker, &["EVAL", COUNT, "1", &key, ":all"]);
@@ -108,8 +108,8 @@ fn undeclared_keys_are_added_to_the_locks_and_predicted_next_time() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start_shared(dir.path());
         let worker = &mut alone.worker;
-        for shard in &mut worker.cx.shards {
-            shard.use_semantics(semantics);
+        for group in &mut worker.cx.groups {
+            group.use_semantics(semantics);
         }
         let mut caller = FakeClient::of(worker);
         let mut turns = Vec::new();
@@ -124,10 +124,10 @@ fn undeclared_keys_are_added_to_the_locks_and_predicted_next_time() {
     }
 }
 
-/// Lets the shards add locks to a transaction.
+/// Lets the groups add locks to a transaction.
 fn allow_adding_locks(worker: &mut Worker) {
-    for shard in &mut worker.cx.shards {
-        shard.use_semantics(3);
+    for group in &mut worker.cx.groups {
+        group.use_semantics(3);
     }
 }
 

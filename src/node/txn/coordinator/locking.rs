@@ -2,15 +2,15 @@
 //! (RF.LOCK). If these are large and this node has a replica, it returns only their versions, and
 //! the values come from that replica ([`COPY`]). An optimistic transaction only copies.
 //!
-//! Shards are locked all at once, without waiting. Those at which an earlier attempt has met a
+//! Groups are locked all at once, without waiting. Those at which an earlier attempt has met a
 //! conflict are locked first, one by one in ascending order, and are waited for. A transaction that
-//! waits therefore holds locks only in lower shards, which rules out deadlocks.
+//! waits therefore holds locks only in lower groups, which rules out deadlocks.
 //!
 //! Two kinds of commands lock more keys while they hold the others:
 //! - SORT with patterns reads keys that depend on values. These are locked in small read-only
 //!   participants with ids of their own, a few at a time, so that no worker stalls.
 //! - A script may use undeclared keys, and runs again once they are fetched. It may write them, so
-//!   they join the participant of their shard.
+//!   they join the participant of their group.
 
 use ringfort_commands::internal::staged::WATCHED;
 use ringfort_commands::transactions::guards::stamp_state;
@@ -18,9 +18,9 @@ use ringfort_commands::transactions::packed::GUARD;
 use ringfort_protocol::OwnedArgs;
 
 use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
-use crate::shard::locks::TAKEN;
-use crate::shard::values::LockReply;
-use crate::shard::wanted;
+use crate::group::locks::TAKEN;
+use crate::group::values::LockReply;
+use crate::group::wanted;
 
 /// The name of a step that the driver runs on a local replica. It has the arguments of RF.LOCK,
 /// with the leader's stamps, if any, in place of the mode.
@@ -134,7 +134,7 @@ impl Coordinator {
         self.when_all_replied(Self::lock_next)
     }
 
-    /// Whether the local replica of a locked shard has failed to supply its values.
+    /// Whether the local replica of a locked group has failed to supply its values.
     pub fn lacks_replica(&self) -> bool {
         let mut all = self.participants.iter();
         all.any(|it| it.is_copying && it.is_locked)
@@ -164,7 +164,7 @@ impl Coordinator {
     /// again. None of `more` may be contended: their locks cannot be waited for any more.
     pub fn lock_more(&mut self, more: Vec<Participant>) -> Vec<Step> {
         for new in more {
-            match (self.participants).binary_search_by_key(&new.shard, |it| it.shard) {
+            match (self.participants).binary_search_by_key(&new.group, |it| it.group) {
                 Ok(at) => {
                     let participant = &mut self.participants[at];
                     participant.lock.extend(new.lock.as_args().from(1));

@@ -7,9 +7,9 @@
 //! 3. They drop their commit records (RF.FORGET).
 //!
 //! RF.STAGE is never sent twice, so a refusal is final. If a vote is unknown, RF.RESOLVE queries
-//! it. A shard that has not voted then raises its fence, which rejects that RF.STAGE if it still
+//! it. A group that has not voted then raises its fence, which rejects that RF.STAGE if it still
 //! arrives. Whoever collects all votes thus reaches the same decision, with or without the
-//! coordinator. If a vote was lost with a shard that has restarted empty, and no other shard knows
+//! coordinator. If a vote was lost with a group that has restarted empty, and no other group knows
 //! the outcome, the transaction is voided.
 
 use ringfort_cluster::GroupId;
@@ -21,38 +21,38 @@ use ringfort_protocol::replies::integer;
 use ringfort_store::TransactionId;
 
 use super::{is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
-use crate::shard::locks::{LOST, TAKEN};
+use crate::group::locks::{LOST, TAKEN};
 
 /// See [`Coordinator::releases_readers`].
 const STAGED_READERS_MAX: usize = 2;
 
 impl Coordinator {
-    /// Takes over a transaction that `shard` has staged.
+    /// Takes over a transaction that `group` has staged.
     pub fn unresolved(
         id: TransactionId,
-        shard: GroupId,
+        group: GroupId,
         participants: &[u16],
     ) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, shard, participants);
+        let mut coordinator = Self::of_orphan(id, group, participants);
         if participants.ends_with(&[TENTATIVE]) {
-            // This shard has not voted, so it may abort. An earlier RF.SEAL makes the step a no-op.
+            // This group has not voted, so it may abort. An earlier RF.SEAL makes the step a no-op.
             let steps = coordinator.send_to_decider(Stage::Ending, finish_args(id, false));
             return (coordinator, steps);
         }
         let steps = coordinator.broadcast(Stage::Resolving, Self::aborted, |_, it| {
-            (it.shard != shard).then(|| resolve_args(id, false))
+            (it.group != group).then(|| resolve_args(id, false))
         });
         (coordinator, steps)
     }
 
-    /// Handles another shard's vote on an orphan. Only the orphan's own shard is finished.
+    /// Handles another group's vote on an orphan. Only the orphan's own group is finished.
     pub(super) fn resolved(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
         match reply {
             COMMITTED => return self.end_orphan(true),
             ABORTED => return self.end_orphan(planted!(OrphanCommitsAlone)),
             STAGED => {}
             _ if is_error(reply, FORGOTTEN) => self.participants[at].has_forgotten = true,
-            // Another shard may still know the outcome. Otherwise the next scan tries again.
+            // Another group may still know the outcome. Otherwise the next scan tries again.
             _ => self.failure = Some(CoordinatorAction::Unknown),
         }
         self.when_all_replied(
@@ -89,11 +89,11 @@ impl Coordinator {
             ran_at: self.ran_at,
             is_locked: false,
             wants_replies: self.layout.is_some(),
-            participants: all.iter().map(|it| it.shard.0).collect(),
+            participants: all.iter().map(|it| it.group.0).collect(),
         };
         let sealer = self.sealer();
         self.broadcast(Stage::Staging, Self::all_voted, |at, it| {
-            head.participants.retain(|shard| *shard != TENTATIVE);
+            head.participants.retain(|group| *group != TENTATIVE);
             (head.participants).extend((sealer == Some(at)).then_some(TENTATIVE));
             (head.fence, head.is_locked) = (it.fence, it.is_locked);
             (it.is_locked, it.is_prepared) = (true, true);
@@ -143,8 +143,8 @@ impl Coordinator {
 
     fn all_voted(&mut self) -> Vec<Step> {
         if self.failure.is_some() {
-            // This is safe even if ABORTED came from a shard that has long forgotten a commit: all
-            // shards have finished the transaction then.
+            // This is safe even if ABORTED came from a group that has long forgotten a commit: all
+            // groups have finished the transaction then.
             return self.abort();
         }
         let replies = self.participants.iter().map(|it| &it.replies[..]);
@@ -157,7 +157,7 @@ impl Coordinator {
             match layout.join(&replies, *proto) {
                 Some(reply) => self.reply = reply,
                 None if self.sealed_at.is_some() => return self.give_up(CoordinatorAction::Retry),
-                // A shard has finished the transaction by itself, and its replies are gone.
+                // A group has finished the transaction by itself, and its replies are gone.
                 None => self.action = Some(CoordinatorAction::Unknown),
             }
         }

@@ -1,9 +1,9 @@
 //! The commit of a transaction that runs writes which other nodes have delegated (RF.DELEGATE).
 //!
-//! If this node fails, the senders ask the shard to which they sent those writes for the outcome.
-//! So that shard decides: one entry of its log checks that no sender has given up, commits the
+//! If this node fails, the senders ask the group to which they sent those writes for the outcome.
+//! So that group decides: one entry of its log checks that no sender has given up, commits the
 //! transaction and records the replies. In two-phase commit that entry is the RF.COMMIT. In parallel
-//! commit the shard stages tentatively, and votes with RF.SEAL once all the replies are known.
+//! commit the group stages tentatively, and votes with RF.SEAL once all the replies are known.
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
@@ -15,13 +15,13 @@ use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
 impl Coordinator {
     /// The index of the participant that must decide, if the transaction has delegated writes.
     pub(super) fn sealer(&self) -> Option<usize> {
-        let shard = self.sealed_at?;
-        let at = self.participants.iter().position(|it| it.shard == shard);
+        let group = self.sealed_at?;
+        let at = self.participants.iter().position(|it| it.group == group);
         Some(at.expect("a delegated write has a key in the shard that it was sent to"))
     }
 
-    /// The shard whose locks are about to end with RF.SEAL, while the other shards keep theirs.
-    pub(in crate::txn) fn sealing_shard(&self) -> Option<GroupId> {
+    /// The group whose locks are about to end with RF.SEAL, while the other groups keep theirs.
+    pub(in crate::txn) fn sealing_group(&self) -> Option<GroupId> {
         self.sealed_at
             .filter(|_| matches!(self.stage, Stage::Sealing { .. }))
     }

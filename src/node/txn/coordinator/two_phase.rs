@@ -24,12 +24,12 @@ use ringfort_store::TransactionId;
 use super::{
     id_args, is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX,
 };
-use crate::shard::locks::{LOST, TAKEN};
+use crate::group::locks::{LOST, TAKEN};
 
 impl Coordinator {
-    /// Takes over a transaction that `shard` has prepared. The query forces `decider` to decide.
-    pub fn in_doubt(id: TransactionId, decider: GroupId, shard: GroupId) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, decider, &[shard.0]);
+    /// Takes over a transaction that `group` has prepared. The query forces `decider` to decide.
+    pub fn in_doubt(id: TransactionId, decider: GroupId, group: GroupId) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, decider, &[group.0]);
         let steps = coordinator.send_to_decider(Stage::InDoubt, id_args("RF.OUTCOME", id));
         (coordinator, steps)
     }
@@ -69,8 +69,8 @@ impl Coordinator {
 
     pub(super) fn prepare(&mut self, decider: usize) -> Vec<Step> {
         self.decider = decider;
-        let (id, shard) = (self.id, self.participants.get(decider));
-        let shard = shard.map_or(0, |it| it.shard.0);
+        let (id, group) = (self.id, self.participants.get(decider));
+        let group = group.map_or(0, |it| it.group.0);
         self.broadcast(Stage::Preparing, Self::all_prepared, |at, it| {
             it.effect_args = it.effects.words();
             if at == decider {
@@ -79,8 +79,8 @@ impl Coordinator {
             let effects = std::mem::take(&mut it.effects);
             it.is_prepared = !effects.is_empty();
             Some(match (it.is_prepared, it.is_locked) {
-                (true, true) => prepare_args(id, shard, effects),
-                (true, false) => take_args(id, shard, effects),
+                (true, true) => prepare_args(id, group, effects),
+                (true, false) => take_args(id, group, effects),
                 (false, _) => id_args("RF.RELEASE", it.id(id)),
             })
         })
@@ -122,7 +122,7 @@ impl Coordinator {
     pub(super) fn commit(&mut self, receipts: Receipts) -> Vec<Step> {
         let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
-        let others: Vec<u16> = prepared.map(|it| it.shard.0).collect();
+        let others: Vec<u16> = prepared.map(|it| it.group.0).collect();
         let step = commit_args(self.id, &others, receipts, effects);
         self.send_to_decider(Stage::Committing, step)
     }

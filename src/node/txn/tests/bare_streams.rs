@@ -2,8 +2,8 @@
 //! reply and its effects must be the same as with the entries.
 
 use super::worker::{start_shared, start_upgraded};
-use crate::shard::values::{read, values};
-use crate::shard::wanted;
+use crate::group::values::{read, values};
+use crate::group::wanted;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol};
@@ -22,25 +22,25 @@ fn lock(word: &[u8]) -> OwnedArgs {
 
 #[test]
 fn bare_stream_is_much_smaller_than_the_whole() {
-    let mut shard = TestShard::new();
+    let mut group = TestShard::new();
     for at in 1..=ENTRIES {
-        shard.run(&format!("XADD events {at}-1 event completed"));
+        group.run(&format!("XADD events {at}-1 event completed"));
     }
-    let answer = |shard: &TestShard, word: &[u8]| {
+    let answer = |group: &TestShard, word: &[u8]| {
         let args = lock(word);
         let call = Call {
             args: args.as_args(),
-            now: shard.now,
+            now: group.now,
             seed: 0,
             database: 0,
             proto: Proto::Resp2,
             semantics: Call::SEMANTICS_NEWEST,
         };
-        values(&shard.databases, &call)
+        values(&group.databases, &call)
     };
-    let all = answer(&shard, b"0").len();
+    let all = answer(&group, b"0").len();
     for word in ["0", "*"] {
-        let bare = answer(&shard, &wanted::bare(word));
+        let bare = answer(&group, &wanted::bare(word));
         assert!(bare.len() < all / 4, "{} of {all}", bare.len());
         let (_, found) = read(&bare).unwrap();
         let ValueRef::Stream(stream) = found[0].held.value.as_value_ref() else {
@@ -48,8 +48,8 @@ fn bare_stream_is_much_smaller_than_the_whole() {
         };
         assert!(stream.is_bare && stream.len() == ENTRIES && found.len() == 1);
     }
-    shard.run("XTRIM events MAXLEN 10");
-    let (_, found) = read(&answer(&shard, &wanted::bare("0"))).unwrap();
+    group.run("XTRIM events MAXLEN 10");
+    let (_, found) = read(&answer(&group, &wanted::bare("0"))).unwrap();
     assert!(!found[0].held.value.as_value_ref().is_bare(), "it is short");
 }
 
@@ -68,7 +68,7 @@ fn old_leader_is_asked_for_whole_values() {
     assert_eq!(coordinator.take_action(), Some(CoordinatorAction::Execute));
 }
 
-/// A stream in one shard, and a counter in the other.
+/// A stream in one group, and a counter in the other.
 fn fill(worker: &mut Worker, caller: &mut FakeClient) -> [String; 2] {
     for at in 1..=ENTRIES {
         caller.send(worker, &["XADD", "events", &format!("{at}-1"), "n", "1"]);
@@ -77,10 +77,10 @@ fn fill(worker: &mut Worker, caller: &mut FakeClient) -> [String; 2] {
     caller.send(worker, &groups);
     finish(worker);
     caller.heard(worker);
-    let number = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let number = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let other = number.into_iter();
-    let events = worker.cx.shard_of(b"events");
-    let mut other = other.filter(|key| worker.cx.shard_of(key.as_bytes()) != events);
+    let events = worker.cx.group_of(b"events");
+    let mut other = other.filter(|key| worker.cx.group_of(key.as_bytes()) != events);
     ["events".into(), other.next().unwrap()]
 }
 
@@ -183,24 +183,24 @@ fn script_that_reads_entries_gets_them_at_once_next_time() {
     assert_eq!(runs, [1, 1, 2, 1, 1]);
     assert_eq!(caller.heard(worker), ":1 :2 :153 :154 :5 ");
     let now = Timestamp(0);
-    let place = worker.cx.place(worker.cx.shard_of(b"events"));
-    let keyspace = worker.cx.shards[place].databases.keyspace(0);
+    let place = worker.cx.place(worker.cx.group_of(b"events"));
+    let keyspace = worker.cx.groups[place].databases.keyspace(0);
     let stream = keyspace.peek(b"events", now).unwrap();
     assert!(!stream.is_bare());
 }
 
-/// A script on one shard is not prepared to find keys. Pipelined behind a transaction it joins the
+/// A script on one group is not prepared to find keys. Pipelined behind a transaction it joins the
 /// batch, and it runs as a transaction of its own if the batch is split.
 #[test]
-fn script_of_one_shard_gets_the_entries_after_its_batch_is_split() {
+fn script_of_one_group_gets_the_entries_after_its_batch_is_split() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let [events, other] = fill(worker, &mut caller);
     // Without a local replica, the stream comes from the leader.
-    let shard = worker.cx.shard_of(events.as_bytes());
-    worker.cx.shared.leadership.set_holds(shard, false);
+    let group = worker.cx.group_of(events.as_bytes());
+    worker.cx.shared.leadership.set_holds(group, false);
     let counter = format!("{{{events}}}:reads");
     let reads = "redis.call('INCR', KEYS[2]) return #redis.call('XRANGE', KEYS[1], '-', '+')";
     // A slow script splits the batch.

@@ -137,8 +137,8 @@ impl Node {
     fn start(start: fn(&Path) -> Alone, settings: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start(dir.path());
-        for shard in &mut alone.worker.cx.shards {
-            shard.use_semantics(Call::SEMANTICS_NEWEST);
+        for group in &mut alone.worker.cx.groups {
+            group.use_semantics(Call::SEMANTICS_NEWEST);
         }
         alone.worker.cx.shared.settings.set(settings).unwrap();
         alone.worker.take_up_changes();
@@ -173,7 +173,7 @@ impl Node {
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
         let call = ClientCall::of(&client.session, client.conn, args.as_args());
-        worker.route_to_shard(&call, GroupId(0));
+        worker.route_to_group(&call, GroupId(0));
     }
 
     /// The replies since the last call.

@@ -2,16 +2,16 @@
 //! coordinators. Locks, log entries and coordinators are production code; only the network is
 //! modelled. Each transaction appends its number to two accounts, which shows whether it was
 //! applied once, twice, in part or not at all. Some write to one account only. Blind writes set a
-//! private key in two shards, and a shared key that must end up equal in both.
+//! private key in two groups, and a shared key that must end up equal in both.
 
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, Monotonic};
 
+use crate::group::locks::{caller_of, Locks, LOST, TAKEN};
+use crate::group::values::{read, values};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::locks::{caller_of, Locks, LOST, TAKEN};
-use crate::shard::values::{read, values};
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
 use ringfort_commands::internal::two_phase::{id_of, Effect, Effects};
 use ringfort_commands::testing::TestShard;
@@ -40,7 +40,7 @@ const CALLER: ReplyTo = ReplyTo {
         request: 0,
         session: 0,
         report_from: crate::metrics::slowlog::ReportFrom::NEVER,
-        is_unsharded: false,
+        is_one_group: false,
     },
     ..ReplyTo::NOBODY
 };
@@ -49,13 +49,13 @@ const CALLER: ReplyTo = ReplyTo {
 struct InFlight {
     of: u64,
     part: usize,
-    shard: usize,
+    group: usize,
     args: OwnedArgs,
 }
 
 struct Model {
     rng: Rng,
-    shards: Vec<(TestShard, Locks)>,
+    groups: Vec<(TestShard, Locks)>,
     running: BTreeMap<u64, Running>,
     next: u64,
     sent: Vec<InFlight>,
@@ -67,7 +67,7 @@ impl Model {
     fn new(seed: u64) -> Self {
         Self {
             rng: Rng::new(seed),
-            shards: (0..SHARDS)
+            groups: (0..SHARDS)
                 .map(|_| (TestShard::new(), Locks::default()))
                 .collect(),
             running: BTreeMap::new(),
@@ -90,12 +90,12 @@ impl Model {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.rng.next_u64().to_le_bytes());
         // The two accounts follow from the number.
-        let mut shards = [number % SHARDS, (number / SHARDS + 1 + number) % SHARDS];
-        if shards[0] == shards[1] {
-            shards[1] = (shards[0] + 1) % SHARDS;
+        let mut groups = [number % SHARDS, (number / SHARDS + 1 + number) % SHARDS];
+        if groups[0] == groups[1] {
+            groups[1] = (groups[0] + 1) % SHARDS;
         }
-        shards.sort_unstable();
-        let last = last_of(&shards);
+        groups.sort_unstable();
+        let last = last_of(&groups);
         let lock = || OwnedArgs::new(["0", "account", &last]);
         let mut parts = match is_blind_write(number) {
             true => {
@@ -103,9 +103,9 @@ impl Model {
                 let args = OwnedArgs::new(["MSET", &own, &number, &last, &number]);
                 let effect = Effect { database: 0, args };
                 let effects = || Effects::new(vec![effect.clone()]);
-                shards.map(|shard| Participant::with_effects(GroupId(shard as u16), effects()))
+                groups.map(|group| Participant::with_effects(GroupId(group as u16), effects()))
             }
-            false => shards.map(|shard| Participant::new(GroupId(shard as u16), lock())),
+            false => groups.map(|group| Participant::new(GroupId(group as u16), lock())),
         };
         parts.iter_mut().for_each(|it| it.is_contended = waits);
         let mut coordinator = Coordinator::new(TransactionId(id), parts.into(), Protocol::TwoPhase);
@@ -133,7 +133,7 @@ impl Model {
                 .extend(steps.drain(..).map(|(part, args)| InFlight {
                     of: at,
                     part,
-                    shard: parts[part].shard.as_usize(),
+                    group: parts[part].group.as_usize(),
                     args,
                 }));
             let Some(action) = running.coordinator.take_action() else {
@@ -169,7 +169,7 @@ impl Model {
         let effects = running.coordinator.participants.iter().enumerate();
         let effects = effects.map(|(at, part)| {
             if at > 0 && changes_one(number) {
-                return (part.shard, Effects::default());
+                return (part.group, Effects::default());
             }
             let (_, values) = read(&part.values).expect("values");
             let account = values.into_iter().find(|found| found.key == b"account");
@@ -179,21 +179,21 @@ impl Model {
             };
             held.extend(format!("{number},").bytes());
             let args = OwnedArgs::new([b"SET", &b"account"[..], &held]);
-            (part.shard, Effects::new(vec![Effect { database: 0, args }]))
+            (part.group, Effects::new(vec![Effect { database: 0, args }]))
         });
         let effects = effects.collect();
         running.coordinator.executed(b"+OK\r\n".to_vec(), effects)
     }
 
-    /// Delivers a step to its shard, and returns the reply.
+    /// Delivers a step to its group, and returns the reply.
     fn deliver(&mut self) {
         let at = self.below(self.sent.len());
         let sent = self.sent.swap_remove(at);
-        let (of, part, shard) = (sent.of, sent.part, sent.shard);
+        let (of, part, group) = (sent.of, sent.part, sent.group);
         if !self.running.contains_key(&of) {
             // Its coordinator has died: it may or may not arrive.
             if self.below(2) == 0 {
-                self.run_step(shard, &sent.args);
+                self.run_step(group, &sent.args);
             }
             return;
         }
@@ -211,7 +211,7 @@ impl Model {
         if is_lost && is_write && self.below(2) == 0 {
             return self.answer(of, part, b"-UNKNOWN not applied\r\n");
         }
-        let Some(reply) = self.run_step(shard, args) else {
+        let Some(reply) = self.run_step(group, args) else {
             // It waits for a lock.
             return self.sent.push(sent);
         };
@@ -230,10 +230,10 @@ impl Model {
         }
     }
 
-    /// What the leader of a shard does with a step, as `steps.rs` has it.
+    /// What the leader of a group does with a step, as `steps.rs` has it.
     fn run_step(&mut self, at: usize, args: &OwnedArgs) -> Option<Vec<u8>> {
         let args = args.as_args();
-        let (shard, locks) = &mut self.shards[at];
+        let (group, locks) = &mut self.groups[at];
         let id = id_of(&args).expect("an id");
         let invocation = Invocation::internal(args, 0);
         let refused = |text: &str| Some(format!("-{text}\r\n").into_bytes());
@@ -248,13 +248,13 @@ impl Model {
                 }
                 let call = Call {
                     args,
-                    now: shard.now,
+                    now: group.now,
                     seed: 0,
                     database: 0,
                     proto: Proto::Resp2,
                     semantics: Call::SEMANTICS_NEWEST,
                 };
-                let values = values(&shard.databases, &call);
+                let values = values(&group.databases, &call);
                 let mut reply = format!("${}\r\n", values.len()).into_bytes();
                 reply.extend(values);
                 reply.extend(b"\r\n");
@@ -263,7 +263,7 @@ impl Model {
             b"RF.RELEASE" => return Some(format!(":{}\r\n", u8::from(locks.withdraw(id))).into()),
             b"RF.OUTCOME" => {
                 locks.revoke(id, caller_of(&CALLER));
-                let is_there = shard.databases.txn_record(id).is_some();
+                let is_there = group.databases.txn_record(id).is_some();
                 return Some(format!(":{}\r\n", u8::from(is_there)).into());
             }
             b"RF.TAKE" if !locks.try_lock(&invocation, id, &CALLER, Monotonic(0)) => {
@@ -272,9 +272,9 @@ impl Model {
             b"RF.TAKE" | b"RF.PREPARE" | b"RF.COMMIT" if !locks.bind(id) => return refused(LOST),
             _ => {}
         }
-        shard.databases.note_settled(true);
-        let reply = shard.raw(&args);
-        for id in shard.databases.take_settled() {
+        group.databases.note_settled(true);
+        let reply = group.raw(&args);
+        for id in group.databases.take_settled() {
             locks.release(id);
         }
         Some(reply)
@@ -282,9 +282,9 @@ impl Model {
 
     /// A new leader locks only what was prepared.
     fn change_leader(&mut self, at: usize) {
-        let (shard, locks) = &mut self.shards[at];
+        let (group, locks) = &mut self.groups[at];
         *locks = Locks::default();
-        for (id, share) in shard.databases.txn_records() {
+        for (id, share) in group.databases.txn_records() {
             locks.lock_prepared(id, &share, Monotonic(0));
         }
     }
@@ -292,7 +292,7 @@ impl Model {
     /// As `orphans.rs`, which cannot know whether the coordinator is alive. A commit record is
     /// dropped only after its coordinator has stopped querying.
     fn recover_orphans(&mut self, at: usize) {
-        for (id, share) in self.shards[at].0.databases.txn_records() {
+        for (id, share) in self.groups[at].0.databases.txn_records() {
             let mut coordinators = self.running.values().filter(|one| one.number.is_some());
             let is_alive = coordinators.any(|running| running.coordinator.id == id);
             let (coordinator, steps) = match share {
@@ -312,11 +312,11 @@ impl Model {
     }
 
     fn step(&mut self) {
-        let shard = self.below(SHARDS);
+        let group = self.below(SHARDS);
         if self.one_in(40) {
-            self.change_leader(shard);
+            self.change_leader(group);
         } else if self.one_in(60) {
-            self.recover_orphans(shard);
+            self.recover_orphans(group);
         } else if self.one_in(150) && !self.running.is_empty() {
             let at = self.below(self.running.len());
             let dies = *self.running.keys().nth(at).expect("one of them");
@@ -327,30 +327,30 @@ impl Model {
     }
 
     fn is_quiet(&self) -> bool {
-        let is_free = |(shard, _): &(TestShard, Locks)| !shard.databases.has_txn_records();
-        self.running.is_empty() && self.shards.iter().all(is_free)
+        let is_free = |(group, _): &(TestShard, Locks)| !group.databases.has_txn_records();
+        self.running.is_empty() && self.groups.iter().all(is_free)
     }
 
-    /// The transactions applied in each shard, with repetitions.
+    /// The transactions applied in each group, with repetitions.
     fn accounts(&mut self) -> Vec<Vec<usize>> {
-        let numbers = |(shard, _): &mut (TestShard, Locks)| {
-            let held = shard.run("GET account");
+        let numbers = |(group, _): &mut (TestShard, Locks)| {
+            let held = group.run("GET account");
             let (_, held) = held.split_once(' ').unwrap_or_default();
             let numbers = held.split(',').filter_map(|number| number.parse().ok());
             let mut numbers: Vec<usize> = numbers.collect();
             let sets = (0..TRANSACTIONS).filter(|number| is_blind_write(*number));
-            numbers.extend(sets.filter(|set| shard.run(&format!("EXISTS set:{set}")) == ":1"));
+            numbers.extend(sets.filter(|set| group.run(&format!("EXISTS set:{set}")) == ":1"));
             numbers
         };
-        self.shards.iter_mut().map(numbers).collect()
+        self.groups.iter_mut().map(numbers).collect()
     }
 
-    /// Whether the shared keys are equal in both of their shards.
+    /// Whether the shared keys are equal in both of their groups.
     fn agrees(&mut self) -> bool {
         let pairs = (0..SHARDS).flat_map(|one| (one + 1..SHARDS).map(move |other| [one, other]));
         pairs.into_iter().all(|pair| {
             let get = format!("GET {}", last_of(&pair));
-            let [one, other] = pair.map(|shard| self.shards[shard].0.run(&get));
+            let [one, other] = pair.map(|group| self.groups[group].0.run(&get));
             one == other
         })
     }
@@ -364,9 +364,9 @@ fn changes_one(number: usize) -> bool {
     number % 6 == 1
 }
 
-/// The key shared by the blind writes to these two shards.
-fn last_of(shards: &[usize; 2]) -> String {
-    format!("last:{}-{}", shards[0], shards[1])
+/// The key shared by the blind writes to these two groups.
+fn last_of(groups: &[usize; 2]) -> String {
+    format!("last:{}-{}", groups[0], groups[1])
 }
 
 fn play(seed: u64) {
@@ -380,8 +380,8 @@ fn play(seed: u64) {
         assert!(step < STEPS_MAX, "seed {seed}: it does not come to an end");
         if model.sent.is_empty() || step % 500 == 0 {
             // Time passes: stale locks expire, and orphans are recovered.
-            (0..SHARDS).for_each(|shard| model.change_leader(shard));
-            (0..SHARDS).for_each(|shard| model.recover_orphans(shard));
+            (0..SHARDS).for_each(|group| model.change_leader(group));
+            (0..SHARDS).for_each(|group| model.recover_orphans(group));
         }
         if model.is_quiet() {
             break;

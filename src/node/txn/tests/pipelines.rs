@@ -1,4 +1,4 @@
-//! The order of a connection's commands, and what they cost, on a worker whose two shards count as
+//! The order of a connection's commands, and what they cost, on a worker whose two groups count as
 //! replicated.
 
 use ringfort_cluster::GroupId;
@@ -11,7 +11,7 @@ use crate::Worker;
 
 struct Fixture {
     alone: Alone,
-    /// A hash tag of each shard.
+    /// A hash tag of each group.
     tags: [String; 2],
     _dir: tempfile::TempDir,
 }
@@ -22,7 +22,7 @@ impl Fixture {
         let alone = start_upgraded(dir.path());
         let tags = [0, 1]
             .map(GroupId)
-            .map(|shard| format!("{{{}}}", key_in(&alone.worker, shard)));
+            .map(|group| format!("{{{}}}", key_in(&alone.worker, group)));
         Self {
             alone,
             tags,
@@ -38,7 +38,7 @@ impl Fixture {
         FakeClient::of(self.worker())
     }
 
-    /// Sends commands that are separated by `;`. Keys begin with `A` or `B`, for their shard.
+    /// Sends commands that are separated by `;`. Keys begin with `A` or `B`, for their group.
     fn send(&mut self, client: &mut FakeClient, lines: &str) {
         for line in lines.split("; ") {
             let line = line.replace(" A", &format!(" {}", self.tags[0]));
@@ -59,9 +59,9 @@ impl Fixture {
         self.worker().transactions.last_number
     }
 
-    /// Whether a write waits in the turn of the shard.
-    fn is_written(&mut self, shard: usize) -> bool {
-        self.worker().cx.shards[shard].has_writes()
+    /// Whether a write waits in the turn of the group.
+    fn is_written(&mut self, group: usize) -> bool {
+        self.worker().cx.groups[group].has_writes()
     }
 }
 

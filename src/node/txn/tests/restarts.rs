@@ -1,4 +1,4 @@
-//! Transactions of which one shard has restarted empty. Regression: that shard answered that it had
+//! Transactions of which one group has restarted empty. Regression: that group answered that it had
 //! never voted, and the others rolled back an acknowledged MSET.
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::txn::batches::tests::finish;
 use crate::txn::{contention, orphans};
 use crate::Worker;
 
-fn restart_shard_1(worker: &Worker, epoch: u64) {
+fn restart_group_1(worker: &Worker, epoch: u64) {
     let mut topology = Topology::clone(&worker.cx.shared.topology.current());
     topology.epoch = topology.epoch.next();
     let epochs = format!("0 {epoch}").into_bytes();
@@ -31,7 +31,7 @@ fn restart_shard_1(worker: &Worker, epoch: u64) {
     assert!(worker.cx.shared.topology.offer(Arc::new(topology)));
 }
 
-/// Shard 0 has its part of an MSET, whose coordinator has died. Returns what GET then finds there.
+/// Group 0 has its part of an MSET, whose coordinator has died. Returns what GET then finds there.
 fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
@@ -62,15 +62,15 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
         ReplyTo::NOBODY,
     );
     run_turns(worker, 3);
-    assert!(worker.cx.shards[0].databases.is_undecided(id));
+    assert!(worker.cx.groups[0].databases.is_undecided(id));
 
-    restart_shard_1(worker, restarted_at);
+    restart_group_1(worker, restarted_at);
     worker.cx.active.wake_all();
     for _ in 0..1000 / orphans::SCAN_MS {
         orphans::recover(worker);
         run_turns(worker, 10);
     }
-    assert!(!worker.cx.shards[0].databases.has_txn_records());
+    assert!(!worker.cx.groups[0].databases.has_txn_records());
     client.send(worker, &["GET", &key]);
     finish(worker);
     client.heard(worker)
@@ -92,10 +92,10 @@ fn a_transaction_from_before_a_restart_releases_the_locks_that_it_took_after_it(
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
-    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut client = FakeClient::of(worker);
     // Every attempt is older than this, also those that lock.
-    restart_shard_1(worker, 1000);
+    restart_group_1(worker, 1000);
     let script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
     client.send(worker, &["EVAL", script, "2", &keys[0], &keys[1]]);
     finish(worker);
@@ -105,7 +105,7 @@ fn a_transaction_from_before_a_restart_releases_the_locks_that_it_took_after_it(
     assert_eq!(client.heard(worker), ":1 ");
 }
 
-/// A write that another node has sent to shard 1.
+/// A write that another node has sent to group 1.
 fn forwarded(args: OwnedArgs) -> Forwarded {
     let (session, sequence) = (7, 1);
     let waiter = Waiter::Remote {
@@ -114,10 +114,10 @@ fn forwarded(args: OwnedArgs) -> Forwarded {
         request: SessionRequest::new(WriteId { session, sequence }, GroupId(1)).request,
         session,
         report_from: Default::default(),
-        is_unsharded: false,
+        is_one_group: false,
     };
     Forwarded {
-        shard: GroupId(1),
+        group: GroupId(1),
         database: 0,
         target: ReplyTo {
             waiter,
@@ -127,11 +127,11 @@ fn forwarded(args: OwnedArgs) -> Forwarded {
     }
 }
 
-fn has_keys(worker: &Worker, shard: usize) -> bool {
-    !worker.cx.shards[shard].databases.keyspace(0).is_empty()
+fn has_keys(worker: &Worker, group: usize) -> bool {
+    !worker.cx.groups[group].databases.keyspace(0).is_empty()
 }
 
-/// A leader was paused with a delegated write. Its sender had it applied elsewhere, and the shard
+/// A leader was paused with a delegated write. Its sender had it applied elsewhere, and the group
 /// then lost that record in a restart. When the old leader resumed, it applied the write again.
 #[test]
 fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
@@ -139,7 +139,7 @@ fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start_upgraded(dir.path());
         let worker = &mut alone.worker;
-        let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+        let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let args = ["RF.DELEGATE", "MSETNX", &keys[0], "old", &keys[1], "old"];
         let write = forwarded(OwnedArgs::new(args));
         contention::accept(worker, &write.invocation(), write.target);
@@ -156,13 +156,13 @@ fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
 }
 
 #[test]
-fn a_write_from_another_worker_is_refused_if_its_shard_has_restarted_meanwhile() {
+fn a_write_from_another_worker_is_refused_if_its_group_has_restarted_meanwhile() {
     for (known_restart, is_applied) in [(0, false), (5, true)] {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start_upgraded(dir.path());
         let worker = &mut alone.worker;
         let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, GroupId(1)), "old"]));
-        restart_shard_1(worker, 5);
+        restart_group_1(worker, 5);
         inbound::run_handed_over(worker, &write, 2, Epoch(known_restart));
         run_turns(worker, 3);
         assert_eq!(has_keys(worker, 1), is_applied);

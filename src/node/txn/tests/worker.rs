@@ -4,18 +4,18 @@ use crate::request::line::CommandLine;
 use ringfort_cluster::{GroupId, Monotonic};
 
 use crate::context::Dispatcher;
+use crate::group::locks::{Admission, LOST};
+use crate::group::GroupReplica;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::locks::{Admission, LOST};
-use crate::shard::Shard;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::Worker;
 use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{TransactionId, TxnRecord};
 
-/// Regression: a multi-shard script published its messages again with each retry.
+/// Regression: a multi-group script published its messages again with each retry.
 #[test]
 fn script_publishes_once_despite_retries() {
     let dir = tempfile::tempdir().unwrap();
@@ -26,9 +26,9 @@ fn script_publishes_once_despite_retries() {
     listener.heard(worker);
     let mut caller = FakeClient::of(worker);
     let script = "redis.call('publish', 'news', 'moved') redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
-    let keys = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     caller.send(worker, &["EVAL", script, "2", &keys[0], &keys[1]]);
-    // The script runs when both shards have answered.
+    // The script runs when both groups have answered.
     while worker
         .transactions
         .running
@@ -39,7 +39,7 @@ fn script_publishes_once_despite_retries() {
     }
     assert_eq!(listener.heard(worker), "", "nothing is committed");
     // The decider loses its locks, as after a failover.
-    worker.cx.shards[0].locks = None;
+    worker.cx.groups[0].locks = None;
     let mut answer = String::new();
     for _ in 0..50 {
         worker.flush();
@@ -51,7 +51,7 @@ fn script_publishes_once_despite_retries() {
     assert!(worker.transactions.running.is_empty());
 }
 
-/// Regression: bound locks whose effects never arrived expired only once the shard was idle.
+/// Regression: bound locks whose effects never arrived expired only once the group was idle.
 #[test]
 fn unused_locks_expire_under_steady_load() {
     const SECOND: u64 = 1_000_000;
@@ -61,7 +61,7 @@ fn unused_locks_expire_under_steady_load() {
     let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"TRY", b"-", b"held"]);
     let invocation = Invocation::internal(args.as_args(), 0);
     let began = Monotonic(SECOND);
-    let locks = alone.worker.cx.shards[0].locks_mut();
+    let locks = alone.worker.cx.groups[0].locks_mut();
     assert!(locks.try_lock(&invocation, id, &ReplyTo::NOBODY, began) && locks.bind(id));
     let mut looks = 0;
     while !is_free(&alone) {
@@ -69,7 +69,7 @@ fn unused_locks_expire_under_steady_load() {
         assert!(looks < 10, "the lock stays");
         alone.write(0, 0..1, "x");
         let now = began.plus_us((5 + looks) * SECOND);
-        alone.worker.cx.shards[0].expire_locks(now);
+        alone.worker.cx.groups[0].expire_locks(now);
         alone.worker.flush();
     }
     assert!(looks > 1, "what was bound might have been on its way");
@@ -83,7 +83,7 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let id = TransactionId([7; 16]);
     let step = |args| Forwarded {
-        shard: GroupId(0),
+        group: GroupId(0),
         database: 0,
         target: ReplyTo::NOBODY,
         line: CommandLine::of(args),
@@ -92,14 +92,14 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     alone.worker.run_forwarded(&step(lock));
     alone.worker.flush();
     let later = alone.worker.cx.monotonic().plus_us(60_000_000);
-    alone.worker.cx.shards[0].expire_locks(later);
+    alone.worker.cx.groups[0].expire_locks(later);
     assert!(!is_free(&alone));
 
-    alone.worker.cx.shards[0].standing.leads = false;
+    alone.worker.cx.groups[0].standing.leads = false;
     let release = OwnedArgs::new([&b"RF.RELEASE"[..], &id.0]);
     alone.worker.run_forwarded(&step(release));
     assert!(!is_free(&alone));
-    alone.worker.cx.shards[0].expire_locks(later);
+    alone.worker.cx.groups[0].expire_locks(later);
     assert!(is_free(&alone));
 }
 
@@ -111,43 +111,43 @@ fn a_commit_that_was_not_proposed_is_not_admitted_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let (id, now) = (TransactionId([7; 16]), Monotonic(0));
-    let admit = |shard: &mut Shard, name: &str, rest: &[&[u8]]| {
+    let admit = |group: &mut GroupReplica, name: &str, rest: &[&[u8]]| {
         let args = OwnedArgs::new([&[name.as_bytes(), &id.0][..], rest].concat());
         let step = Invocation::internal(args.as_args(), 0);
-        shard.admit(&step, ReplyTo::NOBODY, now)
+        group.admit(&step, ReplyTo::NOBODY, now)
     };
-    let shard = &mut alone.worker.cx.shards[0];
+    let group = &mut alone.worker.cx.groups[0];
     assert_eq!(
-        admit(shard, "RF.LOCK", &[b"TRY", b"-", b"held"]),
+        admit(group, "RF.LOCK", &[b"TRY", b"-", b"held"]),
         Admission::GoesOn
     );
-    assert_eq!(admit(shard, "RF.COMMIT", &[b""]), Admission::GoesOn);
-    assert!(shard.on_leader_change(false, true, now).is_empty());
-    assert_eq!(admit(shard, "RF.OUTCOME", &[]), Admission::GoesOn);
-    assert_eq!(admit(shard, "RF.COMMIT", &[b""]), Admission::Refused(LOST));
+    assert_eq!(admit(group, "RF.COMMIT", &[b""]), Admission::GoesOn);
+    assert!(group.on_leader_change(false, true, now).is_empty());
+    assert_eq!(admit(group, "RF.OUTCOME", &[]), Admission::GoesOn);
+    assert_eq!(admit(group, "RF.COMMIT", &[b""]), Admission::Refused(LOST));
     assert!(is_free(&alone));
 }
 
 fn is_free(alone: &Alone) -> bool {
-    let locks = alone.worker.cx.shards[0].locks.as_ref();
+    let locks = alone.worker.cx.groups[0].locks.as_ref();
     locks.is_none_or(|locks| locks.is_empty())
 }
 
-/// Two shards that count as replicated.
+/// Two groups that count as replicated.
 pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
     let mut alone = Alone::start(dir, "everysec");
     alone.worker.cx.turn.is_distributed = true;
     (0..2)
         .map(GroupId)
-        .for_each(|shard| alone.worker.cx.shared.leadership.set_alone(shard, false));
+        .for_each(|group| alone.worker.cx.shared.leadership.set_alone(group, false));
     alone
 }
 
 /// The same, once all nodes know parallel commit.
 pub(crate) fn start_upgraded(dir: &std::path::Path) -> Alone {
     let mut alone = start_shared(dir);
-    for shard in &mut alone.worker.cx.shards {
-        shard.use_semantics(Call::SEMANTICS_NEWEST);
+    for group in &mut alone.worker.cx.groups {
+        group.use_semantics(Call::SEMANTICS_NEWEST);
     }
     alone
 }
@@ -163,7 +163,7 @@ fn concurrent_msets_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
-    let [first, second] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let [first, second] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut callers = [FakeClient::of(worker), FakeClient::of(worker)];
     callers[0].send(worker, &["MSET", &first, "1", &second, "1"]);
     callers[0].send(worker, &["MSET", &first, "2", &second, "2"]);
@@ -199,31 +199,31 @@ fn scan_waits_only_for_prepared_transactions() {
     caller.send(worker, &["SET", &key, "1"]);
     worker.flush();
     assert_eq!(caller.heard(worker), "+OK ");
-    let second_shard = (1u64 << 48).to_string();
+    let second_group = (1u64 << 48).to_string();
     let mut scan = |worker: &mut Worker| {
-        caller.send(worker, &["SCAN", &second_shard]);
+        caller.send(worker, &["SCAN", &second_group]);
         crate::testing::settle(worker);
         caller.heard(worker)
     };
     let id = TransactionId([7; 16]);
     let committed = TxnRecord::Committed { others: vec![0] };
-    worker.cx.shards[1].databases.put_txn_record(id, &committed);
+    worker.cx.groups[1].databases.put_txn_record(id, &committed);
     let found = format!("*2 $1 0 *1 ${} {key} ", key.len());
     assert_eq!(scan(worker), found);
     let prepared = TxnRecord::Prepared {
         decider: 0,
         effects: bytes::Bytes::new(),
     };
-    worker.cx.shards[1].databases.put_txn_record(id, &prepared);
+    worker.cx.groups[1].databases.put_txn_record(id, &prepared);
     let get = OwnedArgs::new(["GET", &key]);
     let names_key = Invocation::internal(get.as_args(), 0);
     let now = worker.cx.monotonic();
     crate::txn::steps::track_locks(worker, 1);
-    let locks = worker.cx.shards[1].locks_mut();
+    let locks = worker.cx.groups[1].locks_mut();
     assert!(locks.try_lock(&names_key, id, &ReplyTo::NOBODY, now));
     assert_eq!(scan(worker), "");
-    worker.cx.shards[1].databases.remove_txn_record(id);
-    worker.cx.shards[1].locks_mut().release(id);
+    worker.cx.groups[1].databases.remove_txn_record(id);
+    worker.cx.groups[1].locks_mut().release(id);
     crate::testing::settle(worker);
     assert_eq!(caller.heard(worker), found);
 }

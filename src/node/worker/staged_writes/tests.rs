@@ -54,8 +54,8 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     let worker = &mut alone.worker;
     let [mut ann, mut ben, mut eve] = [(); 3].map(|()| FakeClient::of(worker));
     let mut async_write = AsyncWrite::of(worker);
-    // Writes to two shards; commands that need the worker are not staged.
-    let [here, there] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    // Writes to two groups; commands that need the worker are not staged.
+    let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let [set, add, get] = [
         format!("SET {here} 1"),
         format!("INCR {there}"),
@@ -95,7 +95,7 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
 }
 
 #[test]
-fn they_join_a_shard_whose_turn_has_begun_and_waits() {
+fn they_join_a_group_whose_turn_has_begun_and_waits() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;

@@ -99,7 +99,7 @@ fn head(rng: &mut Rng) -> Head {
         request: rng.next_u64(),
         session: 0,
         round: rng.below(3) as u32,
-        shard: GroupId(rng.below(4) as u16),
+        group: GroupId(rng.below(4) as u16),
         database: [0, 0, 0, 1, 15, 16, u16::MAX][rng.below(7)],
         proto: [Proto::Resp2, Proto::Resp3][rng.below(2)],
         untouched: rng.below(2) == 0,

@@ -150,12 +150,12 @@ fn sort_that_stores_nothing_is_a_read() {
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     fill(worker, &mut caller, &["LPUSH", "l"], |n| vec![member(n)]);
-    let place = worker.cx.shard_of(b"l").as_usize();
+    let place = worker.cx.group_of(b"l").as_usize();
     for command in ["SORT", "SORT_RO"] {
-        let before = worker.cx.shards[place].applied();
+        let before = worker.cx.groups[place].applied();
         let words = [command, "l", "ALPHA"];
         let heard = offloaded_answer(worker, &mut caller, &words, &["PING"]);
-        assert_eq!(worker.cx.shards[place].applied(), before, "{command}");
+        assert_eq!(worker.cx.groups[place].applied(), before, "{command}");
         assert!(elements(&heard).into_iter().eq((0..MANY).map(member)));
     }
     caller.send(worker, &["SORT", "l", "ALPHA", "LIMIT", "0", "1", "STORE"]);
@@ -182,7 +182,7 @@ fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
-    let far = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let far = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     for [a, b] in [["{k}a", "{k}b"], [&far[0], &far[1]]] {
         caller.send(worker, &["SET", a, &"ab".repeat(1_000)]);
         caller.send(worker, &["SET", b, &"ba".repeat(1_000)]);
@@ -202,7 +202,7 @@ fn long_elements_are_copied_beside_the_worker() {
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
-    let [a, b] = [0, 1].map(GroupId).map(|shard| key_in(worker, shard));
+    let [a, b] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let long = "x".repeat(900_000);
     for words in [
         ["HSET", "h", "f", &long].as_slice(),
@@ -230,9 +230,9 @@ fn long_elements_are_copied_beside_the_worker() {
     let looks = |worker: &mut Worker| {
         let databases = worker
             .cx
-            .shards
+            .groups
             .iter_mut()
-            .map(|shard| shard.databases.keyspace_mut(0));
+            .map(|group| group.databases.keyspace_mut(0));
         let counts = databases.map(|keyspace| keyspace.take_counts());
         counts.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     };
@@ -280,7 +280,7 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
         watching.heard(worker);
         multi::fetch_watched(worker, &watching.session, watching.conn);
         assert_eq!(watching.heard(worker), "", "WATCH {key}");
-        // The shard has no versions yet, so the state includes a fingerprint.
+        // The group has no versions yet, so the state includes a fingerprint.
         let state = answer(worker, &mut watching);
         assert!(state.starts_with("*1 $29 V"), "{state:?}");
     }

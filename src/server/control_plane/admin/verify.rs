@@ -150,7 +150,7 @@ impl ControlPlane {
     }
 
     pub(crate) async fn handle_digest(&self, request: DigestRequest) -> DigestAnswer {
-        let answer = self.query_group(request.shard, move |there| {
+        let answer = self.query_group(request.group, move |there| {
             there.snapshots.answer_digest(&mut there.cx, request)
         });
         match answer.await {
@@ -287,7 +287,11 @@ impl Comparison<'_> {
 
     async fn ask(&self, node: NodeId, ask: DigestAsk) -> Result<DigestAnswer, String> {
         let (shard, token) = (self.shard, self.token);
-        let request = DigestRequest { shard, token, ask };
+        let request = DigestRequest {
+            group: shard,
+            token,
+            ask,
+        };
         if node == self.plane.me() {
             return Ok(self.plane.handle_digest(request).await);
         }

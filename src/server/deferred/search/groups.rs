@@ -1,4 +1,4 @@
-//! Sends the work of a search to the Raft groups. A result is used only if all groups of one shard map have answered.
+//! Sends the work of a search to the Raft groups. A result is used only if all groups of one group map have answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

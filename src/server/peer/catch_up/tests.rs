@@ -45,7 +45,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// A node of one worker and one shard.
+/// A node of one worker and one group.
 struct Fixture {
     local: Rc<ClientThread>,
     dir: tempfile::TempDir,
@@ -77,7 +77,7 @@ fn shared(dir: &std::path::Path, durability: &str) -> Arc<Shared> {
     Shared::new(Arc::new(settings), Identity::default())
 }
 
-/// A node. The leader is the one voter of its shard; the follower waits for its first snapshot.
+/// A node. The leader is the one voter of its group; the follower waits for its first snapshot.
 fn fixture(me: NodeId, durability: &str, listener: &TcpListener) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let shared = shared(dir.path(), durability);
@@ -85,14 +85,14 @@ fn fixture(me: NodeId, durability: &str, listener: &TcpListener) -> Fixture {
     let mut parts = node.take_parts().remove(0);
     // Without the meta group: its topology knows of no second node, and would have the follower's
     // replica dropped.
-    parts.shards[1].standing.is_held = false;
-    parts.shards[1].meta = None;
-    let shard = &mut parts.shards[0];
-    shard.standing.nodes = vec![(ReplicaId(1), LEADER), (ReplicaId(2), FOLLOWER)];
+    parts.groups[1].standing.is_held = false;
+    parts.groups[1].meta = None;
+    let group = &mut parts.groups[0];
+    group.standing.nodes = vec![(ReplicaId(1), LEADER), (ReplicaId(2), FOLLOWER)];
     if me == FOLLOWER {
         let config = Config::new(GroupId(0), ReplicaId(2));
-        shard.replica = Replica::new(&config, Restored::joining()).unwrap();
-        shard.membership = Membership::default();
+        group.replica = Replica::new(&config, Restored::joining()).unwrap();
+        group.membership = Membership::default();
     }
     let worker = Arc::new(SharedWorker::new(Worker::start(parts), 1));
     let local = ClientThread::new(Local::new(worker, 0), Vec::new());
@@ -142,9 +142,9 @@ impl Fixture {
             let args = OwnedArgs::new([b"SET", text.as_bytes(), &[7; 1000]]);
             let args = args.as_args();
             let set = registry().find(b"SET").unwrap();
-            let shard = &mut worker.cx.shards[0];
-            let was_idle = shard.is_idle();
-            shard
+            let group = &mut worker.cx.groups[0];
+            let was_idle = group.is_idle();
+            group
                 .queue_write(0, &args, set, None, ReplyTo::NOBODY)
                 .unwrap();
             worker.mark_dirty(0, was_idle, 1000);
@@ -156,7 +156,7 @@ impl Fixture {
     fn add_learner(&self) {
         let change = MembershipChange::AddLearner(ReplicaId(2));
         let mut worker = self.local.worker.lock();
-        worker.cx.shards[0].replica.propose_change(change).unwrap();
+        worker.cx.groups[0].replica.propose_change(change).unwrap();
         drop(worker);
         self.write(0..1);
     }
@@ -171,11 +171,11 @@ impl Fixture {
 
     fn keys(&self) -> usize {
         let worker = self.local.worker.lock();
-        worker.cx.shards[0].databases.keyspace(0).len()
+        worker.cx.groups[0].databases.keyspace(0).len()
     }
 
     fn applied(&self) -> Index {
-        self.local.worker.lock().cx.shards[0].applied().0
+        self.local.worker.lock().cx.groups[0].applied().0
     }
 
     /// The file names of its snapshots, including partial ones.
@@ -193,11 +193,11 @@ impl Fixture {
         WantedSnapshot {
             at_least: Index(at_least),
             since: Default::default(),
-            shard: GroupId(0),
+            group: GroupId(0),
             to: FOLLOWER,
             request: SnapshotRequest {
                 to: ReplicaId(2),
-                term: self.local.worker.lock().cx.shards[0].replica.term(),
+                term: self.local.worker.lock().cx.groups[0].replica.term(),
                 place,
             },
         }
@@ -297,7 +297,7 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
             until("all of it", || follower.applied() == leader.applied()).await;
             let digest = |fixture: &Fixture| {
                 let worker = fixture.local.worker.lock();
-                worker.cx.shards[0].databases.digest()
+                worker.cx.groups[0].databases.digest()
             };
             assert_eq!(digest(&leader), digest(&follower));
             if durability == "none" {
@@ -308,7 +308,7 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
                 };
                 until("the memory", || gone(&leader) && gone(&follower)).await;
             } else {
-                let index = follower.local.worker.lock().cx.shards[0].snapshot_index;
+                let index = follower.local.worker.lock().cx.groups[0].snapshot_index;
                 let name = format!("shard-0-{index}.snap");
                 until("order", || follower.files() == [name.clone()]).await;
             }
@@ -400,7 +400,7 @@ fn a_sender_that_leaves_in_the_middle_leaves_no_file_behind() {
 }
 
 #[test]
-fn of_two_transfers_of_a_shard_the_newer_one_counts() {
+fn of_two_transfers_of_a_group_the_newer_one_counts() {
     on_a_worker(async {
         let (leader, follower) = disconnected_pair().await;
         let (header, bytes) = leader.snapshot().await;

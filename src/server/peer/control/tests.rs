@@ -69,7 +69,7 @@ fn requests() -> Vec<ControlRequest> {
             force: true,
         })),
         ControlRequest::Digest(DigestRequest {
-            shard: GroupId(1),
+            group: GroupId(1),
             token: 5,
             ask: DigestAsk::Mark,
         }),

@@ -1,0 +1,359 @@
+//! The state machine: applies committed entries to a group's data.
+
+use ringfort_cluster::entry::SEMANTICS_FIRST;
+use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::replica::{EntryKind, MembershipChange};
+use ringfort_cluster::topology::Topology;
+use ringfort_cluster::{codec, Batch, LogEntry, Stamp};
+use ringfort_commands::events::run_write;
+use ringfort_commands::internal::sessions::ANCHOR;
+use ringfort_commands::internal::staged::{self, STAGED};
+use ringfort_commands::transactions::guards::VERSIONS_SINCE;
+use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
+use ringfort_protocol::{Proto, Reply};
+use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, REACHED_TOGETHER};
+
+use super::large_apply::{Progress, Work};
+use super::pending::{self, Commands, PendingCommand};
+use super::split::split_in;
+use super::{once, GroupReplica, InFlight, ReplySink};
+use crate::request::identity::SKIPPED;
+use crate::request::look_ahead::{look_ahead, LookupStep};
+
+/// An entry that is being applied.
+struct Applying<'a> {
+    entry: &'a [u8],
+    stamp: Stamp,
+    semantics: u16,
+    /// The arguments of the reads that run between its writes.
+    reads: &'a [u8],
+    /// It was proposed here, so its commands get replies.
+    is_local: bool,
+    is_prefetched: bool,
+    progress: Progress,
+}
+
+impl Applying<'_> {
+    /// The seed of the next write. Under the first semantics, the random numbers of each write are
+    /// those of the one before it, shifted by one.
+    #[inline(always)]
+    fn seed(&self) -> u64 {
+        let step = self.progress.writes.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let seed = self.stamp.seed.wrapping_add(step);
+        match self.semantics {
+            SEMANTICS_FIRST => seed,
+            _ => Rng::new(seed).next_u64(),
+        }
+    }
+}
+
+impl GroupReplica {
+    /// Applies a committed entry: on leaders, on followers and in a replay. Returns false if the
+    /// entry waits for a large write; [`GroupReplica::resume`] then returns it.
+    ///
+    /// # Panics
+    /// If the entry cannot be decoded. Its checksum was verified, so that is a bug, and continuing
+    /// would let replicas diverge.
+    pub fn apply(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {
+        if self.paused.is_some() && self.queue_if_paused(entry) {
+            return false;
+        }
+        // Invariant 9: no gap, no repeat.
+        let (index, last) = (entry.index, self.applied.0);
+        assert!(index == last.next(), "invariant 9: {index} after {last}");
+        if self.deposed.is_some() {
+            self.check_deposed(entry.term, replies);
+        }
+        if entry.kind == EntryKind::Membership {
+            // The driver passes the change to the replica, which computes the same membership.
+            let change: MembershipChange =
+                codec::decode(&entry.data).expect("a committed change can be read");
+            if let Some(next) = self.membership.after(&change) {
+                self.membership = next;
+            }
+        }
+        if let Some(split) = split_in(entry) {
+            self.apply_split(entry, split);
+        } else if entry.kind == EntryKind::Commands && self.frozen_for().is_some() {
+            self.apply_while_frozen(entry, replies);
+        } else if entry.kind == EntryKind::Commands && !self.apply_batch(entry, replies) {
+            return false;
+        }
+        self.applied = (entry.index, entry.term);
+        true
+    }
+
+    /// The leader has handed its keys to the target already, so this replica's must not be seen or changed.
+    #[cold]
+    fn apply_while_frozen(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) {
+        let keys = self.databases.without_keys();
+        let is_applied = self.apply_batch(entry, replies);
+        assert!(is_applied, "a group without keys has no large write");
+        self.databases.restore_keys(keys);
+    }
+
+    fn apply_batch(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {
+        let _zero_copy = zero_copy_scope(&entry.data);
+        let (turn, progress) = match (self.paused.take(), self.in_flight.front()) {
+            (Some(paused), _) => self.finish_large_write(*paused, replies),
+            (None, Some(first)) if first.index == entry.index => {
+                (self.in_flight.pop_front(), Progress::default())
+            }
+            (None, _) => (None, Progress::default()),
+        };
+        let data = &entry.data[..];
+        let batch = || Batch::decode(data).expect("a committed entry can be read");
+        let (stamp, semantics) = match &turn {
+            Some(turn) => (turn.stamp, turn.semantics),
+            None => (batch().stamp(), batch().semantics()),
+        };
+        self.use_semantics(semantics);
+        self.applied_clock = self.applied_clock.max(Timestamp(stamp.clock_ms));
+        self.last_clock = self.last_clock.max(self.applied_clock);
+        let mut applying = Applying {
+            entry: data,
+            stamp,
+            semantics,
+            reads: &[],
+            is_local: turn.is_some(),
+            is_prefetched: false,
+            progress,
+        };
+        let Some(mut turn) = turn else {
+            let _counted_by_the_leader = tally::uncounted();
+            let mut large = None;
+            pending::in_chunks(&batch(), applying.progress.writes, |cursor, chunk| {
+                let has_more = chunk.decode(cursor, data, &self.databases);
+                let run = || self.run_commands(chunk, &mut applying, replies);
+                large = ringfort_store::with_uncounted_lookups(run);
+                has_more && large.is_none()
+            });
+            // The node that proposed the entry publishes the messages of its scripts.
+            drop(scripting::take_published());
+            let progress = Progress::after(applying.progress.writes, 0);
+            return large.is_none_or(|(_, work)| self.pause(entry, work, None, progress));
+        };
+        debug_assert!(turn.commands.are_in(&batch()) && batch().stamp() == stamp);
+        (applying.reads, applying.is_prefetched) = (&turn.reads, turn.is_prefetched);
+        applying.progress.attached = std::mem::take(&mut turn.attached);
+        applying.progress.attached.reverse();
+        if let Some((at, work)) = self.run_commands(&mut turn.commands, &mut applying, replies) {
+            let progress = Progress::after(applying.progress.writes, at);
+            turn.attached = applying.progress.attached;
+            turn.attached.reverse();
+            return self.pause(entry, work, Some(turn), progress);
+        }
+        self.finish_turn(turn, replies);
+        true
+    }
+
+    /// All commands of a turn have run.
+    #[inline(always)]
+    fn finish_turn(&mut self, mut turn: InFlight, replies: &mut impl ReplySink) {
+        self.free_scratch();
+        let list = &turn.commands.list;
+        // The node's own writes say nothing about the latency of clients.
+        if list.iter().any(PendingCommand::is_awaited) {
+            replies.answered(turn.began_at, list.len());
+        }
+        for later in &turn.later {
+            self.run_reads(later, replies);
+        }
+        turn.commands.clear();
+        // The next turn reuses the buffers while they are still in the cache.
+        match self.turn.commands.list.is_empty() {
+            true => self.turn.commands = turn.commands,
+            false => self.turn.spare = turn.commands,
+        }
+    }
+
+    /// Advances the lookups of the first commands in flight by one step. The worker applies several
+    /// groups in a row, and prefetches for the next ones.
+    pub fn look_up_turn(&mut self, step: LookupStep) {
+        if let Some(turn) = self.in_flight.front_mut() {
+            let first = turn.commands.list.iter_mut().take(step.ahead());
+            first.for_each(|pending| pending.look_up(&self.databases, step));
+            turn.is_prefetched = true;
+        }
+    }
+
+    /// Prefetches what the next commands will touch inside their values.
+    #[inline]
+    fn prefetch_values(&self, commands: &Commands, from: usize, applying: &Applying) {
+        let next = commands.list[from..].iter().take(REACHED_TOGETHER);
+        let next = next.filter(|pending| pending.command.reaches_far && pending.hash != 0);
+        if next.clone().nth(1).is_some() {
+            reach_values(next.filter_map(|pending| {
+                let (at, begun) = pending.key()?;
+                let args = match pending.is_read {
+                    true => pending.args_in(applying.reads, &commands.reads),
+                    false => pending.args_in(applying.entry, &commands.writes),
+                };
+                let keyspace = self.databases.keyspace(pending.database);
+                Some((keyspace, args.get(at)?, begun))
+            }));
+        }
+    }
+
+    /// Runs commands in order. Stops at a large write, and returns its position and its work.
+    fn run_commands(
+        &mut self,
+        commands: &mut Commands,
+        applying: &mut Applying,
+        replies: &mut impl ReplySink,
+    ) -> Option<(usize, Work)> {
+        let elements_max = replies.writes_elements_max();
+        let writes_before = applying.progress.writes;
+        for at in applying.progress.at..commands.list.len() {
+            let advance = |it: &mut PendingCommand, step| it.look_up(&self.databases, step);
+            look_ahead(&mut commands.list, at, applying.is_prefetched, advance);
+            if at % REACHED_TOGETHER == 0 {
+                self.prefetch_values(commands, at, applying);
+            }
+            let pending = &commands.list[at];
+            if pending.is_read {
+                let args = pending.args_in(applying.reads, &commands.reads);
+                self.run_read(pending, &args, applying.stamp, at, replies);
+                continue;
+            }
+            let run = self.databases.sessions.run();
+            if run.is_some_and(|run| !self.databases.sessions.admits(run.first)) {
+                self.databases.sessions.advance();
+                applying.progress.writes += 1;
+                if applying.is_local {
+                    replies.answer(pending, SKIPPED);
+                }
+                continue;
+            }
+            let call = Call {
+                args: pending.args_in(applying.entry, &commands.writes),
+                now: self.applied_clock,
+                seed: applying.seed(),
+                database: pending.database,
+                proto: run.map_or(pending.target.proto, |run| match run.is_resp3 {
+                    true => Proto::Resp3,
+                    false => Proto::Resp2,
+                }),
+                semantics: applying.semantics,
+            };
+            // Keys that the write changes get a version that is never 0.
+            let has_versions = applying.semantics >= VERSIONS_SINCE;
+            (self.databases).use_version(if has_versions {
+                (call.seed as u32).max(1)
+            } else {
+                0
+            });
+            match applying.progress.attached.pop_if(|it| it.0 == at) {
+                Some((_, values)) => self.run_with(pending, &call, values),
+                None if self.run_write(pending, &call, elements_max) => {}
+                None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
+                None => return Some((at, self.large_work(pending, &call))),
+            }
+            applying.progress.writes += 1;
+            if let Some(run) = run {
+                let (sessions, may_block) =
+                    (&mut self.databases.sessions, pending.command.may_wait);
+                once::record(sessions, run.first, may_block, &self.scratch, call.now);
+            }
+            let pending = applying.is_local.then_some(pending);
+            if self.databases.is_heard() {
+                self.collect_propagated();
+                replies.heard(pending, self.databases.take_key_events(None));
+            }
+            if let Some(pending) = pending {
+                replies.reply(pending, &call.args, &self.scratch);
+            }
+            if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {
+                self.run_anchored(call.arg(1), applying.stamp, replies);
+            }
+        }
+        (self.load).count_writes(applying.progress.writes - writes_before);
+        None
+    }
+
+    /// Runs a write and leaves its reply in `scratch`. Returns false, having changed nothing, if it
+    /// would process more than `elements_max` elements.
+    #[inline(always)]
+    pub(super) fn run_write(
+        &mut self,
+        pending: &PendingCommand,
+        call: &Call,
+        elements_max: usize,
+    ) -> bool {
+        self.scratch.clear();
+        let mut reply = Reply::new(&mut self.scratch, call.proto);
+        let command = pending.command.command;
+        let untouched = pending.target.untouched;
+        if untouched {
+            self.databases
+                .set_untouched(command.run.only_database(call.database), true);
+        }
+        let result = match command.run {
+            Run::Write(run) => {
+                reply = reply.expecting_up_to(elements_max);
+                let run = (command, run);
+                let keyspace = self.databases.keyspace_mut(call.database);
+                match pending.key() {
+                    Some((key, begun)) => keyspace.expect(call.arg(key), begun, |keyspace| {
+                        run_write(run, keyspace, call, &mut reply)
+                    }),
+                    None => run_write(run, keyspace, call, &mut reply),
+                }
+            }
+            Run::Databases(_)
+                if planted!(FenceNotRaised)
+                    && super::steps::finds_no_vote(&self.databases, call) =>
+            {
+                reply.raw(staged::ABORTED);
+                Ok(())
+            }
+            Run::Databases(run) => {
+                // Transaction steps know their size before any change; scripts and EXEC do not.
+                let is_step = command.flags.has(Flags::PROTOCOL);
+                if is_step {
+                    reply = reply.expecting_up_to(elements_max);
+                    self.late_replies.before_step(&mut self.databases, call);
+                }
+                let result = run(&mut self.databases, call, &mut reply);
+                let is_awaited = is_step && pending.is_awaited() && reply.since(0) == STAGED;
+                if is_awaited && staged::wants_replies(&call.args) {
+                    reply = reply.expecting_up_to(usize::MAX);
+                    reply.rewind(0);
+                    staged::write_replies(&mut self.databases, call, &mut reply);
+                } else if is_step && reply.since(0) == staged::COMMITTED {
+                    if let Some(replies) = self.late_replies.wanted_by(call) {
+                        reply.rewind(0);
+                        reply.raw(replies);
+                    }
+                }
+                result
+            }
+            Run::Meta => apply_meta(self.meta.as_deref_mut(), call, &mut reply),
+            // Invariant 4: a replica must not skip what another one runs.
+            _ => panic!("invariant 4: {} in a log entry is no write", command.name),
+        };
+        let is_large = result == Err(CommandError::TooLong);
+        if let Err(error) = result {
+            reply.rewind(0);
+            error.write(&mut reply);
+        }
+        if untouched {
+            self.databases
+                .set_untouched(command.run.only_database(call.database), false);
+        }
+        !is_large
+    }
+}
+
+/// Applies a command of the meta group. Replies with the new epoch and whether anything changed.
+fn apply_meta(topology: Option<&mut Topology>, call: &Call, reply: &mut Reply) -> CommandResult {
+    let topology = topology.ok_or_else(|| CommandError::new("ERR not the meta group"))?;
+    let command = MetaCommand::decode(call.arg(1))
+        .map_err(|error| CommandError::new(format!("ERR {error}")))?;
+    let done =
+        (topology.apply(&command)).map_err(|error| CommandError::new(format!("META {error}")))?;
+    reply.array(2);
+    reply.int(done.epoch.0 as i64);
+    reply.int(i64::from(done.changed));
+    Ok(())
+}

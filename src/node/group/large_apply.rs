@@ -1,0 +1,383 @@
+//! Applies a write over many elements (SPOP, ZREMRANGEBYRANK, SINTERSTORE ...) on another thread,
+//! on copy-on-write copies of its keys. The group applies nothing else until it is done. Reads
+//! continue, and see the keys as they were.
+
+use bytes::Bytes;
+use ringfort_cluster::LogEntry;
+use ringfort_commands::events::run_write;
+use ringfort_commands::internal::two_phase::{id_of, prepared_in, values_in, PreparedStep};
+use ringfort_commands::{for_each_key, Call, Registered, Run};
+use ringfort_protocol::{Args, Reply, Span};
+use ringfort_store::{
+    zero_copy_scope, AccessHistory, DetachedValue, KeyEvents, KeyHistory, Keyspace, PreparedRecord,
+    PropagatedCommands, Timestamp, TransactionId, TxnRecord,
+};
+
+use super::image::Image;
+use super::zero_copy::Attached;
+use super::{once, GroupReplica, InFlight, PendingCommand, ReplySink};
+use crate::reply::io::Gathered;
+
+/// No key is expired at this time. Expired keys are copied too, so they end as they would in place.
+const NO_EXPIRY: Timestamp = Timestamp(0);
+
+/// A large write with everything it needs to run on any thread.
+pub struct LargeApply {
+    /// The number of the pause that it causes.
+    number: u64,
+    entry: Bytes,
+    work: Work,
+}
+
+pub(super) struct Work {
+    /// The spans of the command's arguments in its entry.
+    args: Vec<Span>,
+    kind: WorkKind,
+}
+
+enum WorkKind {
+    Write(Box<LargeWrite>),
+    /// A transaction step whose values have to be decoded: from the entry, or from these effects,
+    /// which were prepared earlier.
+    Decode(Option<Bytes>),
+}
+
+struct LargeWrite {
+    command: &'static Registered,
+    /// Without its arguments.
+    call: Call<'static>,
+    keyspace: Keyspace,
+    /// Each key with its version.
+    before: Vec<(Vec<u8>, Option<Image>, u32)>,
+}
+
+/// The result of a [`LargeApply`].
+pub struct Applied {
+    number: u64,
+    done: Done,
+}
+
+enum Done {
+    Written(Written),
+    /// The step can run now, with these values.
+    Decoded(Vec<Gathered>),
+    /// The step only has to store this record.
+    Prepared(TransactionId, PreparedRecord),
+}
+
+struct Written {
+    database: u16,
+    now: Timestamp,
+    may_block: bool,
+    reply: Vec<u8>,
+    changed: Vec<(Vec<u8>, NewValue)>,
+    events: KeyEvents,
+    propagation: PropagatedCommands,
+    history: KeyHistory,
+}
+
+/// The value with its version; None if the key was removed.
+type NewValue = Option<(DetachedValue, AccessHistory, u32)>;
+
+/// An entry that waits for a large write.
+pub(super) struct Paused {
+    entry: LogEntry,
+    /// None if the entry was not proposed here, or its commands were abandoned.
+    turn: Option<InFlight>,
+    progress: Progress,
+    /// Until the worker takes it.
+    work: Option<Work>,
+    done: Option<Done>,
+    /// Committed entries that follow it.
+    queued: Vec<LogEntry>,
+}
+
+/// How far an entry has been applied.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The position of the next command in its turn; 0 without a turn.
+    pub at: usize,
+    /// How many writes have run.
+    pub writes: u64,
+    /// Values for the remaining writes, the next one last.
+    pub attached: Vec<Attached>,
+}
+
+impl Progress {
+    pub fn after(writes: u64, at: usize) -> Self {
+        Self {
+            at,
+            writes,
+            attached: Vec::new(),
+        }
+    }
+}
+
+impl LargeApply {
+    /// Runs the write, or the slow part of it.
+    pub fn run(self) -> Applied {
+        let _zero_copy = zero_copy_scope(&self.entry);
+        let args = Args::new(&self.entry, &self.work.args);
+        let done = match self.work.kind {
+            WorkKind::Write(write) => Done::Written(write.run(args)),
+            WorkKind::Decode(None) => decode(&args),
+            WorkKind::Decode(Some(prepared)) => decode(&PreparedStep::new(&prepared).args()),
+        };
+        let number = self.number;
+        Applied { number, done }
+    }
+}
+
+fn decode(step: &Args) -> Done {
+    if let (Some(id), Some(record)) = (id_of(step), prepared_in(step)) {
+        return Done::Prepared(id, record);
+    }
+    let gathered = |(database, key, held)| Gathered {
+        database,
+        key,
+        held,
+    };
+    Done::Decoded(values_in(step).into_iter().map(gathered).collect())
+}
+
+impl LargeWrite {
+    fn new(source: &mut Keyspace, command: &'static Registered, call: &Call) -> Self {
+        let (mut keyspace, mut before) = (source.for_offloaded_write(), Vec::new());
+        for_each_key(command.command, &call.args, |at, _| {
+            let key = call.args.at(at);
+            // A repeated key is copied once. A missing one may be listed twice, which is harmless.
+            if keyspace.contains(key, NO_EXPIRY) {
+                return;
+            }
+            let access = source.access_of(key, NO_EXPIRY).unwrap_or_default();
+            let held = source.lend(key, NO_EXPIRY);
+            let version = source.marks(key, NO_EXPIRY).version;
+            before.push((key.to_vec(), held.as_ref().map(Image::of), version));
+            if let Some(held) = held {
+                keyspace.set_held(key, held, NO_EXPIRY);
+                keyspace.set_access_of(key, access, NO_EXPIRY);
+                keyspace.set_version(key, version);
+            }
+        });
+        let version = source.use_version(0);
+        source.use_version(version);
+        keyspace.use_version(version);
+        keyspace.hear_as(source);
+        let args = Args::new(&[], &[]);
+        Self {
+            command,
+            call: Call { args, ..*call },
+            keyspace,
+            before,
+        }
+    }
+
+    fn run(mut self, args: Args) -> Written {
+        let (call, command) = (Call { args, ..self.call }, self.command.command);
+        let Run::Write(run) = command.run else {
+            unreachable!("only `Run::Write` commands become large writes")
+        };
+        let keyspace = &mut self.keyspace;
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, call.proto);
+        if let Err(error) = run_write((command, run), keyspace, &call, &mut reply) {
+            reply.rewind(0);
+            error.write(&mut reply);
+        }
+        let mut events = KeyEvents::default();
+        keyspace.take_key_events(call.database, &mut events);
+        let propagation = keyspace.take_propagated();
+        let history = keyspace.take_history();
+        let changed = self
+            .before
+            .into_iter()
+            .filter_map(|(key, before, old_version)| {
+                let version = keyspace.marks(&key, NO_EXPIRY).version;
+                let access = keyspace.access_of(&key, NO_EXPIRY).unwrap_or_default();
+                let after = keyspace.take(&key, NO_EXPIRY);
+                let is_same = match (&before, &after) {
+                    (Some(before), Some(after)) => version == old_version && before.is_of(after),
+                    (before, after) => before.is_none() && after.is_none(),
+                };
+                (!is_same).then(|| (key, after.map(|held| (held, access, version))))
+            });
+        Written {
+            database: call.database,
+            now: call.now,
+            may_block: self.command.may_wait,
+            reply: out,
+            changed: changed.collect(),
+            events,
+            propagation,
+            history,
+        }
+    }
+}
+
+impl GroupReplica {
+    /// Whether an entry is partly applied.
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// A number that changes whenever the data may have changed.
+    pub fn version(&self) -> u64 {
+        self.applied.0 .0 + self.pauses
+    }
+
+    #[cold]
+    pub(super) fn large_work(&mut self, pending: &PendingCommand, call: &Call) -> Work {
+        let kind = if let Run::Write(_) = pending.command.command.run {
+            let keyspace = self.databases.keyspace_mut(call.database);
+            WorkKind::Write(Box::new(LargeWrite::new(keyspace, pending.command, call)))
+        } else {
+            match id_of(&call.args).and_then(|id| self.databases.txn_record(id)) {
+                Some(TxnRecord::Prepared { effects, .. }) => WorkKind::Decode(Some(effects)),
+                _ => WorkKind::Decode(None),
+            }
+        };
+        let args = call.args.parts().1.to_vec();
+        Work { args, kind }
+    }
+
+    /// Suspends an entry until `work` is done. Returns false, for [`GroupReplica::apply`].
+    #[cold]
+    pub(super) fn pause(
+        &mut self,
+        entry: &LogEntry,
+        work: Work,
+        turn: Option<InFlight>,
+        progress: Progress,
+    ) -> bool {
+        self.pauses += 1;
+        self.paused = Some(Box::new(Paused {
+            entry: entry.clone(),
+            turn,
+            progress,
+            work: Some(work),
+            done: None,
+            queued: Vec::new(),
+        }));
+        false
+    }
+
+    /// Takes the large write that the paused entry waits for, to run it on another thread.
+    pub fn take_work(&mut self) -> Option<LargeApply> {
+        let paused = self.paused.as_mut()?;
+        Some(LargeApply {
+            number: self.pauses,
+            work: paused.work.take()?,
+            entry: paused.entry.data.clone(),
+        })
+    }
+
+    /// Takes the result of a large write, and returns the entries to apply now, starting with the
+    /// paused one. Returns none if the group's data was replaced in the meantime.
+    pub fn resume(&mut self, applied: Applied) -> Vec<LogEntry> {
+        let Some(paused) = (self.paused.as_mut()).filter(|_| self.pauses == applied.number) else {
+            return Vec::new();
+        };
+        paused.done = Some(applied.done);
+        let mut entries = vec![paused.entry.clone()];
+        entries.append(&mut paused.queued);
+        entries
+    }
+
+    /// Queues an entry and returns true, unless the large write is done.
+    #[cold]
+    pub(super) fn queue_if_paused(&mut self, entry: &LogEntry) -> bool {
+        let waiting = self.paused.as_mut().filter(|paused| paused.done.is_none());
+        waiting.map(|it| it.queued.push(entry.clone())).is_some()
+    }
+
+    /// Puts the result of the large write into effect, and returns where its entry continues.
+    #[cold]
+    pub(super) fn finish_large_write(
+        &mut self,
+        paused: Paused,
+        replies: &mut impl ReplySink,
+    ) -> (Option<InFlight>, Progress) {
+        let (mut turn, mut progress) = (paused.turn, paused.progress);
+        let (reply, events) = match paused.done.expect("it resumes only with a result") {
+            Done::Written(written) => {
+                let sessions = &mut self.databases.sessions;
+                if let Some(run) = sessions.run() {
+                    let (may_block, reply) = (written.may_block, &written.reply);
+                    once::record(sessions, run.first, may_block, reply, written.now);
+                }
+                self.store_changes(written)
+            }
+            Done::Decoded(values) => {
+                let attached = turn.as_mut().map(|turn| &mut turn.attached);
+                let attached = attached.unwrap_or(&mut progress.attached);
+                attached.insert(0, (progress.at, values));
+                return (turn, progress);
+            }
+            Done::Prepared(id, record) => {
+                self.databases.put_prepared(id, record);
+                (b"+OK\r\n".to_vec(), KeyEvents::default())
+            }
+        };
+        let pending = turn.as_ref().map(|turn| &turn.commands.list[progress.at]);
+        if self.databases.is_heard() {
+            self.collect_propagated();
+            replies.heard(pending, events);
+        }
+        if let (Some(turn), Some(pending)) = (&turn, pending) {
+            let args = pending.args_in(&paused.entry.data, &turn.commands.writes);
+            replies.reply(pending, &args, &reply);
+            progress.at += 1;
+        }
+        progress.writes += 1;
+        (turn, progress)
+    }
+
+    /// Stores the keys that a write has changed. Returns its reply and its events.
+    fn store_changes(&mut self, written: Written) -> (Vec<u8>, KeyEvents) {
+        let keyspace = self.databases.keyspace_mut(written.database);
+        // The write has a history of its own, which storing its results must not repeat.
+        let version = keyspace.use_version(0);
+        keyspace.append_history(written.history);
+        keyspace.without_events(|keyspace| {
+            for (key, value) in written.changed {
+                match value {
+                    Some((held, access, version)) => {
+                        keyspace.set_held(&key, held, written.now);
+                        keyspace.set_version(&key, version);
+                        keyspace.set_access_of(&key, access, written.now);
+                    }
+                    None => drop(keyspace.remove(&key, written.now)),
+                }
+            }
+        });
+        keyspace.use_version(version);
+        // The write has already described these changes in its echoes.
+        keyspace.take_touched();
+        keyspace.propagate_all(&written.propagation);
+        let mut events = self.databases.take_key_events(None);
+        events.events.extend(written.events.events);
+        (written.reply, events)
+    }
+
+    /// The newest turn that is not fully applied. A turn without writes runs after it.
+    #[inline]
+    pub(super) fn last_turn(&mut self) -> Option<&mut InFlight> {
+        let paused = self.paused.as_mut().and_then(|it| it.turn.as_mut());
+        self.in_flight.back_mut().or(paused)
+    }
+
+    /// Fails the remaining commands of the paused entry. It is committed, so its writes are still
+    /// applied, like those of an entry from another leader.
+    #[cold]
+    pub(super) fn abandon_paused(&mut self, reply: &[u8], replies: &mut impl ReplySink) {
+        if let Some(paused) = &mut self.paused {
+            if let Some(turn) = paused.turn.take() {
+                turn.fail(std::mem::take(&mut paused.progress.at), reply, replies);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

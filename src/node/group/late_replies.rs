@@ -1,0 +1,72 @@
+//! The replies of staged transactions that were finished late, probably as orphans. Their coordinator
+//! may have missed this group's vote, and the commit record that it then finds has no replies. Every
+//! replica keeps them, because the leader often changes in such a fault. They are not replicated
+//! state: without them the client gets `UNKNOWN`.
+
+use std::collections::VecDeque;
+
+use ringfort_commands::internal::{staged, two_phase};
+use ringfort_commands::{tally, Call};
+use ringfort_protocol::{Proto, Reply};
+use ringfort_store::{Databases, Timestamp, TransactionId};
+
+/// Less than the age at which a record becomes an orphan.
+const LATE_MS: u64 = 400;
+/// As long as an orphaned commit record.
+const KEPT_MS: u64 = 8_000;
+/// These also bound the extra work while all transactions are slow.
+const COUNT_MAX: usize = 256;
+const BYTES_MAX: usize = 256 << 10;
+
+#[derive(Default)]
+pub(super) struct LateReplies(VecDeque<Finished>);
+
+struct Finished {
+    id: TransactionId,
+    at: Timestamp,
+    bytes: usize,
+    /// In RESP2 and RESP3, unless they were too large.
+    replies: Option<[Vec<u8>; 2]>,
+}
+
+impl LateReplies {
+    /// To be called before a transaction step is applied.
+    pub fn before_step(&mut self, databases: &mut Databases, step: &Call) {
+        let age_ms = |at: Timestamp| step.now.0.saturating_sub(at.0);
+        while self.0.front().is_some_and(|it| age_ms(it.at) > KEPT_MS) {
+            self.0.pop_front();
+        }
+        let commits = step.arg(0) == b"RF.FINISH" && step.arg(2) == b"1";
+        let is_late = |id: &TransactionId| {
+            staged::staged_at(databases, *id, step).is_some_and(|at| age_ms(at) >= LATE_MS)
+        };
+        let Some(id) = two_phase::id_of(&step.args).filter(|id| commits && is_late(id)) else {
+            return;
+        };
+        let used: usize = self.0.iter().map(|it| it.bytes).sum();
+        if self.0.len() >= COUNT_MAX || used >= BYTES_MAX {
+            return;
+        }
+        let _uncounted = tally::uncounted();
+        let replies = [Proto::Resp2, Proto::Resp3].map(|proto| {
+            let (call, mut out) = (Call { proto, ..*step }, Vec::new());
+            staged::write_replies(databases, &call, &mut Reply::new(&mut out, proto));
+            out
+        });
+        let bytes = replies.iter().map(Vec::len).sum();
+        self.0.push_back(Finished {
+            id,
+            at: step.now,
+            bytes,
+            replies: (used + bytes <= BYTES_MAX).then_some(replies),
+        });
+    }
+
+    /// The replies that a step asks for, if it is an RF.RESOLVE of such a transaction.
+    pub fn wanted_by(&self, step: &Call) -> Option<&[u8]> {
+        let is_wanted = step.arg(0) == b"RF.RESOLVE" && staged::wants_replies(&step.args);
+        let id = two_phase::id_of(&step.args).filter(|_| is_wanted)?;
+        let replies = self.0.iter().find(|it| it.id == id)?.replies.as_ref()?;
+        Some(&replies[usize::from(step.proto == Proto::Resp3)])
+    }
+}

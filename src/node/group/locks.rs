@@ -1,0 +1,721 @@
+//! The lock table of a group's leader: which keys transactions have locked, and which commands wait
+//! for them. It exists only in memory. Prepared transactions are part of the replicated data, so
+//! the next leader locks their keys again before it serves.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use hashbrown::hash_table::HashTable;
+use ringfort_cluster::{Index, Monotonic};
+use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
+use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
+use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
+use ringfort_commands::scripting::is_confined_to_its_keys;
+use ringfort_commands::search::POSITION;
+use ringfort_commands::transactions::packed::holds_scripts;
+use ringfort_commands::{for_each_key, Flags, Registered};
+use ringfort_protocol::Args;
+use ringfort_store::{hash_key, TransactionId, TxnRecord};
+
+use crate::reply::io::Forwarded;
+use crate::request::invocation::Invocation;
+use crate::request::target::{ReplyTo, Waiter};
+
+// Coordinators, including those of released versions, compare the whole text of these two errors.
+/// The locks have expired or were lost with the leadership. The step did nothing.
+pub const LOST: &str = "RF.LOST the locks of the transaction are gone";
+/// An attempt to lock without waiting has met a conflict.
+pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
+
+const QUEUE_FULL: &str =
+    "BUSY too many commands are waiting for transaction locks; the command was not applied";
+
+/// Bytes of commands that may wait for the locks of one group.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// What a waiting command costs in addition to its arguments.
+const WAITING_OVERHEAD_BYTES: usize = 256;
+
+/// Each key of a transaction lets its locks last this much longer, because its script takes longer.
+const KEY_HELD_US: u64 = 200;
+const LARGE_HOLD_KEYS: usize = 10_000;
+
+/// The hash of a key. Keys with the same hash are locked together, which is harmless.
+type Key = u64;
+
+pub(super) fn key_of(key: &[u8]) -> Key {
+    hash_key((0, 0), key)
+}
+
+/// A worker of another node: the local worker that receives its commands, and its number there.
+pub type RemoteCaller = (u16, u16);
+
+/// The remote worker that waits for a reply, if any.
+pub fn caller_of(target: &ReplyTo) -> Option<RemoteCaller> {
+    match target.waiter {
+        Waiter::Remote { caller, .. } => Some((target.worker, caller)),
+        _ => None,
+    }
+}
+
+/// The locks of one group, and the commands that wait for them.
+#[derive(Default)]
+pub struct Locks {
+    holds: BTreeMap<TransactionId, Hold>,
+    /// In order of arrival.
+    waiting: VecDeque<Waiting>,
+    /// The claims of both.
+    claims: Claims,
+    waiting_bytes: usize,
+    /// A claim has ended since the last [`Locks::take_ready`].
+    is_released: bool,
+    /// A split has claimed the whole group.
+    is_closed: bool,
+}
+
+/// The locks of one transaction.
+struct Hold {
+    /// The remote worker that coordinates it; None for a local one.
+    owner: Option<RemoteCaller>,
+    keys: Vec<Key>,
+    since: Monotonic,
+    /// Its next step could fail to arrive: the coordinator is remote, or a step had to be held.
+    may_be_abandoned: bool,
+    /// Its effects are proposed or prepared.
+    is_bound: bool,
+    /// The step that ends it has been admitted.
+    ends_soon: bool,
+    /// Once this index is applied, the step that bound it is applied too, or never will be.
+    log_end: Option<Index>,
+}
+
+struct Waiting {
+    command: Forwarded,
+    claim: Claim,
+    since: Monotonic,
+}
+
+/// The keys that a command needs, in all databases. None stands for the whole group.
+type Claim = Option<Vec<Key>>;
+
+/// How many transactions and commands hold or wait for each key, and for the whole group.
+#[derive(Default)]
+struct Claims {
+    keys: HashTable<(Key, u32)>,
+    all: usize,
+}
+
+/// Whether a command may run now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    GoesOn,
+    Waits,
+    /// With the text of the error.
+    Refused(&'static str),
+}
+
+fn claim_of(invocation: &Invocation) -> Claim {
+    let (command, args) = (invocation.command.command, &invocation.args);
+    if command.flags.has(Flags::PROTOCOL) {
+        return Some(keys_of_step(args));
+    }
+    if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
+        return claim_of(&invocation.with_args(args));
+    }
+    // A script may use undeclared keys of its group.
+    if command.is_scripting() && !is_confined_to_its_keys(args) || holds_scripts(command, args) {
+        return None;
+    }
+    let mut keys = Vec::new();
+    for_each_key(command, args, |at, _| keys.push(key_of(args.at(at))));
+    // FLUSHALL, DBSIZE and the like name no keys.
+    (!keys.is_empty()).then_some(keys)
+}
+
+/// The keys that an RF.LOCK names, or that the items of another step use.
+fn keys_of_step(args: &Args) -> Vec<Key> {
+    if args.at(0) == b"RF.LOCK" {
+        return args.from(4).map(key_of).collect();
+    }
+    let mut keys = Vec::new();
+    for_each_changed_key(args, |key| keys.push(key_of(key)));
+    keys
+}
+
+impl Claims {
+    fn is_free(&self, claim: Option<&[Key]>) -> bool {
+        let is_free = |key: &Key| self.keys.find(*key, |it| it.0 == *key).is_none();
+        self.all == 0 && claim.map_or(self.keys.is_empty(), |keys| keys.iter().all(is_free))
+    }
+
+    fn add(&mut self, claim: Option<&[Key]>) {
+        self.all += usize::from(claim.is_none());
+        for &key in claim.unwrap_or_default() {
+            let entry = self.keys.entry(key, |it| it.0 == key, |it| it.0);
+            entry.or_insert((key, 0)).get_mut().1 += 1;
+        }
+    }
+
+    fn remove(&mut self, claim: Option<&[Key]>) {
+        self.all -= usize::from(claim.is_none());
+        for &key in claim.unwrap_or_default() {
+            if let Ok(mut entry) = self.keys.find_entry(key, |it| it.0 == key) {
+                entry.get_mut().1 -= 1;
+                if entry.get().1 == 0 {
+                    entry.remove();
+                }
+            }
+        }
+    }
+}
+
+impl Hold {
+    fn new(target: &ReplyTo, keys: Vec<Key>, since: Monotonic) -> Self {
+        Self {
+            owner: caller_of(target),
+            keys,
+            since,
+            may_be_abandoned: caller_of(target).is_some(),
+            is_bound: false,
+            ends_soon: false,
+            log_end: None,
+        }
+    }
+
+    /// A local coordinator is still running the command. Such locks never expire: its steps cannot
+    /// get lost, and it cannot die without the lock table.
+    fn is_running_here(&self) -> bool {
+        !self.is_bound && !self.may_be_abandoned
+    }
+}
+
+impl Locks {
+    /// Bytes of the commands that wait for locks.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    pub fn holds(&self, id: TransactionId) -> bool {
+        self.holds.contains_key(&id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.holds.is_empty() && self.waiting.is_empty() && !self.is_closed
+    }
+
+    /// Whether a transaction has proposed or prepared effects.
+    pub(crate) fn has_bound(&self) -> bool {
+        self.holds.values().any(|hold| hold.is_bound)
+    }
+
+    /// Whether a transaction holds at least [`LARGE_HOLD_KEYS`] keys, which makes it slow to repeat.
+    pub(crate) fn has_large_hold(&self) -> bool {
+        self.holds
+            .values()
+            .any(|hold| hold.keys.len() >= LARGE_HOLD_KEYS)
+    }
+
+    /// While it is closed, only transactions that have their locks go on. Everything else waits.
+    pub(crate) fn set_closed(&mut self, is_closed: bool) {
+        match (std::mem::replace(&mut self.is_closed, is_closed), is_closed) {
+            (false, true) => self.claims.add(None),
+            (true, false) => {
+                self.claims.remove(None);
+                self.is_released = true;
+            }
+            _ => {}
+        }
+    }
+
+    fn hold(&mut self, id: TransactionId, hold: Hold) {
+        self.release(id);
+        self.claims.add(Some(&hold.keys));
+        self.holds.insert(id, hold);
+    }
+
+    /// A step of this transaction cannot run now and may time out, so its locks may expire.
+    pub(crate) fn allow_expiry(&mut self, id: TransactionId) {
+        if let Some(hold) = self.holds.get_mut(&id) {
+            hold.may_be_abandoned = true;
+        }
+    }
+
+    /// Releases the locks of a transaction. Returns false if it has none.
+    pub fn release(&mut self, id: TransactionId) -> bool {
+        let Some(hold) = self.holds.remove(&id) else {
+            return false;
+        };
+        self.claims.remove(Some(&hold.keys));
+        self.is_released = true;
+        true
+    }
+
+    fn release_if(&mut self, is_over: impl Fn(TransactionId, &Hold) -> bool) {
+        let over = self.holds.iter().filter(|(id, hold)| is_over(**id, hold));
+        for id in over.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.release(id);
+        }
+    }
+
+    /// Admits a command if its keys are free, unless it would overtake one that it has to follow
+    /// ([`follower_of`]). Otherwise queues `command()`, a copy of it.
+    pub fn admit(
+        &mut self,
+        invocation: &Invocation,
+        now: Monotonic,
+        command: impl FnOnce() -> Forwarded,
+    ) -> Admission {
+        let claim = claim_of(invocation);
+        let is_free = match invocation.command.command.name {
+            // Its reads see no lock, only writes that are waiting, or decided and not yet applied.
+            ANCHOR | POSITION => self.waiting.is_empty() && !self.is_closed && !self.has_bound(),
+            _ => self.claims.is_free(claim.as_deref()),
+        };
+        if is_free && self.waiting.is_empty() {
+            return Admission::GoesOn;
+        }
+        let command = command();
+        let is_from =
+            |writer| (self.waiting.iter()).any(|it| writer_of(&it.command) == Some(writer));
+        if is_free && !follower_of(&command).is_some_and(is_from) {
+            return Admission::GoesOn;
+        }
+        if self.waiting_bytes > WAITING_BYTES_MAX {
+            return Admission::Refused(QUEUE_FULL);
+        }
+        // An RF.LOCK that is sent again after a lost connection replaces the first one.
+        let same = locker(&command)
+            .and_then(|id| (self.waiting.iter_mut()).find(|it| locker(&it.command) == Some(id)));
+        if let Some(same) = same {
+            same.command = command;
+            return Admission::Waits;
+        }
+        self.claims.add(claim.as_deref());
+        self.waiting_bytes += cost(&command);
+        self.waiting.push_back(Waiting {
+            command,
+            claim,
+            since: now,
+        });
+        Admission::Waits
+    }
+
+    /// Removes and returns the waiting commands that `is_over` selects.
+    fn dismiss(&mut self, is_over: impl Fn(&Waiting) -> bool) -> Vec<Forwarded> {
+        let over;
+        (over, self.waiting) = self.waiting.drain(..).partition(is_over);
+        for waiting in &over {
+            self.claims.remove(waiting.claim.as_deref());
+            self.waiting_bytes -= cost(&waiting.command);
+            self.is_released = true;
+        }
+        over.into_iter().map(|waiting| waiting.command).collect()
+    }
+
+    /// Removes and returns the commands that have waited longer than `us_max`, presumably for an
+    /// unreachable decider. Waiting for a command that is running here does not count.
+    pub(super) fn take_overdue(&mut self, now: Monotonic, us_max: u64) -> Vec<Forwarded> {
+        if self.waiting.is_empty() {
+            return Vec::new();
+        }
+        let running = self.holds.values().filter(|hold| hold.is_running_here());
+        if running.clone().next().is_some() {
+            // They may hold thousands of keys, of which few matter.
+            let wanted = self.waiting.iter().flat_map(|it| it.claim.iter().flatten());
+            let wanted: BTreeSet<&Key> = wanted.collect();
+            let held = running.flat_map(|hold| &hold.keys);
+            let held: BTreeSet<&Key> = held.filter(|key| wanted.contains(key)).collect();
+            for waiting in &mut self.waiting {
+                if (waiting.claim.as_ref()).is_none_or(|it| it.iter().any(|key| held.contains(key)))
+                {
+                    waiting.since = now;
+                }
+            }
+        }
+        self.dismiss(|waiting| now.since_us(waiting.since) > us_max)
+    }
+
+    /// Locks the keys of an RF.LOCK, RF.TAKE or RF.STAGE if they are free. Idempotent.
+    pub fn try_lock(
+        &mut self,
+        step: &Invocation,
+        id: TransactionId,
+        target: &ReplyTo,
+        now: Monotonic,
+    ) -> bool {
+        if !self.holds(id) {
+            if let Some(keys) = claim_of(step).filter(|keys| self.claims.is_free(Some(keys))) {
+                self.hold(id, Hold::new(target, keys, now));
+            }
+        }
+        self.holds(id)
+    }
+
+    /// Adds keys to the locks of a transaction if they are free.
+    pub(super) fn lock_more(&mut self, step: &Invocation, id: TransactionId) -> bool {
+        let keys = keys_of_step(&step.args);
+        let is_free = self.claims.is_free(Some(&keys));
+        let Some(hold) = self.holds.get_mut(&id).filter(|_| is_free) else {
+            return false;
+        };
+        self.claims.add(Some(&keys));
+        hold.keys.extend(keys);
+        true
+    }
+
+    /// Releases a transaction's locks and drops its RF.LOCK, which may still wait here after its
+    /// coordinator has lost the connection. Returns false if it had no locks.
+    pub fn withdraw(&mut self, id: TransactionId) -> bool {
+        self.dismiss(|waiting| locker(&waiting.command) == Some(id));
+        self.release(id)
+    }
+
+    /// The effects of a transaction are about to be proposed. Returns false if its locks are gone.
+    pub fn bind(&mut self, id: TransactionId) -> bool {
+        let hold = self.holds.get_mut(&id);
+        hold.map(|it| (it.is_bound, it.log_end) = (true, None))
+            .is_some()
+    }
+
+    /// [`Locks::bind`] for an RF.STAGE. That of a sole participant ends the transaction too.
+    pub fn bind_stage(&mut self, id: TransactionId, step: &Args) -> bool {
+        let is_sole = StageHead::of(step).is_some_and(|head| head.participants.len() == 1);
+        self.bind(id) && (!is_sole || self.end_soon(id))
+    }
+
+    /// [`Locks::bind`] for an RF.COMMIT, which gets one chance. A second copy comes only if the first
+    /// was taken out of its turn, and RF.OUTCOME may have reported an abort since then.
+    pub(super) fn bind_commit(&mut self, id: TransactionId) -> bool {
+        if self.holds.get(&id).is_some_and(|hold| hold.is_bound) {
+            self.release(id);
+        }
+        self.bind(id) && self.end_soon(id)
+    }
+
+    /// The step that ends a transaction's locks is on its way. Returns false if it has none.
+    pub fn end_soon(&mut self, id: TransactionId) -> bool {
+        let hold = self.holds.get_mut(&id);
+        hold.map(|it| it.ends_soon = true).is_some()
+    }
+
+    /// Whether a step would wait only for locks that end soon, and for commands that wait only for
+    /// these. Such a wait depends on no other group, so it cannot cause a deadlock.
+    pub fn is_free_soon(&self, step: &Invocation) -> bool {
+        let mut lasting = Claims::default();
+        for hold in self.holds.values().filter(|hold| !hold.ends_soon) {
+            lasting.add(Some(&hold.keys));
+        }
+        let mut writers = BTreeSet::new();
+        for waiting in &self.waiting {
+            let claim = waiting.claim.as_deref();
+            let follows = follower_of(&waiting.command).is_some_and(|it| writers.contains(&it));
+            if locker(&waiting.command).is_some() || follows || !lasting.is_free(claim) {
+                lasting.add(claim);
+                writers.extend(writer_of(&waiting.command));
+            }
+        }
+        lasting.is_free(claim_of(step).as_deref())
+    }
+
+    /// Whether the key is locked, or a command waits for it.
+    pub(super) fn is_claimed(&self, key: &[u8]) -> bool {
+        !self.claims.is_free(Some(&[key_of(key)]))
+    }
+
+    /// The keys of a transaction whose effects were proposed.
+    pub(super) fn keys_of(&self, id: TransactionId) -> &[Key] {
+        let hold = self.holds.get(&id).filter(|hold| hold.is_bound);
+        hold.map_or(&[], |hold| &hold.keys)
+    }
+
+    /// Every step bound so far is in the log up to `last`, or never will be.
+    pub(super) fn proposed(&mut self, last: Index) {
+        for hold in self.holds.values_mut().filter(|hold| hold.is_bound) {
+            hold.log_end.get_or_insert(last);
+        }
+    }
+
+    /// Prepares the reply to RF.OUTCOME, which must be final. Returns false if the transaction
+    /// holds locks, has not sent its commit, and may still do so. Its own coordinator queries only
+    /// when no step is in flight any more, so that query releases the locks.
+    pub fn revoke(&mut self, id: TransactionId, caller: Option<RemoteCaller>) -> bool {
+        match self.holds.get(&id).filter(|hold| !hold.is_bound) {
+            Some(hold) => hold.owner.is_some() && hold.owner == caller && self.release(id),
+            None => true,
+        }
+    }
+
+    /// Removes and returns the commands whose keys are free now, in order. A step among them has
+    /// taken its locks.
+    pub(super) fn take_ready(&mut self, now: Monotonic) -> Vec<Forwarded> {
+        if !std::mem::take(&mut self.is_released) || self.waiting.is_empty() {
+            return Vec::new();
+        }
+        // Rebuild the claims: first those of the holders, then those of the queue, in order.
+        self.claims.all = usize::from(self.is_closed);
+        self.claims.keys.clear();
+        for hold in self.holds.values() {
+            self.claims.add(Some(&hold.keys));
+        }
+        let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
+        for next in std::mem::take(&mut self.waiting) {
+            let follows = follower_of(&next.command).is_some_and(|it| writers.contains(&it));
+            if follows || !self.claims.is_free(next.claim.as_deref()) {
+                writers.extend(writer_of(&next.command));
+                self.claims.add(next.claim.as_deref());
+                self.waiting.push_back(next);
+                continue;
+            }
+            if let (Some(id), Some(keys)) = (locker(&next.command), next.claim) {
+                self.hold(id, Hold::new(&next.command.target, keys, now));
+                if next.command.command.is_write {
+                    self.bind_stage(id, &next.command.args.as_args());
+                }
+            }
+            self.waiting_bytes -= cost(&next.command);
+            ready.push(next.command);
+        }
+        ready
+    }
+
+    /// Locks the keys of a prepared or staged transaction.
+    pub fn lock_prepared(&mut self, id: TransactionId, record: &TxnRecord, now: Monotonic) {
+        let mut keys = Vec::new();
+        match record {
+            TxnRecord::Prepared { effects, .. } => {
+                keys = keys_of_step(&PreparedStep::new(effects).args())
+            }
+            TxnRecord::Staged { .. } if planted!(StagedKeysNotLocked) => return,
+            TxnRecord::Staged { step, .. } => {
+                for_each_key_of_record(step, |key| keys.push(key_of(key)))
+            }
+            TxnRecord::Committed { .. } => return,
+        }
+        self.hold(id, Hold::new(&ReplyTo::NOBODY, keys, now));
+        self.bind(id);
+    }
+
+    /// Releases the locks older than `us_max` that nothing depends on: their coordinator is gone.
+    /// `is_over`: whether the log is applied up to an index and holds no record of a transaction.
+    pub(super) fn expire(
+        &mut self,
+        now: Monotonic,
+        us_max: u64,
+        is_over: impl Fn(TransactionId, Index) -> bool,
+    ) {
+        self.release_if(|id, hold| {
+            let is_unused = !hold.is_bound || hold.log_end.is_some_and(|end| is_over(id, end));
+            now.since_us(hold.since) > us_max + hold.keys.len() as u64 * KEY_HELD_US
+                && !hold.is_running_here()
+                && is_unused
+        });
+    }
+
+    /// Drops the unbound locks of a remote worker that is gone, and returns its waiting steps.
+    pub(crate) fn owner_gone(&mut self, owner: RemoteCaller) -> Vec<Forwarded> {
+        self.release_if(|_, hold| !hold.is_bound && hold.owner == Some(owner));
+        self.dismiss(|it| {
+            locker(&it.command).is_some() && caller_of(&it.command.target) == Some(owner)
+        })
+    }
+
+    /// This replica stops serving: returns all waiting commands. Within the same term, bound locks
+    /// stay, because it may serve again before their effects are applied.
+    pub(super) fn step_down(&mut self, is_same_term: bool) -> Vec<Forwarded> {
+        self.set_closed(false);
+        self.release_if(|_, hold| !is_same_term || !hold.is_bound);
+        self.dismiss(|_| true)
+    }
+}
+
+/// The transaction of a waiting RF.LOCK or RF.STAGE. None for other commands.
+fn locker(command: &Forwarded) -> Option<TransactionId> {
+    let is_step = command.command.command.flags.has(Flags::PROTOCOL);
+    two_phase::id_of(&command.args.as_args()).filter(|_| is_step)
+}
+
+/// The sender of a write, as far as a leader can tell: all connections of a remote worker are one.
+/// A pipeline sends a signal right after its writes to the same group (`reply/order.rs`). If one of
+/// these waits for a lock, a change of leader would let a reader see the signal without it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Writer {
+    Local { worker: u16, conn: u32, uses: u32 },
+    Remote(RemoteCaller),
+}
+
+/// None for a step and for a blocking command, after which its connection sends nothing. A read counts
+/// only while one group has all keys.
+fn writer_of(write: &Forwarded) -> Option<Writer> {
+    let (command, worker) = (write.command, write.target.worker);
+    let is_protocol = command.command.flags.has(Flags::PROTOCOL) || command.command.name == SESSION;
+    if !command.is_write && !write.target.waiter.is_one_group() || command.may_wait || is_protocol {
+        return None;
+    }
+    match write.target.waiter {
+        Waiter::Client { conn, uses, .. } => Some(Writer::Local { worker, conn, uses }),
+        _ => caller_of(&write.target).map(Writer::Remote),
+    }
+}
+
+/// An EXEC may contain a signal.
+fn may_signal(command: &Registered) -> bool {
+    command.signals || command.command.keys_within.is_some()
+}
+
+/// The sender of a command that must follow that sender's waiting ones.
+fn follower_of(command: &Forwarded) -> Option<Writer> {
+    let is_ordered = command.target.waiter.is_one_group() || may_signal(command.command);
+    writer_of(command).filter(|_| is_ordered)
+}
+
+fn cost(command: &Forwarded) -> usize {
+    command.args.as_args().payload_bytes() + WAITING_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfort_cluster::GroupId;
+    use ringfort_protocol::OwnedArgs;
+
+    const NOW: Monotonic = Monotonic(0);
+
+    /// Requests the lock of a key, and returns whether it was granted.
+    fn lock(locks: &mut Locks, id: TransactionId) -> bool {
+        let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"WAIT", b"0", b"key"]);
+        let invocation = Invocation::internal(args.as_args(), 0);
+        let target = ReplyTo::NOBODY;
+        locks.try_lock(&invocation, id, &target, NOW)
+            || locks.admit(&invocation, NOW, || {
+                Forwarded::new(&invocation, GroupId(0), target)
+            }) == Admission::GoesOn
+    }
+
+    /// Regression: a script waited for a lock on another key, and all later commands waited for it.
+    #[test]
+    fn a_script_waits_only_for_the_keys_that_it_can_touch() {
+        for (argument, key, admission) in [
+            ("KEYS[1]", "other", Admission::GoesOn),
+            ("KEYS[1]", "key", Admission::Waits),
+            ("ARGV[1]", "other", Admission::Waits),
+        ] {
+            let mut locks = Locks::default();
+            assert!(lock(&mut locks, TransactionId([1; 16])));
+            let script = format!("return redis.call('INCR', {argument})");
+            let args = OwnedArgs::new(["EVAL", &script, "1", key]);
+            let call = Invocation::internal(args.as_args(), 0);
+            let copy = || Forwarded::new(&call, GroupId(0), ReplyTo::NOBODY);
+            assert_eq!(locks.admit(&call, NOW, copy), admission, "{script} {key}");
+        }
+    }
+
+    #[test]
+    fn more_keys_can_be_added_to_held_locks() {
+        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
+        let mut locks = Locks::default();
+        let lock_more = |locks: &mut Locks, id: TransactionId, key: &str| {
+            let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"MORE", b"0", key.as_bytes()]);
+            let invocation = Invocation::internal(args.as_args(), 0);
+            locks.lock_more(&invocation, id)
+        };
+        assert!(!lock_more(&mut locks, id, "more"), "it has none");
+        assert!(lock(&mut locks, id) && lock_more(&mut locks, id, "more"));
+        locks.hold(other, Hold::new(&ReplyTo::NOBODY, vec![1], NOW));
+        assert!(!lock_more(&mut locks, other, "more"));
+        assert!(locks.release(id) && lock_more(&mut locks, other, "more"));
+        assert!(locks.release(other) && locks.is_empty() && locks.claims.keys.is_empty());
+    }
+
+    /// Regression: a command on large values lost its locks after five seconds, and finally gave
+    /// up.
+    #[test]
+    fn locks_of_a_running_local_command_do_not_expire() {
+        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
+        let mut locks = Locks::default();
+        assert!(lock(&mut locks, id) && !lock(&mut locks, other));
+        let later = NOW.plus_us(60_000_000);
+        locks.expire(later, 5_000_000, |_, _| true);
+        assert!(locks.holds(id) && locks.take_overdue(later, 10_000_000).is_empty());
+        assert!(locks.withdraw(id));
+        assert_eq!(locks.take_ready(later).len(), 1);
+    }
+
+    /// Regression: an EXEC of 300 MB was prepared for a second, so a participant queried its
+    /// outcome and aborted it.
+    #[test]
+    fn outcome_query_does_not_abort_a_running_transaction() {
+        let id = TransactionId([1; 16]);
+        let of = |caller| ReplyTo {
+            waiter: Waiter::Remote {
+                caller,
+                round: 0,
+                request: 0,
+                session: 0,
+                report_from: Default::default(),
+                is_one_group: false,
+            },
+            ..ReplyTo::NOBODY
+        };
+        for owner in [ReplyTo::NOBODY, of(3)] {
+            let mut locks = Locks::default();
+            locks.hold(id, Hold::new(&owner, vec![1], NOW));
+            for other in [ReplyTo::NOBODY, of(4)] {
+                let is_other =
+                    caller_of(&other) != caller_of(&owner) || caller_of(&owner).is_none();
+                assert!(!is_other || !locks.revoke(id, caller_of(&other)) && locks.holds(id));
+            }
+            // Once it is bound, the log determines the outcome.
+            assert!(locks.bind(id) && locks.revoke(id, Some((0, 4))) && locks.holds(id));
+        }
+        let mut locks = Locks::default();
+        locks.hold(id, Hold::new(&of(3), vec![1], NOW));
+        assert!(locks.revoke(id, Some((0, 3))) && !locks.holds(id));
+        assert!(locks.revoke(id, None), "nothing is known of it");
+    }
+
+    /// Regression: a pipelined RPUSH passed the SET before it, which waited for a lock. After a
+    /// change of leader, a consumer of the list read the key before the SET had arrived again.
+    #[test]
+    fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
+        let admit = |locks: &mut Locks, conn, line: &str| {
+            let args = OwnedArgs::new(line.split(' '));
+            let call = Invocation::internal(args.as_args(), 0);
+            let (uses, seq) = (0, crate::request::target::Seq(0));
+            let target = ReplyTo {
+                waiter: Waiter::Client {
+                    conn,
+                    uses,
+                    seq,
+                    is_one_group: false,
+                },
+                ..ReplyTo::NOBODY
+            };
+            locks.admit(&call, NOW, || Forwarded::new(&call, GroupId(0), target))
+        };
+        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
+        let mut locks = Locks::default();
+        assert!(lock(&mut locks, id));
+        assert_eq!(admit(&mut locks, 1, "SET key 1"), Admission::Waits);
+        assert_eq!(admit(&mut locks, 1, "SET plain 1"), Admission::GoesOn);
+        assert_eq!(admit(&mut locks, 2, "RPUSH queue 1"), Admission::GoesOn);
+        assert_eq!(admit(&mut locks, 1, "RPUSH queue 1"), Admission::Waits);
+        locks.hold(other, Hold::new(&ReplyTo::NOBODY, vec![1], NOW));
+        assert!(locks.release(other) && locks.take_ready(NOW).is_empty());
+        assert!(locks.release(id));
+        let ready = locks.take_ready(NOW);
+        let names: Vec<&str> = ready.iter().map(|it| it.command.command.name).collect();
+        assert_eq!(names, ["SET", "RPUSH"]);
+    }
+
+    /// Regression: the lock was granted to an aborted transaction, which kept it for five seconds.
+    #[test]
+    fn withdrawn_transaction_leaves_the_queue() {
+        let [first, second, third] = [1, 2, 3].map(|number| TransactionId([number; 16]));
+        let mut locks = Locks::default();
+        assert!(lock(&mut locks, first));
+        assert!(!lock(&mut locks, second) && !lock(&mut locks, third));
+        assert!(!locks.withdraw(second), "it has none");
+        assert!(locks.withdraw(first));
+        assert_eq!(locks.take_ready(NOW).len(), 1);
+        assert!(locks.holds(third) && !locks.holds(second));
+        assert!(locks.withdraw(third) && locks.is_empty());
+    }
+}

@@ -1,0 +1,90 @@
+//! Forwarded writes in a group's log: gives them their identities, skips those that their senders
+//! have given up, and records the replies of the others.
+
+use ringfort_commands::internal::sessions::{encode_run, ONCE, RUN_BYTES, SESSIONS_SINCE};
+use ringfort_commands::scripting::PUT_OFF;
+use ringfort_commands::{registry, CommandError, Registered};
+use ringfort_protocol::replies::is_null;
+use ringfort_protocol::{Args, Proto};
+use ringfort_store::{Sessions, Timestamp, WriteId, WriteRun};
+
+use super::GroupReplica;
+use crate::request::target::ReplyTo;
+
+/// The last RF.ONCE of the entry being built.
+#[derive(Clone, Copy)]
+pub(super) struct OpenRun {
+    run: WriteRun,
+    /// The offset of its argument in the entry.
+    at: usize,
+    /// The number of commands in the entry when its last write was added.
+    end: usize,
+}
+
+impl GroupReplica {
+    /// As [`GroupReplica::queue_write`], for a write that may have an identity.
+    pub fn queue_write_once(
+        &mut self,
+        id: Option<WriteId>,
+        database: u16,
+        args: &Args,
+        command: &'static Registered,
+        hash: Option<u64>,
+        target: ReplyTo,
+    ) -> Result<usize, CommandError> {
+        let Some(id) = id else {
+            return self.queue_write(database, args, command, hash, target);
+        };
+        let (before, is_resp3) = (self.writes.bytes(), target.proto == Proto::Resp3);
+        let is_continued = |OpenRun { run, end, .. }: &OpenRun| {
+            (*end, run.first.session, run.is_resp3) == (self.writes.len(), id.session, is_resp3)
+                && run.first.sequence + u64::from(run.count) == id.sequence
+                && run.count < u16::MAX
+        };
+        let mut open = match self.open_run.filter(is_continued) {
+            Some(open) => open,
+            None => self.open_run(id, is_resp3)?,
+        };
+        // The run is empty until this has succeeded, so it cannot cover another command.
+        self.queue_write(database, args, command, hash, target)?;
+        (open.run.count, open.end) = (open.run.count + 1, self.writes.len());
+        self.writes.built_mut()[open.at..][..RUN_BYTES].copy_from_slice(&encode_run(open.run));
+        self.open_run = Some(open);
+        Ok(self.writes.bytes() - before)
+    }
+
+    fn open_run(&mut self, first: WriteId, is_resp3: bool) -> Result<OpenRun, CommandError> {
+        const NAME: u32 = ONCE.len() as u32;
+        // Its sender knows that all nodes are upgraded, even if this one has not heard.
+        self.use_semantics(SESSIONS_SINCE);
+        let run = WriteRun {
+            count: 0,
+            is_resp3,
+            first,
+        };
+        let mut bytes = [0; ONCE.len() + RUN_BYTES];
+        bytes[..ONCE.len()].copy_from_slice(ONCE.as_bytes());
+        let args = Args::new(&bytes, &[(0, NAME), (NAME, NAME + RUN_BYTES as u32)]);
+        let command = registry().find(ONCE.as_bytes()).expect("it is declared");
+        self.queue_write(0, &args, command, Some(0), ReplyTo::NOBODY)?;
+        let (at, end) = (self.writes.bytes() - RUN_BYTES, self.writes.len());
+        Ok(OpenRun { run, at, end })
+    }
+}
+
+/// Records the reply of the write that has just run, which is the next one of the current run.
+pub(super) fn record(
+    sessions: &mut Sessions,
+    id: WriteId,
+    may_block: bool,
+    reply: &[u8],
+    now: Timestamp,
+) {
+    // Such a command has changed nothing, and may run again under the same identity.
+    let runs_again = reply == PUT_OFF
+        || may_block && (is_null(reply) || reply.starts_with(b"-") || planted!(PopNotRecorded));
+    if !runs_again {
+        sessions.record(id, may_block, reply, now);
+    }
+    sessions.advance();
+}

@@ -1,0 +1,62 @@
+//! The destination of a group's replies and events.
+
+use super::PendingCommand;
+use crate::reply::deferred::{KeyWalk, LargeRead};
+use crate::reply::io::{Forwarded, Gathered};
+use ringfort_protocol::Args;
+use ringfort_store::KeyEvents;
+
+/// Takes the replies of commands as they are applied.
+pub trait ReplySink {
+    fn reply(&mut self, pending: &PendingCommand, args: &Args, reply: &[u8]);
+
+    /// Takes the reply to a command that has not run, and does not count as a call.
+    fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
+        self.reply(pending, &Args::new(&[], &[]), reply);
+    }
+
+    /// Where to put locked values for a coordinator in this process. Called before the reply.
+    fn value_sink(&mut self, _pending: &PendingCommand) -> Option<&mut Vec<Gathered>> {
+        None
+    }
+
+    /// Takes the events of a command, if there are listeners. Called before its reply.
+    fn heard(&mut self, _pending: Option<&PendingCommand>, _events: KeyEvents) {}
+
+    /// Whether any read waits for an RF.ANCHOR.
+    fn awaits_anchors(&self) -> bool {
+        false
+    }
+
+    /// Removes the reads that wait for the anchor with this token.
+    fn take_anchored(&mut self, _token: u64) -> Vec<Forwarded> {
+        Vec::new()
+    }
+
+    /// The size limit of an inline reply. Larger reads go to [`ReplySink::queue_large_read`].
+    fn elements_max(&self, _pending: &PendingCommand) -> usize {
+        usize::MAX
+    }
+
+    /// An inline read has produced a reply of this size.
+    fn on_inline_read(&mut self, _bytes: usize) {}
+
+    /// The size limit of an inline write. See [`GroupReplica::take_work`](super::GroupReplica::take_work).
+    fn writes_elements_max(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Takes a read that has to run on another thread.
+    fn queue_large_read(&mut self, _read: LargeRead) {}
+
+    /// The number of the next [`KeyWalk`].
+    fn next_walk(&mut self) -> u64 {
+        0
+    }
+
+    /// Takes a KEYS command that continues in slices.
+    fn walks(&mut self, _walk: KeyWalk) {}
+
+    /// A turn of `writes` commands, which began at this tick of the worker's clock, is complete.
+    fn answered(&mut self, _began_at: u64, _writes: usize) {}
+}

@@ -1,0 +1,192 @@
+//! Connects groups to the worker's reply router: counts and delivers the replies of applied
+//! commands, and queues the reads that are too large for one turn.
+
+use ringfort_cluster::GroupId;
+use ringfort_commands::scripting::PUT_OFF;
+use ringfort_commands::transactions::packed::has_guards;
+use ringfort_commands::{for_each_key, Call};
+use ringfort_protocol::Args;
+use ringfort_store::{KeyEvents, Timestamp};
+
+use super::{GroupReplica, PendingCommand, ReplySink};
+use crate::reply::deferred::{KeyWalk, LargeRead};
+use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
+use crate::request::line::CommandLine;
+use crate::request::target::{ConnKey, Waiter};
+
+/// KEYS reads a group with fewer keys at once, so on a small node it takes a single turn.
+const SLICED_KEYS_MIN: usize = 500;
+
+impl ReplySink for ReplyRouter {
+    #[inline]
+    fn reply(&mut self, pending: &PendingCommand, args: &Args, reply: &[u8]) {
+        let target = &pending.target;
+        match target.waiter {
+            _ if reply.first() == Some(&PUT_OFF[0]) => defer_script(self, pending, args),
+            // By far the most common case.
+            Waiter::Client {
+                conn, uses, seq, ..
+            } if target.worker == self.worker && !self.closes_on_unknown => {
+                let conn = ConnKey { place: conn, uses };
+                self.count(pending.command, args, reply, conn);
+                self.fill(conn, seq, reply);
+            }
+            _ => reply_to_any(self, pending, args, reply),
+        }
+    }
+
+    fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
+        self.complete(pending.target, reply);
+    }
+
+    #[inline]
+    fn awaits_anchors(&self) -> bool {
+        !self.anchored.is_empty()
+    }
+
+    fn take_anchored(&mut self, token: u64) -> Vec<Forwarded> {
+        // The time for the preceding writes does not count towards the first read.
+        self.start_clock();
+        self.anchored.take(token)
+    }
+
+    #[inline]
+    fn elements_max(&self, pending: &PendingCommand) -> usize {
+        self.large_replies.elements_max(pending.command)
+    }
+
+    #[inline]
+    fn on_inline_read(&mut self, bytes: usize) {
+        self.large_replies.add(bytes);
+    }
+
+    #[inline]
+    fn writes_elements_max(&self) -> usize {
+        self.writes_elements_max
+    }
+
+    fn queue_large_read(&mut self, read: LargeRead) {
+        self.queues.large_reads.push_back(read);
+    }
+
+    fn next_walk(&mut self) -> u64 {
+        self.queues.key_walks.last_number += 1;
+        self.queues.key_walks.last_number
+    }
+
+    fn walks(&mut self, walk: KeyWalk) {
+        self.queues.key_walks.open.push_back(walk);
+    }
+
+    fn value_sink(&mut self, pending: &PendingCommand) -> Option<&mut Vec<Gathered>> {
+        let is_local = matches!(pending.target.waiter, Waiter::Transaction { .. });
+        is_local.then_some(&mut self.locked_values)
+    }
+
+    fn heard(&mut self, pending: Option<&PendingCommand>, mut key_events: KeyEvents) {
+        if pending.is_some_and(PendingCommand::is_effect) {
+            // The events were recorded where the whole command ran.
+            key_events.events.clear();
+        }
+        self.note_key_events(pending.map(|pending| &pending.target), key_events);
+    }
+
+    fn answered(&mut self, began_at: u64, writes: usize) {
+        let took = self.ticks.delta_as_nanos(began_at, self.last_reading());
+        self.stats.write_times.answered(writes as u64, took);
+    }
+}
+
+#[cold]
+fn defer_script(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args) {
+    io.queues
+        .deferred_scripts
+        .push(Forwarded::again(pending, args, GroupId(0)));
+}
+
+#[inline(never)]
+fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, reply: &[u8]) {
+    if pending.is_effect() {
+        // The whole command was counted where it ran.
+        io.start_clock();
+    } else {
+        io.count_reply(
+            pending.command,
+            args,
+            pending.database(),
+            reply,
+            &pending.target,
+        );
+    }
+    io.complete(pending.target, reply);
+}
+
+impl Forwarded {
+    /// An owned copy of a command that is pending on a group.
+    pub fn again(pending: &PendingCommand, args: &Args, group: GroupId) -> Self {
+        Self {
+            group,
+            database: pending.database(),
+            target: pending.target,
+            line: CommandLine::expecting(pending.command, *args).copied(),
+        }
+    }
+}
+
+impl GroupReplica {
+    /// Snapshots the keys of a read and queues it for a background thread.
+    #[cold]
+    pub(crate) fn offload_read(
+        &mut self,
+        pending: PendingCommand,
+        call: &Call,
+        replies: &mut impl ReplySink,
+    ) {
+        let live = self.databases.keyspace_mut(call.database);
+        let mut keyspace = match has_guards(pending.command.command, &call.args) {
+            true => live.for_offloaded_guards(),
+            false => live.elsewhere(),
+        };
+        for_each_key(pending.command.command, &call.args, |at, _| {
+            let key = call.args.at(at);
+            if let Some(held) = live.lend(key, call.now) {
+                keyspace.set_held(key, held, call.now);
+                let used = live.access_of(key, call.now).unwrap_or_default();
+                keyspace.set_access_of(key, used, call.now);
+                keyspace.set_version(key, live.marks(key, call.now).version);
+            }
+        });
+        replies.queue_large_read(LargeRead {
+            request: Forwarded::again(&pending, &call.args, self.id),
+            keyspace,
+            now: call.now,
+            seed: call.seed,
+            semantics: call.semantics,
+        });
+    }
+
+    /// Starts a sliced walk if the read is KEYS and the group is large. Returns whether it did.
+    pub(crate) fn begin_key_walk(
+        &mut self,
+        pending: &PendingCommand,
+        args: &Args,
+        now: Timestamp,
+        replies: &mut impl ReplySink,
+    ) -> bool {
+        let is_keys = pending.command.command.name == "KEYS";
+        if !is_keys || self.databases.keyspace(pending.database()).len() < SLICED_KEYS_MIN {
+            return false;
+        }
+        let number = replies.next_walk();
+        let keyspace = self.databases.keyspace_mut(pending.database());
+        keyspace.begin_names(number, now);
+        replies.walks(KeyWalk {
+            number,
+            request: Forwarded::again(pending, args, self.id),
+            found: Vec::new(),
+            keys: 0,
+            took_ns: 0,
+        });
+        true
+    }
+}

@@ -1,0 +1,246 @@
+//! How a group's leader admits transaction steps, and commands on locked keys. Decides what may
+//! join the turn and what waits; routing is the worker's job.
+
+use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::sessions::SESSION;
+use ringfort_commands::internal::staged::{StageHead, WATCHED};
+use ringfort_commands::internal::two_phase;
+use ringfort_commands::search::POSITION;
+use ringfort_commands::{Call, Flags};
+use ringfort_protocol::Reply;
+use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
+
+use super::commits::RecentCommits;
+use super::locks::{caller_of, key_of, Admission, Locks, LOST, TAKEN};
+use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
+use super::GroupReplica;
+use crate::reply::io::{Forwarded, Gathered};
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
+
+const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
+const NO_ID: &str = "ERR invalid transaction id";
+const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
+
+/// How long a command may wait for locks.
+const WAIT_US_MAX: u64 = 10_000_000;
+/// After this long, locks that nothing depends on expire.
+const LOCKED_US_MAX: u64 = 5_000_000;
+/// Bytes of unapplied entries that are searched for a key.
+const SEARCHED_BYTES_MAX: usize = 64 << 10;
+
+impl GroupReplica {
+    /// Whether commands have to go through [`GroupReplica::admit`].
+    #[inline(always)]
+    pub fn is_locked(&self) -> bool {
+        self.locks.is_some()
+    }
+
+    /// The lock table, created if necessary. Must be called before each transaction step.
+    pub fn locks_mut(&mut self) -> &mut Locks {
+        self.databases.note_settled(true);
+        self.locks.get_or_insert_default()
+    }
+
+    /// Whether a command may join the turn. [`GroupReplica::take_unlocked`] returns one that waits.
+    pub fn admit(&mut self, call: &Invocation, target: ReplyTo, now: Monotonic) -> Admission {
+        let group = self.id;
+        let wait =
+            |locks: &mut Locks| locks.admit(call, now, || Forwarded::new(call, group, target));
+        if !call.command.command.flags.has(Flags::PROTOCOL) {
+            // The node's own writes pass: expiry and eviction.
+            let is_own = target.waiter.is_nobody();
+            // So does the upkeep of sessions, for which the steps of a transaction may be held.
+            let is_own = is_own || call.command.command.name == SESSION;
+            let is_own = is_own || planted!(LockedKeyRead) && !call.command.is_write;
+            let locks = self.locks.as_deref_mut().filter(|_| !is_own);
+            return locks.map_or(Admission::GoesOn, wait);
+        }
+        let Some(id) = two_phase::id_of(&call.args) else {
+            return Admission::Refused(NO_ID);
+        };
+        let locks = self.locks_mut();
+        let require = |condition: bool, error| match condition {
+            true => Admission::GoesOn,
+            false => Admission::Refused(error),
+        };
+        match call.args.at(0) {
+            b"RF.LOCK" => match LockOptions::split(call.args.at(2)).0 {
+                b"MORE" if !locks.holds(id) => Admission::Refused(LOST),
+                b"MORE" => require(locks.lock_more(call, id), TAKEN),
+                _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
+                b"TRY" if !locks.is_free_soon(call) => Admission::Refused(TAKEN),
+                _ => wait(locks),
+            },
+            b"RF.STAGE" => {
+                let is_locked = StageHead::of(&call.args).is_some_and(|head| head.is_locked);
+                match is_locked || locks.try_lock(call, id, &target, now) {
+                    true => require(locks.bind_stage(id, &call.args), LOST),
+                    false if locks.is_free_soon(call) => wait(locks),
+                    false => Admission::Refused(TAKEN),
+                }
+            }
+            b"RF.TAKE" if !locks.try_lock(call, id, &target, now) => Admission::Refused(TAKEN),
+            b"RF.FINISH" if planted!(LocksEndBeforeApply) && locks.release(id) => Admission::GoesOn,
+            b"RF.PREPARE" | b"RF.COMMIT" if planted!(LostLocksIgnored) && !locks.holds(id) => {
+                Admission::GoesOn
+            }
+            b"RF.TAKE" | b"RF.PREPARE" => require(locks.bind(id), LOST),
+            b"RF.COMMIT" => require(locks.bind_commit(id), LOST),
+            b"RF.FINISH" | b"RF.SEAL" | b"RF.RELEASE" => {
+                locks.end_soon(id);
+                Admission::GoesOn
+            }
+            b"RF.OUTCOME" => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
+            _ => Admission::GoesOn,
+        }
+    }
+
+    /// The commands whose keys are free again, in order. Called in every turn while there are
+    /// locks.
+    pub fn take_unlocked(&mut self, now: Monotonic) -> Vec<Forwarded> {
+        let settled = self.databases.take_settled();
+        let Some(locks) = &mut self.locks else {
+            return Vec::new();
+        };
+        for id in settled {
+            for key in locks.keys_of(id) {
+                self.commits.note(*key, self.applied.0);
+            }
+            locks.release(id);
+        }
+        locks.take_ready(now)
+    }
+
+    /// Drops the lock table if it is empty. Returns false if it is in use.
+    pub fn drop_idle_locks(&mut self) -> bool {
+        let is_idle = self.locks.as_ref().is_none_or(|locks| locks.is_empty());
+        if is_idle {
+            self.databases.note_settled(false);
+            self.locks = None;
+        }
+        is_idle
+    }
+
+    /// Handles a change of leadership or term. A new leader locks the keys of prepared transactions
+    /// before it serves. Returns the commands that waited for locks, to be routed again.
+    pub fn on_leader_change(
+        &mut self,
+        leads: bool,
+        same_term: bool,
+        now: Monotonic,
+    ) -> Vec<Forwarded> {
+        let locks = self.locks.as_mut();
+        let waiting = locks.map_or_else(Vec::new, |locks| locks.step_down(same_term));
+        if leads && self.databases.has_txn_records() && !planted!(PromisesNotLocked) {
+            for (id, record) in self.databases.txn_records() {
+                if !matches!(record, TxnRecord::Committed { .. }) {
+                    self.locks_mut().lock_prepared(id, &record, now);
+                }
+            }
+        }
+        self.commits = RecentCommits::since(self.applied.0);
+        waiting
+    }
+
+    /// Expires stale locks, and returns the commands that have waited too long.
+    pub fn expire_locks(&mut self, now: Monotonic) -> Vec<Forwarded> {
+        let Some(locks) = &mut self.locks else {
+            return Vec::new();
+        };
+        // If the turn has writes, proposing them makes this call.
+        if self.writes.is_empty() {
+            locks.proposed(self.replica.last_index());
+        }
+        locks.expire(now, LOCKED_US_MAX, |id, end| {
+            self.applied.0 >= end && self.databases.txn_record(id).is_none()
+        });
+        locks.take_overdue(now, WAIT_US_MAX)
+    }
+
+    /// Whether no transaction has written these keys after a log index. They must not be locked.
+    pub fn is_unwritten_since<'a>(&self, index: u64, keys: impl Iterator<Item = &'a [u8]>) -> bool {
+        // A later index can only come from before a forced recovery.
+        (self.commits.last_of(keys.map(key_of)).0..=self.applied.0 .0).contains(&index)
+    }
+
+    /// Whether this leader has seen every transaction after a log index.
+    pub fn knows_commits_since(&self, index: u64) -> bool {
+        (self.commits.floor().0..=self.applied.0 .0).contains(&index)
+    }
+
+    /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
+    /// Hash fields with a TTL count too, because their expiry does not change the key's stamp.
+    pub fn may_change_soon(&self, database: Option<u16>, key: &[u8]) -> bool {
+        let has_expiring_fields = |it: &Keyspace| match it.peek(key, self.applied_clock) {
+            Some(ValueRef::Hash(hash)) => hash.deadline_bound().is_some(),
+            _ => false,
+        };
+        let mut bytes = 0;
+        let mut keyspaces = self.databases.in_use_among(database);
+        keyspaces.any(|(_, it)| it.is_pinned(key) || has_expiring_fields(it))
+            || self
+                .locks
+                .as_ref()
+                .is_some_and(|locks| locks.is_claimed(key))
+            || self.replica.unapplied().any(|entry| {
+                bytes += entry.data.len();
+                bytes > SEARCHED_BYTES_MAX || memchr::memmem::find(&entry.data, key).is_some()
+            })
+    }
+
+    /// Runs a step that needs no log entry. `into` takes the locked values for a local coordinator.
+    pub(super) fn run_leader(
+        &mut self,
+        call: &Call,
+        into: Option<&mut Vec<Gathered>>,
+        reply: &mut Reply,
+    ) {
+        if call.arg(0) == POSITION.as_bytes() {
+            return self.reply_with_position(call, reply);
+        }
+        let Some(id) = two_phase::id_of(&call.args) else {
+            return reply.error(NO_ID);
+        };
+        let locks = self.locks.as_mut();
+        match call.arg(0) {
+            b"RF.LOCK" if !locks.as_ref().is_some_and(|it| it.holds(id)) => reply.error(LOST),
+            b"RF.LOCK" => self.reply_to_lock(call, into, reply),
+            b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
+            // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.
+            _ => reply.int(i64::from(self.databases.txn_record(id).is_some())),
+        }
+    }
+
+    fn reply_to_lock(&mut self, call: &Call, into: Option<&mut Vec<Gathered>>, reply: &mut Reply) {
+        let (options, data) = (LockOptions::read(call.arg(2)), &mut self.databases);
+        if options
+            .as_ref()
+            .is_some_and(|it| !it.guards_hold(data, call.now) && !planted!(WatchIgnoredByLocks))
+        {
+            return reply.raw(WATCHED);
+        }
+        if are_too_large(data, call) {
+            return reply.error(TOO_LARGE);
+        }
+        let stamps = options
+            .as_ref()
+            .map(|_| Stamps::encode(data, call, self.applied.0));
+        let values = match into {
+            Some(into) => hand_over(data, call, into),
+            None if options.is_some_and(|it| it.omits_values(data, call)) => {
+                self.replica.announce_commit();
+                Vec::new()
+            }
+            None => values(data, call),
+        };
+        let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
+        LockReply { values, stamps }.write(reply);
+    }
+}
+
+/// Whether a call is an RF.RESOLVE for a transaction on which the group has not voted.
+pub(super) fn finds_no_vote(databases: &Databases, call: &Call) -> bool {
+    let id = two_phase::id_of(&call.args).filter(|_| call.arg(0) == b"RF.RESOLVE");
+    id.is_some_and(|id| databases.txn_record(id).is_none())
+}
