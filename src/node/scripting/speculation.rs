@@ -93,7 +93,7 @@ fn speculate<H: ScriptHost>(
 pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
     for mut script in std::mem::take(&mut host.cx_mut().io.queues.deferred_scripts) {
         // Without keys, it runs on the only group, which has every slot.
-        let (call, mut number) = (script.invocation(), GroupId(0));
+        let (call, mut number) = (script.invocation(), host.cx().group_of(b""));
         for_each_key(call.command.command, &call.args, |at, _| {
             number = host.cx().group_of(call.args.at(at));
         });

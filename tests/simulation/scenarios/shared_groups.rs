@@ -11,6 +11,7 @@ use super::support::{
 use crate::plan::SECOND;
 
 const SHARED: (&str, &str) = ("--share-groups", "yes");
+const SEPARATE: (&str, &str) = ("--share-groups", "no");
 const KEYS: usize = 200;
 
 fn groups(cluster: &TestCluster) -> Value {
@@ -343,5 +344,26 @@ fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
         assert!(!has_caught_up());
         until("it has caught up", has_caught_up);
         until("the cluster is whole", || cluster.has_all_votes(2));
+    });
+}
+
+/// Regression: a slow script without declared keys was sent to group 0, which had joined another one.
+#[test]
+fn a_slow_script_without_declared_keys_runs_on_the_sole_group_after_joins() {
+    const SLOW: &str = "for _ = 1, 3000000 do end return redis.call('GET', ARGV[1])";
+    simulated(|| {
+        let cluster =
+            TestCluster::start_with(&[("--shards", "2"), SEPARATE, ("--auto-split", "no")]);
+        until("the cluster is whole", || cluster.has_all_votes(2));
+        assert_eq!(
+            cluster.ask(0, &["CONFIG", "SET", "share-groups", "yes"]),
+            "+OK"
+        );
+        until("one group is left", || groups(&cluster) == 1);
+        assert_eq!(shards(&cluster)[0]["group"], 1);
+        assert_eq!(cluster.ask(0, &["SET", "k", "v"]), "+OK");
+        for at in 0..3 {
+            assert_eq!(cluster.ask(at, &["EVAL", SLOW, "0", "k"]), "v");
+        }
     });
 }
