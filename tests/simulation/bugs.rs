@@ -675,6 +675,10 @@ impl Bug {
             }
             _ => panic!("{self:?} needs a plan"),
         };
+        // A plan asks for several groups by its number of shards.
+        if plan.shards == 1 {
+            plan.sharing = Sharing::Default;
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod commands;
 mod connection;
+mod databases;
 mod expiry;
 mod jobs;
 mod ledger;
@@ -30,6 +31,7 @@ use crate::context::{Context, Event};
 use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
 use connection::Connection;
+use databases::{DatabaseCall, OwnDatabases};
 use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
 use monotonic::MonotonicReads;
@@ -78,6 +80,7 @@ enum Call {
     Swarm(usize, Vec<SwarmStep>),
     Rescue,
     Search(SearchCall),
+    Database(DatabaseCall),
     ShortLived(ShortLivedCall),
     Counter {
         is_increment: bool,
@@ -137,6 +140,8 @@ enum Role {
     MonotonicReader,
     /// Writes documents and searches them.
     Searcher,
+    /// Uses its own databases.
+    Databases,
     /// Sends drawn commands on its own keys. With its number among these clients.
     Swarm(usize),
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
@@ -178,6 +183,7 @@ pub struct Clients {
     jobs: Jobs,
     short_lived: ShortLived,
     searches: Searches,
+    databases: OwnDatabases,
     pub swarm: Swarm,
     /// The hash tag of each shard.
     tags: Vec<String>,
@@ -199,6 +205,7 @@ impl Clients {
             jobs: Jobs::new(&plan),
             short_lived: ShortLived::default(),
             searches: Searches::default(),
+            databases: OwnDatabases::default(),
             swarm: Swarm::new(plan.swarm_clients, &mut SimRng::new(plan.seed ^ 0x5AA8)),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
@@ -231,7 +238,8 @@ impl Clients {
             .chain(plan.cache_policy.map(|_| Role::Cache))
             .chain(plan.has_monotonic_reader.then_some(Role::MonotonicReader))
             .chain((0..plan.swarm_clients).map(Role::Swarm))
-            .chain(std::iter::repeat_n(Role::Searcher, plan.searchers));
+            .chain(std::iter::repeat_n(Role::Searcher, plan.searchers))
+            .chain(plan.has_databases.then_some(Role::Databases));
         roles
             .filter(|_| !plan.is_scripted)
             .for_each(|role| clients.add(role, context));
@@ -370,6 +378,9 @@ impl Clients {
                         Call::Unchecked,
                     ));
                 }
+                if matches!(role, Role::Swarm(number) if self.swarm.uses_resp3(number)) {
+                    requests.push(Request::new("HELLO 3", Call::Unchecked));
+                }
                 self.connect(client, context)
             }
         };
@@ -416,7 +427,9 @@ impl Clients {
             (Role::Reader, _) => self
                 .registers
                 .get(number, rng.index(self.registers.count()), now),
-            (Role::Mixed, _) if rng.one_in(4) => unchecked::on_any_type(rng),
+            (Role::Mixed, _) if !context.plan.evicts_at_maxmemory && rng.one_in(4) => {
+                unchecked::on_any_type(rng)
+            }
             (Role::Mixed, _) => self.registers.next(number, false, now, rng),
             (Role::Memcached, _) => self.registers.next(number, true, now, rng),
             (Role::Counter, _) => {
@@ -432,7 +445,7 @@ impl Clients {
             (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
             (Role::Consumer, _) => self.queues.pop(rng),
             (Role::ExpiryReader, _) => self.short_lived.next(unique, now, rng),
-            (Role::Cache, _) => unchecked::on_cache(rng),
+            (Role::Cache, _) => unchecked::on_cache(&context.plan, rng),
             (Role::Watcher, ledger) => {
                 let ledger = ledger.as_ref().expect("watchers use its accounts");
                 let joins = context.probe.state().joins_applied;
@@ -442,8 +455,12 @@ impl Clients {
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::MonotonicReader, _) => monotonic::next(tags, rng),
-            (Role::Swarm(client), _) => self.swarm.next(client, rng),
-            // A change of the definitions fails while the meta group has no leader.
+            (Role::Databases, _) => self.databases.next(context.plan.flushes_all, unique, rng),
+            // A change of the functions or the definitions fails while the meta group has no leader.
+            (Role::Swarm(client), _) => {
+                self.swarm
+                    .next(client, !context.plan.has_single_failures, rng)
+            }
             (Role::Searcher, _) => {
                 self.searches
                     .next(number, tags, unique, !context.plan.has_single_failures, rng)
@@ -618,6 +635,12 @@ impl Clients {
             Call::Search(call) => {
                 self.searches
                     .record(call, request.commands.len(), &replies, context)
+            }
+            Call::Database(call) => {
+                let next =
+                    self.databases
+                        .record(call, &replies, client.socket == Some(socket), context);
+                next.map(|next| follow_up = next)
             }
             Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {

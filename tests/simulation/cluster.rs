@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ringfort::durability::DurabilityMode;
+use ringfort::node::memory::eviction::BASE_BYTES;
 use ringfort::node::os::simulated::SCALE;
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::NodeId;
@@ -20,7 +21,8 @@ pub const HTTP_PORT: u16 = 8379;
 pub const MEMCACHED_PORT: u16 = 11211;
 pub const SENTINEL_PORT: u16 = 26379;
 const PEER_PORT: u16 = 16379;
-/// The database that is a full cache. All other keys are in database 0.
+/// The database that is a full cache. The later ones belong to `clients/databases.rs`, and all other keys are in
+/// database 0.
 pub const CACHE_DATABASE: u16 = 1;
 
 /// The ids of a machine's nodes are this far apart.
@@ -44,9 +46,10 @@ pub fn machine_at(host: Ipv4Addr) -> Option<usize> {
     (host != CLIENT_HOST).then(|| usize::from(host.octets()[3]) - 100)
 }
 
-/// Machines have different quotas, so the smallest one decides how much the others keep.
-pub fn cache_quota_bytes(machine: usize) -> usize {
-    (8 + machine % 3 * 3) << 10
+/// Machines have different limits, so the smallest one decides how much the others keep. Placement leaves a tenth of
+/// `maxmemory` free, which also covers a node's base size and the other databases.
+pub fn cache_limit_bytes(plan: &Plan, machine: usize) -> usize {
+    (8 + machine % 3 * 3 + 72 * usize::from(plan.evicts_at_maxmemory)) << 10
 }
 
 pub type Flags = BTreeMap<&'static str, String>;
@@ -83,7 +86,6 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
     let mut flags = vec![
         ("durability", durability.to_string()),
         ("shards", plan.founding_shards().to_string()),
-        ("databases", "2".to_string()),
         ("workers", workers.to_string()),
         ("threads", (workers * threads_per_worker).to_string()),
         ("threads-min", threads_per_worker.to_string()),
@@ -107,12 +109,21 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
         true => ("sentinel-port", SENTINEL_PORT.to_string()),
         false => ("http-port", "0".into()),
     });
+    if !plan.has_databases {
+        flags.push(("databases", "2".into()));
+    }
     if plan.is_cache() {
         flags.push(("profile", "cache".into()));
     }
     if let Some(policy) = plan.cache_policy {
-        let quota = cache_quota_bytes(machine);
-        flags.push(("database-maxmemory", format!("{CACHE_DATABASE}={quota}")));
+        let limit = cache_limit_bytes(plan, machine);
+        match plan.evicts_at_maxmemory {
+            true => flags.extend([
+                ("maxmemory", (BASE_BYTES + limit as u64).to_string()),
+                ("maxmemory-policy", "noeviction".into()),
+            ]),
+            false => flags.push(("database-maxmemory", format!("{CACHE_DATABASE}={limit}"))),
+        }
         flags.push((
             "database-maxmemory-policy",
             format!("{CACHE_DATABASE}={policy}"),
@@ -121,7 +132,7 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
     if plan.has_zones {
         flags.push(("zone", ["a", "b", "c"][machine % 3].into()));
     }
-    if plan.sharing != Sharing::FromFounding {
+    if matches!(plan.sharing, Sharing::Never | Sharing::Later) {
         flags.push(("share-groups", "no".into()));
     }
     if plan.is_strict {

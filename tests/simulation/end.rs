@@ -11,7 +11,7 @@ use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 
 use crate::clients::{contents, Reply};
 use crate::cluster::{
-    cache_quota_bytes, host_of, CACHE_DATABASE, HTTP_PORT, PLAIN_PORT, SENTINEL_PORT,
+    cache_limit_bytes, host_of, CACHE_DATABASE, HTTP_PORT, PLAIN_PORT, SENTINEL_PORT,
 };
 use crate::context::Event;
 use crate::plan::{MILLISECOND, SECOND, TICK_US, VOTERS};
@@ -170,9 +170,9 @@ impl Simulation {
             }
             let cached = process.map_replicas(|it| it.databases.keyspace(CACHE_DATABASE).bytes());
             let cached: usize = cached.iter().sum();
-            if cached > cache_quota_bytes(machine) {
+            if cached > cache_limit_bytes(&self.context.plan, machine) {
                 return Some(format!(
-                    "machine {machine} caches {cached} bytes, above its quota"
+                    "machine {machine} caches {cached} bytes, above its limit"
                 ));
             }
         }
@@ -222,7 +222,7 @@ impl Simulation {
         let sizes = self.map_replicas(|it| {
             (it.replica.group() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
         });
-        sizes.into_iter().flatten().max() > Some(cache_quota_bytes(0) / 2)
+        sizes.into_iter().flatten().max() > Some(cache_limit_bytes(&self.context.plan, 0) / 2)
             && self.processes().any(|it| it.reports_lack_of_room())
     }
 

@@ -14,8 +14,8 @@ use crate::kernel;
 const INPUT: &str = "RINGFORT_SIM_RUN";
 /// Precedes the result in the output, which also has the nodes' banners.
 const RESULT: &str = "\nresult of the run: ";
-/// A run that needs more CPU time is in an endless loop.
-const CPU_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 900 } else { 120 };
+/// A run that needs more CPU time is in an endless loop, even in a build without optimization.
+const CPU_SECONDS_MAX: u64 = 900;
 
 /// One heap that never shrinks, and long free lists: a run is short and has one real thread.
 const MALLOC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=4096:\

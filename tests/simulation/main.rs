@@ -1,6 +1,7 @@
 //! The deterministic simulation of a cluster: whole nodes on a simulated operating system,
 //! with injected faults. `README.md` says what it covers and how to run it.
 
+mod bug_seeds;
 mod bugs;
 mod campaign;
 mod clients;
@@ -94,6 +95,19 @@ const MUST_HAPPEN: &[&str] = &[
     "sentinels asked",
     "messages in order",
     "durability changes",
+    "Division",
+    "GroupJoin",
+    "histories checked",
+    "seeds of three nodes in one group",
+    "EVALSHA answered",
+    "FCALL answered",
+    "scripts in MULTI answered",
+    "RESP3 replies compared",
+    "scans checked",
+    "FLUSHALL answered",
+    "SWAPDB answered",
+    "keys moved",
+    "evictions at maxmemory",
 ];
 
 fn number(name: &str) -> Option<u64> {
@@ -127,6 +141,12 @@ fn run_seeds(kind: Kind, count: u64, command: &str) -> Option<Summary> {
     let summary = runner.campaign(kind, first..first + seeds, FAILURES_MAX);
     summary.print(command);
     assert!(summary.failures.is_empty(), "see above");
+    let total = |name: &str| summary.totals.get(name).copied().unwrap_or(0);
+    let (undecided, checked) = (total("histories undecided"), total("histories checked"));
+    assert!(
+        undecided * 100 <= undecided + checked,
+        "{undecided} histories are undecided, and only {checked} were checked"
+    );
     (seeds >= count).then_some(summary)
 }
 
@@ -163,16 +183,21 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "scripts/sim.sh --bugs runs it, optimized")]
+#[ignore = "scripts/sim.sh --bugs runs it"]
 fn each_deliberate_bug_is_found() {
     let runner = Runner::new();
     let bugs = chosen_bugs().unwrap_or(Bug::ALL.to_vec());
     let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX);
-    let problems = Mutex::new(Vec::new());
+    let (problems, recorded) = (Mutex::new(Vec::new()), bug_seeds::read());
+    let finds = Mutex::new(recorded.clone());
     on_all_cores(bugs.into_iter(), |bug, core| {
         let began = Instant::now();
         let failure = |kind, seed| runner.run(kind, seed, false, core).failure;
-        let found = (1..=seeds).find_map(|seed| Some((seed, failure(Kind::With(bug), seed)?)));
+        let first = recorded.get(bug.name()).copied();
+        let mut all = first
+            .into_iter()
+            .chain((1..=seeds).filter(|it| Some(*it) != first));
+        let found = all.find_map(|seed| Some((seed, failure(Kind::With(bug), seed)?)));
         let problem = match found {
             Some((seed, what)) => {
                 println!(
@@ -180,6 +205,10 @@ fn each_deliberate_bug_is_found() {
                     began.elapsed(),
                     what.lines().next().unwrap_or_default()
                 );
+                finds
+                    .lock()
+                    .expect("no panic")
+                    .insert(bug.name().into(), seed);
                 // The bug must be the cause, not the plan that provokes it.
                 failure(Kind::Without(bug), seed)
                     .map(|it| format!("seed {seed} fails without {bug:?}: {it}"))
@@ -189,6 +218,7 @@ fn each_deliberate_bug_is_found() {
         problem.iter().for_each(|it| println!("FAILED: {it}"));
         problems.lock().expect("no panic").extend(problem);
     });
+    bug_seeds::update(&recorded, finds.into_inner().expect("no panic"));
     let problems = problems.into_inner().expect("no panic");
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

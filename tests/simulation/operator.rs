@@ -92,7 +92,10 @@ impl Simulation {
     /// Divides a group, or joins two with the same nodes.
     fn regroup(&mut self, topology: &Topology) {
         let context = &mut self.context;
-        if context.plan.sharing == Sharing::Never || context.is_calm() || topology.is_regrouping() {
+        if matches!(context.plan.sharing, Sharing::Never | Sharing::Default)
+            || context.is_calm()
+            || topology.is_regrouping()
+        {
             return;
         }
         if topology.sharing.is_none() {

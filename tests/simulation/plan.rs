@@ -113,14 +113,16 @@ impl Fault {
     ];
 }
 
-/// Whether shards share groups. If they do, the operator also divides and joins groups at random, which the controller
-/// would do too rarely.
+/// Whether shards share groups, and who divides and joins them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
+    /// They share groups, and only the controller changes those.
+    Default,
+    /// `share-groups no`.
     Never,
-    /// `share-groups yes`.
+    /// The operator also divides and joins groups at random, which the controller would do too rarely.
     FromFounding,
-    /// The cluster is founded with a group for each shard, as by an earlier release.
+    /// The same, but the cluster is founded with a group for each shard, as by an earlier release.
     Later,
 }
 
@@ -196,6 +198,10 @@ pub struct Plan {
     pub has_monotonic_reader: bool,
     /// Clients that write documents and search them.
     pub searchers: usize,
+    /// A client moves keys between its own databases, and swaps, flushes and scans them.
+    pub has_databases: bool,
+    /// It also sends FLUSHALL, so no other client has keys.
+    pub flushes_all: bool,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
     /// Clients that send commands drawn from the command table.
@@ -216,6 +222,8 @@ pub struct Plan {
     pub has_subscribers: bool,
     /// The eviction policy, if there is a full cache.
     pub cache_policy: Option<&'static str>,
+    /// `maxmemory` limits that cache, and not a quota.
+    pub evicts_at_maxmemory: bool,
     pub network: NetworkSettings,
     /// The longest pause between two requests of a client.
     pub think_us: Micros,
@@ -299,6 +307,9 @@ impl Plan {
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
             searchers: 0,
+            has_databases: false,
+            flushes_all: false,
+            evicts_at_maxmemory: false,
             sharing: Sharing::Never,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
@@ -328,10 +339,37 @@ impl Plan {
             Some(bug) => bug.provoke(&mut plan),
             None => plan.draw_deployment(&mut rng),
         }
-        if bug.is_none() && !plan.loses_quorums && SimRng::new(seed ^ 0x5EA2).one_in(3) {
-            plan.searchers = 3;
+        if bug.is_none() && !plan.loses_quorums {
+            plan.draw_further_workloads(&mut SimRng::new(seed ^ 0x5EA2));
         }
         plan
+    }
+
+    /// No deliberate bug needs these.
+    fn draw_further_workloads(&mut self, rng: &mut SimRng) {
+        self.searchers = if rng.one_in(3) { 3 } else { 0 };
+        self.has_databases = rng.one_in(3);
+        if self.cache_policy.is_some() && rng.one_in(2) {
+            // The keys that are never evicted must be few.
+            self.keep_only_strings();
+            self.settings = self
+                .settings
+                .clone()
+                .without(&["maxmemory", "value-compression"]);
+            self.settings.add("value-compression", &["no"]);
+            self.evicts_at_maxmemory = true;
+        } else if self.has_databases && rng.one_in(5) {
+            self.keep_only_strings();
+            (self.clients, self.memcached_clients, self.cache_policy) = (0, 0, None);
+            (self.has_databases, self.flushes_all, self.think_us) = (true, true, self.think_us / 4);
+        }
+    }
+
+    fn keep_only_strings(&mut self) {
+        (self.has_transactions, self.has_counter, self.has_users) = (false, false, false);
+        (self.swarm_clients, self.consumers, self.pipeliners) = (0, 0, 0);
+        (self.searchers, self.expiry_readers) = (0, 0);
+        (self.has_monotonic_reader, self.has_databases) = (false, false);
     }
 
     /// What the plans for deliberate bugs leave at its default.
@@ -371,12 +409,29 @@ impl Plan {
         if (own.one_in(12) || is_forced) && !self.loses_quorums {
             self.keep_one_group();
         }
+        if own.one_in(3) {
+            self.keep_three_nodes(own.one_in(3));
+        }
+    }
+
+    /// What most users run: three nodes with one worker each, whose shards share one group. The controller
+    /// divides it only to refill a node, and cannot if there is one shard.
+    fn keep_three_nodes(&mut self, has_one_shard: bool) {
+        (self.founders, self.spares, self.replicas) = (VOTERS, 0, VOTERS);
+        (self.workers_max, self.sharing) = (1, Sharing::Default);
+        if has_one_shard && !self.loses_quorums {
+            self.keep_one_group();
+        }
+    }
+
+    pub fn is_three_nodes_in_one_group(&self) -> bool {
+        self.sharing == Sharing::Default && self.machines() == VOTERS
     }
 
     /// One group has all keys throughout, so pipelines must keep their full order.
     pub fn keep_one_group(&mut self) {
         (self.shards, self.splits, self.splits_automatically) = (1, 0, false);
-        (self.sharing, self.pipeliners) = (Sharing::Never, self.pipeliners.max(4));
+        (self.sharing, self.pipeliners) = (Sharing::Default, self.pipeliners.max(4));
     }
 
     /// Whether all commands of a pipeline take effect in order.
@@ -386,9 +441,8 @@ impl Plan {
 
     /// One workload with many fast clients reaches states that a mix of slow ones does not.
     fn concentrate(&mut self, rng: &mut SimRng) {
-        (self.has_transactions, self.has_counter, self.has_users) = (false, false, false);
-        (self.clients, self.memcached_clients, self.expiry_readers) = (0, 0, 0);
-        (self.swarm_clients, self.consumers, self.pipeliners) = (0, 0, 0);
+        self.keep_only_strings();
+        (self.clients, self.memcached_clients) = (0, 0);
         match rng.below(4) {
             0 => (self.consumers, self.consumers_never_leave) = (6, true),
             1 => self.pipeliners = 4,
@@ -454,6 +508,9 @@ impl Plan {
             replace_after_seconds: 300,
             cuts_changes: false,
             cache_policy: None,
+            evicts_at_maxmemory: false,
+            // SWAPDB and the flushes can fail while groups are divided or joined.
+            has_databases: plan.has_databases && plan.sharing == Sharing::Never && plan.splits == 0,
             has_users: false,
             think_us: plan.think_us / 2,
             // A failover takes longer than the shortest wait. A slow snapshot can hold back writes
@@ -466,7 +523,7 @@ impl Plan {
         }
     }
 
-    pub fn scripted(seed: u64) -> Self {
+    pub fn scripted(seed: u64, sharing: Sharing) -> Self {
         Self {
             is_scripted: true,
             faults: Vec::new(),
@@ -487,7 +544,7 @@ impl Plan {
             has_users: false,
             has_subscribers: false,
             swarm_clients: 0,
-            sharing: Sharing::Never,
+            sharing,
             ..Self::new(seed, None)
         }
     }

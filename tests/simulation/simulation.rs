@@ -355,6 +355,12 @@ impl Simulation {
             ("packets duplicated", network.doubled),
             ("packets late", network.late),
         ]);
+        let is_one_group = context.plan.is_three_nodes_in_one_group();
+        context.count("seeds of three nodes in one group", is_one_group.into());
+        if context.plan.evicts_at_maxmemory {
+            let evictions = context.totals.get("evictions").copied();
+            context.count("evictions at maxmemory", evictions.unwrap_or(0));
+        }
         let totals = context.totals.iter().map(|it| (it.0.to_string(), *it.1));
         let faults = context
             .faults

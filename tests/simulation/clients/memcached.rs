@@ -47,6 +47,7 @@ pub fn take_reply(command: &str, input: &mut &[u8]) -> Option<Reply> {
         ("SET", "STORED") => Reply::Status("OK".into()),
         ("SETNX", "STORED") | ("DEL", "DELETED") => Reply::Int(1),
         ("SETNX", "NOT_STORED") | ("DEL", "NOT_FOUND") => Reply::Int(0),
+        (_, "SERVER_ERROR out of memory storing object") => Reply::Error("OOM".into()),
         (_, line) => Reply::Error(line.trim_start_matches("SERVER_ERROR ").into()),
     };
     *input = rest.as_bytes();

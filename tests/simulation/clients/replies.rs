@@ -1,4 +1,4 @@
-//! RESP2 as a client writes and reads it, and what a reply says about a command.
+//! RESP as a client writes and reads it, and what a reply says about a command.
 
 pub const UNEXPECTED: &str = "unexpected reply";
 
@@ -23,6 +23,8 @@ pub enum Reply {
     Text(String),
     Nil,
     Array(Vec<Reply>),
+    /// A type that only RESP3 has: its first byte, and its content. A map has its keys and values in turn.
+    Resp3(char, Box<Reply>),
 }
 
 #[derive(Clone, Debug)]
@@ -44,18 +46,24 @@ impl Reply {
             "+" => Self::Status(body.into()),
             "-" => Self::Error(body.into()),
             ":" => Self::Int(number()),
+            "_" => Self::Nil,
+            "," | "#" | "(" => Self::Text(body.into()),
             "$" | "*" if number() < 0 => Self::Nil,
-            "$" => {
+            "$" | "=" => {
                 let (text, after) = rest.split_at_checked(number() as usize)?;
                 rest = after.strip_prefix(b"\r\n")?;
                 Self::Text(text_of(text))
             }
-            "*" => Self::Array(
-                (0..number())
+            "*" | "~" | "%" => Self::Array(
+                (0..number() * if kind == "%" { 2 } else { 1 })
                     .map(|_| Self::take(&mut rest))
                     .collect::<Option<_>>()?,
             ),
-            _ => panic!("not RESP2: {line:?}"),
+            _ => panic!("not RESP: {line:?}"),
+        };
+        let reply = match kind.chars().find(|it| !"+-:$*".contains(*it)) {
+            Some(kind) => Self::Resp3(kind, Box::new(reply)),
+            None => reply,
         };
         *input = rest;
         Some(reply)

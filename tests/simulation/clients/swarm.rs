@@ -1,11 +1,14 @@
 //! Swarm testing of commands. Each seed draws a few families, a subset of their commands, and the
-//! size of long values. Clients send these commands alone, in pipelines, in MULTI and in scripts.
+//! size of long values. Clients send these commands alone, in pipelines, in MULTI and in scripts,
+//! over RESP2 or RESP3.
 //! Every client has its own keys, so its replies must be those of the [`Reference`].
 
 mod corpus;
 mod reference;
 
+use ringfort::commands::scripting::sha1_hex;
 use ringfort::commands::CommandFamily;
+use ringfort::protocol::Proto;
 use ringfort_cluster::sim::SimRng;
 
 use super::replies::{Outcome, Reply, UNEXPECTED};
@@ -33,11 +36,16 @@ const SCRIPT: &str = "local replies, at = {}, 1 \
     end \
     return replies";
 
+/// The name of the library and of its function.
+const LIBRARY: &str = "swarm";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
     Plain,
     Multi,
-    Script,
+    /// By this command.
+    Script(&'static str),
+    ScriptInMulti(&'static str),
 }
 
 /// A command, a transaction or a script.
@@ -70,6 +78,8 @@ pub struct Swarm {
     /// By client.
     keys: Vec<Keys>,
     last_key: u64,
+    /// The cluster has confirmed [`SCRIPT`] as a function.
+    has_library: bool,
     pub reference: Reference,
 }
 
@@ -116,12 +126,22 @@ impl Swarm {
             salt: rng.next_u64(),
             keys: (0..clients).map(|_| Keys::default()).collect(),
             last_key: 0,
+            has_library: false,
             reference: Reference::new(),
         }
     }
 
-    pub(super) fn next(&mut self, client: usize, rng: &mut SimRng) -> Request {
+    pub fn uses_resp3(&self, client: usize) -> bool {
+        (self.salt >> client) & 1 == 1
+    }
+
+    pub(super) fn next(&mut self, client: usize, may_load: bool, rng: &mut SimRng) -> Request {
         let (mut commands, mut steps) = (self.renew_keys(client, rng), Vec::new());
+        if may_load && !self.has_library && rng.one_in(4) {
+            let code = format!("#!lua name={LIBRARY}\nredis.register_function('{LIBRARY}', function(_, ARGV) {SCRIPT} end)");
+            commands.insert(0, [words("FUNCTION LOAD REPLACE"), vec![code]].concat());
+        }
+        let runners = &["EVAL", "EVALSHA", "FCALL"][..2 + usize::from(self.has_library)];
         let draw = |swarm: &Self, rng: &mut SimRng| {
             let family = rng.index(swarm.families.len());
             let commands = &swarm.families[family].commands;
@@ -134,7 +154,11 @@ impl Swarm {
             let repeated = repeated.filter(|_| !steps.is_empty());
             let mut route = match rng.below(6) {
                 0 if repeated.is_none() => Route::Multi,
-                1 if repeated.is_none() => Route::Script,
+                1 if repeated.is_none() => match (runners[rng.index(runners.len())], rng.one_in(4))
+                {
+                    (runner, true) => Route::ScriptInMulti(runner),
+                    (runner, false) => Route::Script(runner),
+                },
                 _ => Route::Plain,
             };
             let count = if route == Route::Plain {
@@ -229,9 +253,18 @@ impl Swarm {
         let first = &steps[0].calls[0];
         // Otherwise this is a late reply, and the client has changed its keys.
         keys.are_in_use &= !keys.names.contains(&first.words[first.keys[0]]);
+        self.has_library |=
+            steps[0].reply_at > 0 && replies.first() == Some(&Reply::Text(LIBRARY.into()));
+        let uses_resp3 = self.uses_resp3(client);
         for step in steps {
-            let outcome =
-                (replies.get(step.reply_at).cloned()).map_or(Outcome::Unknown, Outcome::from);
+            let outcome = step.outcome(replies.get(step.reply_at).cloned(), context);
+            let is_script = !matches!(step.route, Route::Plain | Route::Multi);
+            // A script gets its own replies in RESP2.
+            let proto = if uses_resp3 && !is_script {
+                Proto::Resp3
+            } else {
+                Proto::Resp2
+            };
             // SORT with patterns splits a transaction into parts, each of which can be refused.
             let is_sort = |it: &Sample| it.words[0].to_uppercase().starts_with("SORT");
             let may_be_split = step.route == Route::Multi && step.calls.iter().any(is_sort);
@@ -249,7 +282,7 @@ impl Swarm {
                 return Err(format!("{UNEXPECTED} {:?}", replies[step.reply_at]));
             }
             for (call, outcome) in step.calls.iter().zip(outcomes) {
-                let expected = self.reference.expect(call, &outcome);
+                let expected = self.reference.expect(call, proto, &outcome);
                 let (Some(expected), Outcome::Answered(found)) = (expected, outcome) else {
                     context.count("swarm calls unchecked", 1);
                     continue;
@@ -263,9 +296,10 @@ impl Swarm {
                     },
                     1,
                 );
-                let expected = match step.route {
-                    Route::Script => through_lua(expected),
-                    _ => expected,
+                context.count("RESP3 replies compared", uses_resp3.into());
+                let expected = match is_script {
+                    true => through_lua(expected, uses_resp3),
+                    false => expected,
                 };
                 let [expected, found] = [expected, found].map(|it| comparable(call.command, it));
                 if found != expected {
@@ -281,35 +315,70 @@ impl Swarm {
     }
 }
 
+impl SwarmStep {
+    /// The outcome of the whole step. That of a script in MULTI is the only element of EXEC's reply.
+    fn outcome(&self, reply: Option<Reply>, context: &mut Context) -> Outcome {
+        let (runner, reply) = match (self.route, reply) {
+            (_, None) => return Outcome::Unknown,
+            (Route::Plain | Route::Multi, Some(reply)) => return reply.into(),
+            (Route::ScriptInMulti(runner), Some(Reply::Array(mut all))) if all.len() == 1 => {
+                context.count("scripts in MULTI answered", 1);
+                (runner, all.remove(0))
+            }
+            (Route::Script(runner) | Route::ScriptInMulti(runner), Some(reply)) => (runner, reply),
+        };
+        match (runner, &reply) {
+            // Scripts are cached, and not logged.
+            ("EVALSHA", Reply::Error(text)) if text.starts_with("NOSCRIPT") => {
+                return Outcome::Refused
+            }
+            ("EVALSHA", Reply::Array(_)) => context.count("EVALSHA answered", 1),
+            ("FCALL", Reply::Array(_)) => context.count("FCALL answered", 1),
+            _ => {}
+        }
+        reply.into()
+    }
+}
+
 /// The commands that send calls by a route. Half of the scripts do not declare their keys.
 fn encode(route: Route, calls: &[Sample], rng: &mut SimRng) -> Vec<Vec<String>> {
     let plain = calls.iter().map(|it| it.words.clone());
-    match route {
-        Route::Plain => plain.collect(),
-        Route::Multi => ([words("MULTI")]
-            .into_iter()
-            .chain(plain)
-            .chain([words("EXEC")]))
-        .collect(),
-        Route::Script => {
+    let mut commands: Vec<_> = match route {
+        Route::Plain | Route::Multi => plain.collect(),
+        Route::Script(runner) | Route::ScriptInMulti(runner) => {
             let declares = rng.one_in(2);
             let keys = calls
                 .iter()
                 .flat_map(|it| it.keys.iter().map(|at| it.words[*at].clone()));
             let keys: Vec<String> = keys.filter(|_| declares).collect();
             let args = plain.flat_map(|words| [words.len().to_string()].into_iter().chain(words));
-            let head = ["EVAL".into(), SCRIPT.into(), keys.len().to_string()];
+            let script = match runner {
+                "EVAL" => SCRIPT.into(),
+                "EVALSHA" => String::from_utf8_lossy(&sha1_hex(SCRIPT.as_bytes())).into(),
+                _ => LIBRARY.into(),
+            };
+            let head = [runner.into(), script, keys.len().to_string()];
             vec![head.into_iter().chain(keys).chain(args).collect()]
         }
+    };
+    if matches!(route, Route::Multi | Route::ScriptInMulti(_)) {
+        commands.insert(0, words("MULTI"));
+        commands.push(words("EXEC"));
     }
+    commands
 }
 
 /// Lua's numbers are doubles. One that is rounded up to 2^63 overflows, as in Redis.
-fn through_lua(reply: Reply) -> Reply {
+fn through_lua(reply: Reply, is_resp3: bool) -> Reply {
     match reply {
         Reply::Int(number) if number as f64 == i64::MAX as f64 => Reply::Int(i64::MIN),
         Reply::Int(number) => Reply::Int(number as f64 as i64),
-        Reply::Array(all) => Reply::Array(all.into_iter().map(through_lua).collect()),
+        Reply::Nil if is_resp3 => Reply::Resp3('_', Box::new(Reply::Nil)),
+        Reply::Array(all) => Reply::Array(
+            all.into_iter()
+                .map(|it| through_lua(it, is_resp3))
+                .collect(),
+        ),
         reply => reply,
     }
 }

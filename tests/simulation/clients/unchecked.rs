@@ -4,10 +4,12 @@ use ringfort_cluster::sim::SimRng;
 
 use super::commands::atomically;
 use super::{Call, Request};
+use crate::cluster::cache_limit_bytes;
+use crate::plan::Plan;
 
-/// Keys of the cache: about ten times what fits.
 const CACHE_KEYS: usize = 300;
-const CACHE_VALUE_BYTES: usize = 200;
+/// About this many values fill the smallest node.
+const CACHE_KEYS_FITTING: usize = 40;
 
 /// A command whose effect depends on random numbers, time or order.
 pub fn on_any_type(rng: &mut SimRng) -> Request {
@@ -62,14 +64,14 @@ pub fn across_shards(tags: &[String], rng: &mut SimRng) -> Request {
 }
 
 /// A read or a write of the cache. Low numbers are more popular.
-pub fn on_cache(rng: &mut SimRng) -> Request {
+pub fn on_cache(plan: &Plan, rng: &mut SimRng) -> Request {
     let bound = rng.index(CACHE_KEYS) + 1;
     let key = rng.index(bound);
     let line = match rng.one_in(2) {
         true => format!("GET cache:{key}"),
         false => format!(
             "SET cache:{key} {} EX 100000",
-            "v".repeat(CACHE_VALUE_BYTES)
+            "v".repeat(cache_limit_bytes(plan, 0) / CACHE_KEYS_FITTING)
         ),
     };
     Request::new(&line, Call::Unchecked)

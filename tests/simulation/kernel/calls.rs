@@ -109,7 +109,13 @@ replace! {
     }
 
     fn syscall(number: c_long, a: usize, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long {
-        (number == libc::SYS_futex).then(|| returned(futex(a, b as c_int, c as u32, d as _)))
+        match number {
+            libc::SYS_futex => Some(returned(futex(a, b as c_int, c as u32, d as _))),
+            libc::SYS_getrandom => Some(getrandom(a as *mut u8, b, 0) as c_long),
+            // The real call could block the simulation, or differ from run to run.
+            _ if is_node_thread() => panic!("system call {number} is not simulated"),
+            _ => None,
+        }
     }
 
     fn abort() -> () {

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use ringfort_cluster::sim::Shape;
 
-use super::support::{ask, next_reply, simulated, sleep, until, with, TestCluster};
+use super::support::{ask, both_ways, next_reply, sleep, until, with, TestCluster};
 use crate::plan::{MILLISECOND, SECOND};
 
 fn find_leader() -> Option<usize> {
@@ -15,7 +15,7 @@ fn find_leader() -> Option<usize> {
 /// the change.
 #[test]
 fn a_change_is_confirmed_by_a_leader_that_has_handed_over_meanwhile() {
-    simulated(|| {
+    both_ways(|| {
         let (cluster, learner) = TestCluster::start_four(&[("--admin-scope", "cluster")]);
         let leader = find_leader().expect("the cluster is settled");
         let mut clients = [(); 2].map(|()| cluster.connect(leader));
@@ -40,7 +40,7 @@ fn a_change_is_confirmed_by_a_leader_that_has_handed_over_meanwhile() {
 /// It did not know the user, so it had nothing to commit, and reported success.
 #[test]
 fn a_leader_that_was_paused_does_not_acknowledge_a_change_from_its_old_topology() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let leader = find_leader().expect("the cluster is settled");
@@ -59,7 +59,7 @@ fn a_leader_that_was_paused_does_not_acknowledge_a_change_from_its_old_topology(
 /// This one asked itself, and replied that the function was not found.
 #[test]
 fn a_leader_that_was_paused_does_not_report_its_old_epoch_as_current() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let leader = find_leader().expect("the cluster is settled");
@@ -82,7 +82,7 @@ fn a_leader_that_was_paused_does_not_report_its_old_epoch_as_current() {
 /// It accepted its own report, and took that for contact with the leader for another 10 s.
 #[test]
 fn a_leader_that_was_paused_does_not_take_its_users_for_current() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let leader = find_leader().expect("the cluster is settled");

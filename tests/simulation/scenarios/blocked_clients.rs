@@ -3,14 +3,14 @@
 
 use std::io::Write;
 
-use super::support::{ask, next_reply, simulated, until, TestCluster};
+use super::support::{ask, both_ways, next_reply, until, TestCluster};
 
 /// Enough for each node to lead some.
 const QUEUES: usize = 24;
 
 #[test]
 fn a_hung_node_takes_no_jobs_and_its_remaining_clients_are_served_when_it_resumes() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let wait_on = |queue: &String| {

@@ -1,10 +1,10 @@
 //! Bloom filters on three nodes: every replica has the same bits, also after a restart.
 
-use super::support::{ask, connect_to, simulated, until, TestCluster};
+use super::support::{ask, both_ways, connect_to, until, TestCluster};
 
 #[test]
 fn a_growing_filter_survives_a_snapshot_and_the_loss_of_all_processes() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--durability", "always")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());

@@ -2,7 +2,9 @@
 
 use std::io::Write;
 
-use super::support::{exchange, next_reply, page, simulated, sleep, until, with, TestCluster};
+use super::support::{
+    both_ways, exchange, next_reply, page, shares_groups, sleep, until, with, TestCluster,
+};
 use crate::plan::SECOND;
 
 const MB: u64 = 1 << 20;
@@ -33,7 +35,7 @@ fn node_view(cluster: &TestCluster, at: usize) -> serde_json::Value {
 /// for them were slow.
 #[test]
 fn snapshots_on_which_a_quorum_depends_are_not_held_back() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--move-bytes-per-sec", "100kb")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());
@@ -49,15 +51,16 @@ fn snapshots_on_which_a_quorum_depends_are_not_held_back() {
             });
         }
         assert!(cluster.log(1).contains("installed a snapshot"));
-        // One after the other, 2.4 MB would take 24 s.
+        // Each has the whole rate. One after the other, or as one group, 2.4 MB take 24 s.
+        let limit_us = if shares_groups() { 26 } else { 12 } * SECOND;
         let took_us = with(|it| it.context.now()) - began;
-        assert!(took_us < 12 * SECOND, "{took_us}");
+        assert!(took_us < limit_us, "{took_us}");
     });
 }
 
 #[test]
 fn a_small_node_gets_what_fits_and_the_rest_once_it_may_evict() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--durability", "none"), ("--unavailable-wait-ms", "20000")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());
@@ -95,7 +98,7 @@ fn a_small_node_gets_what_fits_and_the_rest_once_it_may_evict() {
 
 #[test]
 fn a_drain_that_does_not_fit_is_refused() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [
             ("--replicas", "1"),
             ("--shards", "9"),

@@ -1,6 +1,6 @@
 //! TTLs follow elapsed time through failovers, also if a wall clock is an hour fast.
 
-use super::support::{ask, simulated, sleep, until, with, TestCluster};
+use super::support::{ask, both_ways, sleep, until, with, TestCluster};
 use crate::plan::SECOND;
 
 const HOUR_US: i64 = 3_600_000_000;
@@ -38,7 +38,7 @@ fn step_clock(at: usize, by_us: i64) {
 
 #[test]
 fn a_follower_takes_over_just_after_its_clock_was_stepped() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = cluster_with_expiring_keys();
         step_clock(1, HOUR_US);
         sleep(SECOND / 4);
@@ -50,7 +50,7 @@ fn a_follower_takes_over_just_after_its_clock_was_stepped() {
 
 #[test]
 fn all_clocks_are_stepped_and_a_leader_dies_before_it_logs_that() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = cluster_with_expiring_keys();
         cluster.kill(2);
         (0..3).for_each(|at| step_clock(at, HOUR_US));
@@ -61,7 +61,7 @@ fn all_clocks_are_stepped_and_a_leader_dies_before_it_logs_that() {
 
 #[test]
 fn a_node_restarts_with_a_fast_clock() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = cluster_with_expiring_keys();
         for at in 0..3 {
             cluster.terminate(at);
@@ -79,7 +79,7 @@ fn a_node_restarts_with_a_fast_clock() {
 /// The other two clocks then disagree, so neither can be called wrong.
 #[test]
 fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = cluster_with_expiring_keys();
         step_clock(1, HOUR_US);
         until("the skew is found", || {
@@ -102,7 +102,7 @@ fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
 /// TTLs were longer by that delay.
 #[test]
 fn a_follower_that_applied_entries_late_keeps_ttls_when_it_leads() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = cluster_with_expiring_keys();
         let now = || with(|it| it.context.now());
         let deadline = now() + 1000 * SECOND;

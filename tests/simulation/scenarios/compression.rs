@@ -1,6 +1,6 @@
 //! Three nodes that compress strings: clients see no difference, and replicas agree.
 
-use super::support::{ask, exchange, next_reply, simulated, until, TestCluster};
+use super::support::{ask, both_ways, exchange, next_reply, until, TestCluster};
 
 const FLAGS: &[(&str, &str)] = &[("--value-compression", "yes"), ("--durability", "always")];
 
@@ -19,7 +19,7 @@ fn verify(cluster: &TestCluster, values: u64) {
 
 #[test]
 fn compressed_strings_survive_transactions_snapshots_and_restarts() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(FLAGS);
         until("all nodes vote", || cluster.is_whole());
         let page: String = (0..400).map(|row| format!("<li>row {row}</li>")).collect();

@@ -1,6 +1,6 @@
 //! Groups without work become idle, serve reads in that state, and still survive failures.
 
-use super::support::{page, simulated, until, TestCluster};
+use super::support::{both_ways, page, until, TestCluster};
 
 const KEYS: usize = 32;
 
@@ -33,7 +33,7 @@ fn has_all(cluster: &TestCluster, at: usize, value: &str) -> bool {
 
 #[test]
 fn idle_groups_serve_reads_fail_over_and_catch_up_a_restarted_node() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         write_all(&cluster, "before");

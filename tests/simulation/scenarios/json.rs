@@ -1,10 +1,10 @@
 //! JSON documents on three nodes: commands across shards, transactions, and a restart.
 
-use super::support::{ask, connect_to, next_reply, simulated, until, TestCluster};
+use super::support::{ask, both_ways, connect_to, next_reply, until, TestCluster};
 
 #[test]
 fn documents_in_several_shards_change_atomically_and_survive_a_restart() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--durability", "always")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());

@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, Write};
 
-use super::support::{page, simulated, sleep, until, with, TestCluster};
+use super::support::{page, sleep, until, with, with_separate_groups, TestCluster};
 use crate::plan::{MILLISECOND, SECOND};
 
 const SHARDS: u64 = 8;
@@ -18,7 +18,7 @@ fn led_by(cluster: &TestCluster, at: usize) -> Option<u64> {
 
 #[test]
 fn leaders_follow_the_writes_unless_they_are_pinned_or_that_is_turned_off() {
-    simulated(|| {
+    with_separate_groups(|| {
         let cluster =
             TestCluster::start_in_zones(["a", "b", "c"], &[("--unavailable-wait-ms", "20000")]);
         until("the cluster is whole", || cluster.is_whole());
@@ -79,7 +79,7 @@ fn leaders_follow_the_writes_unless_they_are_pinned_or_that_is_turned_off() {
 
 #[test]
 fn balancing_ends_although_transfers_are_slow() {
-    simulated(|| {
+    with_separate_groups(|| {
         with(|it| it.context.network.settings.delay_us = (MILLISECOND, 30 * MILLISECOND));
         let cluster = TestCluster::start_with(&[("--shards", "9")]);
         let elections = || with(|it| it.context.probe.state().oracle.elections);

@@ -2,12 +2,12 @@
 
 use std::io::Write;
 
-use super::support::{connect_to, next_reply, simulated, split_shard, until, TestCluster};
+use super::support::{both_ways, connect_to, next_reply, split_shard, until, TestCluster};
 
 /// Regression: a script that waited for an earlier command was overtaken by a read of a key that it had not declared.
 #[test]
 fn a_pipelined_read_sees_what_a_script_has_written_to_an_undeclared_key() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(&[("--shards", "1"), ("--auto-split", "no")]);
         until("the shard has three replicas", || cluster.has_all_votes(1));
         for (at, member) in cluster.members.iter().enumerate() {
@@ -27,7 +27,7 @@ fn a_pipelined_read_sees_what_a_script_has_written_to_an_undeclared_key() {
 
 #[test]
 fn a_script_from_a_node_that_has_missed_the_first_split_is_applied_whole_or_not_at_all() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(&[("--shards", "1"), ("--auto-split", "no")]);
         until("the shard has three replicas", || cluster.has_all_votes(1));
         let mut client = cluster.connect(2);

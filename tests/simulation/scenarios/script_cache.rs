@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use super::support::{ask, connect_to, simulated, until, TestCluster, TestConnection};
+use super::support::{ask, both_ways, connect_to, until, TestCluster, TestConnection};
 
 const NOSCRIPT: &str = "-NOSCRIPT No matching script. Please use EVAL.";
 
@@ -33,7 +33,7 @@ fn cached(cluster: &TestCluster, at: usize) -> u64 {
 
 #[test]
 fn scripts_are_found_on_every_node_until_they_are_flushed() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let counts = "return redis.call('INCR', KEYS[1])";

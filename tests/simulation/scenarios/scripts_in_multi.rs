@@ -3,52 +3,45 @@
 
 use std::io::Write;
 
-use super::support::{ask, next_reply, simulated, until, TestCluster};
+use super::support::{ask, both_ways, next_reply, until, TestCluster};
 
 const INCR: &str = "return redis.call('INCR', ARGV[1])";
 const GET: &str = "return redis.call('GET', ARGV[1])";
 const DELETE: &str = "local n = 0 for _, key in ipairs(redis.call('KEYS', ARGV[1])) do n = n + redis.call('DEL', key) end return n";
 
-fn keys_from_arguments(flags: &[(&'static str, &str)]) {
-    let cluster = TestCluster::start_with(flags);
-    until("the cluster is whole", || cluster.is_whole());
-    for at in 0..3 {
-        let mut client = cluster.connect(at);
-        let fill = ["MSET", "visits", "7", "page:1", "one", "page:2", "two"];
-        assert_eq!(ask(&mut client, &fill), "+OK");
-        // In one pipeline, so that each transaction follows commands that are in flight.
-        let calls = [
-            ("EVAL", INCR, "visits", ":9"),
-            ("EVAL", GET, "page:1", "one"),
-            ("EVAL_RO", GET, "visits", "11"),
-            ("EVAL", DELETE, "page:*", ":2"),
-        ];
-        for is_pipelined in [false, true] {
+#[test]
+fn a_script_without_declared_keys_runs_in_multi() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        for at in 0..3 {
+            let mut client = cluster.connect(at);
+            let fill = ["MSET", "visits", "7", "page:1", "one", "page:2", "two"];
             assert_eq!(ask(&mut client, &fill), "+OK");
-            let line = |(name, script, argument, _)| {
-                format!("INCR visits\r\nMULTI\r\n{name} \"{script}\" 0 {argument}\r\nEXEC\r\n")
-            };
-            for part in calls.chunks(if is_pipelined { calls.len() } else { 1 }) {
-                let lines: String = part.iter().copied().map(line).collect();
-                client.0.get_mut().write_all(lines.as_bytes()).unwrap();
-                for (_, script, _, expected) in part {
-                    let replies = [(); 5].map(|()| next_reply(&mut client));
-                    assert_eq!(replies[1..], ["+OK", "+QUEUED", "*1", expected], "{script}");
+            // In one pipeline, so that each transaction follows commands that are in flight.
+            let calls = [
+                ("EVAL", INCR, "visits", ":9"),
+                ("EVAL", GET, "page:1", "one"),
+                ("EVAL_RO", GET, "visits", "11"),
+                ("EVAL", DELETE, "page:*", ":2"),
+            ];
+            for is_pipelined in [false, true] {
+                assert_eq!(ask(&mut client, &fill), "+OK");
+                let line = |(name, script, argument, _)| {
+                    format!("INCR visits\r\nMULTI\r\n{name} \"{script}\" 0 {argument}\r\nEXEC\r\n")
+                };
+                for part in calls.chunks(if is_pipelined { calls.len() } else { 1 }) {
+                    let lines: String = part.iter().copied().map(line).collect();
+                    client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+                    for (_, script, _, expected) in part {
+                        let replies = [(); 5].map(|()| next_reply(&mut client));
+                        assert_eq!(replies[1..], ["+OK", "+QUEUED", "*1", expected], "{script}");
+                    }
                 }
+                assert_eq!(ask(&mut client, &["GET", "visits"]), "12");
+                assert_eq!(ask(&mut client, &["DBSIZE"]), ":1");
             }
-            assert_eq!(ask(&mut client, &["GET", "visits"]), "12");
-            assert_eq!(ask(&mut client, &["DBSIZE"]), ":1");
         }
-    }
-    cluster.verify();
-}
-
-#[test]
-fn a_script_without_declared_keys_runs_in_multi_in_one_group() {
-    simulated(|| keys_from_arguments(&[("--share-groups", "yes")]));
-}
-
-#[test]
-fn a_script_without_declared_keys_runs_in_multi_between_groups() {
-    simulated(|| keys_from_arguments(&[("--share-groups", "no")]));
+        cluster.verify();
+    });
 }

@@ -4,7 +4,7 @@
 use std::io::{BufRead, Write};
 
 use super::support::{
-    ask, page, simulated, sleep, until, with, MoreFlags, TestCluster, TestConnection,
+    ask, both_ways, page, sleep, until, with, MoreFlags, TestCluster, TestConnection,
 };
 use crate::kernel::Exit;
 use crate::plan::{MILLISECOND, SECOND};
@@ -72,7 +72,7 @@ fn has_logged(cluster: &TestCluster, text: &str) -> bool {
 
 #[test]
 fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         write(&cluster, 0, 0..KEYS, "old");
@@ -139,7 +139,7 @@ fn passes_check(cluster: &TestCluster, at: usize) -> bool {
 /// Each check passed on an empty node, and the next restart then emptied the cache.
 #[test]
 fn a_rolling_restart_without_a_disk_keeps_all_keys_whichever_check_it_waits_for() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         write(&cluster, 0, 0..KEYS, "old");
@@ -164,7 +164,7 @@ fn a_rolling_restart_without_a_disk_keeps_all_keys_whichever_check_it_waits_for(
 /// The node gave up while it reached no leader, and reported that it had caught up while it was empty.
 #[test]
 fn a_restarted_node_has_not_caught_up_after_a_long_outage_of_the_others() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         write(&cluster, 0, 0..KEYS, "old");
@@ -187,7 +187,7 @@ fn a_restarted_node_has_not_caught_up_after_a_long_outage_of_the_others() {
 /// Nodes that are all stalled stay ready, so this one gave up waiting for a leader while it was empty.
 #[test]
 fn a_restarted_node_has_not_caught_up_after_a_long_stall_of_all_workers() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         write(&cluster, 0, 0..KEYS, "old");
@@ -209,7 +209,7 @@ fn a_restarted_node_has_not_caught_up_after_a_long_stall_of_all_workers() {
 /// The node trusted its topology, which did not show the loss yet, and the cache restarted empty.
 #[test]
 fn a_node_that_was_paused_during_a_restart_delays_its_stop() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         write(&cluster, 0, 0..KEYS, "old");
@@ -228,7 +228,7 @@ const CACHE: &[(&str, &str)] = &[("--profile", "cache"), ("--maxmemory", "100mb"
 
 #[test]
 fn a_rolling_restart_changes_the_profile_in_both_directions_and_keeps_all_keys() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         for (flags, value) in [(CACHE, "old"), (&[], "new")] {
@@ -257,7 +257,7 @@ fn assert_change_is_refused(cluster: &TestCluster, at: usize, why: &str) {
 /// The meta group restarts only without a disk, so the cluster never had a leader again.
 #[test]
 fn a_majority_cannot_get_a_disk_at_once() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(DISKLESS);
         until("the cluster is whole", || cluster.is_whole());
         restart(&cluster, &[0, 1, 2], &[]);
@@ -271,7 +271,7 @@ fn a_majority_cannot_get_a_disk_at_once() {
 /// shards restarted empty.
 #[test]
 fn a_change_does_not_count_on_a_node_that_hangs_after_discarding_its_replicas() {
-    simulated(|| {
+    both_ways(|| {
         // The meta group keeps its leader, because the first node has no vote in it.
         let (cluster, first) = TestCluster::start_four(&[]);
         write(&cluster, 0, 0..KEYS, "old");
@@ -295,7 +295,7 @@ fn a_change_does_not_count_on_a_node_that_hangs_after_discarding_its_replicas() 
 
 #[test]
 fn the_only_replica_of_a_shard_does_not_give_up_its_disk() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start_with(&[("--replicas", "1")]);
         until("the shards are spread", || is_spread(&cluster));
         write(&cluster, 0, 0..KEYS, "old");
@@ -337,7 +337,7 @@ fn missing_keys(cluster: &TestCluster, at: usize) -> Vec<usize> {
 
 #[test]
 fn a_paused_node_loses_its_shards_and_neither_reads_nor_writes_them_again() {
-    simulated(|| {
+    both_ways(|| {
         let (cluster, _) = single_copies();
         let mut clients = [(); 3].map(|()| cluster.connect(2));
         cluster.pause(2);
@@ -375,7 +375,7 @@ fn a_paused_node_loses_its_shards_and_neither_reads_nor_writes_them_again() {
 
 #[test]
 fn a_node_that_returns_with_its_disk_does_not_serve_shards_that_were_reset() {
-    simulated(|| {
+    both_ways(|| {
         let (cluster, flags) = single_copies();
         cluster.kill(1);
         let missing = missing_keys(&cluster, 0);

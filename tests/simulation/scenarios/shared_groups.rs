@@ -5,13 +5,11 @@ use std::io::Write;
 use serde_json::{json, Value};
 
 use super::support::{
-    ask, exchange, next_reply, simulated, sleep, split_shard, until, with, TestCluster,
-    TestConnection,
+    ask, exchange, next_reply, simulated, sleep, split_shard, until, with, with_separate_groups,
+    TestCluster, TestConnection,
 };
 use crate::plan::SECOND;
 
-const SHARED: (&str, &str) = ("--share-groups", "yes");
-const SEPARATE: (&str, &str) = ("--share-groups", "no");
 const KEYS: usize = 200;
 
 fn groups(cluster: &TestCluster) -> Value {
@@ -38,7 +36,7 @@ fn increment_all(client: &mut TestConnection, value: &mut usize) {
 #[test]
 fn one_group_holds_all_shards_and_runs_scripts_as_one_redis_does() {
     simulated(|| {
-        let cluster = TestCluster::start_with(&[SHARED]);
+        let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         assert_eq!(split_shard(cluster.members[1].http_port, 3, None), 8);
         assert_eq!(
@@ -59,7 +57,7 @@ fn one_group_holds_all_shards_and_runs_scripts_as_one_redis_does() {
 
 #[test]
 fn an_existing_cluster_converges_under_load_and_restarts_with_other_workers() {
-    simulated(|| {
+    with_separate_groups(|| {
         let cluster = TestCluster::start_with(&[("--workers", "2"), ("--threads", "2")]);
         until("the cluster is whole", || cluster.is_whole());
         let (mut client, mut value) = (cluster.connect(1), 0);
@@ -94,7 +92,7 @@ fn an_existing_cluster_converges_under_load_and_restarts_with_other_workers() {
 #[test]
 fn groups_divide_for_a_new_node_and_join_again_when_it_has_left() {
     simulated(|| {
-        let flags = [SHARED, ("--auto-split", "no")];
+        let flags = [("--auto-split", "no")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());
         let (mut client, mut value) = (cluster.connect(0), 0);
@@ -132,7 +130,7 @@ fn a_script_flushes_by_prefix_while_groups_divide_and_join() {
         for _, key in ipairs(page[2]) do count = count + redis.call('DEL', key) end \
         until at == '0' return count";
     simulated(|| {
-        let flags = [SHARED, ("--auto-split", "no")];
+        let flags = [("--auto-split", "no")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());
         let mut client = cluster.connect(0);
@@ -163,7 +161,7 @@ fn a_script_flushes_by_prefix_while_groups_divide_and_join() {
 #[test]
 fn a_search_at_a_follower_does_not_wait_for_a_heartbeat() {
     simulated(|| {
-        let cluster = TestCluster::start_with(&[SHARED]);
+        let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
         let create = ["FT.CREATE", "idx", "SCHEMA", "n", "NUMERIC"];
@@ -185,7 +183,7 @@ fn a_search_at_a_follower_does_not_wait_for_a_heartbeat() {
 #[test]
 fn a_search_sees_every_write_while_groups_divide_and_join() {
     simulated(|| {
-        let flags = [SHARED, ("--auto-split", "no")];
+        let flags = [("--auto-split", "no")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.is_whole());
         let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
@@ -219,7 +217,7 @@ fn a_search_sees_every_write_while_groups_divide_and_join() {
 
 #[test]
 fn a_node_that_misses_a_join_catches_up_by_a_snapshot() {
-    simulated(|| {
+    with_separate_groups(|| {
         let flags = [("--shards", "2"), ("--auto-split", "no")];
         let cluster = TestCluster::start_with(&flags);
         until("the cluster is whole", || cluster.has_all_votes(2));
@@ -258,7 +256,7 @@ fn fill(client: &mut TestConnection, keys: usize) {
 #[test]
 fn a_node_that_was_down_gets_a_large_group_in_pieces_with_the_parent_first() {
     simulated(|| {
-        let cluster = TestCluster::start_with(&[SHARED]);
+        let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         cluster.terminate(2);
         cluster.wait_for_exit(2);
@@ -266,7 +264,7 @@ fn a_node_that_was_down_gets_a_large_group_in_pieces_with_the_parent_first() {
         fill(&mut cluster.connect(0), 4000);
         sleep(5 * SECOND);
 
-        cluster.start_node_with(2, &[SHARED]);
+        cluster.start_node_with(2, &[]);
         until("the group is divided", || groups(&cluster) == 8);
         until("the pieces are joined", || {
             groups(&cluster) == 1 && cluster.is_whole()
@@ -286,7 +284,6 @@ fn a_node_that_was_down_gets_a_large_group_in_pieces_with_the_parent_first() {
 fn a_full_cache_regains_its_third_replica() {
     simulated(|| {
         let flags = [
-            SHARED,
             ("--profile", "cache"),
             ("--durability", "none"),
             ("--value-compression", "no"),
@@ -318,7 +315,6 @@ fn a_full_cache_regains_its_third_replica() {
 fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
     simulated(|| {
         let flags = [
-            SHARED,
             ("--durability", "none"),
             ("--shards", "2"),
             ("--auto-split", "no"),
@@ -331,11 +327,13 @@ fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
             cluster.start_node_with(2, &flags);
         };
         let has_caught_up = || with(|it| it.nodes[2].has_caught_up());
-        restart();
-        until("the group has an id that no shard has", || {
-            let ids = shards(&cluster).into_iter().map(|it| it["group"].as_u64());
-            has_caught_up() && groups(&cluster) == 1 && ids.min().flatten() >= Some(2)
-        });
+        // Each restart divides the group, and the pieces join the one with the higher id.
+        for id in 1..=2 {
+            restart();
+            until("the pieces are joined", || {
+                has_caught_up() && groups(&cluster) == 1 && shards(&cluster)[0]["group"] == id
+            });
+        }
         let slow = ["CONFIG", "SET", "move-bytes-per-sec", "16kb"];
         (0..2).for_each(|at| assert_eq!(cluster.ask(at, &slow), "+OK"));
         restart();
@@ -351,9 +349,8 @@ fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
 #[test]
 fn a_slow_script_without_declared_keys_runs_on_the_sole_group_after_joins() {
     const SLOW: &str = "for _ = 1, 3000000 do end return redis.call('GET', ARGV[1])";
-    simulated(|| {
-        let cluster =
-            TestCluster::start_with(&[("--shards", "2"), SEPARATE, ("--auto-split", "no")]);
+    with_separate_groups(|| {
+        let cluster = TestCluster::start_with(&[("--shards", "2"), ("--auto-split", "no")]);
         until("the cluster is whole", || cluster.has_all_votes(2));
         assert_eq!(
             cluster.ask(0, &["CONFIG", "SET", "share-groups", "yes"]),

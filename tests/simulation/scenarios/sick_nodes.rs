@@ -5,7 +5,8 @@ use std::io::Write;
 use ringfort_cluster::sim::{Shape, SimRng};
 
 use super::support::{
-    ask, connect_to, next_reply, page, simulated, sleep, until, with, TestCluster, TestConnection,
+    ask, both_ways, connect_to, next_reply, page, shares_groups, sleep, until, with,
+    with_separate_groups, TestCluster, TestConnection,
 };
 use crate::plan::SECOND;
 
@@ -16,11 +17,14 @@ fn whole(cluster: TestCluster) -> TestCluster {
     cluster
 }
 
-fn leads(cluster: &TestCluster, at: usize) -> u64 {
-    let view = cluster.view((at + 1) % 3);
-    let mut nodes = view["nodes"].as_array().into_iter().flatten();
-    let node = nodes.find(|it| it["port"] == cluster.members[at].port);
-    node.and_then(|it| it["leads"].as_u64()).expect("a member")
+/// Waits until every node leads, or until `sole` does if there is one group.
+fn spread_leaders(cluster: &TestCluster, sole: usize) {
+    match shares_groups() {
+        true => cluster.until_leads(sole),
+        false => until("leaders are spread", || {
+            (0..3).all(|at| cluster.leads(at) > 1)
+        }),
+    }
 }
 
 fn fill_disk(at: usize) {
@@ -43,7 +47,7 @@ fn write_for_a_second(client: &mut TestConnection) {
 
 #[test]
 fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_while() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start_with(&[
             ("--durability", "always"),
             ("--wal-segment-bytes", "16mb"),
@@ -54,10 +58,11 @@ fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_w
             (slow_down, "its log are slow"),
         ];
         let mut client = cluster.connect(0);
+        cluster.until_leads(0);
         for (fault, cause) in faults {
             fault(0);
             (0..4).for_each(|_| write_for_a_second(&mut client));
-            assert_eq!(leads(&cluster, 0), 0, "{cause}");
+            assert_eq!(cluster.leads(0), 0, "{cause}");
             let warnings = cluster.view(1)["warnings"].to_string();
             assert!(warnings.contains(cause), "{warnings}");
             let began = with(|it| it.context.now());
@@ -68,8 +73,8 @@ fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_w
                 it.nodes[0].end_disk_delays();
             });
             sleep(8 * SECOND);
-            assert_eq!(leads(&cluster, 0), 0, "{cause}");
-            until("it leads again", || leads(&cluster, 0) > 1);
+            assert_eq!(cluster.leads(0), 0, "{cause}");
+            cluster.until_leads(0);
         }
         cluster.verify();
     });
@@ -78,7 +83,7 @@ fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_w
 /// Followers checked their space only ten times a second, and aborted if an entry came first.
 #[test]
 fn a_follower_survives_entries_that_arrive_just_after_its_disk_has_filled() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start_with(&[("--wal-segment-bytes", "4mb")]));
         let (mut client, value) = (cluster.connect(0), "x".repeat(100_000));
         for round in 0..4 {
@@ -97,8 +102,9 @@ fn a_follower_survives_entries_that_arrive_just_after_its_disk_has_filled() {
 
 #[test]
 fn a_worker_that_keeps_stalling_gives_up_its_leaderships() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start());
+        cluster.until_leads(0);
         for _ in 0..8 {
             // Too short for an election.
             cluster.pause(0);
@@ -107,13 +113,13 @@ fn a_worker_that_keeps_stalling_gives_up_its_leaderships() {
             sleep(SECOND / 5);
         }
         sleep(2 * SECOND);
-        assert_eq!(leads(&cluster, 0), 0);
+        assert_eq!(cluster.leads(0), 0);
     });
 }
 
 #[test]
 fn a_cache_node_restarts_on_a_full_disk_and_the_last_one_reports_the_others_as_down() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--profile", "cache")];
         let cluster = whole(TestCluster::start_with(&flags));
         for _ in 0..2 {
@@ -137,7 +143,7 @@ fn a_cache_node_restarts_on_a_full_disk_and_the_last_one_reports_the_others_as_d
 
 #[test]
 fn only_the_subscribers_of_dropped_messages_are_disconnected() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start());
         let [mut flooded, mut other] = ["flood", "other"].map(|channel| {
             let mut client = cluster.connect(0);
@@ -195,7 +201,7 @@ fn master_by(at: usize) -> usize {
 /// It was replaced as soon as a node without a recent impairment returned.
 #[test]
 fn a_master_whose_symptoms_have_ended_keeps_its_clients() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = start_with_sentinels();
         with(|it| it.context.network.links.set(Shape::Pair(1, 2), 0));
         sleep(2 * SECOND);
@@ -218,7 +224,7 @@ fn a_master_whose_symptoms_have_ended_keeps_its_clients() {
 
 #[test]
 fn a_master_that_is_replaced_or_cut_off_sends_its_clients_to_the_sentinels() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = start_with_sentinels();
         let first = master_by(0);
         let mut client = cluster.connect(first);
@@ -254,7 +260,7 @@ fn a_master_that_is_replaced_or_cut_off_sends_its_clients_to_the_sentinels() {
 
 #[test]
 fn conflicts_between_transactions_show_neither_as_errors_nor_in_the_slow_log() {
-    simulated(|| {
+    with_separate_groups(|| {
         let cluster = whole(TestCluster::start_with(&[
             ("--slowlog-log-slower-than", "0"),
             ("--slowlog-max-len", "9999"),
@@ -288,11 +294,9 @@ fn conflicts_between_transactions_show_neither_as_errors_nor_in_the_slow_log() {
 
 #[test]
 fn a_coordinator_that_misses_the_votes_still_gets_the_replies() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start());
-        until("leaders are spread", || {
-            (0..3).all(|at| leads(&cluster, at) > 1)
-        });
+        spread_leaders(&cluster, 2);
         let mut clients = Vec::from_iter((0..40).map(|_| cluster.connect(0)));
         for (number, client) in clients.iter_mut().enumerate() {
             // These tags are in different shards.
@@ -325,7 +329,7 @@ fn a_coordinator_that_misses_the_votes_still_gets_the_replies() {
 /// other nodes never forwarded to the node again, and refused to transfer a leadership to it.
 #[test]
 fn a_late_goaway_does_not_count_against_a_node_that_restarted_with_fewer_workers() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start_with(&[
             ("--threads", "2"),
             ("--workers", "2"),
@@ -339,9 +343,8 @@ fn a_late_goaway_does_not_count_against_a_node_that_restarted_with_fewer_workers
         sleep(SECOND / 10);
         cluster.resume(1);
         cluster.resume(2);
-        until("it leads again", || {
-            cluster.is_whole() && leads(&cluster, 0) >= 2
-        });
+        until("the cluster is whole", || cluster.is_whole());
+        cluster.until_leads(0);
         for (at, key) in (1..3).flat_map(|at| (0..32).map(move |key| (at, key))) {
             assert_eq!(cluster.ask(at, &["SET", &key.to_string(), "v"]), "+OK");
         }
@@ -354,10 +357,11 @@ fn a_late_goaway_does_not_count_against_a_node_that_restarted_with_fewer_workers
 fn a_leader_on_a_slow_disk_is_replaced_promptly_even_if_its_worker_waits_for_the_log() {
     const STEP: u64 = SECOND / 50;
     const REPLACED_WITHIN: u64 = SECOND * 8 / 5;
-    simulated(|| {
+    both_ways(|| {
         let cluster = whole(TestCluster::start_with(&[("--durability", "always")]));
         for (ttl_ms, own_command) in [("9999", "PING"), ("30", "PING"), ("9999", "SCAN 0")] {
-            until("it leads", || cluster.is_whole() && leads(&cluster, 0) > 1);
+            until("the cluster is whole", || cluster.is_whole());
+            cluster.until_leads(0);
             let (mut writers, mut own) = (Vec::new(), cluster.connect(0));
             let mut write_until = |end| {
                 while with(|it| it.context.now()) < end {
@@ -395,7 +399,7 @@ fn a_leader_on_a_slow_disk_is_replaced_promptly_even_if_its_worker_waits_for_the
 /// Each transaction held its locks for half a second, in the hope that the replica would catch up.
 #[test]
 fn transactions_do_not_keep_waiting_for_a_replica_that_needs_a_snapshot() {
-    simulated(|| {
+    both_ways(|| {
         let flags = [("--move-bytes-per-sec", "16kb")];
         let cluster = whole(TestCluster::start_with(&flags));
         let (mut writer, mut rng) = (cluster.connect(0), SimRng::new(1));
@@ -427,12 +431,10 @@ fn transactions_do_not_keep_waiting_for_a_replica_that_needs_a_snapshot() {
 fn a_new_leader_finishes_the_transactions_that_it_inherits_promptly() {
     // One for each shard.
     const TAGS: [&str; 8] = ["{3}", "{43}", "{2}", "{42}", "{1}", "{41}", "{0}", "{40}"];
-    simulated(|| {
+    both_ways(|| {
         // Otherwise the votes on the other nodes would wait for its read leases.
         let cluster = whole(TestCluster::start_with(&[("--local-reads", "no")]));
-        until("leaders are spread", || {
-            (0..3).all(|at| leads(&cluster, at) > 1)
-        });
+        spread_leaders(&cluster, 0);
         let pairs = TAGS.iter().flat_map(|one| TAGS.map(|other| [*one, other]));
         let keys = pairs.map(|[one, other]| [format!("{one}{other}1"), format!("{other}{one}2")]);
         let keys = Vec::from_iter(keys);

@@ -6,7 +6,8 @@ use std::io::Write;
 use ringfort_cluster::slot_of;
 
 use super::support::{
-    ask, connect_to, next_reply, simulated, split_shard, until, with, TestCluster, TestConnection,
+    ask, both_ways, connect_to, next_reply, split_shard, until, with, with_separate_groups,
+    TestCluster, TestConnection,
 };
 
 const KEYS: usize = 300;
@@ -138,7 +139,7 @@ impl Clients {
 
 #[test]
 fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash() {
-    simulated(|| {
+    both_ways(|| {
         check_clients_across("1", "+PONG", |cluster, step| {
             let (shard, at) = [(0, 8192), (1, 12_000), (0, 100)][step];
             split_shard(cluster.members[0].http_port, shard, Some(at));
@@ -148,7 +149,7 @@ fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash()
 
 #[test]
 fn they_also_go_on_while_groups_join() {
-    simulated(|| {
+    with_separate_groups(|| {
         check_clients_across("4", "*-1", |cluster, step| {
             assert_eq!(
                 cluster.ask(0, &["CONFIG", "SET", "share-groups", "yes"]),

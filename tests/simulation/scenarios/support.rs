@@ -10,13 +10,13 @@ use std::io::{self, BufReader, Read, Write};
 
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::GroupPlacement;
-use serde_json::{json, Value};
+use serde_json::{from_value, json, Value};
 
 use crate::clients::Reply;
 use crate::cluster::network_flags;
 use crate::isolation::Isolated;
 use crate::kernel::{Exit, SocketId};
-use crate::plan::{Plan, MILLISECOND, SECOND};
+use crate::plan::{Plan, Sharing, MILLISECOND, SECOND};
 use crate::simulation::Simulation;
 pub use requests::{ask, has_all_votes, next_reply, page, split_shard, view};
 
@@ -27,18 +27,39 @@ thread_local! {
     static SIMULATION: RefCell<Option<&'static mut Simulation>> = const { RefCell::new(None) };
 }
 
-/// Must be the whole body of a test. `RINGFORT_SCENARIO_SEED` varies the timing, and prints all events.
+/// Runs a scenario with default settings, so three nodes have one group. Like the next two, it must be the
+/// whole body of a test. `RINGFORT_SCENARIO_SEED` varies the timing, and prints all events.
 pub fn simulated(scenario: fn()) {
-    let isolated = Isolated::new(move |seed| {
-        let plan = Plan::scripted(seed.as_u64().unwrap_or(1));
-        SIMULATION.set(Some(Simulation::boot(plan, !seed.is_null())));
+    run_each(&[Sharing::Default], scenario);
+}
+
+/// For a scenario that needs groups with different leaders: each shard has its own.
+pub fn with_separate_groups(scenario: fn()) {
+    run_each(&[Sharing::Never], scenario);
+}
+
+pub fn both_ways(scenario: fn()) {
+    run_each(&[Sharing::Default, Sharing::Never], scenario);
+}
+
+fn run_each(ways: &'static [Sharing], scenario: fn()) {
+    let isolated = Isolated::new(move |input| {
+        let (way, seed): (usize, Option<u64>) = from_value(input).expect("a run");
+        let plan = Plan::scripted(seed.unwrap_or(1), ways[way]);
+        SIMULATION.set(Some(Simulation::boot(plan, seed.is_some())));
         scenario();
         Value::Null
     });
-    let seed = json!(crate::number("RINGFORT_SCENARIO_SEED"));
-    if let Err(failure) = isolated.run(seed, None) {
-        panic!("{failure}");
+    let seed = crate::number("RINGFORT_SCENARIO_SEED");
+    for (way, sharing) in ways.iter().enumerate() {
+        if let Err(failure) = isolated.run(json!((way, seed)), None) {
+            panic!("Sharing::{sharing:?}: {failure}");
+        }
     }
+}
+
+pub fn shares_groups() -> bool {
+    with(|it| it.context.plan.sharing != Sharing::Never)
 }
 
 pub fn with<T>(act: impl FnOnce(&mut Simulation) -> T) -> T {
@@ -169,7 +190,8 @@ impl TestCluster {
         let id = |at: usize| with(|it| it.nodes[at].id());
         let is_settled = |place: &GroupPlacement| {
             let mut desired = place.desired.voters.iter();
-            place.replicas.len() == 3 && desired.all(|it| place.replica_on(*it).is_some())
+            place.is_retired()
+                || place.replicas.len() == 3 && desired.all(|it| place.replica_on(*it).is_some())
         };
         until("the fourth node has its shards", || {
             topology().holds_data(id(3))
@@ -205,8 +227,7 @@ impl TestCluster {
             ("threads", 1),
         ];
         flags.extend(numbers.map(|(name, number)| (name, number.to_string())));
-        // Most scenarios need groups with different leaders, which three nodes have only if no group is shared.
-        flags.insert("share-groups", "no".into());
+        flags.extend((!shares_groups()).then(|| ("share-groups", "no".into())));
         flags.extend(
             more.iter()
                 .map(|(name, value)| (&name[2..], value.to_string())),
@@ -260,6 +281,29 @@ impl TestCluster {
 
     pub fn view(&self, at: usize) -> Value {
         view(ClusterNode::on(at).http_port)
+    }
+
+    /// How many shards a node leads, as the next one sees it.
+    pub fn leads(&self, at: usize) -> u64 {
+        let view = self.view((at + 1) % 3);
+        let mut nodes = view["nodes"].as_array().into_iter().flatten();
+        let node = nodes.find(|it| it["port"] == self.members[at].port);
+        node.and_then(|it| it["leads"].as_u64()).expect("a member")
+    }
+
+    /// Waits until a node leads several shards. A sole group has no reason to move, so it is transferred.
+    pub fn until_leads(&self, at: usize) {
+        let body = json!({ "to": with(|it| it.nodes[at].id()).to_string() }).to_string();
+        until("the node leads", || {
+            if shares_groups() {
+                exchange(
+                    self.members[(at + 1) % 3].http_port,
+                    "POST /v1/shards/0/transfer",
+                    &body,
+                );
+            }
+            self.leads(at) > 1
+        });
     }
 
     /// Every node votes in all 8 shards, and there is no problem.

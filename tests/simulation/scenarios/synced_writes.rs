@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::support::{ask, next_reply, simulated, until, with, TestCluster, TestConnection};
+use super::support::{ask, both_ways, next_reply, until, with, TestCluster, TestConnection};
 use crate::plan::{MILLISECOND, SECOND};
 
 fn wait_aof(client: &mut TestConnection, timeout_ms: &str) -> [String; 2] {
@@ -16,7 +16,7 @@ fn now() -> u64 {
 
 #[test]
 fn a_write_that_waitaof_confirms_survives_a_power_cut_of_all_nodes() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         for round in 1..=6 {
             until("the cluster is whole", || cluster.is_whole());
@@ -39,7 +39,7 @@ fn a_write_that_waitaof_confirms_survives_a_power_cut_of_all_nodes() {
 
 #[test]
 fn waitaof_does_not_count_a_replica_that_has_written_but_not_synced() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
         until("the cluster is whole", || cluster.is_whole());
         let mut client = cluster.connect(0);

@@ -134,16 +134,17 @@ pub fn corpus() -> &'static BTreeMap<&'static str, Samples> {
 const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "it is a way to send the drawn commands, or another workload checks it",
-        "multi exec watch eval select auth ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
+        "multi exec watch eval evalsha fcall select auth move swapdb flushdb flushall scan dbsize \
+         ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
          ft.info ft._list",
     ),
     (
         "it reaches the keys of other clients, or the cache in database 1",
-        "move swapdb flushdb flushall keys scan randomkey dbsize",
+        "keys randomkey",
     ),
     (
         "no workload sends it yet",
-        "discard unwatch eval_ro evalsha evalsha_ro fcall fcall_ro script function wait waitaof",
+        "discard unwatch eval_ro evalsha_ro fcall_ro script function wait waitaof",
     ),
     ("it needs another server", "migrate"),
     ("it is for diagnosis only", "debug pfselftest"),

@@ -54,14 +54,14 @@ impl Reference {
     }
 
     /// The reply that a call must have got, if that can be known. Pass the calls of a key in order.
-    pub fn expect(&mut self, call: &Sample, outcome: &Outcome) -> Option<Reply> {
+    pub fn expect(&mut self, call: &Sample, proto: Proto, outcome: &Outcome) -> Option<Reply> {
         let keys = || call.keys.iter().map(|at| call.words[*at].clone());
         self.keys.extend(keys());
         let reply = match outcome {
             Outcome::Refused => return None,
             Outcome::Unknown => None,
             _ if is_unpredictable(call) || keys().any(|it| self.is_uncertain(&it)) => None,
-            _ => self.run(call),
+            _ => self.run(call, proto),
         };
         let is_lost = reply.is_none() || sets_absolute_time(call);
         if call.command.is_write && (is_lost || keys().any(|it| self.differs(call, &it))) {
@@ -70,7 +70,8 @@ impl Reference {
         reply
     }
 
-    fn run(&mut self, call: &Sample) -> Option<Reply> {
+    fn run(&mut self, call: &Sample, proto: Proto) -> Option<Reply> {
+        (self.early.proto, self.late.proto) = (proto, proto);
         self.late.advance(DAY_MS);
         let args = OwnedArgs::new(&call.words);
         let [early, late] = [&mut self.early, &mut self.late].map(|it| it.raw(&args.as_args()));
@@ -160,6 +161,7 @@ pub fn comparable(command: &Registered, reply: Reply) -> Reply {
             pairs.sort();
             Reply::Array(pairs.concat())
         }
+        Reply::Resp3(kind, inner) => Reply::Resp3(kind, Box::new(comparable(command, *inner))),
         Reply::Text(text) if text.starts_with("HYLL") => Reply::Text("HYLL".into()),
         Reply::Text(text) if text == "-0" => Reply::Text("0".into()),
         Reply::Array(all) => {

@@ -1,0 +1,174 @@
+//! One client with two databases of its own. It moves keys between them, swaps, flushes and scans
+//! them, one command at a time, so a model predicts every reply.
+//!
+//! A write without an answer may take effect at any later time, and between groups a swap or a
+//! flush that fails may be applied in part. The client then changes to the next two databases.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfort_cluster::sim::SimRng;
+
+use super::replies::{Reply, UNEXPECTED};
+use super::{words, Call, Request};
+use crate::cluster::CACHE_DATABASE;
+use crate::context::Context;
+
+/// Those that the default of 16 databases has room for.
+const PAIRS: u16 = 7;
+const KEYS: u64 = 24;
+
+pub struct DatabaseCall {
+    pair: u16,
+    /// The selected one of the pair.
+    side: usize,
+    step: Step,
+}
+
+enum Step {
+    Set(String, String),
+    Get(String),
+    Move(String),
+    Swap,
+    FlushDatabase,
+    FlushAll,
+    Size,
+    /// With the keys of the earlier pages.
+    Scan(BTreeSet<String>),
+}
+
+#[derive(Default)]
+pub struct OwnDatabases {
+    /// From [`PAIRS`] on, nothing is checked.
+    pair: u16,
+    keys: [BTreeMap<String, String>; 2],
+    /// The pair that the client goes on with unless the write in flight is answered.
+    next_pair: Option<u16>,
+}
+
+fn number(pair: u16, side: usize) -> u16 {
+    CACHE_DATABASE + 1 + 2 * pair.min(PAIRS - 1) + side as u16
+}
+
+fn request(call: DatabaseCall, line: &str) -> Request {
+    let select = format!("SELECT {}", number(call.pair, call.side));
+    Request {
+        commands: vec![words(&select), words(line)],
+        call: Call::Database(call),
+    }
+}
+
+impl OwnDatabases {
+    pub(super) fn next(&mut self, may_flush_all: bool, unique: u64, rng: &mut SimRng) -> Request {
+        if let Some(pair) = self.next_pair.take() {
+            (self.pair, self.keys) = (pair, Default::default());
+        }
+        let (pair, side, key) = (self.pair, rng.index(2), format!("own{}", rng.below(KEYS)));
+        let (own, other) = (number(pair, side), number(pair, 1 - side));
+        let (line, step) = match rng.below(24) {
+            0 => ("FLUSHDB".into(), Step::FlushDatabase),
+            1 if may_flush_all => ("FLUSHALL".into(), Step::FlushAll),
+            2 | 3 => (format!("SWAPDB {own} {other}"), Step::Swap),
+            4 | 5 => ("DBSIZE".into(), Step::Size),
+            6..=8 => ("SCAN 0 COUNT 2".into(), Step::Scan(BTreeSet::new())),
+            9..=12 => (format!("MOVE {key} {other}"), Step::Move(key)),
+            13..=15 => (format!("GET {key}"), Step::Get(key)),
+            _ => (
+                format!("SET {key} {unique}"),
+                Step::Set(key, unique.to_string()),
+            ),
+        };
+        self.next_pair = match step {
+            Step::Get(_) | Step::Size | Step::Scan(_) => None,
+            Step::FlushAll => Some(PAIRS),
+            _ => Some(PAIRS.min(pair + 1)),
+        };
+        request(DatabaseCall { pair, side, step }, &line)
+    }
+
+    /// Returns the request for the next page of a scan. `replies` ends early if the connection was lost.
+    /// `is_current`: the client has not given up on it.
+    pub(super) fn record(
+        &mut self,
+        call: &DatabaseCall,
+        replies: &[Reply],
+        is_current: bool,
+        context: &mut Context,
+    ) -> Result<Option<Request>, String> {
+        let reply = replies.get(1).and_then(Reply::answered);
+        let Some(reply) = reply.filter(|_| is_current && call.pair < PAIRS) else {
+            // A node that is loading has refused it as a whole.
+            let is_loading =
+                matches!(replies.get(1), Some(Reply::Error(it)) if it.starts_with("LOADING"));
+            self.next_pair.take_if(|_| is_current && is_loading);
+            return Ok(None);
+        };
+        self.next_pair = None;
+        let (side, ok) = (call.side, Reply::Status("OK".into()));
+        let expected = match &call.step {
+            Step::Set(key, value) => {
+                self.keys[side].insert(key.clone(), value.clone());
+                ok
+            }
+            Step::Get(key) => (self.keys[side].get(key).cloned()).map_or(Reply::Nil, Reply::Text),
+            Step::Move(key) => {
+                let is_free = !self.keys[1 - side].contains_key(key);
+                let moved = is_free.then(|| self.keys[side].remove_entry(key)).flatten();
+                let count = moved.is_some();
+                self.keys[1 - side].extend(moved);
+                context.count("keys moved", count.into());
+                Reply::Int(count.into())
+            }
+            Step::Swap => {
+                context.count("SWAPDB answered", 1);
+                self.keys.swap(0, 1);
+                ok
+            }
+            Step::FlushDatabase => {
+                self.keys[side].clear();
+                ok
+            }
+            Step::FlushAll => {
+                context.count("FLUSHALL answered", 1);
+                self.keys = Default::default();
+                ok
+            }
+            Step::Size => Reply::Int(self.keys[side].len() as i64),
+            Step::Scan(seen) => return self.record_page(call, seen.clone(), reply, context),
+        };
+        match *reply == expected {
+            true => Ok(None),
+            false => Err(format!("the reply is not {expected:?}")),
+        }
+    }
+
+    fn record_page(
+        &self,
+        &DatabaseCall { pair, side, .. }: &DatabaseCall,
+        mut seen: BTreeSet<String>,
+        reply: &Reply,
+        context: &mut Context,
+    ) -> Result<Option<Request>, String> {
+        let Reply::Array(page) = reply else {
+            return Err(UNEXPECTED.into());
+        };
+        let [Reply::Text(cursor), Reply::Array(keys)] = &page[..] else {
+            return Err(UNEXPECTED.into());
+        };
+        for key in keys {
+            let Reply::Text(key) = key else {
+                return Err(UNEXPECTED.into());
+            };
+            seen.insert(key.clone());
+        }
+        if cursor != "0" {
+            let (step, line) = (Step::Scan(seen), format!("SCAN {cursor} COUNT 2"));
+            return Ok(Some(request(DatabaseCall { pair, side, step }, &line)));
+        }
+        context.count("scans checked", 1);
+        let expected = self.keys[side].keys();
+        match seen.iter().eq(expected.clone()) {
+            true => Ok(None),
+            false => Err(format!("a full scan returns {seen:?}, not {expected:?}")),
+        }
+    }
+}
