@@ -13,7 +13,7 @@ const VALUE: &str = "a value of thirty-two characters";
 /// The time of so many turns, on a node of its own: the log never gets long.
 fn turns(count: u64, writes: usize) -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let start = Instant::now();
     for _ in 0..count {
         alone.write(0, 0..writes, VALUE);

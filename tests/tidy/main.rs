@@ -217,8 +217,12 @@ fn nothing_is_left_undone() {
     let mut complaints = Vec::new();
     for source in SourceTree::read().sources {
         for (number, line) in source.text.lines().enumerate() {
+            // `scripts/slow_tests.sh` and `scripts/sim.sh` run these.
+            let is_run = ["= \"slow\"]", "= \"scripts/sim.sh --bugs runs it\"]"]
+                .iter()
+                .any(|it| line.ends_with(it));
             for word in unfinished() {
-                if line.contains(&word) {
+                if line.contains(&word) && !is_run {
                     complaints.push(format!("{}:{}: {word}", source.path, number + 1));
                 }
             }

@@ -15,7 +15,7 @@ use ringfort_protocol::OwnedArgs;
 
 pub fn start() -> (tempfile::TempDir, Alone) {
     let dir = tempfile::tempdir().unwrap();
-    let alone = Alone::start(dir.path(), "everysec");
+    let alone = Alone::with_two_groups(dir.path(), "everysec");
     (dir, alone)
 }
 
@@ -73,10 +73,7 @@ fn a_multi_group_command_is_served_by_the_group_that_gets_data() {
     worker.flush();
     push_unseen(worker, &keys[1], &["a"]);
     // The group notifies the connection's worker, which runs the whole command.
-    for _ in 0..3 {
-        worker.flush();
-        worker.receive();
-    }
+    crate::testing::settle(worker);
     let taken = format!("*2 ${} {} $1 a ", keys[1].len(), keys[1]);
     assert_eq!(waiting.heard(worker), taken);
 }

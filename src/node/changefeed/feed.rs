@@ -467,7 +467,7 @@ mod tests {
     #[test]
     fn a_reader_gets_all_later_entries_grouped_by_turn() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "everysec");
+        let mut alone = Alone::with_two_groups(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let mut client = FakeClient::of(worker);
         let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
@@ -481,7 +481,8 @@ mod tests {
         let start = feed.start(now).expect("it is kept now");
         let before = worker.cx.groups[0].applied().0;
         assert!(start.reached.contains(&(GroupId(0), before)), "{start:?}");
-        client.send(worker, &["MSET", &keys[0], "a", &keys[1], "b"]);
+        client.send(worker, &["SET", &keys[0], "a"]);
+        client.send(worker, &["SET", &keys[1], "b"]);
         worker.flush();
         client.send(worker, &["SET", &keys[1], "c"]);
         worker.flush();

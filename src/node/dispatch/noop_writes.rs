@@ -235,14 +235,14 @@ mod tests {
     #[test]
     fn del_proposes_only_keys_that_exist() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "none");
+        let mut alone = Alone::with_two_groups(dir.path(), "none");
         let worker = &mut alone.worker;
         let [a, b] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let [c, d] = [&b, &a].map(|key| format!("{{{key}}}"));
         let [a, b, c, d] = [&*a, &b, &c, &d];
         let mut client = FakeClient::of(worker);
         client.send(worker, &["MSET", a, "1", b, "1", c, "1"]);
-        worker.flush();
+        crate::testing::settle(worker);
         assert_eq!(client.heard(worker), "+OK ");
         let changes = worker.cx.io.stats.changes.get();
         client.send(worker, &["DEL", a, d]);

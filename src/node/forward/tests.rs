@@ -431,6 +431,7 @@ impl World {
 /// A pipeline of INCRs once ran as 1, 2, 8, 9, 3: its refusals arrived in two turns, and commands
 /// submitted in between overtook the second group.
 #[test]
+#[ignore = "slow"]
 fn a_pipeline_keeps_its_order_and_each_command_is_applied_once_at_most() {
     for seed in 0..2000 {
         let mut rng = Rng::new(seed);

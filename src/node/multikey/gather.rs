@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn expiry_is_preserved_between_groups_with_different_clocks() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "everysec");
+        let mut alone = Alone::with_two_groups(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let [old, new] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         worker.cx.groups[1].databases.set_wall_ahead_ms(-5_000);

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn keys_is_answered_in_slices_as_of_its_turn() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "none");
+        let mut alone = Alone::with_two_groups(dir.path(), "none");
         let worker = &mut alone.worker;
         let (mut caller, mut other) = (FakeClient::of(worker), FakeClient::of(worker));
         for number in 0..20_000 {
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn keys_restarts_after_flushall() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "none");
+        let mut alone = Alone::with_two_groups(dir.path(), "none");
         let worker = &mut alone.worker;
         let (mut caller, mut other) = (FakeClient::of(worker), FakeClient::of(worker));
         for number in 0..5_000 {

@@ -7,7 +7,7 @@ use crate::testing::{key_in, settle, Alone, FakeClient};
 #[test]
 fn a_copy_in_another_group_equals_its_source() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [from, to] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     worker.cx.groups[1].databases.set_wall_ahead_ms(-5_000);
@@ -42,7 +42,7 @@ fn a_copy_in_another_group_equals_its_source() {
     assert_eq!(ask(&["COPY", &from, &to, "REPLACE"]), ":0 ");
     assert!(ask(&["COPY", &from, &to, "AGAIN"]).starts_with("-ERR syntax error"));
     alone.stop();
-    let mut again = Alone::start(dir.path(), "everysec");
+    let mut again = Alone::with_two_groups(dir.path(), "everysec");
     let mut reader = FakeClient::of(&mut again.worker);
     reader.send(&mut again.worker, &["SMEMBERS", &to]);
     assert_eq!(reader.heard(&mut again.worker), "*2 $1 1 $1 2 ");
@@ -52,7 +52,7 @@ fn a_copy_in_another_group_equals_its_source() {
 #[test]
 fn a_copy_is_ordered_with_the_other_commands_of_its_turn() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [from, to] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut caller = FakeClient::of(worker);

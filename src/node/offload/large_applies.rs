@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn others_are_served_while_a_large_write_is_applied() {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "everysec");
+        let mut alone = Alone::with_two_groups(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let [mut caller, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
@@ -143,7 +143,7 @@ mod tests {
         assert!(worker.flush() && !worker.offload.is_behind(&worker.cx));
         assert!(writer.heard(worker).starts_with("*4000 "));
         alone.stop();
-        let mut again = Alone::start(dir.path(), "everysec");
+        let mut again = Alone::with_two_groups(dir.path(), "everysec");
         let mut reader = FakeClient::of(&mut again.worker);
         reader.send(&mut again.worker, &["EXISTS", &here]);
         assert_eq!(reader.heard(&mut again.worker), ":0 ");

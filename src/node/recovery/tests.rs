@@ -436,7 +436,7 @@ fn an_assigned_replica_that_is_not_recorded_locally_is_lost() {
 #[test]
 fn a_node_that_could_not_close_its_log_starts_as_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = crate::testing::Alone::start(dir.path(), "everysec");
+    let mut alone = crate::testing::Alone::with_two_groups(dir.path(), "everysec");
     alone.write(0, 0..1, "x");
     alone.worker.flush();
     drop(alone.worker);
@@ -444,7 +444,7 @@ fn a_node_that_could_not_close_its_log_starts_as_after_a_crash() {
     lifecycle.set_write_error(0, Some("the disk failed".into()));
     alone.node.close();
     assert!(!marker(dir.path()).clean);
-    crate::testing::Alone::start(dir.path(), "everysec").stop();
+    crate::testing::Alone::with_two_groups(dir.path(), "everysec").stop();
     assert!(marker(dir.path()).clean);
 }
 

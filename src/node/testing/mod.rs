@@ -17,7 +17,7 @@ use ringfort_settings::Builder;
 
 use super::{
     described_node, recovery, Client, ConnKey, LoadedNode, ParsedRequest, PartStop, PipelinePart,
-    Shared, StartError, Worker,
+    Shared, StartError, Worker, WorkerParts,
 };
 use crate::metrics::report::Identity;
 use crate::reply::outbox::Outbox;
@@ -46,7 +46,7 @@ impl LoadedNode {
     }
 }
 
-/// A node with one worker, two shards and the meta group.
+/// A node with one worker and no peers.
 pub struct Alone {
     pub worker: Worker,
     pub node: LoadedNode,
@@ -152,7 +152,7 @@ pub fn key_in(worker: &Worker, group: GroupId) -> String {
     keys.find(is_there).expect("there are keys in every shard")
 }
 
-/// Two keys in each of the groups of [`Alone`].
+/// Two keys in each of the groups of [`Alone::with_two_groups`].
 pub fn keys_in_both(worker: &Worker) -> Vec<String> {
     let roots = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let more = roots.iter().map(|root| format!("{{{root}}}"));
@@ -168,23 +168,41 @@ pub fn settle(worker: &mut Worker) {
 }
 
 impl Alone {
-    /// Starts from the contents of `dir`, with two groups of one shard each. New groups have the first semantics version until a test
-    /// raises it.
+    /// Starts from the contents of `dir`, with default settings, so one group has all keys.
     pub fn start(dir: &Path, durability: &str) -> Self {
+        Self::load(dir, durability, &[], Worker::start)
+    }
+
+    /// The same with two groups of one shard each. New groups have the first semantics version until a test
+    /// raises it.
+    pub fn with_two_groups(dir: &Path, durability: &str) -> Self {
+        let flags = [("shards", "2"), ("share-groups", "no")];
+        Self::load(dir, durability, &flags, Worker::start_at_stored_semantics)
+    }
+
+    fn load(
+        dir: &Path,
+        durability: &str,
+        more: &[(&str, &str)],
+        start: fn(WorkerParts) -> Worker,
+    ) -> Self {
         let flags = [
             ("dir", dir.to_str().unwrap()),
-            ("shards", "2"),
-            ("share-groups", "no"),
             ("threads", "2"),
             ("workers", "1"),
             ("durability", durability),
             ("enable-debug-command", "yes"),
         ];
-        let settings = Arc::new(Builder::new().flags(flags).unwrap().build());
+        let settings = Arc::new(
+            Builder::new()
+                .flags([&flags, more].concat())
+                .unwrap()
+                .build(),
+        );
         let shared = Shared::new(settings, Identity::default());
         let mut node = LoadedNode::load_alone(shared).unwrap();
         let parts = node.take_parts().remove(0);
-        let worker = Worker::start_at_stored_semantics(parts);
+        let worker = start(parts);
         Self { worker, node }
     }
 

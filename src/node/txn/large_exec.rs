@@ -138,7 +138,7 @@ mod tests {
     fn others_are_served_during_a_command_with_thousands_of_keys() {
         const KEYS: usize = 6_000;
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "everysec");
+        let mut alone = Alone::with_two_groups(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let places = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let key = |name: &str, at: usize| format!("{{{}}}{name}{at}", places[at % 2]);
@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(hear_until(&all, worker, &mut caller, ends).0, all);
         }
         alone.stop();
-        let mut again = Alone::start(dir.path(), "everysec");
+        let mut again = Alone::with_two_groups(dir.path(), "everysec");
         let mut reader = FakeClient::of(&mut again.worker);
         reader.send(&mut again.worker, &["DBSIZE"]);
         again.worker.flush();
@@ -181,7 +181,7 @@ mod tests {
         let long = "x".repeat(VALUE_BYTES);
         for groups in [[0, 0], [0, 1]] {
             let dir = tempfile::tempdir().unwrap();
-            let mut alone = Alone::start(dir.path(), "everysec");
+            let mut alone = Alone::with_two_groups(dir.path(), "everysec");
             let worker = &mut alone.worker;
             let keys = groups.map(|group| key_in(worker, GroupId(group)));
             let keys = (0..6).map(|at| format!("{{{}}}{at}", keys[at % 2]));
@@ -206,7 +206,7 @@ mod tests {
             );
             assert!(heard.ends_with(&answers), "{heard}");
             alone.stop();
-            let mut again = Alone::start(dir.path(), "everysec");
+            let mut again = Alone::with_two_groups(dir.path(), "everysec");
             let mut reader = FakeClient::of(&mut again.worker);
             for key in &keys {
                 reader.send(&mut again.worker, &["STRLEN", key]);

@@ -198,7 +198,7 @@ mod tests {
         let long = "x".repeat(LARGE);
         for durability in ["everysec", "always"] {
             let dir = tempfile::tempdir().unwrap();
-            let mut alone = Alone::start(dir.path(), durability);
+            let mut alone = Alone::with_two_groups(dir.path(), durability);
             let worker = &mut alone.worker;
             let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
             let [mut large_one, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
@@ -219,7 +219,7 @@ mod tests {
             turns(worker, &writer, &format!("+OK :{} :10 ", LARGE + 1));
             turns(worker, &reader, &scanned(&here, &there));
             alone.stop();
-            let mut again = Alone::start(dir.path(), durability);
+            let mut again = Alone::with_two_groups(dir.path(), durability);
             let mut reader = FakeClient::of(&mut again.worker);
             reader.send(&mut again.worker, &["STRLEN", &here]);
             reader.send(&mut again.worker, &["GET", &there]);
@@ -242,7 +242,7 @@ mod tests {
             .unwrap();
         let _entered = runtime.enter();
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "everysec");
+        let mut alone = Alone::with_two_groups(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let long = "x".repeat(LARGE);
@@ -255,7 +255,7 @@ mod tests {
         caller.send(worker, &["SET", &here, &long[1..]]);
         worker.flush_in_rounds();
         alone.stop();
-        let mut again = Alone::start(dir.path(), "everysec");
+        let mut again = Alone::with_two_groups(dir.path(), "everysec");
         let mut reader = FakeClient::of(&mut again.worker);
         reader.send(&mut again.worker, &["STRLEN", &here]);
         assert_eq!(reader.heard(&mut again.worker), format!(":{} ", LARGE - 1));

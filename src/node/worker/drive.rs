@@ -294,7 +294,7 @@ mod tests {
         let value = "x".repeat(300 << 10);
         for (durability, heard) in [("everysec", "+OK +OK "), ("always", "")] {
             let dir = tempfile::tempdir().unwrap();
-            let mut alone = Alone::start(dir.path(), durability);
+            let mut alone = Alone::with_two_groups(dir.path(), durability);
             let worker = &mut alone.worker;
             let mut client = FakeClient::of(worker);
             for group in [0, 1] {

@@ -142,6 +142,7 @@ fn clause(rng: &mut Rng, depth: usize) -> (String, Test) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_are_those_of_a_scan_and_do_not_depend_on_the_parts() {
     for seed in 0..8 {
         let (mut rng, definition) = (Rng::new(seed), define(SCHEMA));

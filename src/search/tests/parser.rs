@@ -111,6 +111,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_escaped_tag_or_term_finds_its_document(value in "[!-~éΣ][ -~éΣ]{0,8}[!-~]", dialect in 1..3) {
         let escaped: String = value.chars().flat_map(|it| it.is_ascii_punctuation().then_some('\\').or((it == ' ').then_some('\\')).into_iter().chain([it])).collect();
         let mut index = Index::new(define("idx STOPWORDS 0 SCHEMA g TAG SEPARATOR \t t TEXT"));

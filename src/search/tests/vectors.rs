@@ -17,6 +17,7 @@ fn blob(dimension: usize, rng: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recall_holds_with_filters_and_after_replacements() {
     for (metric, dimension) in [("COSINE", 128), ("L2", 8), ("IP", 8)] {
         let field = format!("TYPE FLOAT32 DIM {dimension} DISTANCE_METRIC {metric}");

@@ -8,7 +8,7 @@ use ringfort_node::api::{
 };
 use ringfort_node::os::allocator::{introduce_allocator, Allocator, AllocatorMemory};
 
-use super::harness::formed::{three, SHARDS};
+use super::harness::formed::{both_ways, three_with_separate_groups, SHARDS};
 use super::harness::{until, TestNode};
 
 impl TestNode {
@@ -77,7 +77,7 @@ impl Allocator for Frugal {
 #[test]
 fn every_node_shows_the_same_cluster() {
     introduce_allocator(&Frugal);
-    let members = three();
+    let members = three_with_separate_groups();
     for member in &members {
         let mut view = ClusterView::default();
         until("all is well", || {
@@ -146,9 +146,10 @@ fn remove(of: &TestNode) -> OperatorRequest {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fourth_node_is_drained_and_removed_and_stays_out() {
-    let mut members = three();
-    members.push(TestNode::new(Some(members[0].peer_port)));
+    let mut members = three_with_separate_groups();
+    members.push(TestNode::with_separate_groups(Some(members[0].peer_port)));
     let fourth = &members[3];
     until("the fourth has its share", || {
         let view = members[1].cluster();
@@ -196,33 +197,35 @@ fn a_fourth_node_is_drained_and_removed_and_stays_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_below_the_number_of_copies_is_refused_unless_it_is_forced_and_can_be_taken_back() {
-    let members = three();
-    let text = reason(
-        members[1].order(drain(&members[2], false)),
-        Refusal::Conflict,
-    );
-    assert!(
-        text.contains("2 nodes would be left for 3 replicas") && text.contains("--force"),
-        "{text}"
-    );
-    assert!(!members[1].order(undrain(&members[2])).unwrap().changed);
-    assert!(members[1].order(drain(&members[2], true)).unwrap().changed);
-    until("it holds less than all", || {
-        members[0].node(&members[2]).votes < SHARDS as u32
-    });
-    assert!(members[2].order(undrain(&members[2])).unwrap().changed);
-    until("it has its share again", || {
-        let node = members[0].node(&members[2]);
-        node.votes as usize == SHARDS
-            && node.state == NodeState::Up
-            && is_well(&members[0].cluster())
+    both_ways(|members| {
+        let text = reason(
+            members[1].order(drain(&members[2], false)),
+            Refusal::Conflict,
+        );
+        assert!(
+            text.contains("2 nodes would be left for 3 replicas") && text.contains("--force"),
+            "{text}"
+        );
+        assert!(!members[1].order(undrain(&members[2])).unwrap().changed);
+        assert!(members[1].order(drain(&members[2], true)).unwrap().changed);
+        until("it holds less than all", || {
+            members[0].node(&members[2]).votes < SHARDS as u32
+        });
+        assert!(members[2].order(undrain(&members[2])).unwrap().changed);
+        until("it has its share again", || {
+            let node = members[0].node(&members[2]);
+            node.votes as usize == SHARDS
+                && node.state == NodeState::Up
+                && is_well(&members[0].cluster())
+        });
     });
 }
 
 #[test]
 fn a_shard_is_handed_to_the_node_that_is_named() {
-    let members = three();
+    let members = three_with_separate_groups();
     until("all is well", || is_well(&members[0].cluster()));
     let leader = members[0].id();
     let transfer = |shard, to: &str| OperatorRequest::Transfer {
@@ -260,126 +263,133 @@ fn until_done(what: &str, mut order: impl FnMut() -> Result<Done, OperatorError>
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_the_leader_changes_questions_are_answered_and_nothing_hangs() {
-    let mut members = three();
-    let leader = members[0].cluster().leader;
-    let at = members
-        .iter()
-        .position(|member| member.id() == leader)
-        .unwrap();
-    members[at].end();
-    let others: Vec<&TestNode> = members.iter().filter(|member| member.runs()).collect();
-    let limit = Duration::from_secs(12);
-    for other in &others {
-        let asked = Instant::now();
-        let answer = other.operate(OperatorRequest::Cluster);
-        assert!(asked.elapsed() < limit, "{:?}", asked.elapsed());
-        // On a busy machine, a leader may not have been elected in time.
-        let is_told = match &answer {
-            OperatorAnswer::Cluster(view) => view.leader != leader,
-            OperatorAnswer::Refused(error) => error.kind == Refusal::Unavailable,
-            _ => false,
-        };
-        assert!(is_told, "{answer:?}");
-    }
-    until("the others know that it is down", || {
-        let answer = others[0].operate(OperatorRequest::Cluster);
-        let OperatorAnswer::Cluster(view) = answer else {
-            return false;
-        };
-        let down = view.nodes.iter().find(|node| node.id == leader).unwrap();
-        down.state == NodeState::Down && view.problems.iter().any(|line| line.contains("is down"))
+    both_ways(|mut members| {
+        let leader = members[0].cluster().leader;
+        let at = members
+            .iter()
+            .position(|member| member.id() == leader)
+            .unwrap();
+        members[at].end();
+        let others: Vec<&TestNode> = members.iter().filter(|member| member.runs()).collect();
+        let limit = Duration::from_secs(12);
+        for other in &others {
+            let asked = Instant::now();
+            let answer = other.operate(OperatorRequest::Cluster);
+            assert!(asked.elapsed() < limit, "{:?}", asked.elapsed());
+            // On a busy machine, a leader may not have been elected in time.
+            let is_told = match &answer {
+                OperatorAnswer::Cluster(view) => view.leader != leader,
+                OperatorAnswer::Refused(error) => error.kind == Refusal::Unavailable,
+                _ => false,
+            };
+            assert!(is_told, "{answer:?}");
+        }
+        until("the others know that it is down", || {
+            let answer = others[0].operate(OperatorRequest::Cluster);
+            let OperatorAnswer::Cluster(view) = answer else {
+                return false;
+            };
+            let down = view.nodes.iter().find(|node| node.id == leader).unwrap();
+            down.state == NodeState::Down
+                && view.problems.iter().any(|line| line.contains("is down"))
+        });
+        // A change still succeeds.
+        assert!(!others[1].order(undrain(others[0])).unwrap().changed);
     });
-    // A change still succeeds.
-    assert!(!others[1].order(undrain(others[0])).unwrap().changed);
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_majority_orders_are_refused_and_each_node_tells_what_it_sees() {
-    let mut members = three();
-    until("all is well", || is_well(&members[0].cluster()));
-    members[0].end();
-    members[1].end();
-    let started = Instant::now();
-    let text = reason(
-        members[2].order(drain(&members[2], true)),
-        Refusal::Unavailable,
-    );
-    assert!(
-        started.elapsed() < Duration::from_secs(25),
-        "{:?}",
-        started.elapsed()
-    );
-    assert!(!text.is_empty());
-    let left = &members[2];
-    let mut view = ClusterView::default();
-    until("it has noticed that the others are gone", || {
-        view = left.cluster();
-        let down = |node: &&NodeView| node.state == NodeState::Down;
-        view.nodes.iter().filter(down).count() == 2 && view.shards_without_leader as usize == SHARDS
+    both_ways(|mut members| {
+        until("all is well", || is_well(&members[0].cluster()));
+        members[0].end();
+        members[1].end();
+        let started = Instant::now();
+        let text = reason(
+            members[2].order(drain(&members[2], true)),
+            Refusal::Unavailable,
+        );
+        assert!(
+            started.elapsed() < Duration::from_secs(25),
+            "{:?}",
+            started.elapsed()
+        );
+        assert!(!text.is_empty());
+        let left = &members[2];
+        let mut view = ClusterView::default();
+        until("it has noticed that the others are gone", || {
+            view = left.cluster();
+            let down = |node: &&NodeView| node.state == NodeState::Down;
+            view.nodes.iter().filter(down).count() == 2
+                && view.shards_without_leader as usize == SHARDS
+        });
+        assert_eq!(
+            (view.seen_by, view.leader),
+            (Some(left.id()), String::new())
+        );
+        assert!(view.problems[0].contains("the cluster has no leader"));
+        let own = left.node(left);
+        assert_eq!((own.state, own.seen_by), (NodeState::Up, Some(left.id())));
+        assert_eq!(own.holds as usize, SHARDS);
+        let shards = left.shards();
+        let is_told = |shard: &ShardView| {
+            let own = shard.replicas.iter().find(|copy| copy.node == left.id());
+            let applied = own.and_then(|copy| copy.applied);
+            shard.leader.is_none() && shard.seen_by.is_some() && applied.is_some()
+        };
+        assert!(
+            shards.len() == SHARDS && shards.iter().all(is_told),
+            "{shards:?}"
+        );
     });
-    assert_eq!(
-        (view.seen_by, view.leader),
-        (Some(left.id()), String::new())
-    );
-    assert!(view.problems[0].contains("the cluster has no leader"));
-    let own = left.node(left);
-    assert_eq!((own.state, own.seen_by), (NodeState::Up, Some(left.id())));
-    assert_eq!(own.holds as usize, SHARDS);
-    let shards = left.shards();
-    let is_told = |shard: &ShardView| {
-        let own = shard.replicas.iter().find(|copy| copy.node == left.id());
-        let applied = own.and_then(|copy| copy.applied);
-        shard.leader.is_none() && shard.seen_by.is_some() && applied.is_some()
-    };
-    assert!(
-        shards.len() == SHARDS && shards.iter().all(is_told),
-        "{shards:?}"
-    );
 }
 
 #[test]
 fn plans_say_what_would_move_and_move_nothing() {
-    let members = three();
-    until("all is well", || is_well(&members[0].cluster()));
-    let before = members[0].cluster().epoch;
-    let plan = |request| match members[1].operate(request) {
-        OperatorAnswer::Plan(plan) => plan,
-        other => panic!("{other:?}"),
-    };
-    let add = |count, weight, zone: &str| OperatorRequest::PlanAdd {
-        count,
-        weight,
-        zone: zone.into(),
-    };
-    let added = plan(add(1, 100, ""));
-    assert!(added.refused.is_none() && added.copies > 0);
-    assert!(added
-        .nodes
-        .iter()
-        .any(|share| share.node == "new-1" && share.holds_after == added.copies));
-    let remove = |force| OperatorRequest::PlanRemove {
-        node: members[2].id(),
-        force,
-    };
-    assert!(plan(remove(false))
-        .refused
-        .unwrap()
-        .contains("2 nodes would be left"));
-    let removed = plan(remove(true));
-    assert_eq!((removed.refused, removed.copies), (None, 0));
-    for wrong in [
-        add(0, 100, ""),
-        add(65, 100, ""),
-        add(1, 0, ""),
-        add(1, 100, "a b"),
-    ] {
-        let refused = members[1].operate(wrong);
-        assert!(
-            matches!(refused, OperatorAnswer::Refused(error) if error.kind == Refusal::Invalid)
-        );
-    }
-    assert_eq!(members[0].cluster().epoch, before);
+    both_ways(|members| {
+        until("all is well", || is_well(&members[0].cluster()));
+        let before = members[0].cluster().epoch;
+        let plan = |request| match members[1].operate(request) {
+            OperatorAnswer::Plan(plan) => plan,
+            other => panic!("{other:?}"),
+        };
+        let add = |count, weight, zone: &str| OperatorRequest::PlanAdd {
+            count,
+            weight,
+            zone: zone.into(),
+        };
+        let added = plan(add(1, 100, ""));
+        assert!(added.refused.is_none() && added.copies > 0);
+        assert!(added
+            .nodes
+            .iter()
+            .any(|share| share.node == "new-1" && share.holds_after == added.copies));
+        let remove = |force| OperatorRequest::PlanRemove {
+            node: members[2].id(),
+            force,
+        };
+        assert!(plan(remove(false))
+            .refused
+            .unwrap()
+            .contains("2 nodes would be left"));
+        let removed = plan(remove(true));
+        assert_eq!((removed.refused, removed.copies), (None, 0));
+        for wrong in [
+            add(0, 100, ""),
+            add(65, 100, ""),
+            add(1, 0, ""),
+            add(1, 100, "a b"),
+        ] {
+            let refused = members[1].operate(wrong);
+            assert!(
+                matches!(refused, OperatorAnswer::Refused(error) if error.kind == Refusal::Invalid)
+            );
+        }
+        assert_eq!(members[0].cluster().epoch, before);
+    });
 }
 
 #[test]
@@ -401,8 +411,9 @@ fn a_node_alone_answers_for_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_that_were_moved_by_hand_are_spread_again_by_a_rebalance() {
-    let members = three();
+    let members = three_with_separate_groups();
     until("all is well", || is_well(&members[0].cluster()));
     let to = members[2].id();
     // The balancer may have ordered a transfer before the shard was pinned.

@@ -9,11 +9,11 @@ use ringfort_cluster::{slot_of, NodeId};
 
 use ringfort_node::Worker;
 
-use super::harness::{keys, three, TestClient, TestNode, DEADLINE, SHARDS};
+use super::harness::{keys, three_with_separate_groups, TestClient, TestNode, DEADLINE, SHARDS};
 
 /// A cluster whose first node leads most shards, and a key on that node.
 fn with_key() -> (Vec<TestNode>, String) {
-    let mut nodes = three([1, 2, 1]);
+    let mut nodes = three_with_separate_groups([1, 2, 1]);
     let mut client = nodes[0].client();
     keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 0")), "+OK"));
     assert_eq!(client.ask("FLUSHALL"), "+OK");

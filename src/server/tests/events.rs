@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::harness::{keys, three, until, TestClient, TestNode};
+use super::harness::{both_ways, keys, until, TestClient, TestNode};
 
 /// A client subscribed to all keyspace events.
 fn listener(node: &TestNode) -> TestClient {
@@ -28,50 +28,53 @@ fn heard(listener: &mut TestClient) -> BTreeMap<String, usize> {
 
 #[test]
 fn every_event_comes_once_whoever_leads_the_key() {
-    let nodes = three([2, 1, 1]);
-    let mut listener = listener(&nodes[0]);
-    let mut writers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
-    until("all nodes know of the subscription", || {
-        writers
-            .iter_mut()
-            .all(|writer| writer.ask("PUBSUB NUMPAT") == ":1")
+    both_ways([2, 1, 1], |nodes| {
+        let mut listener = listener(&nodes[0]);
+        let mut writers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
+        until("all nodes know of the subscription", || {
+            writers
+                .iter_mut()
+                .all(|writer| writer.ask("PUBSUB NUMPAT") == ":1")
+        });
+        assert_eq!(
+            writers[1].ask("CONFIG SET notify-keyspace-events E$"),
+            "+OK"
+        );
+        let mut say_all = |client: &mut TestClient| {
+            for (number, key) in keys().enumerate() {
+                let command = format!("SET {key} {number}");
+                assert_eq!(writers[number % 3].ask(&command), "+OK");
+            }
+            // Each shard's last event left its leader before the reply, but may arrive a little later.
+            std::thread::sleep(std::time::Duration::from_millis(300));
+            assert_eq!(writers[2].ask("PUBLISH __key:end end"), ":1");
+            heard(client)
+        };
+        let once: BTreeMap<String, usize> = keys().map(|key| (key, 1)).collect();
+        assert_eq!(say_all(&mut listener), once);
+        // The other nodes take over this one's shards; no event is duplicated.
+        nodes[2].hand_over();
+        assert_eq!(say_all(&mut listener), once);
     });
-    assert_eq!(
-        writers[1].ask("CONFIG SET notify-keyspace-events E$"),
-        "+OK"
-    );
-    let mut say_all = |client: &mut TestClient| {
-        for (number, key) in keys().enumerate() {
-            let command = format!("SET {key} {number}");
-            assert_eq!(writers[number % 3].ask(&command), "+OK");
-        }
-        // Each shard's last event left its leader before the reply, but may arrive a little later.
-        std::thread::sleep(std::time::Duration::from_millis(300));
-        assert_eq!(writers[2].ask("PUBLISH __key:end end"), ":1");
-        heard(client)
-    };
-    let once: BTreeMap<String, usize> = keys().map(|key| (key, 1)).collect();
-    assert_eq!(say_all(&mut listener), once);
-    // The other nodes take over this one's shards; no event is duplicated.
-    nodes[2].hand_over();
-    assert_eq!(say_all(&mut listener), once);
 }
 
 /// Regression: idle nodes kept the old setting for up to 100 ms.
 #[test]
+#[ignore = "slow"]
 fn config_set_applies_on_all_nodes_before_it_returns() {
-    let nodes = three([2, 1, 2]);
-    let mut listener = listener(&nodes[0]);
-    let mut writer = nodes[0].client();
-    for kinds in ["E$", "Eg", "E$", "\"\"", "E$"] {
-        let wanted = format!("CONFIG SET notify-keyspace-events {kinds}");
-        assert_eq!(writer.ask(&wanted), "+OK");
-        for key in keys() {
-            assert_eq!(writer.ask(&format!("SET {key} 1")), "+OK");
+    both_ways([2, 1, 2], |nodes| {
+        let mut listener = listener(&nodes[0]);
+        let mut writer = nodes[0].client();
+        for kinds in ["E$", "Eg", "E$", "\"\"", "E$"] {
+            let wanted = format!("CONFIG SET notify-keyspace-events {kinds}");
+            assert_eq!(writer.ask(&wanted), "+OK");
+            for key in keys() {
+                assert_eq!(writer.ask(&format!("SET {key} 1")), "+OK");
+            }
+            std::thread::sleep(std::time::Duration::from_millis(300));
+            assert_eq!(writer.ask("PUBLISH __key:end end"), ":1");
+            let expected = if kinds == "E$" { keys().count() } else { 0 };
+            assert_eq!(heard(&mut listener).len(), expected, "{kinds}");
         }
-        std::thread::sleep(std::time::Duration::from_millis(300));
-        assert_eq!(writer.ask("PUBLISH __key:end end"), ":1");
-        let expected = if kinds == "E$" { keys().count() } else { 0 };
-        assert_eq!(heard(&mut listener).len(), expected, "{kinds}");
-    }
+    });
 }

@@ -3,11 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::harness::{keys, show_leaders, three, TestClient, TestNode, DEADLINE};
+use super::harness::{
+    keys, show_leaders, three_with_separate_groups, TestClient, TestNode, DEADLINE,
+};
 
 /// Uses several workers, so that keys belong both to the connection's worker and to others.
 fn with_data() -> Vec<TestNode> {
-    let nodes = three([1, 2, 2]);
+    let nodes = three_with_separate_groups([1, 2, 2]);
     let mut client = nodes[0].client();
     keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} old")), "+OK"));
     show_leaders(&nodes);

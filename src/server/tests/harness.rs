@@ -254,9 +254,19 @@ impl Drop for TestNode {
     }
 }
 
-/// Three nodes with these numbers of workers. Each has a voter of every shard. Returns once all
-/// links are up, so that any two of them are a quorum.
-pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
+/// Runs a test on three nodes with default settings, and then on [`three_with_separate_groups`].
+pub(crate) fn both_ways(workers: [u16; 3], test: impl Fn(Vec<TestNode>)) {
+    test(start_three([1; 3], &[]));
+    test(three_with_separate_groups(workers));
+}
+
+/// Three nodes with these numbers of workers, and a group for each shard.
+pub(crate) fn three_with_separate_groups(workers: [u16; 3]) -> Vec<TestNode> {
+    start_three(workers, &[("share-groups", "no")])
+}
+
+/// Each node has a voter of every group. Returns once all links are up, so that any two of them are a quorum.
+fn start_three(workers: [u16; 3], more: &[(&'static str, &str)]) -> Vec<TestNode> {
     let ports = [(); 3].map(|()| free_port());
     let peers: Vec<_> = (1..)
         .zip(ports)
@@ -264,13 +274,13 @@ pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
         .collect();
     let start = |me: u64| {
         let (workers, peers) = (workers[me as usize - 1].to_string(), peers.clone());
-        let flags = vec![
+        let mut flags = vec![
             ("shards", SHARDS.to_string()),
-            ("share-groups", "no".into()),
             ("threads", workers.clone()),
             ("workers", workers),
             ("unavailable-wait-ms", "5000".into()),
         ];
+        flags.extend(more.iter().map(|(name, value)| (*name, value.to_string())));
         TestNode::boot(ports[me as usize - 1], flags, move |settings, _, _| {
             let shared = Shared::new(settings, Identity::default());
             shared.set_node_id(NodeId(me.into()));

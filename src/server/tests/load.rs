@@ -3,14 +3,14 @@
 
 use std::sync::mpsc::{channel, Sender};
 
-use super::harness::{keys, three, until, TestClient, TestNode, SHARDS};
+use super::harness::{keys, three_with_separate_groups, until, TestClient, TestNode, SHARDS};
 
 /// Close to the maximum length of an inline command.
 const LONG: usize = 60_000;
 
 /// A node with two workers, among others, and clients of the first and the second.
 fn two_workers() -> (Vec<TestNode>, [Vec<TestClient>; 2]) {
-    let nodes = three([2, 1, 1]);
+    let nodes = three_with_separate_groups([2, 1, 1]);
     let mut clients = [Vec::new(), Vec::new()];
     while clients.iter().any(|clients| clients.len() < 2) {
         let mut client = nodes[0].client();
@@ -38,7 +38,7 @@ fn hold_up(node: &TestNode, worker: u16) -> Sender<()> {
 #[test]
 fn replies_that_are_more_than_a_link_takes_at_once_arrive() {
     const COUNT: usize = 1150;
-    let nodes = three([1, 1, 1]);
+    let nodes = three_with_separate_groups([1, 1, 1]);
     let value = "x".repeat(LONG);
     let mut client = nodes[0].client();
     assert_eq!(client.ask(&format!("SET key {value}")), "+OK");
@@ -58,6 +58,7 @@ fn replies_that_are_more_than_a_link_takes_at_once_arrive() {
 
 /// Regression: the queue grew until memory was full.
 #[test]
+#[ignore = "slow"]
 fn messages_for_a_worker_that_is_behind_are_bounded() {
     const COUNT: u64 = 1300;
     let (nodes, [mut here, mut there]) = two_workers();

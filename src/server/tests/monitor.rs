@@ -1,7 +1,7 @@
 //! MONITOR on three nodes shows the whole cluster on the plain port, and one node on the cluster
 //! port.
 
-use super::harness::{keys, show_leaders, three, until, TestClient, TestNode};
+use super::harness::{keys, show_leaders, three_with_separate_groups, until, TestClient, TestNode};
 
 /// The next line without its time and its client's port.
 fn line(monitor: &mut TestClient) -> String {
@@ -14,7 +14,7 @@ fn line(monitor: &mut TestClient) -> String {
 
 #[test]
 fn a_monitor_sees_the_clients_of_all_nodes_or_those_of_its_own() {
-    let nodes = three([1, 2, 1]);
+    let nodes = three_with_separate_groups([1, 2, 1]);
     let others = nodes.len() - 1;
     until("the nodes have met", || {
         nodes

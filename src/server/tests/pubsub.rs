@@ -1,6 +1,8 @@
 //! Pub/sub on three nodes behaves like one Redis on the plain port, including across a restart.
 
-use super::harness::{formed, keys, show_leaders, three, until, TestClient, TestNode};
+use super::harness::{
+    both_ways, formed, keys, show_leaders, three_with_separate_groups, until, TestClient, TestNode,
+};
 
 /// Every node knows what the workers of the others are subscribed to.
 fn met(nodes: &[TestNode]) -> bool {
@@ -28,86 +30,88 @@ fn subscribe(client: &mut TestClient, command: &str) {
 
 #[test]
 fn what_is_published_after_the_confirmation_arrives_whatever_the_node() {
-    let nodes = three([1, 1, 1]);
-    until("the nodes have met", || met(&nodes));
-    let mut publishers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
-    for round in 0..30 {
-        let mut subscriber = nodes[round % 3].client();
-        subscribe(&mut subscriber, &format!("SUBSCRIBE news:{round}"));
-        for (number, publisher) in publishers.iter_mut().enumerate() {
-            // No wait is needed: the confirmation means that every node knows the subscription.
-            assert_eq!(
-                publisher.ask(&format!("PUBLISH news:{round} {number}")),
-                ":1"
-            );
+    both_ways([1, 1, 1], |nodes| {
+        until("the nodes have met", || met(&nodes));
+        let mut publishers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
+        for round in 0..30 {
+            let mut subscriber = nodes[round % 3].client();
+            subscribe(&mut subscriber, &format!("SUBSCRIBE news:{round}"));
+            for (number, publisher) in publishers.iter_mut().enumerate() {
+                // No wait is needed: the confirmation means that every node knows the subscription.
+                assert_eq!(
+                    publisher.ask(&format!("PUBLISH news:{round} {number}")),
+                    ":1"
+                );
+            }
+            let heard = (0..3).map(|_| message(&mut subscriber)[2].clone());
+            let mut heard: Vec<String> = heard.collect();
+            heard.sort();
+            assert_eq!(heard, ["0", "1", "2"]);
         }
-        let heard = (0..3).map(|_| message(&mut subscriber)[2].clone());
-        let mut heard: Vec<String> = heard.collect();
-        heard.sort();
-        assert_eq!(heard, ["0", "1", "2"]);
-    }
-    // Their connections have ended.
-    until("nobody is subscribed", || {
-        publishers
-            .iter_mut()
-            .all(|client| client.ask("PUBSUB CHANNELS") == "*0")
+        // Their connections have ended.
+        until("nobody is subscribed", || {
+            publishers
+                .iter_mut()
+                .all(|client| client.ask("PUBSUB CHANNELS") == "*0")
+        });
     });
 }
 
 #[test]
 fn every_subscriber_hears_every_publisher_in_order_and_once() {
     const MESSAGES: usize = 200;
-    let nodes = three([2, 1, 3]);
-    until("the nodes have met", || met(&nodes));
-    let mut subscribers: Vec<(TestClient, usize)> = Vec::new();
-    for node in &nodes {
-        for _ in 0..3 {
-            let mut client = node.client();
-            subscribe(&mut client, "SUBSCRIBE news other");
-            subscribers.push((client, 1));
-        }
-        let mut client = node.client();
-        client.speak_resp3();
-        subscribe(&mut client, "PSUBSCRIBE n* ne?s silence*");
-        subscribers.push((client, 2));
-    }
-    let mut publishers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
-    // Links that come up late learn the subscriptions a little later.
-    for publisher in &mut publishers {
-        until("all subscriptions are known", || {
-            publisher.ask("PUBLISH other x") == ":9" && publisher.ask("PUBSUB NUMPAT") == ":3"
-        });
-    }
-    for number in 0..MESSAGES {
-        for (publisher, client) in publishers.iter_mut().enumerate() {
-            client.send(&[&format!("PUBLISH news {publisher}:{number}")]);
-        }
-    }
-    for client in &mut publishers {
-        (0..MESSAGES).for_each(|_| assert_eq!(client.reply(), ":15"));
-    }
-    for (client, times) in &mut subscribers {
-        let mut next = [0; 3];
-        while next.iter().any(|next| *next < MESSAGES * *times) {
-            let heard = message(client);
-            if heard.contains(&"other".to_string()) {
-                continue;
+    both_ways([2, 1, 3], |nodes| {
+        until("the nodes have met", || met(&nodes));
+        let mut subscribers: Vec<(TestClient, usize)> = Vec::new();
+        for node in &nodes {
+            for _ in 0..3 {
+                let mut client = node.client();
+                subscribe(&mut client, "SUBSCRIBE news other");
+                subscribers.push((client, 1));
             }
-            let (publisher, number) = heard.last().unwrap().split_once(':').expect("a message");
-            let next = &mut next[publisher.parse::<usize>().unwrap()];
-            assert_eq!(number, (*next / *times).to_string());
-            *next += 1;
+            let mut client = node.client();
+            client.speak_resp3();
+            subscribe(&mut client, "PSUBSCRIBE n* ne?s silence*");
+            subscribers.push((client, 2));
         }
-        // A duplicate message would arrive before this reply.
-        client.send(&["PING"]);
-        let pong = client.reply();
-        assert!(pong == "+PONG" || pong == "*2", "{pong}");
-    }
+        let mut publishers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
+        // Links that come up late learn the subscriptions a little later.
+        for publisher in &mut publishers {
+            until("all subscriptions are known", || {
+                publisher.ask("PUBLISH other x") == ":9" && publisher.ask("PUBSUB NUMPAT") == ":3"
+            });
+        }
+        for number in 0..MESSAGES {
+            for (publisher, client) in publishers.iter_mut().enumerate() {
+                client.send(&[&format!("PUBLISH news {publisher}:{number}")]);
+            }
+        }
+        for client in &mut publishers {
+            (0..MESSAGES).for_each(|_| assert_eq!(client.reply(), ":15"));
+        }
+        for (client, times) in &mut subscribers {
+            let mut next = [0; 3];
+            while next.iter().any(|next| *next < MESSAGES * *times) {
+                let heard = message(client);
+                if heard.contains(&"other".to_string()) {
+                    continue;
+                }
+                let (publisher, number) = heard.last().unwrap().split_once(':').expect("a message");
+                let next = &mut next[publisher.parse::<usize>().unwrap()];
+                assert_eq!(number, (*next / *times).to_string());
+                *next += 1;
+            }
+            // A duplicate message would arrive before this reply.
+            client.send(&["PING"]);
+            let pong = client.reply();
+            assert!(pong == "+PONG" || pong == "*2", "{pong}");
+        }
+    });
 }
 
 #[test]
 fn by_the_cluster_port_nodes_count_themselves_and_shard_channels_have_slots() {
-    let nodes = three([1, 1, 1]);
+    let nodes = three_with_separate_groups([1, 1, 1]);
     until("the nodes have met", || met(&nodes));
     // Once every shard has accepted a write, each has a leader.
     let mut client = nodes[0].client();
@@ -165,9 +169,12 @@ fn a_node_that_comes_back_learns_who_is_subscribed() {
     });
     members[2].start();
     let mut returned = members[2].client();
+    // Not with PUBLISH: if the subscriber missed a message, it could be disconnected.
     until("the node knows the other", || {
-        returned.ask("PUBLISH news late") == ":1"
+        returned.send(&["PUBSUB NUMSUB news"]);
+        message(&mut returned)[1] == ":1"
     });
+    assert_eq!(returned.ask("PUBLISH news late"), ":1");
     while message(&mut subscriber)[2] != "late" {}
 }
 

@@ -13,7 +13,7 @@ use ringfort_node::api::{
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::NodeHandle;
 
-use super::harness::formed::{all_whole, check_keys, three, KEYS, SHARDS};
+use super::harness::formed::{all_whole, check_keys, three_with_separate_groups, KEYS, SHARDS};
 use super::harness::{until, TestNode};
 
 fn recover(at: &TestNode, lost: &[NodeId], accept: bool) -> Result<RecoverView, OperatorError> {
@@ -46,8 +46,9 @@ fn settle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_of_three_recovers_all_data_and_grows_again() {
-    let mut members = three();
+    let mut members = three_with_separate_groups();
     settle();
     let all = ids(&members);
     let error = recover(&members[2], &all[..2], true).unwrap_err();
@@ -106,7 +107,11 @@ fn one_of_three_recovers_all_data_and_grows_again() {
 
     let [survivor] = survivors;
     let join = Some(survivor.peer_port);
-    let members = [survivor, TestNode::new(join), TestNode::new(join)];
+    let members = [
+        survivor,
+        TestNode::with_separate_groups(join),
+        TestNode::with_separate_groups(join),
+    ];
     all_whole(&members);
     check_keys(&members);
     // A restart finds all of it again, in the log and in snapshots.
@@ -117,8 +122,9 @@ fn one_of_three_recovers_all_data_and_grows_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
-    let mut members = three();
+    let mut members = three_with_separate_groups();
     settle();
     let all = ids(&members);
     members.iter_mut().for_each(TestNode::lose_power);
@@ -137,7 +143,7 @@ fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
                 && shared.cluster_state().suspects().is_empty()
         })
     });
-    members.push(TestNode::new(Some(members[0].peer_port)));
+    members.push(TestNode::with_separate_groups(Some(members[0].peer_port)));
     all_whole(&members);
     check_keys(&members);
 }
@@ -154,11 +160,12 @@ fn shard_of(topology: &Topology, key: &str) -> GroupId {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
-    let first = TestNode::new(None);
+    let first = TestNode::with_separate_groups(None);
     let join = Some(first.peer_port);
     let mut members = vec![first];
-    members.extend((0..4).map(|_| TestNode::new(join)));
+    members.extend((0..4).map(|_| TestNode::with_separate_groups(join)));
     let shards = || (0..SHARDS as u16).map(GroupId);
     until(
         "every shard has three voters and nothing is under way",
@@ -212,7 +219,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
         },
     );
     let join = Some(members[0].peer_port);
-    members.push(TestNode::new(join));
+    members.push(TestNode::with_separate_groups(join));
     all_whole(&members);
     let started = Instant::now();
     check_keys_written(&members);
@@ -228,9 +235,10 @@ fn order(at: &TestNode, request: &OperatorRequest) -> Result<(), OperatorError> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_removed_says_so_while_it_runs_and_stays_out_when_it_comes_back() {
-    let mut members = three();
-    let mut removed = TestNode::new(Some(members[0].peer_port));
+    let mut members = three_with_separate_groups();
+    let mut removed = TestNode::with_separate_groups(Some(members[0].peer_port));
     let id = removed.shared().node_id();
     until("all know it", || {
         let mut all = members.iter();

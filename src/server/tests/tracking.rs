@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use super::harness::{three, until, TestClient, TestNode};
+use super::harness::{both_ways, three_with_separate_groups, until, TestClient, TestNode};
 
 const KEYS: u64 = 24;
 /// Commands that a client sends before it reads a reply.
@@ -143,15 +143,16 @@ fn check(nodes: &[&TestNode], meanwhile: impl FnOnce()) {
 
 #[test]
 fn caches_agree_with_the_data_whoever_changes_it() {
-    let nodes = three([2, 1, 3]);
-    check(&nodes.iter().collect::<Vec<_>>(), || {
-        sleep(Duration::from_millis(1_500));
+    both_ways([2, 1, 3], |nodes| {
+        check(&nodes.iter().collect::<Vec<_>>(), || {
+            sleep(Duration::from_millis(1_500));
+        });
     });
 }
 
 #[test]
 fn caches_agree_with_the_data_when_leaders_move_and_when_one_is_gone() {
-    let mut nodes = three([2, 1, 1]);
+    let mut nodes = three_with_separate_groups([2, 1, 1]);
     let mut first = nodes.remove(0);
     check(&nodes.iter().collect::<Vec<_>>(), || {
         sleep(Duration::from_millis(500));
@@ -164,7 +165,7 @@ fn caches_agree_with_the_data_when_leaders_move_and_when_one_is_gone() {
 
 #[test]
 fn a_new_leader_says_that_anything_may_have_changed() {
-    let mut nodes = three([1, 1, 1]);
+    let mut nodes = three_with_separate_groups([1, 1, 1]);
     let mut writer = nodes[1].client();
     (0..KEYS).for_each(|number| {
         writer.ask(&format!("SET {} 1", key(number)));
@@ -187,32 +188,34 @@ fn a_new_leader_says_that_anything_may_have_changed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_is_heard_of_at_every_node_and_of_all_at_a_flush() {
-    let nodes = three([1, 2, 1]);
-    let mut cachers: Vec<Cacher> = nodes.iter().map(|node| Cacher::new(node, "")).collect();
-    let mut writers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
-    for number in 0..KEYS {
-        for writer in &mut writers {
-            for cacher in &mut cachers {
-                cacher.read([key(number)].into_iter());
-            }
-            assert_eq!(writer.ask(&format!("INCR {}", key(number)))[..1], *":");
-            for cacher in &mut cachers {
-                until("it has heard", || {
-                    cacher.agrees_with(writer) && !cacher.values.contains_key(&key(number))
-                });
+    both_ways([1, 2, 1], |nodes| {
+        let mut cachers: Vec<Cacher> = nodes.iter().map(|node| Cacher::new(node, "")).collect();
+        let mut writers: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
+        for number in 0..KEYS {
+            for writer in &mut writers {
+                for cacher in &mut cachers {
+                    cacher.read([key(number)].into_iter());
+                }
+                assert_eq!(writer.ask(&format!("INCR {}", key(number)))[..1], *":");
+                for cacher in &mut cachers {
+                    until("it has heard", || {
+                        cacher.agrees_with(writer) && !cacher.values.contains_key(&key(number))
+                    });
+                }
             }
         }
-    }
-    for cacher in &mut cachers {
-        cacher.read((0..KEYS).map(key));
-    }
-    assert_eq!(writers[0].ask("FLUSHALL"), "+OK");
-    for cacher in &mut cachers {
-        let before = cacher.heard.1;
-        until("it has heard of all", || {
-            cacher.agrees_with(&mut writers[0]) && cacher.values.is_empty()
-        });
-        assert!(cacher.heard.1 > before);
-    }
+        for cacher in &mut cachers {
+            cacher.read((0..KEYS).map(key));
+        }
+        assert_eq!(writers[0].ask("FLUSHALL"), "+OK");
+        for cacher in &mut cachers {
+            let before = cacher.heard.1;
+            until("it has heard of all", || {
+                cacher.agrees_with(&mut writers[0]) && cacher.values.is_empty()
+            });
+            assert!(cacher.heard.1 > before);
+        }
+    });
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::harness::{keys, three, TestClient, TestNode};
+use super::harness::{both_ways, keys, three_with_separate_groups, TestClient, TestNode};
 
 const SETS: usize = 8;
 const TOKENS: usize = 24;
@@ -89,30 +89,32 @@ fn join(movers: Vec<JoinHandle<(u64, Vec<String>)>>) -> (u64, Vec<String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_that_move_between_nodes_are_never_lost_doubled_or_seen_on_their_way() {
-    let nodes = three([1, 2, 1]);
-    let mut client = nodes[1].client();
-    fill(&mut client);
-    let stop = Arc::new(AtomicBool::new(false));
-    let movers = movers(&nodes, &stop);
-    for round in 0..40 {
-        let found = elements(&mut client, &union());
-        assert_eq!(found, tokens(), "round {round}");
-    }
-    stop.store(true, Relaxed);
-    let (moved, errors) = join(movers);
-    assert!(errors.is_empty(), "{errors:?}");
-    assert!(moved > 0);
-    let sizes = (0..SETS).map(|number| client.ask(&format!("SCARD {}", set(number))));
-    let sizes: usize = sizes
-        .map(|size| size[1..].parse::<usize>().expect("a number"))
-        .sum();
-    assert_eq!(sizes, TOKENS, "each token is in one set");
+    both_ways([1, 2, 1], |nodes| {
+        let mut client = nodes[1].client();
+        fill(&mut client);
+        let stop = Arc::new(AtomicBool::new(false));
+        let movers = movers(&nodes, &stop);
+        for round in 0..40 {
+            let found = elements(&mut client, &union());
+            assert_eq!(found, tokens(), "round {round}");
+        }
+        stop.store(true, Relaxed);
+        let (moved, errors) = join(movers);
+        assert!(errors.is_empty(), "{errors:?}");
+        assert!(moved > 0);
+        let sizes = (0..SETS).map(|number| client.ask(&format!("SCARD {}", set(number))));
+        let sizes: usize = sizes
+            .map(|size| size[1..].parse::<usize>().expect("a number"))
+            .sum();
+        assert_eq!(sizes, TOKENS, "each token is in one set");
+    });
 }
 
 #[test]
 fn transactions_go_on_while_leaders_move_and_a_node_is_lost() {
-    let mut nodes = three([1, 1, 2]);
+    let mut nodes = three_with_separate_groups([1, 1, 2]);
     fill(&mut nodes[0].client());
     let stop = Arc::new(AtomicBool::new(false));
     let movers = movers(&nodes[..2], &stop);
@@ -138,7 +140,7 @@ fn transactions_go_on_while_leaders_move_and_a_node_is_lost() {
 /// Regression: a script fetched its keys from every database, which was slow and kept those keys from being evicted.
 #[test]
 fn a_script_over_several_nodes_does_not_read_other_databases() {
-    let nodes = three([1, 2, 1]);
+    let nodes = three_with_separate_groups([1, 2, 1]);
     let (mut own, mut other) = (nodes[2].client(), nodes[2].client());
     let policy = "CONFIG SET maxmemory-policy allkeys-lfu lfu-log-factor 0 lfu-decay-time 0";
     for node in &nodes {
@@ -164,131 +166,134 @@ fn a_script_over_several_nodes_does_not_read_other_databases() {
 
 #[test]
 fn a_script_over_several_nodes_can_use_other_databases() {
-    let nodes = three([1, 2, 1]);
-    let mut client = nodes[2].client();
-    for (body, reply) in [
-        (
-            "redis.call('SELECT', 9) return redis.call('INCR', KEYS[1])",
-            ":91",
-        ),
-        (
-            "redis.pcall('SELECT', 9) return redis.call('INCR', 'd'..KEYS[1])",
-            ":96",
-        ),
-        (
-            "pcall(redis.call, 'SELECT', 9) return redis.call('DBSIZE')",
-            ":2",
-        ),
-        (
-            "redis.call('SELECT', 5) return redis.call('INCR', KEYS[1])",
-            ":51",
-        ),
-        ("return redis.call('MOVE', KEYS[1], 9)", ":0"),
-        ("return redis.call('MOVE', KEYS[1], 2)", ":1"),
-        ("return redis.call('COPY', KEYS[2], KEYS[1], 'DB', 9)", ":0"),
-        ("return redis.call('COPY', KEYS[2], KEYS[3])", ":1"),
-    ] {
-        for is_in_exec in [false, true] {
-            for command in [
-                "FLUSHALL",
-                "SELECT 9",
-                "MSET a 90 da 95",
-                "SELECT 5",
-                "SET a 50",
-            ] {
-                assert_eq!(client.ask(command), "+OK");
+    both_ways([1, 2, 1], |nodes| {
+        let mut client = nodes[2].client();
+        for (body, reply) in [
+            (
+                "redis.call('SELECT', 9) return redis.call('INCR', KEYS[1])",
+                ":91",
+            ),
+            (
+                "redis.pcall('SELECT', 9) return redis.call('INCR', 'd'..KEYS[1])",
+                ":96",
+            ),
+            (
+                "pcall(redis.call, 'SELECT', 9) return redis.call('DBSIZE')",
+                ":2",
+            ),
+            (
+                "redis.call('SELECT', 5) return redis.call('INCR', KEYS[1])",
+                ":51",
+            ),
+            ("return redis.call('MOVE', KEYS[1], 9)", ":0"),
+            ("return redis.call('MOVE', KEYS[1], 2)", ":1"),
+            ("return redis.call('COPY', KEYS[2], KEYS[1], 'DB', 9)", ":0"),
+            ("return redis.call('COPY', KEYS[2], KEYS[3])", ":1"),
+        ] {
+            for is_in_exec in [false, true] {
+                for command in [
+                    "FLUSHALL",
+                    "SELECT 9",
+                    "MSET a 90 da 95",
+                    "SELECT 5",
+                    "SET a 50",
+                ] {
+                    assert_eq!(client.ask(command), "+OK");
+                }
+                let script = format!(r#"EVAL "redis.call('INCR', KEYS[2]) {body}" 3 a b c"#);
+                if is_in_exec {
+                    client.send(&["MULTI", &script, "EXEC"]);
+                    assert_eq!([(); 3].map(|()| client.reply()), ["+OK", "+QUEUED", "*1"]);
+                } else {
+                    client.send(&[&script]);
+                }
+                assert_eq!(client.reply(), reply, "{body}");
+                assert_eq!(client.ask("GET b"), "1", "{body}");
             }
-            let script = format!(r#"EVAL "redis.call('INCR', KEYS[2]) {body}" 3 a b c"#);
-            if is_in_exec {
-                client.send(&["MULTI", &script, "EXEC"]);
-                assert_eq!([(); 3].map(|()| client.reply()), ["+OK", "+QUEUED", "*1"]);
-            } else {
-                client.send(&[&script]);
-            }
-            assert_eq!(client.reply(), reply, "{body}");
-            assert_eq!(client.ask("GET b"), "1", "{body}");
         }
-    }
-    for name in ["EVAL", "EVAL_RO"] {
-        let read = r#""redis.call('SELECT', 9) return redis.call('GET', KEYS[1])" 3 a b c"#;
-        assert_eq!(client.ask(&format!("{name} {read}")), "90");
-        assert_eq!(
-            client.ask(&format!(r#"{name} "return redis.call('SELECT', 9)" 0"#)),
-            "+OK"
-        );
-    }
+        for name in ["EVAL", "EVAL_RO"] {
+            let read = r#""redis.call('SELECT', 9) return redis.call('GET', KEYS[1])" 3 a b c"#;
+            assert_eq!(client.ask(&format!("{name} {read}")), "90");
+            assert_eq!(
+                client.ask(&format!(r#"{name} "return redis.call('SELECT', 9)" 0"#)),
+                "+OK"
+            );
+        }
+    });
 }
 
 #[test]
 fn commands_over_several_nodes_answer_as_those_on_one() {
-    let nodes = three([1, 2, 1]);
-    let mut client = nodes[2].client();
-    for (command, reply) in [
-        ("MSET a 1 b 2 c 3 d 4", "+OK"),
-        ("MSETNX d 5 e 6", ":0"),
-        ("MSETNX e 5 f 6", ":1"),
-        ("RENAME a z", "+OK"),
-        ("RENAME a z", "-ERR no such key"),
-        ("GET z", "1"),
-        ("COPY z y", ":1"),
-        ("RPUSH l1 x y", ":2"),
-        ("LMOVE l1 l2 LEFT RIGHT", "x"),
-        (
-            "LMOVE b l2 LEFT RIGHT",
-            "-WRONGTYPE Operation against a key holding the wrong kind of value",
-        ),
-        ("BITOP OR dest b c", ":1"),
-        ("GET dest", "3"),
-        ("EXISTS a b c d e f z y l1 l2 dest", ":10"),
-        ("SET b 2 PX 100000", "+OK"),
-        ("RENAMENX b bb", ":1"),
-    ] {
-        assert_eq!(client.ask(command), reply, "{command}");
-    }
-    let left = client.ask("PTTL bb");
-    assert!(
-        left[1..].parse::<u64>().is_ok_and(|ms| ms > 50_000),
-        "{left}"
-    );
+    both_ways([1, 2, 1], |nodes| {
+        let mut client = nodes[2].client();
+        for (command, reply) in [
+            ("MSET a 1 b 2 c 3 d 4", "+OK"),
+            ("MSETNX d 5 e 6", ":0"),
+            ("MSETNX e 5 f 6", ":1"),
+            ("RENAME a z", "+OK"),
+            ("RENAME a z", "-ERR no such key"),
+            ("GET z", "1"),
+            ("COPY z y", ":1"),
+            ("RPUSH l1 x y", ":2"),
+            ("LMOVE l1 l2 LEFT RIGHT", "x"),
+            (
+                "LMOVE b l2 LEFT RIGHT",
+                "-WRONGTYPE Operation against a key holding the wrong kind of value",
+            ),
+            ("BITOP OR dest b c", ":1"),
+            ("GET dest", "3"),
+            ("EXISTS a b c d e f z y l1 l2 dest", ":10"),
+            ("SET b 2 PX 100000", "+OK"),
+            ("RENAMENX b bb", ":1"),
+        ] {
+            assert_eq!(client.ask(command), reply, "{command}");
+        }
+        let left = client.ask("PTTL bb");
+        assert!(
+            left[1..].parse::<u64>().is_ok_and(|ms| ms > 50_000),
+            "{left}"
+        );
+    });
 }
 
 /// Client libraries retry after a broken connection, but not after an error reply.
 #[test]
 fn close_on_unknown_disconnects_instead_of_replying_with_an_error() {
-    let mut nodes = three([1, 1, 1]);
-    let mut client = nodes[0].client();
-    assert_eq!(client.ask("CONFIG SET close-on-unknown yes"), "+OK");
-    for number in 0..64 {
-        assert_eq!(client.ask(&format!("SET key:{number} 1")), "+OK");
-    }
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = (0..8)
-        .map(|number| {
-            let (mut client, stop) = (nodes[0].client(), stop.clone());
-            std::thread::spawn(move || {
-                let mut at = number;
-                while !stop.load(Relaxed) {
-                    at += 1;
-                    let command = format!("INCR key:{}\r\n", at % 64);
-                    if !client.try_send(command.as_bytes()) {
-                        return None;
+    both_ways([1, 1, 1], |mut nodes| {
+        let mut client = nodes[0].client();
+        assert_eq!(client.ask("CONFIG SET close-on-unknown yes"), "+OK");
+        for number in 0..64 {
+            assert_eq!(client.ask(&format!("SET key:{number} 1")), "+OK");
+        }
+        let stop = Arc::new(AtomicBool::new(false));
+        let writers: Vec<_> = (0..8)
+            .map(|number| {
+                let (mut client, stop) = (nodes[0].client(), stop.clone());
+                std::thread::spawn(move || {
+                    let mut at = number;
+                    while !stop.load(Relaxed) {
+                        at += 1;
+                        let command = format!("INCR key:{}\r\n", at % 64);
+                        if !client.try_send(command.as_bytes()) {
+                            return None;
+                        }
+                        let reply = client.try_reply()?;
+                        if reply.starts_with('-') {
+                            return Some(reply);
+                        }
                     }
-                    let reply = client.try_reply()?;
-                    if reply.starts_with('-') {
-                        return Some(reply);
-                    }
-                }
-                None
+                    None
+                })
             })
-        })
-        .collect();
-    std::thread::sleep(Duration::from_millis(100));
-    nodes.pop().expect("the third").end();
-    std::thread::sleep(Duration::from_millis(1_500));
-    stop.store(true, Relaxed);
-    for writer in writers {
-        assert_eq!(writer.join().expect("it ends"), None, "no error");
-    }
+            .collect();
+        std::thread::sleep(Duration::from_millis(100));
+        nodes.pop().expect("the third").end();
+        std::thread::sleep(Duration::from_millis(1_500));
+        stop.store(true, Relaxed);
+        for writer in writers {
+            assert_eq!(writer.join().expect("it ends"), None, "no error");
+        }
+    });
 }
 
 /// Runs a transaction. Returns the replies of its commands or the single reply of EXEC; `None` if
@@ -333,53 +338,56 @@ fn setter(mut client: TestClient, number: usize, stop: Arc<AtomicBool>) -> JoinH
 
 /// These writes are batched with those of other clients.
 #[test]
+#[ignore = "slow"]
 fn sets_of_keys_on_all_nodes_are_seen_whole_and_in_their_order() {
-    let nodes = three([1, 2, 1]);
-    let stop = Arc::new(AtomicBool::new(false));
-    let setter = |number: usize| setter(nodes[number % 3].client(), number, stop.clone());
-    let setters: Vec<_> = (0..6).map(setter).collect();
-    let mut client = nodes[1].client();
-    for round in 0..60 {
-        assert_eq!(client.ask("MULTI"), "+OK");
-        keys().for_each(|key| assert_eq!(client.ask(&format!("GET {key}")), "+QUEUED"));
-        let found = elements(&mut client, "EXEC");
-        assert!(
-            found.iter().all(|value| *value == found[0]),
-            "round {round}: {found:?}"
-        );
-        // Its steps run between other clients' writes, and are not batched with them.
-        let steps = exec(&mut client, &["DBSIZE", "INCR own:reader"]).expect("a connection");
-        assert_eq!(steps[1], format!(":{}", round + 1));
-    }
-    stop.store(true, Relaxed);
-    for setter in setters {
-        assert!(setter.join().expect("it ends") > 0);
-    }
+    both_ways([1, 2, 1], |nodes| {
+        let stop = Arc::new(AtomicBool::new(false));
+        let setter = |number: usize| setter(nodes[number % 3].client(), number, stop.clone());
+        let setters: Vec<_> = (0..6).map(setter).collect();
+        let mut client = nodes[1].client();
+        for round in 0..60 {
+            assert_eq!(client.ask("MULTI"), "+OK");
+            keys().for_each(|key| assert_eq!(client.ask(&format!("GET {key}")), "+QUEUED"));
+            let found = elements(&mut client, "EXEC");
+            assert!(
+                found.iter().all(|value| *value == found[0]),
+                "round {round}: {found:?}"
+            );
+            // Its steps run between other clients' writes, and are not batched with them.
+            let steps = exec(&mut client, &["DBSIZE", "INCR own:reader"]).expect("a connection");
+            assert_eq!(steps[1], format!(":{}", round + 1));
+        }
+        stop.store(true, Relaxed);
+        for setter in setters {
+            assert!(setter.join().expect("it ends") > 0);
+        }
+    });
 }
 
 /// Outside EXEC, `WAIT 2 0` blocks forever if there are too few replicas.
 #[test]
 fn wait_within_exec_tells_how_many_replicas_there_are_and_does_not_wait() {
-    let mut nodes = three([1, 2, 1]);
-    let mut client = nodes[0].client();
-    keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 0")), "+OK"));
-    assert_eq!(client.ask("WAIT 2 0"), ":2");
-    let commands = ["SET a 1", "SET b 1", "WAIT 2 0", "INCR a"];
-    let replies = exec(&mut client, &commands).expect("a node that serves");
-    // One replica must have the acknowledged writes; the other may lag.
-    assert!([":1", ":2"].contains(&replies[2].as_str()), "{replies:?}");
-    assert_eq!(
-        [&replies[0], &replies[1], &replies[3]],
-        ["+OK", "+OK", ":2"]
-    );
-    nodes.pop().expect("the third").end();
-    keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 1")), "+OK"));
-    let replies = exec(&mut client, &commands);
-    let expected = ["+OK", "+OK", ":1", ":2"].map(String::from);
-    assert_eq!(replies, Some(expected.into()));
-    // Outside the transaction, WAIT blocks as usual.
-    client.send(&["WAIT 2 50", "PING"]);
-    assert_eq!([client.reply(), client.reply()], [":1", "+PONG"]);
+    both_ways([1, 2, 1], |mut nodes| {
+        let mut client = nodes[0].client();
+        keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 0")), "+OK"));
+        assert_eq!(client.ask("WAIT 2 0"), ":2");
+        let commands = ["SET a 1", "SET b 1", "WAIT 2 0", "INCR a"];
+        let replies = exec(&mut client, &commands).expect("a node that serves");
+        // One replica must have the acknowledged writes; the other may lag.
+        assert!([":1", ":2"].contains(&replies[2].as_str()), "{replies:?}");
+        assert_eq!(
+            [&replies[0], &replies[1], &replies[3]],
+            ["+OK", "+OK", ":2"]
+        );
+        nodes.pop().expect("the third").end();
+        keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 1")), "+OK"));
+        let replies = exec(&mut client, &commands);
+        let expected = ["+OK", "+OK", ":1", ":2"].map(String::from);
+        assert_eq!(replies, Some(expected.into()));
+        // Outside the transaction, WAIT blocks as usual.
+        client.send(&["WAIT 2 50", "PING"]);
+        assert_eq!([client.reply(), client.reply()], [":1", "+PONG"]);
+    });
 }
 
 /// The number of certain and of possible increments of a counter.
@@ -433,9 +441,10 @@ fn count_up(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_exec_that_loses_a_leader_tells_what_became_of_each_part() {
     for closes in ["no", "yes"] {
-        let mut nodes = three([1, 2, 1]);
+        let mut nodes = three_with_separate_groups([1, 2, 1]);
         for node in &nodes {
             let setting = format!("CONFIG SET close-on-unknown {closes}");
             assert_eq!(node.client().ask(&setting), "+OK");

@@ -13,7 +13,7 @@ use ringfort_node::api::{
 
 use ringfort_store::{Deadline, Timestamp};
 
-use super::harness::formed::{all_whole, three, SHARDS};
+use super::harness::formed::{all_whole, both_ways, three_with_separate_groups, SHARDS};
 use super::harness::{until, TestClient, TestNode};
 
 impl TestNode {
@@ -104,8 +104,9 @@ fn is_equal(shard: &VerifiedShard) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_are_equal_at_one_index_under_load() {
-    let first = TestNode::new(None);
+    let first = TestNode::with_separate_groups(None);
     let mut client = first.client();
     for n in 0..500 {
         for line in commands(n) {
@@ -114,7 +115,11 @@ fn replicas_are_equal_at_one_index_under_load() {
     }
     // The other nodes receive the existing data as snapshots.
     let join = Some(first.peer_port);
-    let members = [first, TestNode::new(join), TestNode::new(join)];
+    let members = [
+        first,
+        TestNode::with_separate_groups(join),
+        TestNode::with_separate_groups(join),
+    ];
     all_whole(&members);
     let load = Load::on(&members);
     let mut before = [0; SHARDS];
@@ -136,7 +141,7 @@ fn replicas_are_equal_at_one_index_under_load() {
 
 #[test]
 fn only_the_corrupted_replica_is_reported() {
-    let members = three();
+    let members = three_with_separate_groups();
     members[1].corrupt(GroupId(2));
     let view = members[0].verify();
     let counts = (view.equal as usize, view.differ, view.incomplete);
@@ -165,53 +170,57 @@ fn only_the_corrupted_replica_is_reported() {
 
 /// Regression: a replica that moved during the comparison made its shard incomplete.
 #[test]
+#[ignore = "slow"]
 fn copies_that_were_disturbed_are_compared_again() {
-    let members = three();
-    let stop = Arc::new(AtomicBool::new(false));
-    let (stopped, disturbed) = (stop.clone(), members[1].shared().clone());
-    // Nothing can be compared while this goes on.
-    let disturber = std::thread::spawn(move || {
-        let until = Instant::now() + Duration::from_secs(2);
-        while Instant::now() < until && !stopped.load(Ordering::Relaxed) {
-            disturbed.task(0, |worker| {
-                worker
-                    .snapshots
-                    .digests
-                    .cancel_all(&mut worker.cx.groups, "a test disturbs it")
-            });
-            std::thread::sleep(Duration::from_millis(2));
-        }
+    both_ways(|members| {
+        let stop = Arc::new(AtomicBool::new(false));
+        let (stopped, disturbed) = (stop.clone(), members[1].shared().clone());
+        // Nothing can be compared while this goes on.
+        let disturber = std::thread::spawn(move || {
+            let until = Instant::now() + Duration::from_secs(2);
+            while Instant::now() < until && !stopped.load(Ordering::Relaxed) {
+                disturbed.task(0, |worker| {
+                    worker
+                        .snapshots
+                        .digests
+                        .cancel_all(&mut worker.cx.groups, "a test disturbs it")
+                });
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        });
+        let view = members[0].verify();
+        stop.store(true, Ordering::Relaxed);
+        disturber.join().unwrap();
+        let counts = (view.equal as usize, view.differ, view.incomplete);
+        assert_eq!(counts, (SHARDS, 0, 0), "{view:?}");
     });
-    let view = members[0].verify();
-    stop.store(true, Ordering::Relaxed);
-    disturber.join().unwrap();
-    let counts = (view.equal as usize, view.differ, view.incomplete);
-    assert_eq!(counts, (SHARDS, 0, 0), "{view:?}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_down_leaves_the_comparison_incomplete_and_is_named() {
-    let mut members = three();
-    let gone = members[2].id();
-    members[2].end();
-    let began = Instant::now();
-    let view = members[0].verify();
-    assert!(began.elapsed() < Duration::from_secs(30), "{view:?}");
-    let counts = (view.equal, view.differ, view.incomplete as usize);
-    assert_eq!(counts, (0, 0, SHARDS), "{view:?}");
-    for shard in &view.shards {
-        for copy in &shard.replicas {
-            let is_gone = copy.node == gone;
-            assert_eq!(
-                (copy.digest.is_none(), copy.error.is_some()),
-                (is_gone, is_gone),
-                "{copy:?}"
-            );
+    both_ways(|mut members| {
+        let gone = members[2].id();
+        members[2].end();
+        let began = Instant::now();
+        let view = members[0].verify();
+        assert!(began.elapsed() < Duration::from_secs(30), "{view:?}");
+        let counts = (view.equal, view.differ, view.incomplete as usize);
+        assert_eq!(counts, (0, 0, SHARDS), "{view:?}");
+        for shard in &view.shards {
+            for copy in &shard.replicas {
+                let is_gone = copy.node == gone;
+                assert_eq!(
+                    (copy.digest.is_none(), copy.error.is_some()),
+                    (is_gone, is_gone),
+                    "{copy:?}"
+                );
+            }
         }
-    }
-    members[2].start();
-    until("all are compared again", || {
-        let view = members[2].try_verify(None);
-        view.is_ok_and(|view| view.equal as usize == SHARDS)
+        members[2].start();
+        until("all are compared again", || {
+            let view = members[2].try_verify(None);
+            view.is_ok_and(|view| view.equal as usize == SHARDS)
+        });
     });
 }

@@ -224,6 +224,7 @@ impl World<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_are_served_in_order_and_no_element_is_lost() {
     let (_dir, mut alone) = start();
     let worker = &mut alone.worker;

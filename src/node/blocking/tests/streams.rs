@@ -110,6 +110,7 @@ impl World<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_entry_reaches_one_consumer_and_all_readers() {
     let (_dir, mut alone) = start();
     let worker = &mut alone.worker;

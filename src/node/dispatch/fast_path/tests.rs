@@ -28,7 +28,7 @@ fn lead_first_group(worker: &Worker) {
 /// The replies to these commands, and which of them the fast path would have handled.
 fn heard(prepare: fn(&mut Session), lines: &[&str]) -> Vec<(String, bool)> {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     lead_first_group(worker);
     let (here, there) = (key_in(worker, GroupId(0)), key_in(worker, GroupId(1)));

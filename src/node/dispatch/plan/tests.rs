@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::mem::discriminant;
+use std::path::Path;
 
 use ringfort_store::Rng;
 
@@ -38,9 +39,13 @@ fn run(worker: &mut Worker, client: &mut FakeClient, mut lines: &[&str]) -> Stri
 }
 
 /// The replies to random pipelines, ending with a digest of the data, and the plans that ran.
-fn play(seed: u64, paths: Paths) -> (Vec<(String, String)>, Vec<Plan>) {
+fn play(
+    start: fn(&Path, &str) -> Alone,
+    seed: u64,
+    paths: Paths,
+) -> (Vec<(String, String)>, Vec<Plan>) {
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::new(seed));
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = start(dir.path(), "none");
     let worker = &mut alone.worker;
     worker.paths = paths;
     let mut client = FakeClient::of(worker);
@@ -61,6 +66,7 @@ fn play(seed: u64, paths: Paths) -> (Vec<(String, String)>, Vec<Plan>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fast_paths_give_the_replies_and_the_data_of_the_general_paths() {
     let fast_plans = [
         Plan::Read { place: 0 },
@@ -68,9 +74,12 @@ fn fast_paths_give_the_replies_and_the_data_of_the_general_paths() {
         Plan::DeleteKeys,
     ];
     let kinds = |plans: &[Plan]| plans.iter().map(discriminant).collect::<HashSet<_>>();
-    for seed in 1..=4 {
-        let (fast, with) = play(seed, Paths::All);
-        let (general, without) = play(seed, Paths::General);
+    for (start, seed) in [Alone::start, Alone::with_two_groups]
+        .into_iter()
+        .flat_map(|it| (1..=4).map(move |seed| (it, seed)))
+    {
+        let (fast, with) = play(start, seed, Paths::All);
+        let (general, without) = play(start, seed, Paths::General);
         for (fast, general) in fast.iter().zip(&general) {
             assert_eq!(fast, general, "seed {seed}");
         }

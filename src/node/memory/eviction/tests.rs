@@ -23,7 +23,7 @@ struct Cache {
 impl Cache {
     fn start(policy: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "none");
+        let mut alone = Alone::with_two_groups(dir.path(), "none");
         let client = FakeClient::of(&mut alone.worker);
         let mut cache = Self {
             alone,

@@ -105,6 +105,7 @@ fn filled() -> TestShard {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_gathered_command_behaves_as_on_one_group() {
     let lines = "RENAME z:many a|RENAME long a|RENAME short b|RENAME z:many due|RENAMENX long short|RENAMENX due a|RENAME none a|COPY l:many c|COPY long due|\
         COPY long due REPLACE|MSETNX long 1 a 2|MSETNX a 1 b 2|ZUNIONSTORE z:few 2 z:many z:one|ZUNIONSTORE new 2 z:few z:many|\

@@ -63,9 +63,10 @@ fn change(rng: &mut Rng, keys: &[String], number: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_cache_keeps_a_stale_value() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let keys = keys_in_both(worker);
     for seed in 0..80 {

@@ -64,7 +64,7 @@ fn snapshots(dir: &Path) -> Vec<u16> {
 #[test]
 fn a_replica_that_was_dropped_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.set(0, 0..10);
     alone.set(1, 0..20);
     alone.snapshot_all();
@@ -85,7 +85,7 @@ fn a_replica_that_was_dropped_leaves_nothing_behind() {
     assert!(matches!(refused, Err(ReplicaError::GivenUp(..))));
     alone.stop();
 
-    let alone = Alone::start(dir.path(), "everysec");
+    let alone = Alone::with_two_groups(dir.path(), "everysec");
     assert!(!alone.worker.cx.groups[0].standing.is_held);
     assert_eq!((alone.keys(0), alone.keys(1)), (0, 20));
     alone.stop();
@@ -94,7 +94,7 @@ fn a_replica_that_was_dropped_leaves_nothing_behind() {
 #[test]
 fn a_new_replica_starts_empty_and_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.set(0, 0..10);
     let next = ReplicaId(4);
     let refused = start_replica(&mut alone.worker, ZERO, next);
@@ -118,7 +118,7 @@ fn a_new_replica_starts_empty_and_survives_a_restart() {
     // The process is killed.
     drop(alone.worker);
     alone.node.kill();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     check(&mut alone);
     alone.stop();
 }
@@ -128,7 +128,7 @@ fn a_new_replica_starts_empty_and_survives_a_restart() {
 #[test]
 fn a_replica_recorded_but_never_started_gives_way_to_the_next() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.drop_now(ZERO, FIRST);
     let state = alone.worker.cx.shared.cluster_state().clone();
     state.begin_replicas(&[(ZERO, ReplicaId(2))]).unwrap();
@@ -147,7 +147,7 @@ fn a_replica_recorded_but_never_started_gives_way_to_the_next() {
 #[test]
 fn a_replica_recorded_but_never_started_is_dropped_with_its_node() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.drop_now(ZERO, FIRST);
     let shared = alone.worker.cx.shared.clone();
     let state = shared.cluster_state().clone();
@@ -167,7 +167,7 @@ fn a_replica_recorded_but_never_started_is_dropped_with_its_node() {
 #[test]
 fn a_running_snapshot_does_not_outlive_its_replica() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     for _ in 0..20 {
         alone.set(0, 0..500);
         alone.worker.snapshots.queue_all(&alone.worker.cx);
@@ -179,7 +179,7 @@ fn a_running_snapshot_does_not_outlive_its_replica() {
         assert!(!snapshots(dir.path()).contains(&0));
         alone.stop();
         std::fs::remove_dir_all(dir.path()).unwrap();
-        alone = Alone::start(dir.path(), "everysec");
+        alone = Alone::with_two_groups(dir.path(), "everysec");
     }
     alone.stop();
 }
@@ -187,7 +187,7 @@ fn a_running_snapshot_does_not_outlive_its_replica() {
 #[test]
 fn a_meta_replica_is_dropped_and_started_like_any_other() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     assert!(alone.worker.cx.groups[2].meta.is_some());
     alone.drop_now(META_GROUP, FIRST);
     assert!(alone.worker.cx.groups[2].meta.is_none());
@@ -201,7 +201,7 @@ fn a_meta_replica_is_dropped_and_started_like_any_other() {
 #[test]
 fn only_the_leader_proposes_to_the_meta_group() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let done = alone.propose(&MetaCommand::SetReplicas { replicas: 2 });
     assert!(matches!(done, Proposed::Done(_)), "{done:?}");
     let too_large = alone.propose(&MetaCommand::SetItem {
@@ -223,7 +223,7 @@ fn only_the_leader_proposes_to_the_meta_group() {
 #[test]
 fn a_newer_topology_from_a_peer_does_not_disturb_the_meta_log() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let applied = alone.worker.cx.groups[2].meta.clone().unwrap();
     let mut heard = Topology::clone(&applied);
     for replicas in [2, 3, 4] {
@@ -246,12 +246,12 @@ fn a_newer_topology_from_a_peer_does_not_disturb_the_meta_log() {
 #[test]
 fn a_suspect_replica_resumes_with_its_data_once_trusted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.set(0, 0..10);
     let state = alone.node.shared.cluster_state().clone();
     state.change(|state| state.suspects.extend([ZERO])).unwrap();
     alone.stop();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let doubts = alone.node.shared.topology.doubts();
     assert_eq!(doubts.suspect, [(ZERO, FIRST)]);
     let refused = start_replica(&mut alone.worker, ZERO, FIRST);
@@ -307,7 +307,7 @@ fn a_suspect_replica_resumes_with_its_data_once_trusted() {
     assert_eq!(alone.keys(0), 10);
     alone.set(0, 10..12);
     alone.stop();
-    let alone = Alone::start(dir.path(), "everysec");
+    let alone = Alone::with_two_groups(dir.path(), "everysec");
     assert_eq!(alone.keys(0), 12);
     alone.stop();
 }

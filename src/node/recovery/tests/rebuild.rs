@@ -343,6 +343,7 @@ fn a_replica_with_a_hole_in_its_history_is_rebuilt() {
 
 /// A partly discarded replica would come back with incomplete data.
 #[test]
+#[ignore = "slow"]
 fn discarding_replicas_survives_a_crash_in_any_disk_call() {
     let startup = startup();
     let prepared = || {

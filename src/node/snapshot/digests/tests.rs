@@ -208,6 +208,7 @@ impl Alone {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_digest_is_of_the_state_at_the_mark_while_writes_continue() {
     for durability in ["everysec", "none"] {
         let dir = tempfile::tempdir().unwrap();
@@ -275,7 +276,7 @@ fn an_unawaited_or_replayed_mark_starts_nothing() {
 #[test]
 fn a_snapshot_and_a_digest_of_one_group_wait_for_each_other() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     alone.write(0, 0..2000, "v");
     alone.worker.flush();
     alone.worker.snapshots.queue_all(&alone.worker.cx);

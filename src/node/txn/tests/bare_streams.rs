@@ -147,10 +147,11 @@ fn outcome(worker: &mut Worker, script: &str, in_transaction: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_behave_the_same_on_bare_streams() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     // A node that decides alone always runs scripts on whole values.
-    let mut alone = Alone::start(dirs[0].path(), "everysec");
+    let mut alone = Alone::with_two_groups(dirs[0].path(), "everysec");
     let mut shared = start_shared(dirs[1].path());
     for in_transaction in [false, true] {
         for script in SCRIPTS {

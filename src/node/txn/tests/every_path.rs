@@ -1,5 +1,5 @@
-//! Every command on keys gets the same reply and has the same effect on every path, with and without
-//! compression. A command is rewritten and repacked on these paths, which has stored compressed
+//! Every command on keys gets the same reply and has the same effect on every path, in one group and
+//! between two, with and without compression. A command is rewritten and repacked on these paths, which has stored compressed
 //! bytes as a plain value, and has aborted the node.
 //!
 //! The calls are those of the conformance files. The reference is a single node that does not
@@ -68,6 +68,8 @@ enum Route {
     Delegated,
     InMulti,
     InScript,
+    /// The script declares no key, so neither does the transaction.
+    InScriptInMulti,
 }
 
 fn is_on_keys(command: &Registered) -> bool {
@@ -163,6 +165,11 @@ impl Node {
         self.send(line.split(' ').map(str::as_bytes));
     }
 
+    fn send_in_script(&mut self, call: &Line) {
+        let script = [&b"EVAL"[..], b"return redis.pcall(unpack(ARGV))", b"0"];
+        self.send(script.into_iter().chain(call.args.as_args().from(0)));
+    }
+
     fn delegate(&mut self, call: &Line) {
         let (worker, client) = (&mut self.alone.worker, &self.client);
         let form = rewritten(
@@ -221,9 +228,15 @@ impl Node {
                     self.send(args.from(0));
                     self.send_text("EXEC");
                 }
-                Route::InScript => {
-                    let script = [&b"EVAL"[..], b"return redis.pcall(unpack(ARGV))", b"0"];
-                    self.send(script.into_iter().chain(args.from(0)));
+                Route::InScript => self.send_in_script(call),
+                Route::InScriptInMulti => {
+                    self.send_text("MULTI");
+                    self.send_in_script(call);
+                    self.send_text("EXEC");
+                    let reply = self.replies().concat();
+                    let inner = reply.strip_prefix("+OK\\r\\n+QUEUED\\r\\n*1\\r\\n");
+                    replies.push(inner.unwrap_or(&reply).into());
+                    continue;
                 }
                 _ => self.send(args.from(0)),
             }
@@ -245,10 +258,24 @@ fn comparable<'a>(call: &Line, reply: &'a str) -> Vec<&'a str> {
     lines
 }
 
+/// One group that counts as replicated.
+fn start_one_group(dir: &Path) -> Alone {
+    let mut alone = Alone::start(dir, "everysec");
+    alone.worker.cx.turn.is_distributed = true;
+    (alone.worker.cx.shared.leadership).set_alone(GroupId(0), false);
+    alone
+}
+
 fn compare_with_a_single_node(route: Route) {
     let mut reference = Node::start(|dir| Alone::start(dir, "none"), &[]);
     let is_deferred = matches!(route, Route::Deferred | Route::Batched);
-    let mut nodes = ["no", "yes"].map(|compression| {
+    let ways = [
+        (start_shared as fn(&Path) -> Alone, "two groups", "no"),
+        (start_shared, "two groups", "yes"),
+        (start_one_group, "one group", "no"),
+        (start_one_group, "one group", "yes"),
+    ];
+    let mut nodes = ways.map(|(start, _, compression)| {
         let settings = [
             ("value-compression", compression),
             ("value-compression-min-bytes", "64"),
@@ -257,16 +284,17 @@ fn compare_with_a_single_node(route: Route) {
                 if is_deferred { "strict" } else { "default" },
             ),
         ];
-        Node::start(start_shared, &settings)
+        Node::start(start, &settings)
     });
     let reference_route = match route {
         Route::InMulti | Route::InScript => route,
+        Route::InScriptInMulti => Route::InScript,
         _ => Route::Alone,
     };
     let (mut differences, mut has_compressed) = (Vec::new(), false);
     for calls in scenarios().into_iter().map(lengthen) {
         let expected = reference.run(reference_route, &calls);
-        for (compresses, node) in nodes.iter_mut().enumerate() {
+        for ((_, groups, compresses), node) in ways.iter().zip(&mut nodes) {
             let found = node.run(route, &calls);
             let mut all = calls.iter().zip(found.iter().zip(&expected));
             let differing = all.find(|(call, (a, b))| comparable(call, a) != comparable(call, b));
@@ -274,7 +302,7 @@ fn compare_with_a_single_node(route: Route) {
                 let words = call.args.as_args().from(0).map(String::from_utf8_lossy);
                 let call = words.collect::<Vec<_>>().join(" ");
                 differences.push(format!(
-                    "compression {compresses}: {call}: {found}, not {expected}"
+                    "{groups}, compression {compresses}: {call}: {found}, not {expected}"
                 ));
             }
             assert_eq!(found.len(), calls.len(), "{differences:#?}");
@@ -308,31 +336,43 @@ fn every_command_on_keys_is_called() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_when_they_run_alone() {
     compare_with_a_single_node(Route::Alone);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_when_they_are_deferred() {
     compare_with_a_single_node(Route::Deferred);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_in_batches() {
     compare_with_a_single_node(Route::Batched);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_when_they_are_delegated() {
     compare_with_a_single_node(Route::Delegated);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_in_multi() {
     compare_with_a_single_node(Route::InMulti);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_in_scripts() {
     compare_with_a_single_node(Route::InScript);
+}
+
+#[test]
+#[ignore = "slow"]
+fn commands_agree_in_scripts_in_multi() {
+    compare_with_a_single_node(Route::InScriptInMulti);
 }

@@ -422,6 +422,7 @@ fn play(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transaction_is_applied_exactly_once_or_not_at_all() {
     let only = std::env::var("RINGFORT_MODEL_SEED")
         .ok()

@@ -19,7 +19,7 @@ use ringfort_store::{TransactionId, TxnRecord};
 #[test]
 fn script_publishes_once_despite_retries() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let mut listener = FakeClient::of(worker);
     listener.send(worker, &["SUBSCRIBE", "news"]);
@@ -56,7 +56,7 @@ fn script_publishes_once_despite_retries() {
 fn unused_locks_expire_under_steady_load() {
     const SECOND: u64 = 1_000_000;
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let id = TransactionId([7; 16]);
     let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"TRY", b"-", b"held"]);
     let invocation = Invocation::internal(args.as_args(), 0);
@@ -80,7 +80,7 @@ fn unused_locks_expire_under_steady_load() {
 #[test]
 fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let id = TransactionId([7; 16]);
     let step = |args| Forwarded {
         group: GroupId(0),
@@ -109,7 +109,7 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
 #[test]
 fn a_commit_that_was_not_proposed_is_not_admitted_again() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let (id, now) = (TransactionId([7; 16]), Monotonic(0));
     let admit = |group: &mut GroupReplica, name: &str, rest: &[&[u8]]| {
         let args = OwnedArgs::new([&[name.as_bytes(), &id.0][..], rest].concat());
@@ -135,7 +135,7 @@ fn is_free(alone: &Alone) -> bool {
 
 /// Two groups that count as replicated.
 pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
-    let mut alone = Alone::start(dir, "everysec");
+    let mut alone = Alone::with_two_groups(dir, "everysec");
     alone.worker.cx.turn.is_distributed = true;
     (0..2)
         .map(GroupId)
@@ -192,7 +192,7 @@ fn concurrent_msets_form_one_batch_and_keep_their_order() {
 #[test]
 fn scan_waits_only_for_prepared_transactions() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let key = key_in(worker, GroupId(1));
     let mut caller = FakeClient::of(worker);

@@ -50,7 +50,7 @@ impl AsyncWrite {
 #[test]
 fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "everysec");
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut ann, mut ben, mut eve] = [(); 3].map(|()| FakeClient::of(worker));
     let mut async_write = AsyncWrite::of(worker);
@@ -87,7 +87,7 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     worker.flush();
     assert_eq!(ben.heard(worker), ":6 ");
     alone.stop();
-    let mut again = Alone::start(dir.path(), "everysec");
+    let mut again = Alone::with_two_groups(dir.path(), "everysec");
     let mut reader = FakeClient::of(&mut again.worker);
     reader.send(&mut again.worker, &["MGET", &here, &there]);
     assert_eq!(reader.heard(&mut again.worker), "*2 $1 2 $1 6 ");

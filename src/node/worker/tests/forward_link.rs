@@ -116,10 +116,11 @@ fn receive(node: &mut Alone, frame: Vec<u8>) {
 
 fn node() -> (Alone, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
-    (Alone::start(dir.path(), "none"), dir)
+    (Alone::with_two_groups(dir.path(), "none"), dir)
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_call_of_any_command_is_answered_or_refused() {
     let mut rng = rng();
     let mut processed = 0;

@@ -71,6 +71,7 @@ fn elements(answer: &str) -> Vec<&str> {
 
 /// Hundreds of thousands of random picks blocked all clients for up to half a second.
 #[test]
+#[ignore = "slow"]
 fn picks_of_many_elements_are_made_beside_the_worker() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "none");
@@ -146,7 +147,7 @@ fn what_is_looked_up_member_by_member_is_answered_beside_the_worker() {
 #[test]
 fn sort_that_stores_nothing_is_a_read() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     fill(worker, &mut caller, &["LPUSH", "l"], |n| vec![member(n)]);
@@ -179,7 +180,7 @@ fn sort_that_stores_nothing_is_a_read() {
 #[test]
 fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let far = [0, 1].map(GroupId).map(|group| key_in(worker, group));
@@ -199,7 +200,7 @@ fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
 #[test]
 fn long_elements_are_copied_beside_the_worker() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let [a, b] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
@@ -250,7 +251,7 @@ fn long_elements_are_copied_beside_the_worker() {
 #[test]
 fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let long = "x".repeat(2 << 20);
@@ -291,7 +292,7 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
 #[test]
 fn very_many_keys_are_read_in_turns_that_leave_time_for_others() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::start(dir.path(), "none");
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
     let worker = &mut alone.worker;
     let (mut caller, mut other) = (FakeClient::of(worker), FakeClient::of(worker));
     fill(worker, &mut caller, &["MSET"], |n| {

@@ -56,7 +56,7 @@ fn count(stream: TcpStream, key: usize, is_over: &AtomicBool) {
 #[test]
 fn a_connection_loses_nothing_when_another_thread_takes_it_over() {
     let dir = tempfile::tempdir().unwrap();
-    let alone = Alone::start(dir.path(), "everysec");
+    let alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = Arc::new(SharedWorker::new(alone.worker, 2));
     let runtime = crate::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {

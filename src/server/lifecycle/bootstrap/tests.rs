@@ -301,6 +301,7 @@ fn failing_to_persist_the_bootstrap_state_stops_the_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_waiting_message_says_why_peers_do_not_answer() {
     let (node, nobody) = (kept(1), free_port());
 

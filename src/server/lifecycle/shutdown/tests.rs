@@ -12,7 +12,9 @@ use ringfort_cluster::controller::{Order, Task};
 use ringfort_cluster::ReplicaId;
 
 use super::HANDOVER_TIMEOUT;
-use crate::tests::harness::{keys, three, TestClient, TestNode, DEADLINE, SHARDS};
+use crate::tests::harness::{
+    keys, three_with_separate_groups, TestClient, TestNode, DEADLINE, SHARDS,
+};
 use ringfort_node::raft;
 use ringfort_node::Worker;
 
@@ -22,7 +24,7 @@ fn led_by(nodes: &[TestNode]) -> usize {
 
 /// A cluster whose first node leads most shards.
 fn with_leaders() -> Vec<TestNode> {
-    let mut nodes = three([1, 2, 1]);
+    let mut nodes = three_with_separate_groups([1, 2, 1]);
     let mut client = nodes[0].client();
     keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 0")), "+OK"));
     nodes.sort_by_key(|node| std::cmp::Reverse(node.led().len()));
@@ -213,7 +215,7 @@ fn clients_of_a_stopping_node_get_every_reply_before_the_close() {
 /// handshake held a sender to the workers.
 #[test]
 fn a_handshake_under_way_does_not_hold_up_the_end() {
-    let mut nodes = three([1, 1, 2]);
+    let mut nodes = three_with_separate_groups([1, 1, 2]);
     let silent = std::net::TcpStream::connect(("127.0.0.1", nodes[0].peer_port));
     let silent = silent.expect("a node that listens");
     std::thread::sleep(Duration::from_millis(100));

@@ -22,10 +22,18 @@ pub(crate) const KEYS: usize = 32;
 impl TestNode {
     /// Joins the cluster at the peer port `join`, or founds one.
     pub fn new(join: Option<u16>) -> Self {
+        Self::with_flags(join, &[])
+    }
+
+    /// The same, with a group for each shard.
+    pub fn with_separate_groups(join: Option<u16>) -> Self {
+        Self::with_flags(join, &[("share-groups", "no")])
+    }
+
+    fn with_flags(join: Option<u16>, more: &[(&'static str, &str)]) -> Self {
         let peer_port = free_port();
         let mut flags = vec![
             ("shards", SHARDS.to_string()),
-            ("share-groups", "no".into()),
             // The tests count on these shards, and four are too few for five nodes.
             ("auto-split", "no".into()),
             ("threads", "1".into()),
@@ -33,6 +41,7 @@ impl TestNode {
             ("unavailable-wait-ms", "1000".into()),
         ];
         flags.extend(join.map(|port| ("join", format!("127.0.0.1:{port}"))));
+        flags.extend(more.iter().map(|(name, value)| (*name, value.to_string())));
         Self::boot(peer_port, flags, boot)
     }
 }
@@ -149,9 +158,22 @@ pub(crate) fn all_whole(members: &[TestNode]) {
 }
 
 pub(crate) fn three() -> Vec<TestNode> {
-    let first = TestNode::new(None);
+    three_of(TestNode::new)
+}
+
+pub(crate) fn three_with_separate_groups() -> Vec<TestNode> {
+    three_of(TestNode::with_separate_groups)
+}
+
+pub(crate) fn both_ways(test: impl Fn(Vec<TestNode>)) {
+    test(three());
+    test(three_with_separate_groups());
+}
+
+fn three_of(new: fn(Option<u16>) -> TestNode) -> Vec<TestNode> {
+    let first = new(None);
     let join = Some(first.peer_port);
-    let members = vec![first, TestNode::new(join), TestNode::new(join)];
+    let members = vec![first, new(join), new(join)];
     all_whole(&members);
     let mut client = members[0].client();
     for key in 0..KEYS {
