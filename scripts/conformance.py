@@ -20,7 +20,7 @@ def main():
             RINGFORT_CONFORMANCE_WITH_OTHERS="yes",
             RINGFORT_CONFORMANCE_FILES=files,
         )
-        test = ["cargo", "test", "--quiet", "--test", "conformance", "every_file", "--", "--nocapture"]
+        test = ["cargo", "test", "--quiet", "--workspace", "--test", "conformance", "every_file", "--", "--nocapture"]
         return subprocess.run(test, env=environment, check=False).returncode
     finally:
         group.kill()

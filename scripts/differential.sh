@@ -21,4 +21,4 @@ if [ -n "${2:-}" ]; then
     options+=(--seed "$2")
 fi
 cd "$ROOT"
-exec cargo test --quiet --test differential -- "${options[@]}"
+exec cargo test --quiet --workspace --test differential -- "${options[@]}"

@@ -18,7 +18,7 @@ cd "$ROOT"
 failed=0
 for test in fuzz_protocol fuzz_durability; do
     echo "fuzz: $test for $seconds s, seed $seed"
-    if cargo test --quiet --test "$test" -- --nocapture; then
+    if cargo test --quiet --workspace --test "$test" -- --nocapture; then
         echo "ok $test"
     else
         echo "FAILED $test: seed $seed; again: scripts/fuzz.sh $seconds $seed"

@@ -4,19 +4,21 @@
 #   scripts/sim.sh SEEDS [FIRST]     runs SEEDS seeds from FIRST (default 1); a single seed logs all events
 #   scripts/sim.sh --single-failures SEEDS [FIRST]
 #                                    one machine fails at a time, and clients of the others must get no error
-#   scripts/sim.sh --bugs            plants the deliberate bugs; each must be found within 1,000 seeds
+#   scripts/sim.sh --bugs [--record] plants the deliberate bugs; each must be found within 1,000 seeds. The seed that last found
+#                                    a bug is tried first, and --record stores these seeds
 #
 # Prints seeds per second, faults by kind, and every failure with the command that repeats it. Needs cargo.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need cargo "See https://rustup.rs"
 
-[ $# -ge 1 ] || die "usage: scripts/sim.sh [--single-failures] SEEDS [FIRST] | --bugs"
+[ $# -ge 1 ] || die "usage: scripts/sim.sh [--single-failures] SEEDS [FIRST] | --bugs [--record]"
 cd "$ROOT"
 run() {
-    cargo test --quiet --release --test simulation "$1" -- --exact --nocapture
+    cargo_checked test --quiet --test simulation "$1" -- --exact --nocapture --include-ignored
 }
 if [ "$1" = --bugs ]; then
+    [ "${2:-}" != --record ] || export RINGFORT_SIM_RECORD=1
     run each_deliberate_bug_is_found
     exit
 fi

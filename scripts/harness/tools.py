@@ -80,6 +80,10 @@ def valkey() -> str | None:
     return from_conda_forge("valkey-server", "valkey-server", VALKEY_VERSION, "VALKEY_SERVER")
 
 
+def seaweedfs() -> str | None:
+    return from_conda_forge("seaweedfs", "weed", "4.18", "SEAWEEDFS")
+
+
 def from_conda_forge(package: str, program: str, version: str, variable: str) -> str | None:
     """The program that the environment variable names, or that of a conda-forge package. None, after a message, if it is not available."""
     if named := os.environ.get(variable):

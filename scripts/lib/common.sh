@@ -57,3 +57,8 @@ use_elastic_load() {
     fi
     export ELASTIC_LOAD
 }
+
+# cargo_checked COMMAND ARGUMENT...: cargo with optimization, and with the assertions and overflow checks of a debug build in our crates.
+cargo_checked() {
+    (cd "$ROOT" && CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true cargo "$1" --release "${@:2}")
+}

@@ -220,7 +220,7 @@ def forget_real_stores() -> None:
 
 def s3(directory: str) -> ObjectStore:
     """SeaweedFS, which speaks S3."""
-    weed = tools.from_conda_forge("seaweedfs", "weed", "4.18", "SEAWEEDFS")
+    weed = tools.seaweedfs()
     if not weed:
         raise Failed("SeaweedFS is not available")
     forget_real_stores()

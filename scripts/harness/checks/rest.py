@@ -118,12 +118,17 @@ def measure(directory: str) -> None:
         print(f"rest: a value comes {fixed / value:.2f} times as often as a fixed answer", flush=True)
 
 
+def install() -> tuple[Path, Path]:
+    """The Node.js project, and the Python programs."""
+    project = tools.npm_install(tools.SCRIPTS / "clients/upstash", "clients/upstash")
+    return project, tools.pip_install("clients/rest", "upstash-redis==1.8.0", "schemathesis==4.32.5")
+
+
 def run(options: argparse.Namespace, directory: str) -> None:
     tools.need("curl", "curl")
     if not options.short:
         tools.need("wrk", "wrk")
-    project = tools.npm_install(tools.SCRIPTS / "clients/upstash", "clients/upstash")
-    programs = tools.pip_install("clients/rest", "upstash-redis==1.8.0", "schemathesis==4.32.5")
+    project, programs = install()
     with running(servers.ringfort(directory, threads=2, extra=["--requirepass", PASSWORD])) as node:
         play_clients(node, project, programs)
         look_for_contradictions(node, programs, 20 if options.short else 200, options.seed)

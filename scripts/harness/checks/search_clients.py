@@ -25,11 +25,17 @@ def run_all(clients: dict[str, list[str | Path]], port: int, where: str, *argume
     print(f"search_clients: ok {where}")
 
 
-def run(options: argparse.Namespace, directory: str) -> None:
+def install() -> dict[str, list[str | Path]]:
+    """The command of each client."""
     python: list[str | Path] = [tools.pip_install("clients/search-venv", *LIBRARIES) / "python", "-E", "-B", SOURCES / "test_libraries.py"]
-    clients: dict[str, list[str | Path]] = {"Python": python, "Node.js": ["node", tools.npm_install(SOURCES, "clients/search") / "om.mjs"]}
+    return {"Python": python, "Node.js": ["node", tools.npm_install(SOURCES, "clients/search") / "om.mjs"]}
+
+
+def run(options: argparse.Namespace, directory: str) -> None:
+    clients = install()
     for nodes in (1, 5) if options.short else (1, 3, 5):
         with running(ringfort(directory, nodes) if nodes > 1 else Cluster.ringfort(directory, 1)) as cluster:
             run_all(clients, cluster.members[-1].port, f"on {nodes} nodes" if nodes > 1 else "on one node")
             if nodes > 1:
-                run_all({"Python": python}, cluster.members[-1].port, f"on {nodes} nodes through a kill", str(cluster.members[0].process.pid))
+                python = {"Python": clients["Python"]}
+                run_all(python, cluster.members[-1].port, f"on {nodes} nodes through a kill", str(cluster.members[0].process.pid))
