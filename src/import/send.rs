@@ -199,7 +199,7 @@ impl Import {
                 None => {}
             }
             sent += 1;
-            if sent % PROGRESS_INTERVAL == 0 {
+            if sent.is_multiple_of(PROGRESS_INTERVAL) {
                 progress(self.sender.seen(), reader.taken());
             }
         }

@@ -168,7 +168,7 @@ impl OutputLimits {
     /// These limits, with those that `text` names replaced: `normal 0 0 0 pubsub 32mb 8mb 60`.
     pub fn merged(mut self, text: &str) -> Result<Self, String> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        if words.is_empty() || words.len() % 4 != 0 {
+        if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
         for four in words.chunks_exact(4) {

@@ -119,7 +119,7 @@ fn to_utf8(bytes: &[u8]) -> io::Result<Vec<u8>> {
     };
     let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
     match char::decode_utf16(units).collect::<Result<String, _>>() {
-        Ok(text) if bytes.len() % 2 == 0 => Ok(text.into_bytes()),
+        Ok(text) if bytes.len().is_multiple_of(2) => Ok(text.into_bytes()),
         _ => Err(invalid(
             "it looks like UTF-16 and is damaged: save the file in UTF-8",
         )),

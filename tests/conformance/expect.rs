@@ -145,7 +145,7 @@ fn all_match(
     any_order: bool,
     saved: &mut Saved,
 ) -> bool {
-    if expected.len() != items.len() || items.len() % size != 0 {
+    if expected.len() != items.len() || !items.len().is_multiple_of(size) {
         return false;
     }
     let mut free: Vec<&[WireReply]> = items.chunks(size).collect();

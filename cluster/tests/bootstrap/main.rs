@@ -21,7 +21,7 @@ fn draw_flags(world: &mut BootstrapWorld, count: u64) -> Vec<Flags> {
     let all: Vec<u64> = (1..=count).collect();
     let expect = (2 + world.draw() % (count - 1)) as u32;
     let (way, seeds) = (world.draw() % 4, 1 + world.draw() % count);
-    let unwilling = world.draw() % 3 == 0;
+    let unwilling = world.draw().is_multiple_of(3);
     all.iter()
         .map(|&id| {
             let join = match way {
@@ -63,7 +63,7 @@ fn chaos(world: &mut BootstrapWorld, flags: &[Flags], steps: u64) {
             5 => world.cut.clear(),
             6..=9 if !world.nodes[&id].is_up() => {
                 let mut flags = flags[id as usize - 1].clone();
-                if world.draw() % 4 == 0 {
+                if world.draw().is_multiple_of(4) {
                     flags.expect = None;
                 }
                 world.start(id, flags);

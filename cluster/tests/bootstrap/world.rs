@@ -148,7 +148,7 @@ impl BootstrapWorld {
     }
 
     pub fn crash(&mut self, id: u64) {
-        let lands = self.draw() % 2 == 0;
+        let lands = self.draw().is_multiple_of(2);
         let forms = self.node(id).forms_at.take();
         self.node(id).bootstrap = None;
         if let Some((_, founding)) = forms.filter(|_| lands) {

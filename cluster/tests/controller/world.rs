@@ -156,7 +156,7 @@ impl ControllerWorld {
         let now = Monotonic(self.time);
         for node in self.nodes.values_mut().filter(|node| node.up) {
             for shard in node.groups() {
-                if self.time % TICK_US == 0 {
+                if self.time.is_multiple_of(TICK_US) {
                     if let Some(replica) = node.replica(shard) {
                         replica.tick(now);
                     }
@@ -165,11 +165,11 @@ impl ControllerWorld {
             }
         }
         self.deliver();
-        if self.time % LOOP_US == 0 {
+        if self.time.is_multiple_of(LOOP_US) {
             self.gossip();
             self.controller();
         }
-        if self.time % SECOND_US == 0 {
+        if self.time.is_multiple_of(SECOND_US) {
             self.write();
         }
         self.acknowledge();

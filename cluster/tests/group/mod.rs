@@ -498,7 +498,7 @@ impl SimGroup {
     fn tick_if_due(&mut self, id: u64) {
         let time = self.time;
         let late = self.draw() % (TICK_US / 2);
-        let returns_lease = self.has_readers && self.draw() % 100 == 0;
+        let returns_lease = self.has_readers && self.draw().is_multiple_of(100);
         let node = self.nodes.get_mut(&id).expect("a node");
         if !node.runs() || time < node.last_tick + TICK_US + late {
             return;

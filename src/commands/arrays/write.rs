@@ -18,7 +18,7 @@ pub fn arset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
 }
 
 pub fn armset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.len() % 2 != 0 {
+    if !call.len().is_multiple_of(2) {
         return Err(arity_error("armset"));
     }
     reply.expect_look_ups(call.len() / 2 - 1)?;
@@ -45,7 +45,7 @@ pub fn ardel(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
 }
 
 pub fn ardelrange(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.len() % 2 != 0 {
+    if !call.len().is_multiple_of(2) {
         return Err(arity_error("ardelrange"));
     }
     reply.expect_look_ups(call.len() / 2 - 1)?;

@@ -50,7 +50,7 @@ pub(super) fn geoadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     };
     let first = 2 + (2..call.len()).take_while(is_option).count();
     let has = |word: &str| (2..first).any(|at| call.is_word(at, word));
-    if (call.len() - first) % 3 != 0 || has("NX") && has("XX") {
+    if !(call.len() - first).is_multiple_of(3) || has("NX") && has("XX") {
         return Err(CommandError::Syntax);
     }
     let mut words: Vec<Vec<u8>> = vec![b"ZADD".to_vec(), call.arg(1).to_vec()];

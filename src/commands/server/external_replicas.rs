@@ -126,7 +126,7 @@ pub struct PsyncRequest {
 }
 
 fn introduce(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.len() % 2 == 0 {
+    if call.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
     let mut of = session.replconf.take().unwrap_or_default();

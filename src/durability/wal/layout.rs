@@ -173,7 +173,7 @@ impl RecordHeader {
         let kind = RecordKind::from_code(u32_at(header, 44))?;
         let number = u64_at(header, 24);
         let counts = (1..=COUNT_MAX).contains(&number);
-        (fits && counts && len as usize % RECORD_ALIGN == 0).then_some(Self {
+        (fits && counts && (len as usize).is_multiple_of(RECORD_ALIGN)).then_some(Self {
             items: u32_at(header, 8),
             sequence,
             number: RecordNumber(number),

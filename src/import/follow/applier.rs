@@ -241,7 +241,7 @@ impl Applier {
 
     fn note_loaded(&self, import: &Import) {
         const NOTED_EVERY: u64 = 1024;
-        if import.tally().seen() % NOTED_EVERY == 0 {
+        if import.tally().seen().is_multiple_of(NOTED_EVERY) {
             self.state.tally().keys = import.tally().keys;
         }
     }

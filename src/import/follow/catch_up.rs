@@ -72,7 +72,7 @@ impl SourceState {
 /// A server pings its replicas every ten seconds.
 fn are_pings(bytes: u64) -> bool {
     const PING_BYTES: u64 = 14;
-    bytes % PING_BYTES == 0 && bytes < 100 * PING_BYTES
+    bytes.is_multiple_of(PING_BYTES) && bytes < 100 * PING_BYTES
 }
 
 /// A cut-over in progress.

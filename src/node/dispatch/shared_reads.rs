@@ -207,7 +207,7 @@ fn is_timed_with_next(part: &PipelinePart, at: usize, reply: &[u8]) -> bool {
         return false;
     };
     let commands = this.prepared.command.zip(next.prepared.command);
-    (at + 1) % TIMED_TOGETHER != 0
+    !(at + 1).is_multiple_of(TIMED_TOGETHER)
         && this.end - this.start + reply.len() <= UNTIMED_BYTES_MAX
         && commands.is_some_and(|(this, next)| {
             std::ptr::eq(this, next) && this.command.flags.has(Flags::FAST)

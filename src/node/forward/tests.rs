@@ -127,7 +127,7 @@ impl ForwardView for Known {
 
 /// Every seventh command blocks.
 fn may_wait(number: u64) -> bool {
-    number % 7 == 0
+    number.is_multiple_of(7)
 }
 
 fn target(number: u64) -> ReplyTo {

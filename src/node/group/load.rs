@@ -30,7 +30,7 @@ impl LoadMeter {
     /// Counts a read that runs without the worker lock. `random` must be uniformly distributed.
     #[inline(always)]
     pub(crate) fn count_shared_read(&self, random: u64) {
-        if random % SHARED_READS_SAMPLED == 0 {
+        if random.is_multiple_of(SHARED_READS_SAMPLED) {
             self.shared_reads.fetch_add(SHARED_READS_SAMPLED, Relaxed);
         }
     }

@@ -74,7 +74,7 @@ impl HotKeySampler {
         self.seen += 1;
         self.requests += u64::from(self.every);
         // Backs off at once when the load jumps.
-        if self.seen % (2 * SAMPLES_PER_SEC) == 0 {
+        if self.seen.is_multiple_of(2 * SAMPLES_PER_SEC) {
             self.every = self.every.saturating_mul(2);
         }
         self.rng.below(2 * self.every as usize - 1)

@@ -161,7 +161,9 @@ impl Link {
             self.link_score = 0;
         }
         if self.gap_ticks <= GAP_TICKS_MAX {
-            self.score = self.score.saturating_sub(u8::from(now % DECAY_TICKS == 0));
+            self.score = self
+                .score
+                .saturating_sub(u8::from(now.is_multiple_of(DECAY_TICKS)));
             if now - self.scored_at > STEADY_TICKS {
                 self.score = 0;
             }

@@ -191,7 +191,7 @@ impl WorkerSearch {
             true => 0,
             false => self.idle_cycles + 1,
         };
-        if self.idle_cycles > IDLE_CYCLES && self.idle_cycles % IDLE_CYCLES != 0 {
+        if self.idle_cycles > IDLE_CYCLES && !self.idle_cycles.is_multiple_of(IDLE_CYCLES) {
             return Vec::new();
         }
         self.feeds.retain(|&(place, database), _| {

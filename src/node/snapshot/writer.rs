@@ -284,7 +284,7 @@ impl WorkerSnapshots {
 
     /// Once per cycle: deletes spare log segments that went unused, or whose space is needed.
     pub(crate) fn remove_spare_segments(&self, cx: &Context) {
-        let is_due = cx.clock.cycles % SPARE_SEGMENT_CYCLES == 0 || self.is_short_of_space;
+        let is_due = cx.clock.cycles.is_multiple_of(SPARE_SEGMENT_CYCLES) || self.is_short_of_space;
         if let Some(wal) = cx.log.wal.as_ref().filter(|_| is_due) {
             wal.remove_unneeded();
         }

@@ -39,7 +39,7 @@ impl Worker {
         self.cx.refresh_clock();
         self.cx.clock.cycles = self.cx.clock.cycles.wrapping_add(1);
         self.cx.active.adopt(self.cx.groups.len());
-        if self.cx.clock.cycles % SECOND_CYCLES == 0 {
+        if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             (self.cx.active).sweep((self.cx.clock.cycles / SECOND_CYCLES) as usize);
             // How much log a replica keeps depends on how long its followers have been silent.
             for &place in self.cx.active.places() {
@@ -54,7 +54,7 @@ impl Worker {
         self.search_cycle();
         self.evictor.run_cycle(&mut self.cx, self.peers.as_mut());
         self.cx.io.stats.health.cycles.add(1);
-        let is_due = self.cx.clock.cycles % STATS_CYCLES == 0;
+        let is_due = self.cx.clock.cycles.is_multiple_of(STATS_CYCLES);
         self.raft.count_lagging_followers(&self.cx, is_due);
         self.published.is_stale |= self.cx.active.has_work();
         if self.cx.live.maxmemory_bytes > 0 || is_due {
@@ -68,7 +68,7 @@ impl Worker {
             }
             self.publish_worker();
         }
-        if self.cx.clock.cycles % SECOND_CYCLES == 0 {
+        if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             self.sampler.busy_keys.second();
             self.expire_sessions();
             if self.cx.number == 0 {
@@ -81,7 +81,12 @@ impl Worker {
             self.shared.record_cache_history();
             self.cx.io.count_sampling(began);
         }
-        if self.cx.clock.cycles % (orphans::CLEAN_UP_MS / CYCLE_MS) as u32 == 0 {
+        if self
+            .cx
+            .clock
+            .cycles
+            .is_multiple_of((orphans::CLEAN_UP_MS / CYCLE_MS) as u32)
+        {
             orphans::clean_up(self);
         }
         orphans::recover(self);

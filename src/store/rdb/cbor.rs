@@ -77,7 +77,7 @@ fn put_typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), BadF
         U64 | I64 | F64 => 8,
         _ => return Err(BadFormat),
     };
-    if bytes.len() % width != 0 {
+    if !bytes.len().is_multiple_of(width) {
         return Err(BadFormat);
     }
     put_list(b"[]", bytes.chunks_exact(width), out, |element, out| {

@@ -88,7 +88,7 @@ impl Consumers {
 
     fn add_slot(&mut self) -> u32 {
         let number = self.slot_count();
-        if number % CHUNK_MAX == 0 {
+        if number.is_multiple_of(CHUNK_MAX) {
             self.slots.push(Arc::default());
         }
         own(&mut self.slots[number / CHUNK_MAX]).push(None);

@@ -26,7 +26,7 @@ fn scale(given: usize) -> f32 {
 /// The equivalent projection matrix that Redis uses, row by row: the scaled signs of the sums.
 pub fn matrix(given: usize, wanted: usize) -> impl Iterator<Item = f32> {
     let scale = scale(given);
-    let is_added = |row: usize, column: usize| (row & column).count_ones() % 2 == 0;
+    let is_added = |row: usize, column: usize| (row & column).count_ones().is_multiple_of(2);
     let sign = move |row, column| if is_added(row, column) { scale } else { -scale };
     (0..wanted).flat_map(move |row| (0..given).map(move |column| sign(row, column)))
 }

@@ -213,7 +213,7 @@ impl Forwarding {
         let ticks = self.previous_leaders.ticks;
         let is_silent = |sent: &&Sent| {
             ticks >= sent.tick + SILENT_TICKS
-                && (!sent.held.may_block() || ticks % BLOCKED_PROBE_TICKS == 0)
+                && (!sent.held.may_block() || ticks.is_multiple_of(BLOCKED_PROBE_TICKS))
         };
         let silent = self.sent.values().filter(is_silent);
         let mut silent: BTreeMap<GroupId, NodeId> =

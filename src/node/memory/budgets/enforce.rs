@@ -39,7 +39,7 @@ pub(crate) fn cycle(
     gauges.links.set(links as u64);
     gauges.transactions.set((locks + transaction_bytes) as u64);
     check_congestion(cx, forwarding);
-    if cx.live.maxmemory_bytes > 0 && cx.clock.cycles % RELEASE_CYCLES == 0 {
+    if cx.live.maxmemory_bytes > 0 && cx.clock.cycles.is_multiple_of(RELEASE_CYCLES) {
         peers.into_iter().for_each(PeerOutbox::release_buffers);
         cx.log.wal.iter_mut().for_each(|wal| wal.release_buffer());
         forwarding.release_buffers();

@@ -167,7 +167,7 @@ impl Evictor {
         }
         if cx.active.has_work()
             || self.history.is_awaiting()
-            || cx.clock.cycles % HISTORY_CYCLES == 0
+            || cx.clock.cycles.is_multiple_of(HISTORY_CYCLES)
         {
             self.fetch_history(cx, peers);
         }

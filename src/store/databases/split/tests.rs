@@ -43,7 +43,10 @@ fn write(databases: &mut Databases, seed: u64, now: Timestamp) -> usize {
         7 => drop(keyspace.edit_str(&name, now, |it| it.extend_from_slice(&value))),
         8 => return keyspace.remove(&name, now).into(),
         9 => return keyspace.evict([&name[..]].into_iter(), false, now),
-        10 => return (keyspace.set_deadline(&name, (seed % 2 == 0).then_some(soon), now)).into(),
+        10 => {
+            return (keyspace.set_deadline(&name, seed.is_multiple_of(2).then_some(soon), now))
+                .into()
+        }
         11..14 => {
             if let Ok(mut hash) = keyspace.edit_or_default::<Hash>(&name, now) {
                 let field = [rng.below(3) as u8];
