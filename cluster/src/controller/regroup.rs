@@ -199,8 +199,14 @@ impl Controller {
             Some(stage) if stage == at(JoinStage::Busy) => wait.is_overdue,
             stage => stage == Some(at(JoinStage::Ready)),
         };
+        // A node's progress may be from before the source moved away from it. Its replica of the target could then never
+        // append the join, and the loss of one other voter would stop the target for good.
+        let (place, members) = (topology.place(source)?, &seen.groups.get(&source)?.members);
+        let has_source = |node| (members.all().iter()).any(|id| place.node_of(*id) == Some(node));
         let has_target = topology.pending_regroup()?.drops_keys
-            || is_due(topology, seen, target, wait, is_ready);
+            || is_due(topology, seen, target, wait, |it| {
+                is_ready(it) && has_source(it)
+            });
         (has_target && is_due(topology, seen, source, wait, is_ready))
             .then(|| order(topology, seen, source, Task::Freeze(version)))?
     }

@@ -10,7 +10,7 @@ use crate::meta::MetaCommand;
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, Node, Topology, META_GROUP, SHARING_SINCE};
 use crate::types::{GroupId, Index, Monotonic, Term};
-use crate::NodeId;
+use crate::{NodeId, Regroup};
 use std::collections::{BTreeMap, BTreeSet};
 
 struct World {
@@ -254,4 +254,42 @@ fn a_group_is_divided_when_it_outgrows_the_disk_and_joined_only_well_below_that(
         world.serving().len()
     });
     assert_eq!(groups, [1, 2, 2, 2, 4, 1]);
+}
+
+/// Regression: the source was frozen by a node's report from before its replica had moved away. The loss of one other node then
+/// left the target without a quorum for the join, and without a way to replace a voter.
+#[test]
+fn a_source_is_not_frozen_while_a_voter_of_the_target_lacks_it() {
+    let is_frozen = |source_has_left: bool| {
+        let mut world = World::new([1000, 1000], [10, 10]);
+        let (source, target) = (GroupId(0), GroupId(1));
+        let begin = |topology: &mut Topology, change| {
+            let command = MetaCommand::BeginRegroup {
+                based_on: topology.map_version(),
+                change,
+                destination: None,
+            };
+            topology.apply(&command).unwrap();
+        };
+        let (parent, slots) = (source, (0, 8191).into());
+        begin(&mut world.topology, Regroup::Divide { parent, slots });
+        world.run(2);
+        begin(&mut world.topology, Regroup::Join { source, target });
+        if source_has_left {
+            let place = &mut world.topology.groups[source.as_usize()];
+            let id = place.replica_on(NodeId(3)).unwrap();
+            place.replicas.remove(&id);
+            place.members.voters.retain(|it| *it != id);
+        }
+        (0..10).any(|_| {
+            world.now = world.now.plus_us(500_000);
+            (1..=3).for_each(|id| world.report(NodeId(id)));
+            let actions = world.controller.tick(world.now, &world.topology);
+            actions.iter().any(|it| {
+                matches!(it, ControllerAction::Order(order) if matches!(order.task, Task::Freeze(_)))
+            })
+        })
+    };
+    assert!(is_frozen(false));
+    assert!(!is_frozen(true));
 }
