@@ -5,12 +5,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
-use ringfort_cluster::{NodeId, Term};
+use ringfort_cluster::controller::{ClockReading, Controller, CLOCKS_MIN};
+use ringfort_cluster::{Monotonic, NodeId, Term};
 use ringfort_node::raft::meta;
 use ringfort_node::{measure_wall_clock, wall_clock_us};
 use tokio::time::sleep;
 
+use super::leader::Leadership;
 use super::rpc::encode;
 use super::ControlPlane;
 use crate::peer::control::{ClockAnswer, ControlRequest, Response};
@@ -33,6 +34,21 @@ struct Measurement {
     reading: ClockReading,
     /// The wall clock's offset from the steady clock at the time.
     wall_ahead_ms: i64,
+}
+
+/// Records the meta leader's own clock. The other nodes' readings are offsets from it, so they are
+/// discarded if it has been stepped.
+fn with_own_reading(
+    state: &mut Leadership,
+    me: NodeId,
+    wall_ahead_ms: i64,
+    now: Monotonic,
+) -> &mut Controller {
+    if state.wall_ahead_ms.replace(wall_ahead_ms) != Some(wall_ahead_ms) {
+        state.controller.forget_clocks();
+    }
+    (state.controller).heard_clock(me, ClockReading::default(), now);
+    &mut state.controller
 }
 
 impl ControlPlane {
@@ -73,11 +89,7 @@ impl ControlPlane {
     fn compare_as_leader(&self, wall_ahead_ms: i64) {
         let (me, topology) = (self.me(), self.topology());
         let compared = self.as_leader(|state, now| {
-            let controller = &mut state.controller;
-            if state.wall_ahead_ms.replace(wall_ahead_ms) != Some(wall_ahead_ms) {
-                controller.forget_clocks();
-            }
-            controller.heard_clock(me, ClockReading::default(), now);
+            let controller = with_own_reading(state, me, wall_ahead_ms, now);
             let other = controller.clocks(&topology, now).find(|(id, _)| *id != me);
             (other, controller.clock_of_most(&topology, now))
         });
@@ -117,7 +129,9 @@ impl ControlPlane {
                 reading,
                 wall_ahead_ms,
             });
-            if previous.is_some() && measure_wall_clock() == wall_ahead_ms {
+            // If the leader's clock was stepped in between, it has counted an outdated reading.
+            let was_current = previous.is_some_and(|it| !reading.is_far_from(it.ahead_us));
+            if was_current && measure_wall_clock() == wall_ahead_ms {
                 return self.record_skew(reading, majority, wall_ahead_ms);
             }
         }
@@ -166,8 +180,7 @@ impl ControlPlane {
     pub(super) fn handle_clock(&self, from: NodeId, reading: Option<ClockReading>) -> Response {
         let topology = self.topology();
         let majority = self.as_leader(|state, now| {
-            let controller = &mut state.controller;
-            controller.heard_clock(self.me(), ClockReading::default(), now);
+            let controller = with_own_reading(state, self.me(), measure_wall_clock(), now);
             if let Some(reading) = reading {
                 controller.heard_clock(from, reading, now);
             }

@@ -312,6 +312,24 @@ fn cluster(node: &Node) -> Option<serde_json::Value> {
 /// One node of three had a clock that was an hour fast. What it led lost every key with a deadline, and lived an hour ahead ever after.
 #[test]
 fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
+    step_one_clock(false);
+}
+
+/// All clocks are compared with the meta leader's, so its step changes every node's reading.
+#[test]
+fn only_the_meta_leader_is_skewed_when_its_clock_is_stepped() {
+    step_one_clock(true);
+}
+
+/// The position of the meta group's leader among `nodes`.
+fn meta_leader(nodes: &[Node]) -> Option<usize> {
+    let view = cluster(&nodes[0])?;
+    let mut all = view["nodes"].as_array()?.iter();
+    let port = all.find(|seen| seen["id"] == view["leader"])?["port"].as_u64()?;
+    nodes.iter().position(|node| u64::from(node.port) == port)
+}
+
+fn step_one_clock(of_meta_leader: bool) {
     let peer_ports = [free_port(), free_port(), free_port()].map(|port| port.to_string());
     let join = peer_ports
         .each_ref()
@@ -327,10 +345,14 @@ fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
         ];
         Node::start(0, &flags)
     };
-    let nodes: Vec<Node> = peer_ports.iter().map(start).collect();
+    let mut nodes: Vec<Node> = peer_ports.iter().map(start).collect();
+    let mut leader = None;
     until("every node leads", || {
-        led(&nodes[0], &nodes).is_some_and(|led| led.iter().all(|&count| count > 0))
+        leader = meta_leader(&nodes);
+        let led = led(&nodes[0], &nodes);
+        leader.is_some() && led.is_some_and(|led| led.iter().all(|&count| count > 0))
     });
+    nodes.swap(leader.unwrap(), usize::from(of_meta_leader));
     let left = || number(&nodes[0].ask(&["TTL", "before"]));
     nodes[0].ask(&["SET", "before", "v", "EX", "1000"]);
     nodes[1].set_clock(HOUR);
@@ -380,4 +402,7 @@ fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
         1,
         "and when it is over"
     );
+    for healthy in [&nodes[0], &nodes[2]] {
+        assert!(!healthy.log().contains("clock skew detected"));
+    }
 }
