@@ -84,7 +84,9 @@ pub fn read(
         for item in view.items.iter() {
             match item {
                 RecordItem::HardState { group, state } => content.hard_states.push((group, state)),
-                RecordItem::Forget(group) => panic!("nobody forgot shard {group}"),
+                RecordItem::Forget(group) => {
+                    panic!("the model never forgets a group, but the log forgets {group}")
+                }
                 RecordItem::Entries(run) => content.entries.extend(run.entries().map(|entry| {
                     let data = Bytes::copy_from_slice(entry.data);
                     let (index, kind) = (entry.index, entry.kind);

@@ -49,7 +49,7 @@ fn what_is_published_after_the_confirmation_arrives_whatever_the_node() {
             assert_eq!(heard, ["0", "1", "2"]);
         }
         // Their connections have ended.
-        until("nobody is subscribed", || {
+        until("no channel has subscribers", || {
             publishers
                 .iter_mut()
                 .all(|client| client.ask("PUBSUB CHANNELS") == "*0")

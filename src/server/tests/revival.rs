@@ -77,7 +77,7 @@ fn after_a_power_cut_of_all_nodes_they_wait_for_each_other_and_serve_what_was_th
             }
         }
         members[2].start();
-        until("nobody is doubted any more", || {
+        until("no node is suspected", || {
             members.iter().all(|member| {
                 let shared = member.shared();
                 shared.topology.doubts().suspect.is_empty()

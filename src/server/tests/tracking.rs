@@ -212,7 +212,7 @@ fn a_key_is_heard_of_at_every_node_and_of_all_at_a_flush() {
         assert_eq!(writers[0].ask("FLUSHALL"), "+OK");
         for cacher in &mut cachers {
             let before = cacher.heard.1;
-            until("it has heard of all", || {
+            until("all cached keys are invalidated", || {
                 cacher.agrees_with(&mut writers[0]) && cacher.values.is_empty()
             });
             assert!(cacher.heard.1 > before);

@@ -65,7 +65,7 @@ fn a_follower_keeps_a_bounded_tail() {
     assert!(replica.first_index() > Index(11) && !replica.wants_snapshot());
 }
 
-/// Tails of 16 MiB a group, with nobody behind, were a GiB of memory on every node, and each entry went to memory that no cache knew.
+/// Regression: each group kept a 16 MiB log tail even when no follower lagged. That took 1 GiB per node and caused CPU cache misses.
 #[test]
 fn while_nobody_is_behind_hardly_anything_is_kept() {
     let (mut replica, mut outputs) = leader_with(&small());
@@ -88,8 +88,8 @@ fn a_silent_follower_costs_no_memory_and_no_snapshot() {
     assert!(!replica.wants_snapshot());
 }
 
-/// A node that was killed and came back seconds later was sent every group anew by snapshot, 770 MB at once, because a silent follower's tail
-/// was full after five seconds of writes.
+/// Regression: a node that restarted within seconds needed a snapshot of every group, 770 MB at once, because the log tail for an
+/// unresponsive follower held only five seconds of writes.
 #[test]
 fn for_a_follower_that_may_soon_be_back_as_much_is_kept_as_for_one_that_is_behind() {
     const ABSENCE_US: u64 = 10_000_000;

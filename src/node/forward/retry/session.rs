@@ -121,7 +121,7 @@ impl Forwarding {
         }
     }
 
-    /// Sends the acknowledgements that are due, to one group or to all.
+    /// Acknowledges replies once enough have accumulated, for the group `only` or for all groups.
     #[cold]
     pub(super) fn acknowledge(&mut self, only: Option<GroupId>, view: &impl ForwardView) {
         let all = only
