@@ -19,8 +19,8 @@
 mod model;
 
 use model::{computed, node, zipf_sizes, PlacementTally, PlacementWorld, Spent};
-use ringfort_cluster::placement::PlacementLimits;
 use ringfort_cluster::{MetaCommand, NodeId};
+use ringfort_controller::placement::PlacementLimits;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The sans-IO core of ringfort: no sockets, files, clocks, threads or randomness of its own.
 
-pub mod bootstrap;
+pub mod assignments;
 pub mod codec;
-pub mod controller;
+pub mod control_codec;
 mod crc16;
 pub mod entry;
 pub mod group_map;
@@ -10,10 +10,8 @@ pub mod heal;
 pub mod meta;
 pub mod node_id;
 mod observed;
-pub mod placement;
 pub mod recover;
 pub mod replica;
-pub mod ring;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub mod slot;

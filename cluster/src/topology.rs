@@ -4,8 +4,10 @@
 mod capacity;
 mod check;
 mod leaders;
+mod members;
 mod node;
 mod place;
+mod shard_parts;
 mod sharing;
 
 pub(crate) use check::metadata_fits;
@@ -17,6 +19,7 @@ pub use node::{
 pub use place::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_SHARD_MAX,
 };
+pub use shard_parts::ShardPart;
 pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
 
 use crate::codec::{self, CodecError};

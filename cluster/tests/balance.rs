@@ -2,8 +2,8 @@
 //! holds more than its share, a newcomer takes no more than its own, and what need not move stays.
 
 use proptest::prelude::*;
-use ringfort_cluster::placement::{propose, Candidate};
 use ringfort_cluster::{GroupId, NodeId};
+use ringfort_controller::placement::{propose, Candidate};
 use std::collections::{BTreeMap, BTreeSet};
 
 type Held = Vec<(GroupId, Vec<NodeId>)>;

@@ -2,13 +2,13 @@
 //! that end before another leader can be elected, reads that are never stale, and changes of the membership through
 //! it all. The same seed gives the same run.
 
-mod group;
-mod group_read_leases;
-mod group_recovery;
+mod read_leases;
+mod recovery;
+mod sim_group;
 
-use group::{SimGroup, FRESH_US, TICK_US};
 use ringfort_cluster::replica::{ChangeError, MembershipChange};
 use ringfort_cluster::ReplicaId;
+use sim_group::{SimGroup, FRESH_US, TICK_US};
 
 const SECOND_US: u64 = 1_000_000;
 

@@ -26,7 +26,7 @@
 //!
 //! Every replica has a clock of its own, which its ticks alone move on.
 
-mod script;
+use crate::script;
 
 use ringfort_cluster::replica::{
     Config, EntryKind, LogEntry, Membership, MembershipChange, Message, Outputs, Replica, Restored,

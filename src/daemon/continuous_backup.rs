@@ -11,10 +11,10 @@ use ringfort_backup::{
     back_up, private, step_back, timestamp_text, BackupEvent, BackupOptions, ClusterNodes, Follow,
 };
 use ringfort_cluster::topology::META_GROUP;
+use ringfort_control_plane::send_feed_request;
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::{wall_clock, Shared};
 use ringfort_object_store as object_store;
-use ringfort_server::send_feed_request;
 use ringfort_settings::BackupLogSettings;
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ringfort_cluster::bootstrap::{has_voters_for, INITIAL_EPOCH};
 use ringfort_cluster::topology::Topology;
+use ringfort_control_plane::sync_with_leader;
+use ringfort_controller::bootstrap::{has_voters_for, INITIAL_EPOCH};
 use ringfort_node::recovery::Directory;
 use ringfort_node::Shared;
-use ringfort_server::sync_with_leader;
 use ringfort_settings::Startup;
 use tokio::time::{sleep, Instant};
 

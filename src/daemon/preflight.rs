@@ -4,8 +4,8 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
+use ringfort_control_plane::check_users;
 use ringfort_node::recovery::{check_writable_directory, inspect_directory};
-use ringfort_server::check_users;
 use ringfort_settings::{Settings, Startup};
 
 use crate::first_load::FirstLoad;

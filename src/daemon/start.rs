@@ -6,24 +6,27 @@ use std::sync::Arc;
 
 use ringfort_cli::banner::{banner, memory_notice, ListenAddresses};
 use ringfort_cli::logging::LogControl;
-use ringfort_cluster::bootstrap::{Setup, Stored};
 use ringfort_cluster::topology::{Node as Described, Topology};
+use ringfort_control_plane::lifecycle::bootstrap::{
+    form, setup, Announcing, Formation, FormationError, Formed,
+};
+use ringfort_control_plane::{
+    announce, await_safe_stop, catch_up, hand_over, load_initial_users, report_lost_replicas,
+    serve_status, sync_with_leader, watch_health, MetaService,
+};
+use ringfort_controller::bootstrap::{Setup, Stored};
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::membership::own_address::{announced_host, is_kept, Announced};
 use ringfort_node::metrics::report::{Identity, ServingState};
+use ringfort_node::os::socket::listen;
 use ringfort_node::os::{open_files, process};
 use ringfort_node::peer::{accept_loop, LocalNode, PeerTiming};
 use ringfort_node::tls::ClientCertificates;
 use ringfort_node::{described_node, peers_of, recovery, removal, steady_clock};
 use ringfort_node::{LoadedNode, Shared, Shutdown};
-use ringfort_server::lifecycle::bootstrap::{
-    form, setup, Announcing, Formation, FormationError, Formed,
-};
 use ringfort_server::{
-    announce, await_safe_stop, await_successor, catch_up, drain_clients, hand_over, listen,
-    load_initial_users, report_lost_replicas, serve_http, serve_status, sync_with_leader,
-    watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService, PeerSetup, Port,
-    SentinelThread, StartupServer, Workers,
+    await_successor, drain_clients, serve_http, Arrival, ArrivalSender, HandshakeThread, Listener,
+    PeerSetup, Port, SentinelThread, StartupServer, Workers,
 };
 use ringfort_settings::{Settings, Startup};
 

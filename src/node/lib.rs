@@ -48,7 +48,6 @@ use std::sync::Arc;
 
 use ringfort_cluster::entry::SEMANTICS_FIRST;
 use ringfort_cluster::topology::{Leaders, Topology};
-
 use ringfort_settings::{Durability, LiveView, Settings};
 
 pub use clients::{Client, ConnectionPermit};
@@ -71,6 +70,7 @@ pub use shared::Shared;
 pub use txn::multi::{take_reply, take_states};
 pub use worker::cycle::CYCLE_MS;
 pub use worker::forward as forward_link;
+pub use worker::local::{on_all_workers, Local};
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};
 pub use worker::staged_writes::ThreadTurn;
 pub use worker::usage::{node_usage, reserve_room, WorkerUsage};

@@ -2,10 +2,10 @@
 //! node's own code, marked `planted!(Name)`; those at the end of the list are made from outside.
 
 use ringfort::durability::DurabilityMode;
-use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused, Task};
 use ringfort_cluster::replica::support::{Flaw, Supports};
 use ringfort_cluster::replica::MembershipChange;
 use ringfort_cluster::{Monotonic, Replica};
+use ringfort_controller::{carry_out, BegunOrder, Order, OrderRefused, Task};
 
 use crate::plan::Sharing;
 use crate::plan::{Fault, Plan, DRIFT_PPM_MAX, MILLISECOND, SECOND, VOTERS};

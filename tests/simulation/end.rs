@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use ringfort::node::group::GroupReplica;
 use ringfort::store::Timestamp;
-use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
 use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
+use ringfort_controller::GroupReport;
 
 use crate::clients::{contents, Reply};
 use crate::cluster::{

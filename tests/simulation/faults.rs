@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 
 use ringfort::durability::{DiskCall, DurabilityMode};
 use ringfort::node::raft;
-use ringfort_cluster::controller::{Order, Task};
 use ringfort_cluster::sim::{Micros, NetworkSettings, Shape};
+use ringfort_controller::{Order, Task};
 
 use crate::bugs::Bug;
 use crate::cluster::machine_of;

@@ -11,9 +11,9 @@ use ringfort::node::os::reached;
 use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort::node::testing::{Observer, OBSERVER};
 use ringfort::node::{monotonic_clock, raft, Shared, Worker};
-use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused};
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{LogEntry, NodeId, Replica};
+use ringfort_controller::{carry_out, BegunOrder, Order, OrderRefused};
 use tracing::field::Field;
 use tracing::{span, Level, Metadata, Subscriber};
 

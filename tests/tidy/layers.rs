@@ -1,4 +1,4 @@
-//! The folders of `node` and `server` are layers: each may use only the ones before it
+//! The folders of `node`, `control_plane` and `server` are layers: each may use only the ones before it
 //! (docs/architecture.md, "The map").
 
 use super::source::{SourceFile, SourceTree};
@@ -7,9 +7,8 @@ const NODE: &str =
     "os tls peer metrics clients membership auth request reply group state health context \
     recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
     blocking search shared host dispatch worker handle";
-const SERVER: &str =
-    "tasks local arrival accept peer lifecycle deferred control_plane connection sentinel \
-    event_loop";
+const CONTROL_PLANE: &str = "wire feed_client script_copies lifecycle metadata service";
+const SERVER: &str = "arrival accept peer deferred connection sentinel event_loop";
 
 /// Another crate under its short name, and the hooks for tests.
 const EXEMPT: &[&str] = &["api", "testing"];
@@ -17,7 +16,11 @@ const EXEMPT: &[&str] = &["api", "testing"];
 #[test]
 fn folders_use_only_lower_layers() {
     let (tree, mut complaints) = (SourceTree::read(), Vec::new());
-    for (root, layers) in [("src/node/", NODE), ("src/server/", SERVER)] {
+    for (root, layers) in [
+        ("src/node/", NODE),
+        ("src/control_plane/", CONTROL_PLANE),
+        ("src/server/", SERVER),
+    ] {
         let rank = |name: &str| layers.split_whitespace().position(|layer| layer == name);
         for source in tree.sources.iter().filter(|source| !source.is_test) {
             let Some(path) = source.path.strip_prefix(root) else {

@@ -23,6 +23,11 @@ const EDGES: &[(&str, &[&str])] = &[
         &["cluster", "commands", "protocol", "settings", "store"],
     ),
     ("api", &["settings"]),
+    ("controller", &["cluster"]),
+    (
+        "control_plane",
+        &["cluster", "controller", "node", "protocol", "settings"],
+    ),
     ("commands", &["protocol", "settings", "store"]),
     ("search", &["commands", "protocol", "settings", "store"]),
     ("durability", &["cluster", "settings"]),
@@ -31,6 +36,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "cluster",
             "commands",
+            "controller",
             "durability",
             "api",
             "protocol",
@@ -47,7 +53,15 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "server",
-        &["cluster", "psync", "node", "protocol", "search", "settings"],
+        &[
+            "cluster",
+            "control-plane",
+            "psync",
+            "node",
+            "protocol",
+            "search",
+            "settings",
+        ],
     ),
     ("http", &["node", "protocol", "settings"]),
     ("backup", &["cluster", "durability", "node", "api", "store"]),
@@ -63,6 +77,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "cli",
             "cluster",
             "commands",
+            "control-plane",
+            "controller",
             "durability",
             "http",
             "import",
@@ -160,7 +176,8 @@ fn packages_use_only_those_that_they_may() {
 }
 
 #[test]
-fn the_cluster_crate_touches_nothing_of_the_world() {
+fn the_cluster_and_controller_crates_do_no_io() {
+    assert_without(|source| source.path.starts_with("src/controller/"), WORLD);
     assert_without(|source| source.path.starts_with("cluster/src/"), WORLD);
 }
 

@@ -40,7 +40,8 @@ impl SourceTree {
         for (package, _) in super::EDGES {
             tree.walk(PathBuf::from(format!("src/{package}/lib.rs")), false);
         }
-        for directory in ["tests", "benches", "cluster/tests", "cluster/benches"] {
+        tree.walk(PathBuf::from("cluster/tests/main.rs"), true);
+        for directory in ["tests", "benches", "cluster/benches"] {
             for path in files(Path::new(directory), "rs") {
                 let inside = path[directory.len() + 1..].split('/').count();
                 // Cargo takes each file of the directory, and main.rs of each directory in it.
@@ -113,8 +114,7 @@ impl SourceFile {
             .file_stem()
             .and_then(|stem| stem.to_str())
             .unwrap_or_default();
-        let cargo_root = !directory.starts_with("src")
-            && (directory.ends_with("tests") || directory.ends_with("benches"));
+        let cargo_root = directory == Path::new("tests") || directory.ends_with("benches");
         let home = match stem {
             "mod" | "lib" | "main" => directory.to_path_buf(),
             _ if cargo_root => directory.to_path_buf(),

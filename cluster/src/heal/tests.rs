@@ -2,9 +2,6 @@
 
 use super::meta::{self, MetaVerdict};
 use super::*;
-use crate::controller::{
-    Controller, ControllerAction, ControllerLimits, GroupReport, LedGroup, NodeReport,
-};
 use crate::meta::{HealCommand, MetaCommand, Recovery, Reset, ResetHistory};
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology, META_GROUP};
@@ -567,44 +564,6 @@ fn a_restarted_meta_group_keeps_users_and_gives_out_no_id_twice() {
     );
     assert_eq!(next.groups[0].members, base.groups[0].members);
     assert!(next.groups[0].next_replica > ReplicaId(1_000));
-}
-
-#[test]
-fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() {
-    let mut topology = meta::restarted(&cluster(place(&[1, 2, 3], &[])), Epoch(1 << 23));
-    let members = Members::new(&[1, 2, 3].map(ReplicaId), &[ReplicaId(10)]);
-    let group = GroupReport {
-        shard: SHARD,
-        replica: ReplicaId(1),
-        term: Term(3),
-        bytes: 0,
-        applied: Default::default(),
-        leads: Some(LedGroup {
-            members: members.clone(),
-            changed: Epoch(5),
-            changing: false,
-            caught_up: Vec::new(),
-        }),
-    };
-    let report = NodeReport {
-        node: node(1),
-        epoch: topology.epoch,
-        groups: vec![group],
-        lost: Vec::new(),
-        suspect: Vec::new(),
-        load: Default::default(),
-    };
-    let mut controller = Controller::new(ControllerLimits::default());
-    controller.heard(report, at(0));
-    for ms in [0, 100, 200] {
-        for action in controller.tick(at(ms), &topology) {
-            if let ControllerAction::Propose(command) = action {
-                topology.apply(&command).unwrap();
-            }
-        }
-    }
-    assert_eq!(topology.groups[0].members, members);
-    assert!(topology.groups[0].replicas[&ReplicaId(10)].lost);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The messages of self-healing, and their encoding.
 
-use crate::controller::{decode, encode, ControllerMessageError};
+use crate::control_codec::{decode, encode, ControllerMessageError};
 use crate::types::{Epoch, ReplicaId};
 use bincode::{Decode, Encode};
 

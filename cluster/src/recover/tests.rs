@@ -1,7 +1,8 @@
 //! Which groups go on, who is chosen where one does not, and when nothing is decided.
 
 use super::*;
-use crate::controller::{replica_assignments, ControllerMessageError, ReplicaAssignments, Since};
+use crate::assignments::{replica_assignments, ReplicaAssignments, Since};
+use crate::control_codec::ControllerMessageError;
 use crate::meta::{MetaCommand, Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 use crate::suspects::GROUPS_PER_REQUEST_MAX;
 use crate::topology::{

@@ -1,7 +1,7 @@
 //! The requests and responses that survivors exchange in a forced recovery, and their encoding. Decoding rejects
 //! invalid content.
 
-use crate::controller::{decode, encode, ControllerMessageError};
+use crate::control_codec::{decode, encode, ControllerMessageError};
 use crate::meta::Recovery;
 use crate::replica::{Force, MEMBERS_MAX, NUMBER_MAX};
 use crate::suspects::{is_valid_status, ReplicaStatus, GROUPS_PER_REQUEST_MAX};

@@ -1,7 +1,7 @@
 //! Who is elected among replicas that may have forgotten, and when nobody is.
 
 use super::*;
-use crate::controller::ControllerMessageError;
+use crate::control_codec::ControllerMessageError;
 use crate::topology::PlacedReplica as Held;
 use crate::types::GroupId;
 

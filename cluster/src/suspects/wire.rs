@@ -1,7 +1,7 @@
 //! The requests and responses that nodes with suspects exchange, and their encoding. Decoding rejects invalid content.
 
 use super::ReplicaStatus;
-use crate::controller::{decode, encode, ControllerMessageError};
+use crate::control_codec::{decode, encode, ControllerMessageError};
 use crate::replica::{MEMBERS_MAX, NUMBER_MAX};
 use crate::types::{GroupId, Index, ReplicaId, Term};
 use bincode::{Decode, Encode};

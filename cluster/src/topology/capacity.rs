@@ -29,11 +29,11 @@ impl Topology {
         self.semantics >= u32::from(crate::SPLITS_SINCE)
     }
 
-    pub(crate) fn weighs_by_memory(&self) -> bool {
+    pub fn weighs_by_memory(&self) -> bool {
         self.settings.contains_key(WEIGHT_UNIT)
     }
 
-    pub(crate) fn weight_unit_bytes(&self) -> Option<u64> {
+    pub fn weight_unit_bytes(&self) -> Option<u64> {
         self.stored_number(WEIGHT_UNIT).filter(|bytes| *bytes > 0)
     }
 
@@ -44,11 +44,11 @@ impl Topology {
         stored.unwrap_or(node.weight).max(1)
     }
 
-    pub(crate) fn set_weight_unit(bytes: u64) -> MetaCommand {
+    pub fn set_weight_unit(bytes: u64) -> MetaCommand {
         store_number(WEIGHT_UNIT.into(), Some(bytes))
     }
 
-    pub(crate) fn set_weight(node: &Node, weight: u16) -> MetaCommand {
+    pub fn set_weight(node: &Node, weight: u16) -> MetaCommand {
         let stored = (weight != node.weight).then_some(weight.into());
         store_number(format!("{WEIGHT}{}", node.id), stored)
     }
@@ -80,7 +80,7 @@ impl Topology {
     }
 
     /// The number of slots of each group. Founding shards with their own groups all count as equally wide.
-    pub(crate) fn slot_counts(&self) -> Vec<u64> {
+    pub fn slot_counts(&self) -> Vec<u64> {
         let is_uneven = !self.splits.is_empty() || self.sharing.is_some();
         let Some(map) = is_uneven.then(|| self.group_map()).flatten() else {
             let groups = self.groups.len();

@@ -95,7 +95,7 @@ impl Members {
     }
 
     /// Whether the lists are sorted and form a valid membership.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub fn is_sound(&self) -> bool {
         let lists = [
             &self.voters,
             &self.outgoing,

@@ -9,8 +9,8 @@
 //! | `run SECONDS` | lets time pass; prints what was decided |
 //! | `show` | for each node its cluster, its pledge, and what it tells its operator |
 
-use super::script;
 use super::world::{BootstrapWorld, Flags};
+use crate::script;
 use std::fmt::Write as _;
 
 fn run(world: &mut BootstrapWorld, line: &str) -> String {

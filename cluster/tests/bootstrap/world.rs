@@ -1,13 +1,13 @@
 //! Nodes that are to become one cluster, with their disks and a network, all simulated and seeded. The network loses, delays, repeats
 //! and reorders; a node may crash before and after everything that it stores or sends. After every step there is at most one cluster.
 
-use ringfort_cluster::bootstrap::member::{self, MemberAnswer, MemberView};
-use ringfort_cluster::bootstrap::{
+use ringfort_cluster::topology::{ClusterId, Node as Described, NodePorts};
+use ringfort_cluster::{Monotonic, NodeId, Topology};
+use ringfort_controller::bootstrap::member::{self, MemberAnswer, MemberView};
+use ringfort_controller::bootstrap::{
     initial_replicas, initial_topology, Bootstrap, BootstrapError, BootstrapMessage,
     BootstrapOutputs, BootstrapVerdict, Founding, JoinAnswer, Setup, Stored,
 };
-use ringfort_cluster::topology::{ClusterId, Node as Described, NodePorts};
-use ringfort_cluster::{Monotonic, NodeId, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MS: u64 = 1_000;

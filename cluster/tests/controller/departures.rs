@@ -1,7 +1,7 @@
 //! Nodes that are removed while nobody reaches them, what they sent comes in long after, and an operator has leaders spread evenly.
 
-use crate::world::{ControllerWorld, SECOND_US};
-use crate::{all_have, grown_to, wait_for_balance, SHARDS};
+use super::world::{ControllerWorld, SECOND_US};
+use super::{all_have, grown_to, wait_for_balance, SHARDS};
 use ringfort_cluster::{GroupId, MetaCommand, Monotonic, NodeId, Term};
 
 /// A node that does not lead the meta group.

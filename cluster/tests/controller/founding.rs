@@ -2,9 +2,9 @@
 
 use super::node::ModelNode;
 use super::world::{described, ControllerWorld, SECOND_US};
-use ringfort_cluster::bootstrap::initial_topology;
 use ringfort_cluster::topology::ClusterId;
 use ringfort_cluster::{MetaCommand, NodeId};
+use ringfort_controller::bootstrap::initial_topology;
 
 const SHARDS: u32 = 15;
 

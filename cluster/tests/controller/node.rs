@@ -2,15 +2,14 @@
 //! order of its contract. Sends by putting into an outbox.
 
 use super::meta::Meta;
-use ringfort_cluster::bootstrap::initial_replicas;
-use ringfort_cluster::controller::{
-    replica_assignments, Controller, GroupReport, NodeLoad, NodeReport, Since,
-};
+use ringfort_cluster::assignments::{replica_assignments, Since};
 use ringfort_cluster::replica::{
     Config, EntryKind, Message, Outputs, Replica, Restored, SnapshotPlace, SnapshotRequest,
 };
 use ringfort_cluster::topology::{Node as Described, META_GROUP};
 use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, ReplicaId, Topology};
+use ringfort_controller::bootstrap::initial_replicas;
+use ringfort_controller::{Controller, GroupReport, NodeLoad, NodeReport};
 use std::collections::BTreeMap;
 
 /// The state of a shard: what was written to it, in order.

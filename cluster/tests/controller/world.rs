@@ -2,12 +2,12 @@
 //! same way.
 
 use super::node::{ModelNode, Sent};
-use ringfort_cluster::controller::{
-    carry_out, Controller, ControllerAction, ControllerLimits, NodeReport, Order,
-};
 use ringfort_cluster::replica::{Message, Restored};
 use ringfort_cluster::topology::{ClusterId, Members, Node as Described, NodePorts, META_GROUP};
 use ringfort_cluster::{GroupId, MetaCommand, Monotonic, NodeId, Replica, ReplicaId, Topology};
+use ringfort_controller::{
+    carry_out, Controller, ControllerAction, ControllerLimits, NodeReport, Order,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const STEP_US: u64 = 10_000;

@@ -1,14 +1,14 @@
 //! Placement within the nodes' limits. Every round checks that no node is over one.
 
-use crate::model::{node, zipf_sizes, PlacementWorld};
-use crate::{check_settled, grown_to, join, ROUNDS_MAX};
-use ringfort_cluster::placement::{
-    forecast, plan_desired_with_shortage, plan_with_reservations, Footprint, Forecast,
-    ForecastRefused, Limit, PlannedChange, Resource, Shortage,
-};
+use super::model::{node, zipf_sizes, PlacementWorld};
+use super::{check_settled, grown_to, join, ROUNDS_MAX};
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{DesiredPlacement, Node};
 use ringfort_cluster::{GroupId, MetaCommand, NodeId, Slot};
+use ringfort_controller::placement::{
+    forecast, plan_desired_with_shortage, plan_with_reservations, Footprint, Forecast,
+    ForecastRefused, Limit, PlannedChange, Resource, Shortage,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MB: u64 = 1 << 20;

@@ -1,12 +1,12 @@
 //! Forecasts against what the model of a cluster does when the change is really made.
 
-use crate::check_settled;
-use crate::model::{node, PlacementWorld};
-use crate::ROUNDS_MAX;
+use super::check_settled;
+use super::model::{node, PlacementWorld};
+use super::ROUNDS_MAX;
 use proptest::prelude::*;
-use ringfort_cluster::placement::{forecast, Forecast, ForecastRefused, Holds, PlannedChange};
 use ringfort_cluster::topology::{Node, META_GROUP};
 use ringfort_cluster::{GroupId, MetaCommand, MetaError, NodeId};
+use ringfort_controller::placement::{forecast, Forecast, ForecastRefused, Holds, PlannedChange};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// On which nodes each shard really is.
@@ -50,7 +50,7 @@ fn copies(world: &PlacementWorld) -> Copies {
 
 fn leaders(world: &PlacementWorld) -> BTreeMap<GroupId, NodeId> {
     let shards = world.groups.iter().filter(|(&id, _)| id != META_GROUP);
-    let leader = |shard: GroupId, group: &crate::model::ModelGroup| {
+    let leader = |shard: GroupId, group: &super::model::ModelGroup| {
         let place = world.topology.place(shard)?;
         group.leader.and_then(|id| place.node_of(id))
     };

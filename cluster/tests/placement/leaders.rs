@@ -1,12 +1,12 @@
 //! Balance of the leaders: they never move back and forth, stay where an operator has put them, and are even to within one by an
 //! operator's word. And a part of what `scripts/placement.sh` does, with fewer nodes.
 
-use crate::model::{node, PlacementWorld};
-use crate::{check_settled, grown_to, join, ROUNDS_MAX};
+use super::model::{node, PlacementWorld};
+use super::{check_settled, grown_to, join, ROUNDS_MAX};
 use proptest::prelude::*;
-use ringfort_cluster::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use ringfort_cluster::topology::{Node, META_GROUP};
 use ringfort_cluster::{GroupId, MetaCommand, NodeId, Regroup};
+use ringfort_controller::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn leader(world: &PlacementWorld, shard: GroupId) -> Option<NodeId> {

@@ -2,15 +2,15 @@
 //! round, a node is up or down. Carries out the steps of the placement, refuses what a real group would refuse, and counts what
 //! deciding costs. `benches/placement.rs` uses it too, with many nodes.
 
-use ringfort_cluster::placement::{
-    plan, plan_desired, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
-    ShardStats, Usage,
-};
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{
     ClusterId, DesiredPlacement, Members, Node, NodePorts, META_GROUP,
 };
 use ringfort_cluster::{Epoch, GroupId, MetaCommand, NodeId, ReplicaId, Slot, Topology};
+use ringfort_controller::placement::{
+    plan, plan_desired, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
+    ShardStats, Usage,
+};
 use rustix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -15,10 +15,11 @@
 //! | `loads` | for each node how many shards it holds and leads |
 
 use super::model::{node, PlacementWorld};
-use super::{script, ROUNDS_MAX};
-use ringfort_cluster::placement::PlacementStep;
+use super::ROUNDS_MAX;
+use crate::script;
 use ringfort_cluster::topology::{Node, META_GROUP};
 use ringfort_cluster::{GroupId, MetaCommand, NodeId, ReplicaId};
+use ringfort_controller::placement::PlacementStep;
 use std::fmt::Write as _;
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Placement of shards that differ in size or load: it gets even, and then nothing moves.
 
-use crate::model::{zipf_sizes, PlacementWorld};
-use crate::{grown_to, join, ROUNDS_MAX};
-use ringfort_cluster::placement::LoadRange;
+use super::model::{zipf_sizes, PlacementWorld};
+use super::{grown_to, join, ROUNDS_MAX};
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::ShardId;
 use ringfort_cluster::{GroupId, NodeId, Slot};
+use ringfort_controller::placement::LoadRange;
 use std::collections::BTreeMap;
 
 const MB: u64 = 1 << 20;

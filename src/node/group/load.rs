@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use ringfort_cluster::controller::ShardLoad;
+use ringfort_controller::ShardLoad;
 use ringfort_store::Timestamp;
 
 /// The time constant of the moving average.

@@ -1,8 +1,8 @@
 //! A replica's role in its Raft group, cached for the request path. `raft` keeps it up to date.
 
-use ringfort_cluster::controller::Order;
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{Epoch, Index, Monotonic, NodeId, ReplicaId, Term};
+use ringfort_controller::Order;
 use ringfort_store::Digest;
 
 use super::GroupReplica;

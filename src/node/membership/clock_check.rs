@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::sync::Mutex;
 
-use ringfort_cluster::controller::ClockReading;
+use ringfort_controller::ClockReading;
 
 use crate::os::lock::Lock;
 

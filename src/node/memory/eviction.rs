@@ -23,7 +23,7 @@ mod usage;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use ringfort_cluster::placement::{Reservation, Resource};
+use ringfort_controller::placement::{Reservation, Resource};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 

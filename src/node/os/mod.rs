@@ -11,6 +11,8 @@ pub mod process;
 pub mod region;
 #[cfg(feature = "testing")]
 pub mod simulated;
+pub mod socket;
+pub mod tasks;
 
 /// See [`planted!`].
 #[inline(always)]

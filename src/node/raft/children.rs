@@ -1,10 +1,10 @@
 //! The replica of a group that a split creates. It is started empty when the split begins, under the
 //! id of the parent's replica, and gets its data when that one applies the split.
 
-use ringfort_cluster::controller::RegroupProgress;
 use ringfort_cluster::entry::{ChildGroup, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{Index, Monotonic, Term};
+use ringfort_controller::RegroupProgress;
 
 use super::{leadership, RaftHost, RaftParts};
 use crate::context::Context;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::controller::{self, Order, OrderRefused};
 use ringfort_cluster::replica::TransferError;
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId, Term};
+use ringfort_controller::{self as controller, Order, OrderRefused};
 
 use super::{is_replicated, leadership, RaftDriver, RaftHost, RaftParts};
 use crate::group::standing::{GroupStanding, Ordered};
@@ -318,8 +318,8 @@ fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_cluster::controller::Task;
     use ringfort_cluster::{Epoch, GroupId};
+    use ringfort_controller::Task;
 
     fn ordered(has_begun: bool) -> Ordered {
         let order = Order {

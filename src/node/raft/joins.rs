@@ -1,10 +1,10 @@
 //! The replicas of a join that is under way: their progress, the entries that they log, and the messages that a follower
 //! of the target holds back until it could apply them (invariant 14).
 
-use ringfort_cluster::controller::{JoinStage, RegroupProgress};
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::{is_append, Message};
 use ringfort_cluster::{Index, Monotonic, SlotSet, Term};
+use ringfort_controller::{JoinStage, RegroupProgress};
 use ringfort_store::Timestamp;
 
 use super::{leadership, RaftHost};

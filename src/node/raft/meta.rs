@@ -4,12 +4,12 @@
 use super::joins;
 use std::sync::Arc;
 
-use ringfort_cluster::controller::{
-    self, BegunOrder, GroupReport, Order, OrderRefused, RegroupProgress, Task,
-};
 use ringfort_cluster::meta::{MetaCommand, MetaReply};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
+use ringfort_controller::{
+    self as controller, BegunOrder, GroupReport, Order, OrderRefused, RegroupProgress, Task,
+};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::OwnedArgs;
 

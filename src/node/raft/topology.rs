@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfort_cluster::controller::{replica_assignments, Since};
+use ringfort_cluster::assignments::{replica_assignments, Since};
 use ringfort_cluster::topology::{GroupPlacement, ReplicaIdState, Topology};
 use ringfort_cluster::{Epoch, GroupId, NodeId, ReplicaId};
 

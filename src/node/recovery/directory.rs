@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_cluster::bootstrap::{
-    initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
-};
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ClusterId, Node, Topology};
 use ringfort_cluster::{GroupId, NodeId, ReplicaId};
+use ringfort_controller::bootstrap::{
+    initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
+};
 use ringfort_durability::{
     lock_directory, node_identity, DiskLock, Marker, PersistentNodeState, SharedDisk, StateKeeper,
 };

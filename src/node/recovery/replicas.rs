@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfort_cluster::controller::{replica_assignments, Since};
+use ringfort_cluster::assignments::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringfort_cluster::bootstrap::Founding;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::{Node, NodePorts, META_GROUP};
 use ringfort_cluster::{Epoch, GroupNumber, HardState, Index, LogEntry, Outputs, Term};
-
-use super::*;
+use ringfort_controller::bootstrap::Founding;
 use ringfort_durability::snapshot::find_snapshots;
 use ringfort_durability::{PersistentNodeState, RealDisk, SnapshotWriter, Wal};
 use ringfort_settings::Builder;
+
+use super::*;
 
 pub(super) const ZERO: GroupId = GroupId(0);
 pub(super) const ONE: GroupId = GroupId(1);

@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use ringfort_cluster::controller::NodeLoad;
 use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_commands::acl::Users;
 use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::report::{Identity, ServingState};
 use ringfort_commands::scripting::{busy::BusyScripts, Scripts};
+use ringfort_controller::NodeLoad;
 use ringfort_durability::StateKeeper;
 use ringfort_settings::Settings;
 

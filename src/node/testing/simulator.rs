@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use ringfort_cluster::controller::{BegunOrder, Order, OrderRefused};
 use ringfort_cluster::{LogEntry, NodeId, Replica};
+use ringfort_controller::{BegunOrder, Order, OrderRefused};
 
 use crate::group::GroupReplica;
 use crate::peer::PeerWorker;

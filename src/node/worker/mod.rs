@@ -14,6 +14,7 @@ pub(crate) mod host;
 mod joins;
 mod key_load;
 mod key_survey;
+pub(crate) mod local;
 pub(crate) mod lock;
 mod log_room;
 mod memory;
@@ -43,7 +44,6 @@ use std::sync::Arc;
 
 use crate::context::Dispatcher;
 use ringfort_cluster::GroupMap;
-
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;

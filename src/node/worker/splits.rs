@@ -4,9 +4,9 @@
 //! entry until its keys are sorted and the child has a place. It then applies the entry and
 //! [adopts](super::group_map) the new map in one step, between two turns.
 
-use ringfort_cluster::controller::{JoinStage, RegroupProgress};
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
 use ringfort_cluster::{HardState, Index, Monotonic, SlotSet, Stamp};
+use ringfort_controller::{JoinStage, RegroupProgress};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
 use super::Worker;

@@ -1,12 +1,12 @@
 //! Collects the node's limits and the usage of its replicas for the controller, and takes its
 //! reservations.
 
-use ringfort_cluster::controller::{
-    group_bytes_max, DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
-};
-use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::{GroupId, Index};
 use ringfort_commands::report::DiskReport;
+use ringfort_controller::placement::Reservation;
+use ringfort_controller::{
+    group_bytes_max, DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
+};
 use ringfort_settings::Id;
 
 use super::Worker;

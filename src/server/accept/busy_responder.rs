@@ -11,11 +11,11 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::LocalSet;
 
 use ringfort_node::dispatch::startup_commands::EarlyCommands;
+use ringfort_node::os::tasks::runtime;
 use ringfort_node::Shared;
 
 use super::startup_server::{distribute, EarlyServer, Phase};
 use crate::arrival::{Arrival, ArrivalSender, ARRIVALS_MAX};
-use crate::tasks::runtime;
 
 /// How often the thread checks for a free worker.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -6,15 +6,15 @@ use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc::error::TrySendError;
-
 use ringfort_node::clients::proxy_protocol::is_balancer;
 use ringfort_node::os::loopback::{is_loopback, spare_congestion_control};
 use ringfort_node::os::open_files::leaves_enough;
+use ringfort_node::os::socket::listen;
 use ringfort_node::{settings, ConnectionPermit, Shared};
 use ringfort_settings::BindAddress;
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc::error::TrySendError;
 
 use super::busy_responder::{free_thread, BusyResponder};
 use super::proxied::{ClientOrigin, InterruptedConnections, ProxiedConnections};
@@ -45,14 +45,6 @@ pub fn bind(addresses: &[BindAddress], port: u16, backlog: u32) -> io::Result<Li
     let listener = reserve(addresses, port)?;
     listener.listen(backlog)?;
     Ok(listener)
-}
-
-/// Starts listening on a reserved socket.
-///
-/// # Errors
-/// Another process has started listening on its port.
-pub fn listen(socket: &StdListener, backlog: u32) -> io::Result<()> {
-    SockRef::from(socket).listen(backlog.min(i32::MAX as u32) as i32)
 }
 
 /// Like [`bind`], but does not listen: connections are refused until [`listen`] is called.

@@ -26,6 +26,7 @@ use ringfort_node::dispatch::startup_commands::{
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::os::process;
+use ringfort_node::os::tasks::{abort_all, boxed, runtime};
 use ringfort_node::NodeHandle;
 use ringfort_node::{login_in, steady_clock, Client, Shared};
 use ringfort_protocol::{Args, OwnedArgs, Parsed, ParserLimits, RequestParser, LINE_BYTES_MAX};
@@ -33,7 +34,6 @@ use ringfort_settings::Settings;
 
 use super::listener::Listener;
 use crate::arrival::{Arrival, ArrivalSender, HandoffState, NewClient, Port, ARRIVALS_MAX};
-use crate::tasks::{abort_all, boxed, runtime};
 
 const READ_BYTES: usize = 64 << 10;
 /// A client with this many unsent reply bytes is not read from.

@@ -57,7 +57,7 @@ impl HandshakeThread {
         shared: &Arc<Shared>,
         workers: &[ArrivalSender],
     ) -> io::Result<Self> {
-        let runtime = crate::tasks::runtime()?;
+        let runtime = ringfort_node::os::tasks::runtime()?;
         let handshaker = Arc::new(Handshaker {
             certificates,
             shared: shared.clone(),

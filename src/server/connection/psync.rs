@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use ringfort_control_plane::send_feed_request;
 use ringfort_node::changefeed::psync::{
     NextChunk, RdbFile, ReplicaConnection, ReplicationStream, EXTERNAL_REPLICAS_MAX,
 };
@@ -18,7 +19,6 @@ use ringfort_node::{steady_clock, PsyncRequest};
 use ringfort_protocol::{Args, Parsed, RequestParser};
 
 use super::Connection;
-use crate::peer::feed_client::send_feed_request;
 
 const CHUNK_BYTES: usize = 512 << 10;
 /// The keep-alive interval while the snapshot is prepared, so that the replica does not time out.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfort_node::Local;
 use ringfort_node::{ConnKey, RequestReader, ThreadTurn};
 use ringfort_settings::LiveView;
 
@@ -15,7 +16,6 @@ use super::fast_path::Reads;
 use super::input::SHARED_READ_BYTES;
 use super::Handle;
 use crate::arrival::ArrivalSender;
-use crate::local::Local;
 
 /// One I/O thread's connections. Dereferences to the thread's [`Local`].
 pub struct ClientThread {

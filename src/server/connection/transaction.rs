@@ -6,15 +6,16 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
+use ringfort_control_plane::metadata::functions;
+use ringfort_control_plane::script_copies::fetch;
+use ringfort_node::on_all_workers;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi;
 use ringfort_node::{planted, take_reply, take_states, ConnKey, Pending, Session, Worker};
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
-use crate::deferred::{functions, search};
-use crate::local::on_all_workers;
-use crate::peer::scripts::fetch;
+use crate::deferred::search;
 
 impl Connection {
     /// Records the state of the watched keys.

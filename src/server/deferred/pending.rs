@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use ringfort_control_plane::metadata::{functions, scripts, settings, users};
 use ringfort_node::auth::audit::{self, Actor};
 use ringfort_node::Dispatcher;
+use ringfort_node::{on_all_workers, Local};
 use ringfort_node::{registry, Client, ConnKey, Pending, SlotCounts, SlotQuery, SlotWalk};
 use ringfort_protocol::OwnedArgs;
 
-use super::{functions, scripts, settings, users, wait_replicas};
-use crate::local::{on_all_workers, Local};
+use super::wait_replicas;
 
 const SAVE_POLL: Duration = Duration::from_millis(2);
 
@@ -89,9 +90,9 @@ pub async fn run_deferred(
             });
             // A task of its own, so that the node stops even if the client does not wait.
             let shared = local.shared.clone();
-            crate::tasks::spawn_local(async move {
+            ringfort_node::os::tasks::spawn_local(async move {
                 if !how.now {
-                    crate::lifecycle::restart::await_safe_stop(&shared).await;
+                    ringfort_control_plane::lifecycle::restart::await_safe_stop(&shared).await;
                 }
                 shared.lifecycle.shut_down(how);
             });

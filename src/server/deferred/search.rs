@@ -5,17 +5,16 @@ mod groups;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfort_control_plane::metadata::functions::{submit, sync_with_leader};
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::search::{Outcome, Request, Work};
+use ringfort_node::Local;
 use ringfort_node::{registry, steady_clock, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
     unknown_index, write_info, Budget, CursorOwner, Definition, Query, Result, Statistics, Summary,
     Table, UnreadableIndex, NO_INDEX_TO_DROP,
 };
-
-use super::functions::{submit, sync_with_leader};
-use crate::local::Local;
 
 /// The documents that FT.DROPINDEX with DD finds and deletes at a time.
 const DELETED_AT_ONCE: usize = 5000;

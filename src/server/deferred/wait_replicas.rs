@@ -11,9 +11,8 @@ use tokio::time::{sleep, timeout, Instant};
 
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_node::blocking::wait_replicas::{query, ReplicationStatus};
+use ringfort_node::Local;
 use ringfort_node::{Acknowledged, Client, ConnKey};
-
-use crate::local::Local;
 
 /// The bounds of the polling backoff. Healthy replicas have a write within one round trip.
 const POLL_MIN: Duration = Duration::from_millis(1);

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::connection::ClientThread;
-use crate::tasks::{sleep_period, worked};
+use ringfort_node::os::tasks::{sleep_period, worked};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A thread with this load is saturated. All loads are in percent of one CPU.

@@ -6,6 +6,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use ringfort_node::os::allocator::begin_worker_memory;
+use ringfort_node::Local;
 use ringfort_node::{stop_the_process, Shared, SharedWorker, Worker, WorkerParts, STACK_BYTES};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -14,7 +15,6 @@ use tokio::task::LocalSet;
 use super::turn::{serve, serve_clients, PeerSetup, StopSignals, ThreadInbox};
 use crate::arrival::{ArrivalSender, ARRIVALS_MAX};
 use crate::connection::ClientThread;
-use crate::local::Local;
 
 /// How long clients have to receive their replies at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ fn builder(name: String) -> Builder {
 }
 
 fn runtime() -> Runtime {
-    crate::tasks::runtime().unwrap_or_else(|error| stop_the_process(&error))
+    ringfort_node::os::tasks::runtime().unwrap_or_else(|error| stop_the_process(&error))
 }
 
 fn join(threads: Vec<JoinHandle<()>>) {

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::NodeId;
+use ringfort_control_plane::service::MetaService;
 use ringfort_node::multikey::{key_walks, many_keys};
+use ringfort_node::os::tasks::{abort_all, next_period, sleep_period, spawn_local};
 use ringfort_node::peer::{ControlHandler, LocalNode};
+use ringfort_node::Local;
 use ringfort_node::{ConnKey, PendingIo, CYCLE_MS};
 use tokio::sync::{mpsc, Notify};
 
 use super::balance;
 use crate::arrival::Arrival;
 use crate::connection::{self, write_together, ClientThread, ReadyReplies};
-use crate::control_plane::MetaService;
-use crate::local::Local;
 use crate::peer::catch_up;
 use crate::peer::links::{self, WorkerPeers};
-use crate::tasks::{abort_all, next_period, sleep_period, spawn_local};
 
 /// How long writes wait for the previous Raft round if nothing else triggers a turn.
 const ROUND_WAIT: Duration = Duration::from_millis(1);

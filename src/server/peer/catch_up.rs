@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use ringfort_cluster::GroupId;
 use ringfort_node::os::allocator::begin_worker_memory;
 use ringfort_node::os::background::{step_back, FAR};
+use ringfort_node::os::tasks::spawn_local;
 use ringfort_node::peer::{
     open_stream, DialTarget, LocalNode, SnapshotHandler, StreamError, StreamReceiver, WorkerLinks,
 };
@@ -23,9 +24,7 @@ use ringfort_node::snapshot::catch_up::{
 };
 use ringfort_node::snapshot::move_pace::MovePace;
 use ringfort_node::state::permits::SnapshotPermit;
-
-use crate::local::Local;
-use crate::tasks::spawn_local;
+use ringfort_node::Local;
 
 /// Concurrent outgoing transfers per worker.
 const SENDING_MAX: usize = 2;

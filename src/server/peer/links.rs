@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ringfort_cluster::NodeId;
-
 use ringfort_node::peer::links_table::LinkName;
 use ringfort_node::peer::{
     is_there, AcceptedPeer, Channel, ControlHandler, LocalNode, PeerHandler, PeerServer,
@@ -20,8 +19,8 @@ use ringfort_node::raft::{self, replicas::ReplicaError};
 use ringfort_node::{forward, forward_link, planted};
 
 use super::catch_up::{self, CatchUp};
-use crate::local::Local;
-use crate::tasks::{next_period, spawn_local};
+use ringfort_node::os::tasks::{next_period, spawn_local};
+use ringfort_node::Local;
 
 /// The Raft tick interval: `Config::tick_us`.
 const TICK: Duration = Duration::from_millis(50);

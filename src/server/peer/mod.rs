@@ -1,7 +1,4 @@
-//! Drives the links, RPCs and snapshot transfers between nodes.
+//! Drives the links and snapshot transfers between nodes.
 
 pub(crate) mod catch_up;
-pub(crate) mod control;
-pub(crate) mod feed_client;
 pub(crate) mod links;
-pub(crate) mod scripts;

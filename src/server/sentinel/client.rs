@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use ringfort_control_plane::metadata::functions::submit;
+use ringfort_control_plane::service::NO_SUCCESSOR;
 use ringfort_node::api::OperatorRequest;
 use ringfort_node::auth::http_login::may_run;
 use ringfort_node::auth::users::apply_permissions;
@@ -15,8 +17,6 @@ use tokio::time::timeout;
 use super::discovery::{self, Discovery, Query, Subcommand};
 use super::subscriptions::Subscriptions;
 use super::Sentinel;
-use crate::control_plane::NO_SUCCESSOR;
-use crate::deferred::functions::submit;
 
 const READ_BYTES: usize = 4 << 10;
 /// A longer request closes the connection.

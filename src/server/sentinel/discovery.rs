@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use ringfort_control_plane::service::DOWN_AFTER;
 use ringfort_node::api::shown;
 use ringfort_node::membership::sentinel::{Member, Roster};
 use ringfort_node::metrics::report::{REDIS_VERSION, RINGFORT_VERSION};
+use ringfort_node::os::tasks::poll_until;
 use ringfort_node::Shared;
 use ringfort_protocol::{Args, Reply};
 use ringfort_settings::glob;
-
-use crate::control_plane::DOWN_AFTER;
-use crate::tasks::poll_until;
 
 /// How long a query waits while the master is being replaced. Many clients give up when no sentinel
 /// names one.

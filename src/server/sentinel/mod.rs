@@ -1,5 +1,5 @@
 //! The Sentinel ports: they tell clients which node to use (docs/sentinel.md). One thread serves
-//! them and never locks a worker. `control_plane/sentinel_master.rs` chooses the node.
+//! them and never locks a worker. `control_plane/service/sentinel_master.rs` chooses the node.
 
 mod client;
 mod discovery;
@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use ringfort_control_plane::service::SUCCESSOR_LINGER;
 use ringfort_node::clients::proxy_protocol::client_address;
 use ringfort_node::dispatch::startup_commands::EarlyCommands;
+use ringfort_node::os::tasks::{poll_until, runtime, sleep_period, spawn_local};
 use ringfort_node::{settings, Session, Shared};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,8 +31,6 @@ use crate::accept::listener::{
 use crate::accept::tls_handshake::secure;
 use crate::arrival::{default_session, Port};
 use crate::connection::log_in_by_certificate;
-use crate::control_plane::SUCCESSOR_LINGER;
-use crate::tasks::{poll_until, runtime, sleep_period, spawn_local};
 use client::SentinelClient;
 
 /// How often the state of the nodes is checked for events.

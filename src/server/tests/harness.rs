@@ -17,17 +17,17 @@ use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Config, GroupId, NodeId, Replica, ReplicaId, Restored};
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
+use ringfort_control_plane::lifecycle::shutdown::hand_over_to_others;
 use ringfort_durability::{Marker, RealDisk, SharedDisk};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::metrics::report::Identity;
+use ringfort_node::os::tasks::{abort_all, runtime};
 use ringfort_node::peer::{accept_loop, Channel, LocalNode, PeerSecurity, PeerTiming};
 use ringfort_node::{LoadedNode, NodeHandle, Shared, WorkerParts};
 use ringfort_settings::{Builder, Settings};
 use socket2::{Domain, Socket, Type};
 use tokio::runtime::Runtime;
 
-use crate::lifecycle::shutdown::hand_over_to_others;
-use crate::tasks::{abort_all, runtime};
 use crate::{bind, drain_clients, Arrival, PeerSetup, Port, Workers};
 
 const NODES: u64 = 3;

@@ -2,6 +2,8 @@
 
 mod admin;
 mod blocking;
+mod bootstrap;
+mod control_plane;
 mod events;
 mod follower_reads;
 pub(crate) mod harness;
@@ -12,6 +14,7 @@ mod pubsub;
 mod random_reads;
 mod recover;
 mod revival;
+mod shutdown;
 mod sort;
 mod tracking;
 mod txn;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::placement::Resource;
+use ringfort_controller::placement::Resource;
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::Rng;
 

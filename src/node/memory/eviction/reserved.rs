@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Mutex;
 
-use ringfort_cluster::placement::{Reservation, Resource};
 use ringfort_cluster::GroupId;
+use ringfort_controller::placement::{Reservation, Resource};
 use ringfort_store::Timestamp;
 
 use crate::os::lock::Lock;

@@ -1,8 +1,8 @@
 //! The messages of a snapshot transfer: the header that precedes the file, and the response.
 
-use ringfort_cluster::bootstrap::shortened;
 use ringfort_cluster::codec::CodecError;
 use ringfort_cluster::{GroupId, Index, ReplicaId, Term};
+use ringfort_controller::bootstrap::shortened;
 
 use crate::snapshot::codec::{decode, encode};
 
@@ -67,7 +67,7 @@ impl Header {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use ringfort_cluster::bootstrap::REASON_BYTES_MAX;
+    use ringfort_controller::bootstrap::REASON_BYTES_MAX;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! The RPC messages of a digest comparison.
 
 use bincode::{Decode, Encode};
-use ringfort_cluster::bootstrap::{shortened, REASON_BYTES_MAX};
 use ringfort_cluster::codec::CodecError;
 use ringfort_cluster::{GroupId, Index, ReplicaId};
+use ringfort_controller::bootstrap::{shortened, REASON_BYTES_MAX};
 
 use crate::snapshot::codec::{decode, encode};
 

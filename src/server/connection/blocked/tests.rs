@@ -10,8 +10,8 @@ use tokio::task::LocalSet;
 use crate::arrival::{NewClient, Port};
 use crate::connection::{self, ClientThread};
 use crate::event_loop::turn;
-use crate::local::Local;
 use ringfort_node::testing::{Alone, FakeClient};
+use ringfort_node::Local;
 use ringfort_node::{PendingIo, SharedWorker};
 
 async fn until(what: &str, is_so: impl Fn() -> bool) {
@@ -32,7 +32,7 @@ fn a_client_answered_mid_turn_is_no_longer_blocked() {
         Local::new(Arc::new(SharedWorker::new(alone.worker, 1)), 0),
         Vec::new(),
     );
-    let runtime = crate::tasks::runtime().unwrap();
+    let runtime = ringfort_node::os::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

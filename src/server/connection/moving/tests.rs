@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringfort_node::os::tasks::spawn_local;
 use ringfort_node::testing::Alone;
+use ringfort_node::Local;
 use ringfort_node::SharedWorker;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
@@ -16,8 +18,6 @@ use tokio::task::LocalSet;
 use crate::arrival::{ArrivalSender, NewClient, Port};
 use crate::connection::{self, ClientThread};
 use crate::event_loop::turn;
-use crate::local::Local;
-use crate::tasks::spawn_local;
 
 const CLIENTS: usize = 8;
 const MOVED_MIN: usize = 50;
@@ -58,7 +58,7 @@ fn a_connection_loses_nothing_when_another_thread_takes_it_over() {
     let dir = tempfile::tempdir().unwrap();
     let alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = Arc::new(SharedWorker::new(alone.worker, 2));
-    let runtime = crate::tasks::runtime().unwrap();
+    let runtime = ringfort_node::os::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {
         let channels: Vec<_> = (0..2).map(|_| mpsc::channel(CLIENTS)).collect();
         let siblings: Vec<ArrivalSender> =

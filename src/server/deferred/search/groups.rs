@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_node::os::tasks::{join_all, join_bounded};
 use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done};
 use ringfort_node::search::{Outcome, Request};
+use ringfort_node::Local;
 use ringfort_node::{CommandError, Worker};
 use ringfort_search::{unknown_index, Result, TIMED_OUT};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
-
-use crate::local::Local;
-use crate::tasks::{join_all, join_bounded};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);

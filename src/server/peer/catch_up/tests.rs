@@ -4,24 +4,24 @@ use std::net::TcpListener;
 
 use ringfort_cluster::replica::{Membership, MembershipChange, SnapshotPlace, SnapshotRequest};
 use ringfort_cluster::{Config, GroupId, Index, NodeId, Replica, ReplicaId, Restored, Term};
+use ringfort_node::metrics::report::Identity;
+use ringfort_node::peer::{accept_loop, AcceptedPeer, ControlHandler, PeerServer, StreamSender};
+use ringfort_node::request::target::ReplyTo;
 use ringfort_node::Dispatcher;
+use ringfort_node::{registry, LoadedNode, Shared, SharedWorker, Worker};
+use ringfort_protocol::OwnedArgs;
+use ringfort_settings::Builder;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use super::*;
-use ringfort_node::metrics::report::Identity;
-use ringfort_node::peer::{accept_loop, AcceptedPeer, ControlHandler, PeerServer, StreamSender};
-use ringfort_node::request::target::ReplyTo;
-use ringfort_node::{registry, LoadedNode, Shared, SharedWorker, Worker};
-use ringfort_protocol::OwnedArgs;
-use ringfort_settings::Builder;
 
 use crate::connection::ClientThread;
 use crate::event_loop::turn;
-use crate::lifecycle::bootstrap::IgnoreLinks;
 use crate::peer::links;
 use crate::tests::harness::local_node;
 use crate::{Arrival, PeerSetup};
+use ringfort_control_plane::lifecycle::bootstrap::IgnoreLinks;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const LEADER: NodeId = NodeId(1);
@@ -29,7 +29,7 @@ const FOLLOWER: NodeId = NodeId(2);
 const KEYS: usize = 3000;
 
 fn on_a_worker(test: impl std::future::Future<Output = ()>) {
-    let runtime = crate::tasks::runtime().unwrap();
+    let runtime = ringfort_node::os::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {
         timeout(TEST_TIMEOUT * 3, test)
             .await

@@ -3,9 +3,11 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use ringfort_cluster::bootstrap::Stored;
 use ringfort_cluster::topology::{Node as Described, Topology};
 use ringfort_cluster::NodeId;
+use ringfort_control_plane::lifecycle::bootstrap::{form, setup, Formation, Formed};
+use ringfort_control_plane::MetaService;
+use ringfort_controller::bootstrap::Stored;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::peer::LocalNode;
 use ringfort_node::{described_node, peers_of, recovery, LoadedNode, Shared};
@@ -13,8 +15,7 @@ use ringfort_settings::Settings;
 use tokio::runtime::Runtime;
 
 use super::{free_port, local_node, until, Booted, TestNode};
-use crate::lifecycle::bootstrap::{form, setup, Formation, Formed};
-use crate::{MetaService, PeerSetup};
+use crate::PeerSetup;
 
 pub(crate) const SHARDS: usize = 4;
 pub(crate) const KEYS: usize = 32;

@@ -1,0 +1,22 @@
+//! The I/O of cluster management: bootstrap, reports, the controller's loop, admin requests and
+//! shutdown. No command on keys passes through it, so it is optimized less than the data path.
+//!
+//! A module imports only from those before it: `wire`, `feed_client`, `script_copies`, `lifecycle`,
+//! `metadata`, `service`.
+
+#![forbid(unsafe_code)]
+
+mod feed_client;
+pub mod lifecycle;
+pub mod metadata;
+pub mod script_copies;
+pub mod service;
+pub mod wire;
+
+pub use feed_client::send_feed_request;
+pub use lifecycle::announce::announce;
+pub use lifecycle::restart::{await_safe_stop, catch_up, report_lost_replicas};
+pub use lifecycle::shutdown::hand_over;
+pub use metadata::functions::sync_with_leader;
+pub use metadata::users::{check_users, load_initial_users};
+pub use service::{serve_status, watch_health, MetaService};

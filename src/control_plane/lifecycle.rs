@@ -1,0 +1,7 @@
+//! Bootstrap, announcing the node to its cluster, rolling restarts, and graceful shutdown.
+
+pub mod announce;
+pub mod bootstrap;
+pub mod restart;
+pub mod shutdown;
+pub mod survey;

@@ -1,0 +1,60 @@
+//! CONFIG SET and CLIENT commands that cover the whole cluster, for a client of this node.
+
+use tokio::sync::oneshot;
+
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
+use ringfort_node::membership::shared_settings::{new_password, not_yet, CLUSTER_VALUES_SINCE};
+use ringfort_node::ClusterClientCall;
+use ringfort_node::Local;
+use ringfort_node::NodeHandle;
+use ringfort_protocol::OwnedArgs;
+use ringfort_settings::{find, Named};
+
+use super::functions::submit;
+use super::users;
+
+/// Stores `shared` in the cluster, applies the rest of the command locally, and returns the reply.
+pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u8> {
+    let topology = local.shared.topology.current();
+    if let Some(refusal) = not_yet(&topology) {
+        return format!("-{refusal}\r\n").into_bytes();
+    }
+    let mut reply = b"+OK\r\n".to_vec();
+    if !shared.is_empty() {
+        let is_shared = |(name, _): &Named| find(name).is_some_and(|row| row.is_shared());
+        let (set, unset) = (shared.clone(), Vec::new());
+        // Older nodes support only the first request, and only for shared settings.
+        let request = match topology.semantics < CLUSTER_VALUES_SINCE && set.iter().all(is_shared) {
+            true => OperatorRequest::Settings { set },
+            false => OperatorRequest::Configure { set, unset },
+        };
+        reply = submit(&local.shared, request, "the settings").await;
+    }
+    if let Some(password) = new_password(&args.as_args()).filter(|_| !reply.starts_with(b"-")) {
+        reply = users::change_password(local, &password).await;
+    }
+    if reply.starts_with(b"-") {
+        return reply;
+    }
+    let (sender, results) = oneshot::channel();
+    let done = Box::new(move |reply: &[u8]| drop(sender.send(reply.to_vec())));
+    local.worker.lock().change_settings(&args, &shared, done);
+    local.want_turn();
+    results.await.unwrap_or(reply)
+}
+
+/// Sends a CLIENT command that has run here to the other nodes, and merges the replies.
+pub async fn run_on_all_nodes(local: &Local, call: &ClusterClientCall) -> Vec<u8> {
+    if call.is_complete() {
+        return call.merge(&[]);
+    }
+    let words = call.args.as_args().from(0);
+    let command = words.map(|word| Packed(word.to_vec())).collect();
+    let request = OperatorRequest::Clients { command };
+    let reason = match local.shared.operate(request).await {
+        OperatorAnswer::Clients(replies) => return call.merge(&replies),
+        OperatorAnswer::Refused(error) => error.reason,
+        _ => "unexpected response type".into(),
+    };
+    format!("-ERR the command ran on this node only: {reason}\r\n").into_bytes()
+}

@@ -1,0 +1,262 @@
+//! Changes cluster-wide functions, indexes, users and settings, on the meta leader. A change is acknowledged
+//! once the live nodes have it, so that the client sees it on whichever node it uses next.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::topology::Topology;
+use ringfort_cluster::{Epoch, NodeId};
+use ringfort_node::api::{Changed, OperatorAnswer, OperatorError, Packed, Refusal};
+use ringfort_node::auth::cluster_password::newly_agreed;
+use ringfort_node::auth::logins::hashing;
+use ringfort_node::auth::users;
+use ringfort_node::membership::attributes::forget_gone;
+use ringfort_node::membership::script_generation::flush_scripts;
+use ringfort_node::membership::shared_settings::{configure, keep};
+use ringfort_node::os::tasks::join_all;
+use ringfort_node::scripting::functions;
+use ringfort_node::search;
+use ringfort_protocol::OwnedArgs;
+use ringfort_settings::Named;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, Instant};
+
+use super::names::display_name;
+use super::{conflict, done, invalid, unknown_outcome, OperatorResult};
+use crate::service::leader::{Leadership, PUSH_TIMEOUT};
+use crate::service::{ControlPlane, NO_SUCCESSOR};
+use crate::wire::{ControlRequest, Response};
+
+/// How often a change is recomputed after losing a race with another topology change.
+const ATTEMPTS_MAX: usize = 64;
+/// How long to wait for other nodes. A node that is down or cut off gets the change on its return.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for `ringfort config`. Longer than it takes to detect that a node is down.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(6);
+const PROPAGATION_POLL: Duration = Duration::from_millis(2);
+
+/// A retry finds nothing to change, and is acknowledged once the next leader has propagated it.
+const USERS_NOT_PROPAGATED: &str =
+    "the users were changed, but the cluster leader was lost before all nodes had confirmed it; repeat the command to be sure";
+
+fn changed(epoch: Epoch, reply: Vec<u8>) -> OperatorResult {
+    let (epoch, reply) = (epoch.0, Packed(reply));
+    Ok(OperatorAnswer::Changed(Changed { epoch, reply }))
+}
+
+impl ControlPlane {
+    pub(super) async fn change_functions(&self, command: &[Packed]) -> OperatorResult {
+        // An empty command asks for the current epoch.
+        if command.len() < 2 {
+            return changed(self.topology().epoch, Vec::new());
+        }
+        let (epoch, reply, _) = self.run_command(command, functions::change).await?;
+        changed(epoch, reply)
+    }
+
+    pub(super) async fn change_indexes(&self, command: &[Packed]) -> OperatorResult {
+        let (epoch, reply, _) = self
+            .run_command(command, search::change_definitions)
+            .await?;
+        changed(epoch, reply)
+    }
+
+    pub(super) async fn flush_scripts(&self) -> OperatorResult {
+        let compute = async |topology: Arc<Topology>| Ok((Some(flush_scripts(&topology)), ()));
+        let (epoch, ()) = self.commit_with_retry(compute).await?;
+        self.await_propagation(epoch).await;
+        changed(epoch, b"+OK\r\n".to_vec())
+    }
+
+    pub(super) async fn switch_master(&self) -> OperatorResult {
+        let roster = self.shared.roster();
+        let Some(successor) = self.successor(&roster, false).await else {
+            return changed(roster.epoch(), NO_SUCCESSOR.to_vec());
+        };
+        let epoch = self.commit(&roster.choose(successor)).await?.epoch;
+        self.await_propagation(epoch).await;
+        changed(epoch, b"+OK\r\n".to_vec())
+    }
+
+    /// Success means that a revoked permission no longer works on any live node, so the change
+    /// fails with an unknown outcome if that cannot be confirmed.
+    pub(super) async fn change_users(&self, command: &[Packed]) -> OperatorResult {
+        let settings = &self.shared.settings;
+        let (password, hashing) = (settings.live().requirepass.clone(), hashing(settings));
+        let change = move |topology: &Topology, args: &OwnedArgs| {
+            users::change(topology, &password, &hashing, args)
+        };
+        // Loading the first users, as a starting node does, revokes nothing.
+        let is_load = (command.get(1)).is_some_and(|word| word.0.eq_ignore_ascii_case(b"load"));
+        let is_first = is_load && self.topology().users.is_empty();
+        match self.run_command(command, change).await? {
+            (.., false) if !is_first => {
+                Err(OperatorError::new(Refusal::Unknown, USERS_NOT_PROPAGATED))
+            }
+            (epoch, reply, _) => changed(epoch, reply),
+        }
+    }
+
+    /// Runs a client's command. `change` maps it to a meta command, if any, and the client's reply.
+    /// Returns the epoch, the reply, and the result of [`Self::await_propagation`].
+    async fn run_command(
+        &self,
+        command: &[Packed],
+        change: impl Fn(&Topology, &OwnedArgs) -> (Option<MetaCommand>, Vec<u8>)
+            + Clone
+            + Send
+            + 'static,
+    ) -> OperatorResult<(Epoch, Vec<u8>, bool)> {
+        let args = Arc::new(OwnedArgs::new(command.iter().map(|word| &word.0)));
+        let compute = async |topology: Arc<Topology>| {
+            let (args, change) = (args.clone(), change.clone());
+            // It may run library code, which must not block this thread.
+            let computed = spawn_blocking(move || change(&topology, &args)).await;
+            computed.map_err(|error| unknown_outcome(&error.to_string()))
+        };
+        let (epoch, reply) = self.commit_with_retry(compute).await?;
+        let is_propagated = reply.starts_with(b"-") || self.await_propagation(epoch).await;
+        Ok((epoch, reply, is_propagated))
+    }
+
+    /// Commits the command that `compute` derives from the current topology, and starts over if it
+    /// conflicts with a concurrent change.
+    async fn commit_with_retry<T>(
+        &self,
+        compute: impl AsyncFn(Arc<Topology>) -> OperatorResult<(Option<MetaCommand>, T)>,
+    ) -> OperatorResult<(Epoch, T)> {
+        for _ in 0..ATTEMPTS_MAX {
+            let topology = self.topology();
+            let base = topology.epoch;
+            let (command, output) = compute(topology).await?;
+            let Some(command) = command else {
+                return Ok((base, output));
+            };
+            match self.commit(&command).await {
+                Err(error) if error.kind == Refusal::Conflict && self.topology().epoch != base => {}
+                result => return Ok((result?.epoch, output)),
+            }
+        }
+        Err(conflict("the cluster topology keeps changing; try again"))
+    }
+
+    /// Stores shared settings or node attributes, one entry each.
+    pub(super) async fn change_settings(&self, set: &[Named]) -> OperatorResult {
+        let mut epoch = self.topology().epoch;
+        for named in set {
+            let unknown = || invalid(format!("'{}' is not a cluster-wide setting", named.0));
+            epoch = self.commit(&keep(named).ok_or_else(unknown)?).await?.epoch;
+        }
+        self.await_propagation(epoch).await;
+        changed(epoch, b"+OK\r\n".to_vec())
+    }
+
+    /// Stores cluster values in one entry, and answers once every live node has applied them.
+    pub(super) async fn store_settings(&self, set: &[Named], unset: &[String]) -> OperatorResult {
+        let compute = async |topology: Arc<Topology>| {
+            let (command, is_changed) = configure(&topology, set, unset).map_err(invalid)?;
+            Ok((Some(command), is_changed))
+        };
+        let (epoch, is_changed) = self.commit_with_retry(compute).await?;
+        let down = self.await_confirmation(epoch).await?;
+        // The message omits the values: they may be secret.
+        let set = set.iter().map(|(name, _)| format!("{name} is set"));
+        let unset = unset.iter().map(|name| format!("{name} is unset"));
+        let changes = set.chain(unset).collect::<Vec<_>>().join(", ");
+        let nodes = self.topology().nodes.len();
+        let applied = nodes.saturating_sub(down.len());
+        let mut message = format!("{changes}: applied on {applied} of {nodes} nodes");
+        for node in down {
+            message += &format!("; node {node} is down and will apply it when it returns");
+        }
+        done(epoch, is_changed, message)
+    }
+
+    /// Keeps the stored settings consistent with the current set of nodes.
+    pub(crate) fn reconcile_settings(&self) {
+        let topology = self.topology();
+        for command in forget_gone(&topology).chain(newly_agreed(&topology)) {
+            self.propose_detached(&command);
+        }
+        // What CONFIG SET changed while this node was alone also applies to nodes that join.
+        if self.topology().nodes.len() > 1 {
+            for command in self.shared.settings.set_alone().iter().filter_map(keep) {
+                self.propose_detached(&command);
+            }
+        }
+    }
+
+    fn acked_epoch(&self, state: &Leadership, topology: &Topology, id: NodeId) -> Option<Epoch> {
+        match id == self.me() {
+            true => Some(topology.epoch),
+            false => state.acked.get(&id).copied(),
+        }
+    }
+
+    /// Waits, up to a timeout, until the live nodes have `epoch`. Returns false if this node loses
+    /// the leadership meanwhile, and cannot confirm that all have it.
+    async fn await_propagation(&self, epoch: Epoch) -> bool {
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+        self.control_now.notify_one();
+        while Instant::now() < deadline {
+            let topology = self.topology();
+            let is_propagated = self.as_leader(|state, now| {
+                let acked = |id| self.acked_epoch(state, &topology, id);
+                // A new leader has not had a report from every live node yet.
+                let is_live = |id| state.controller.is_up(id, now) || self.has_raft_link(id);
+                users::is_spread(&topology, epoch, acked, is_live)
+            });
+            match is_propagated {
+                Some(false) => sleep(PROPAGATION_POLL).await,
+                Some(true) => return true,
+                None => return self.is_confirmed_by_all(epoch).await,
+            }
+        }
+        true
+    }
+
+    /// Sends the topology to all nodes, and returns whether each has `epoch`. For a node that has
+    /// handed over its leadership, and so no longer gets acknowledgements or knows who is down.
+    async fn is_confirmed_by_all(&self, epoch: Epoch) -> bool {
+        let topology = self.topology();
+        let offer = &ControlRequest::Offer(Box::new(Topology::clone(&topology)));
+        let confirms = async |node: &NodeId| {
+            let response = self.call(*node, offer, PUSH_TIMEOUT).await;
+            matches!(response, Ok(Response::Offer(known)) if known >= epoch)
+        };
+        let others = topology.nodes.keys().filter(|node| **node != self.me());
+        !join_all(others.map(confirms)).await.contains(&false)
+    }
+
+    /// Waits until every node has `epoch` or is down. Returns the names of those that are down.
+    async fn await_confirmation(&self, epoch: Epoch) -> OperatorResult<Vec<String>> {
+        let (deadline, limits) = (Instant::now() + CONFIRM_TIMEOUT, self.limits());
+        self.control_now.notify_one();
+        let why = loop {
+            let topology = self.topology();
+            let stale = self.as_leader(|state, now| {
+                let nodes = topology.nodes.values();
+                let stale =
+                    nodes.filter(|it| self.acked_epoch(state, &topology, it.id) < Some(epoch));
+                let is_new = state.is_new(now, &limits);
+                stale.partition::<Vec<_>, _>(|node| is_new || state.controller.is_up(node.id, now))
+            });
+            let Some((live, down)) = stale else {
+                if self.is_confirmed_by_all(epoch).await {
+                    return Ok(Vec::new());
+                }
+                break "the leader changed before all nodes had confirmed it".into();
+            };
+            match live.first() {
+                None => return Ok(down.into_iter().map(display_name).collect()),
+                Some(node) if Instant::now() >= deadline => {
+                    break format!("node {} has not confirmed it", display_name(node));
+                }
+                Some(_) => sleep(PROPAGATION_POLL).await,
+            }
+        };
+        let reason = format!("the change is stored, but {why}; check with `ringfort config get`");
+        Err(OperatorError::new(Refusal::Unknown, reason))
+    }
+}

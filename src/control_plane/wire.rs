@@ -1,0 +1,367 @@
+//! The control RPCs between nodes and their encoding: one tag byte, then the payload. Decoding
+//! enforces size limits.
+
+use ringfort_cluster::codec::{self, CodecError};
+use ringfort_cluster::control_codec::ControllerMessageError;
+use ringfort_cluster::heal::{HealAnswer, HealRequest};
+use ringfort_cluster::recover::{RecoverAnswer, RecoverRequest};
+use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest};
+use ringfort_cluster::topology::{Topology, TopologyError, NODES_MAX};
+use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
+use ringfort_controller::bootstrap::{
+    shortened, BootstrapMessage, MessageError, ADDRESS_BYTES_MAX, REASON_BYTES_MAX,
+};
+use ringfort_controller::placement::Reservation;
+use ringfort_controller::{
+    ClockReading, NodeReport, NodeUsage, Order, ReportDelta, Traffic, GROUPS_OF_REPORT_MAX,
+};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
+use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
+use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
+use ringfort_node::membership::sentinel::Fitness;
+use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
+use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
+
+/// The layout of a [`ReportAnswer`].
+const SCHEMA: u16 = 1;
+
+const BOOTSTRAP: u8 = 1;
+const REPORT: u8 = 2;
+const ORDER: u8 = 3;
+const OFFER: u8 = 4;
+const REFUSED: u8 = 5;
+const SUSPECTS: u8 = 6;
+const OPERATE: u8 = 7;
+const DIGEST: u8 = 8;
+const RECOVER: u8 = 9;
+const CLOCK: u8 = 10;
+const BACKUP: u8 = 11;
+const FEED: u8 = 12;
+const HEAL: u8 = 13;
+const SCRIPTS: u8 = 14;
+const FITNESS: u8 = 15;
+const REPORT_WITH_TRAFFIC: u8 = 16;
+const REPORT_WITH_USAGE: u8 = 17;
+const RESERVE: u8 = 24;
+const SHORT_REPORT: u8 = 20;
+
+/// The largest admin request: the code of all functions that a cluster may have, in base64.
+const OPERATE_BYTES_MAX: usize = 2 << 20;
+
+/// A control request.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ControlRequest {
+    /// Joining, forming or rejoining a cluster.
+    Bootstrap(BootstrapMessage),
+    /// A node's heartbeat to the meta leader. Sending its traffic and usage requires semantics version 8.
+    Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
+    /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 8.
+    ShortReport(ShortReport, Box<ControlRequest>),
+    /// For the leader of a group.
+    Order(Order),
+    /// A topology that is probably newer than the receiver's.
+    Offer(Box<Topology>),
+    /// About replicas that may have lost acknowledged writes.
+    Suspects(SuspectsRequest),
+    /// An admin request from another node.
+    Operate(Box<OperatorRequest>),
+    /// About the digest of the receiver's replica of a shard.
+    Digest(DigestRequest),
+    /// Forced recovery of groups that have permanently lost their quorum.
+    Recover(RecoverRequest),
+    /// Reads the meta leader's clock, and carries the sender's last measured offset from it.
+    /// Requires semantics version 3.
+    Clock(Option<ClockReading>),
+    /// Sent only by older nodes, for their continuous backup.
+    Backup(BackupRequest),
+    /// What the node has applied, and its snapshots.
+    Feed(FeedRequest),
+    /// About leases and restarts of the meta group. Requires semantics version 8.
+    Heal(HealRequest),
+    /// For the receiver's script cache. Requires semantics version 8.
+    Scripts(ScriptRequest),
+    /// Whether the receiver can be the Sentinel master. Requires semantics version 8.
+    Fitness,
+    /// The room that the receiver must keep free for incoming replicas. Requires semantics version 8.
+    Reserve(Vec<Reservation>),
+}
+
+/// The response to the request of the same name.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Response {
+    Bootstrap(Box<BootstrapMessage>),
+    Report(Box<ReportAnswer>),
+    /// The answer and the version of its leaders, which are left out if the sender has them. `None`:
+    /// the report builds on one that the receiver does not have.
+    ShortReport(Option<(u64, Box<ReportAnswer>)>),
+    /// The reason if the order was not carried out.
+    Order(Result<(), String>),
+    /// The receiver's epoch after the offer.
+    Offer(Epoch),
+    Suspects(SuspectsAnswer),
+    Operate(Box<OperatorAnswer>),
+    Digest(DigestAnswer),
+    Recover(RecoverAnswer),
+    Clock(ClockAnswer),
+    Backup(BackupResponse),
+    Feed(FeedResponse),
+    Heal(HealAnswer),
+    Scripts(ScriptPage),
+    Fitness(Fitness),
+    Reserve,
+    /// The receiver cannot serve the request.
+    Refused(String),
+}
+
+/// What a shortened report leaves out, and what its answer may.
+#[derive(Debug, Clone, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ShortReport {
+    pub delta: ReportDelta,
+    /// The version of the leaders in the last answer.
+    pub leaders: Option<u64>,
+}
+
+/// A reading of the meta leader's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ClockAnswer {
+    /// Microseconds since the Unix epoch.
+    pub wall_us: u64,
+    /// The majority's offset from `wall_us`, if a majority agrees.
+    pub most_ahead_us: Option<i64>,
+}
+
+/// The response to a report.
+#[derive(Debug, Clone, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ReportAnswer {
+    /// Whether the receiver has accepted the report as the meta leader, and holds the lease. The sender
+    /// then takes its topology for current.
+    pub taken: bool,
+    /// The meta leader and its address, if known.
+    pub leader: Option<(NodeId, String)>,
+    /// The encoded topology, if it is newer than the sender's.
+    pub topology: Option<Vec<u8>>,
+    /// The leaders of all groups, as far as they are known.
+    pub leaders: Vec<(GroupId, Term, NodeId)>,
+    /// The nodes that are considered down.
+    pub down: Vec<NodeId>,
+}
+
+/// Why a control message cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum ControlError {
+    #[error("unknown message type {0}: it was sent by a newer ringfort")]
+    Kind(u8),
+    #[error("empty message")]
+    Empty,
+    #[error("{0}")]
+    Bootstrap(#[from] MessageError),
+    #[error("{0}")]
+    Controller(#[from] ControllerMessageError),
+    #[error("{0}")]
+    Topology(#[from] TopologyError),
+    #[error("malformed message: {0}")]
+    Codec(#[from] CodecError),
+    #[error("malformed admin message: {0}")]
+    Operate(#[from] serde_json::Error),
+    #[error("invalid message: {0}")]
+    Invalid(&'static str),
+}
+
+fn tagged(kind: u8, rest: &[u8]) -> Vec<u8> {
+    [&[kind], rest].concat()
+}
+
+fn kind_of(bytes: &[u8]) -> Result<(u8, &[u8]), ControlError> {
+    let (kind, rest) = bytes.split_first().ok_or(ControlError::Empty)?;
+    Ok((*kind, rest))
+}
+
+fn checked_reason(text: String) -> Result<String, ControlError> {
+    match text.len() <= REASON_BYTES_MAX {
+        true => Ok(text),
+        false => Err(ControlError::Invalid("reason too long")),
+    }
+}
+
+impl ControlRequest {
+    /// Fails if the request exceeds the codec's size limit.
+    pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
+        Ok(match self {
+            Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
+            Self::Report(report, None, None) => tagged(REPORT, &report.encode()?),
+            Self::Report(report, Some(traffic), None) => {
+                let parts = [codec::encode(traffic)?, report.encode()?];
+                tagged(REPORT_WITH_TRAFFIC, &parts.concat())
+            }
+            Self::Report(report, traffic, Some(usage)) => {
+                let parts = (traffic, report.encode()?, usage.encode()?);
+                tagged(REPORT_WITH_USAGE, &codec::encode(&parts)?)
+            }
+            Self::ShortReport(short, report) => {
+                let parts = [codec::encode(short)?, report.encode()?];
+                tagged(SHORT_REPORT, &parts.concat())
+            }
+            Self::Order(order) => tagged(ORDER, &order.encode()?),
+            Self::Offer(topology) => tagged(OFFER, &topology.encode()?),
+            Self::Suspects(request) => tagged(SUSPECTS, &request.encode()?),
+            Self::Recover(request) => tagged(RECOVER, &request.encode()?),
+            Self::Clock(told) => tagged(CLOCK, &codec::encode(told)?),
+            Self::Backup(request) => tagged(BACKUP, &codec::encode(request)?),
+            Self::Operate(request) => tagged(OPERATE, &request.to_json()?),
+            Self::Digest(request) => tagged(DIGEST, &request.encode()),
+            Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
+            Self::Heal(request) => tagged(HEAL, &request.encode()?),
+            Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::Fitness => tagged(FITNESS, &[]),
+            Self::Reserve(reservations) => tagged(RESERVE, &codec::encode(reservations)?),
+        })
+    }
+
+    /// Fails if the bytes are from another version, corrupt, or beyond a limit.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
+        let (kind, rest) = kind_of(bytes)?;
+        Ok(match kind {
+            BOOTSTRAP => Self::Bootstrap(BootstrapMessage::decode(rest)?),
+            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None, None),
+            REPORT_WITH_TRAFFIC => {
+                let (traffic, length) = codec::decode_prefix::<Traffic>(rest)?;
+                Self::Report(
+                    Box::new(NodeReport::decode(&rest[length..])?),
+                    Some(traffic),
+                    None,
+                )
+            }
+            REPORT_WITH_USAGE => {
+                // Later versions can append further parts.
+                let ((traffic, report, usage), _) =
+                    codec::decode_prefix::<(_, Vec<u8>, Vec<u8>)>(rest)?;
+                let (report, usage) = (NodeReport::decode(&report)?, NodeUsage::decode(&usage)?);
+                Self::Report(Box::new(report), traffic, Some(Box::new(usage)))
+            }
+            SHORT_REPORT => {
+                let (short, length) = codec::decode_prefix::<ShortReport>(rest)?;
+                if kind_of(&rest[length..])?.0 != REPORT_WITH_USAGE {
+                    return Err(ControlError::Invalid("not a report"));
+                }
+                Self::ShortReport(short, Box::new(Self::decode(&rest[length..])?))
+            }
+            ORDER => Self::Order(Order::decode(rest)?),
+            OFFER => Self::Offer(Box::new(Topology::decode(rest)?)),
+            SUSPECTS => Self::Suspects(SuspectsRequest::decode(rest)?),
+            RECOVER => Self::Recover(RecoverRequest::decode(rest)?),
+            CLOCK => Self::Clock(codec::decode(rest)?),
+            BACKUP => Self::Backup(codec::decode(rest)?),
+            FEED => Self::Feed(codec::decode(rest)?),
+            SCRIPTS => Self::Scripts(codec::decode(rest)?),
+            HEAL => Self::Heal(HealRequest::decode(rest)?),
+            FITNESS if rest.is_empty() => Self::Fitness,
+            RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
+                all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
+                _ => return Err(ControlError::Invalid("too many reservations")),
+            },
+            OPERATE if rest.len() > OPERATE_BYTES_MAX => {
+                return Err(ControlError::Invalid("request too long"));
+            }
+            OPERATE => Self::Operate(Box::new(OperatorRequest::from_json(rest)?)),
+            DIGEST => Self::Digest(DigestRequest::decode(rest)?),
+            kind => return Err(ControlError::Kind(kind)),
+        })
+    }
+}
+
+impl Response {
+    pub fn bootstrap(message: BootstrapMessage) -> Self {
+        Self::Bootstrap(Box::new(message))
+    }
+
+    /// Fails if the response exceeds the codec's size limit.
+    pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
+        Ok(match self {
+            Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
+            Self::Report(answer) => tagged(REPORT, &answer.encode()?),
+            Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
+            Self::ShortReport(Some((version, answer))) => {
+                let parts = [codec::encode(version)?, answer.encode()?];
+                tagged(SHORT_REPORT, &parts.concat())
+            }
+            Self::Order(done) => {
+                let refused = done.as_ref().err().map(|text| shortened(text));
+                tagged(ORDER, &codec::encode(&refused)?)
+            }
+            Self::Offer(epoch) => tagged(OFFER, &codec::encode(epoch)?),
+            Self::Suspects(answer) => tagged(SUSPECTS, &answer.encode()?),
+            Self::Recover(answer) => tagged(RECOVER, &answer.encode()?),
+            Self::Clock(answer) => tagged(CLOCK, &codec::encode(answer)?),
+            Self::Backup(answer) => tagged(BACKUP, &codec::encode(answer)?),
+            Self::Operate(answer) => tagged(OPERATE, &answer.to_json()?),
+            Self::Digest(answer) => tagged(DIGEST, &answer.encode()),
+            Self::Feed(answer) => tagged(FEED, &codec::encode(answer)?),
+            Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
+            Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
+            Self::Fitness(fitness) => tagged(FITNESS, &codec::encode(fitness)?),
+            Self::Reserve => tagged(RESERVE, &[]),
+            Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
+        })
+    }
+
+    /// Fails if the bytes are from another version, corrupt, or beyond a limit.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
+        let (kind, rest) = kind_of(bytes)?;
+        Ok(match kind {
+            BOOTSTRAP => Self::bootstrap(BootstrapMessage::decode(rest)?),
+            REPORT => Self::Report(Box::new(ReportAnswer::decode(rest)?)),
+            SHORT_REPORT if rest.is_empty() => Self::ShortReport(None),
+            SHORT_REPORT => {
+                let (version, length) = codec::decode_prefix::<u64>(rest)?;
+                let answer = ReportAnswer::decode(&rest[length..])?;
+                Self::ShortReport(Some((version, Box::new(answer))))
+            }
+            ORDER => match codec::decode(rest)? {
+                Some(reason) => Self::Order(Err(checked_reason(reason)?)),
+                None => Self::Order(Ok(())),
+            },
+            OFFER => Self::Offer(codec::decode(rest)?),
+            SUSPECTS => Self::Suspects(SuspectsAnswer::decode(rest)?),
+            RECOVER => Self::Recover(RecoverAnswer::decode(rest)?),
+            CLOCK => Self::Clock(codec::decode(rest)?),
+            BACKUP => Self::Backup(codec::decode(rest)?),
+            OPERATE => Self::Operate(Box::new(OperatorAnswer::from_json(rest)?)),
+            DIGEST => Self::Digest(DigestAnswer::decode(rest)?),
+            FEED => Self::Feed(codec::decode(rest)?),
+            SCRIPTS => Self::Scripts(codec::decode(rest)?),
+            HEAL => Self::Heal(HealAnswer::decode(rest)?),
+            FITNESS => Self::Fitness(codec::decode(rest)?),
+            RESERVE if rest.is_empty() => Self::Reserve,
+            REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),
+            kind => return Err(ControlError::Kind(kind)),
+        })
+    }
+}
+
+impl ReportAnswer {
+    fn encode(&self) -> Result<Vec<u8>, ControlError> {
+        let mut bytes = codec::encode(&SCHEMA)?;
+        codec::encode_into(self, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
+        let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
+        if schema != SCHEMA {
+            return Err(ControlError::Invalid("unsupported schema"));
+        }
+        let answer: Self = codec::decode(&bytes[length..])?;
+        let address = answer.leader.as_ref().map_or(0, |(_, at)| at.len());
+        match () {
+            () if address > ADDRESS_BYTES_MAX => Err(ControlError::Invalid("address too long")),
+            () if answer.leaders.len() > GROUPS_OF_REPORT_MAX => {
+                Err(ControlError::Invalid("too many leaders"))
+            }
+            () if answer.down.len() > NODES_MAX => Err(ControlError::Invalid("too many nodes")),
+            () => Ok(answer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

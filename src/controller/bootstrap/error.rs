@@ -1,0 +1,27 @@
+//! The reasons why a node cannot join or form a cluster, worded for its operator.
+
+use ringfort_cluster::topology::ClusterId;
+use ringfort_cluster::NodeId;
+
+/// A fatal error, which the operator must fix before the node can start.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BootstrapError {
+    #[error("the cluster rejected this node: {0}")]
+    Refused(String),
+    #[error("--join leads to two clusters, {0} and {1}; list nodes of one cluster only")]
+    TwoClusters(ClusterId, ClusterId),
+    #[error(
+        "this node holds data of cluster {ours}, and --join leads to cluster {theirs}: two clusters never merge. To discard this node's data, start it with an empty --dir"
+    )]
+    OwnData { ours: ClusterId, theirs: ClusterId },
+    #[error(
+        "another process runs with the identity of this node, {0}: its --dir was copied. Start this node with an empty --dir"
+    )]
+    Twin(NodeId),
+    #[error(
+        "this node has already agreed to bootstrap a cluster with node {0}; start it with its previous --join, or with an empty --dir"
+    )]
+    Pledged(NodeId),
+    #[error("--join lists {0} addresses; the limit is {max}", max = super::JOIN_MAX)]
+    TooManyAddresses(usize),
+}

@@ -1,0 +1,139 @@
+//! The controller on reports with usage: what it measures, and the weights that it derives.
+
+use crate::bootstrap::initial_topology;
+use crate::placement::{LoadRange, Usage};
+use crate::tests::node;
+use crate::*;
+use ringfort_cluster::topology::ClusterId;
+use ringfort_cluster::types::Index;
+
+const MB: u64 = 1 << 20;
+
+/// Three nodes that all hold the four shards.
+struct Cluster {
+    controller: Controller,
+    topology: Topology,
+    now: Monotonic,
+    limits: [Option<u64>; 3],
+    sizes: [u64; 4],
+    reads_per_sec: u32,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        Self {
+            controller: Controller::new(ControllerLimits::default()),
+            topology: initial_topology(ClusterId(1), 4, 3, node(1), &[node(2), node(3)]).unwrap(),
+            now: Monotonic(0),
+            limits: [None; 3],
+            sizes: [10 * MB; 4],
+            reads_per_sec: 0,
+        }
+    }
+
+    /// Lets all nodes report once a second, and applies what is proposed.
+    fn run(&mut self, seconds: u64) -> Usage {
+        for _ in 0..seconds {
+            self.now = self.now.plus_us(1_000_000);
+            (1..=3).for_each(|id| self.report(id));
+            for action in self.controller.tick(self.now, &self.topology) {
+                if let ControllerAction::Propose(command) = action {
+                    self.topology.apply(&command).unwrap();
+                }
+            }
+        }
+        self.controller.measure(self.now, &self.topology).unwrap()
+    }
+
+    fn report(&mut self, id: u128) {
+        let group = |(shard, bytes)| GroupReport {
+            shard: GroupId(shard),
+            replica: ReplicaId(1),
+            term: Term(1),
+            bytes,
+            applied: Index(1),
+            leads: None,
+        };
+        let report = NodeReport {
+            node: node(id),
+            epoch: self.topology.epoch,
+            groups: (0..).zip(self.sizes).map(group).collect(),
+            lost: Vec::new(),
+            suspect: Vec::new(),
+            load: NodeLoad::default(),
+        };
+        let load = ShardLoad {
+            reads_per_sec: self.reads_per_sec,
+            writes_per_sec: 7,
+        };
+        let usage = NodeUsage {
+            memory_limit_bytes: self.limits[id as usize - 1],
+            has_default_weight: true,
+            shards: vec![ShardUsage {
+                load,
+                ..ShardUsage::default()
+            }],
+            ..NodeUsage::default()
+        };
+        self.controller.heard(report, self.now);
+        self.controller.heard_usage(NodeId(id), usage);
+    }
+
+    fn weights(&self) -> Vec<u16> {
+        let nodes = self.topology.nodes.values();
+        nodes.map(|node| self.topology.weight_of(node)).collect()
+    }
+}
+
+#[test]
+fn sizes_are_remembered_for_a_minute_and_skew_has_hysteresis() {
+    let mut cluster = Cluster::new();
+    assert!(!cluster.run(2).is_skewed);
+    for (bytes, is_skewed) in [(11, false), (12, true), (11, true), (10, false)] {
+        cluster.sizes[0] = bytes * MB;
+        assert_eq!(cluster.run(61).is_skewed, is_skewed, "{bytes}");
+    }
+    cluster.sizes[0] = 0;
+    let shard = &cluster.run(30).shards[0];
+    assert_eq!((shard.data.bytes, shard.peak_bytes), (0, 10 * MB));
+}
+
+#[test]
+fn load_counts_the_reads_of_all_replicas_and_is_sustained_after_a_minute() {
+    let mut cluster = Cluster::new();
+    cluster.run(2);
+    cluster.reads_per_sec = 1000;
+    assert_eq!(
+        cluster.run(5).shards[0].load,
+        LoadRange { low: 7, high: 3007 }
+    );
+    let usage = cluster.run(30);
+    assert!(usage.shards[0].load.low == 3007 && !usage.is_load_sustained);
+    assert!(cluster.run(60).is_load_sustained);
+}
+
+#[test]
+fn weights_follow_memory_limits_in_new_clusters_only() {
+    let mut cluster = Cluster::new();
+    cluster.limits = [Some(100 * MB), Some(400 * MB), None];
+    cluster.run(3);
+    assert_eq!(cluster.weights(), [100, 100, 100]);
+    cluster.topology.weigh_by_memory();
+    cluster.run(3);
+    assert_eq!(cluster.weights(), [100, 400, 400]);
+    cluster.limits = [Some(100 * MB), Some(50 * MB), Some(100 * MB)];
+    cluster.run(2);
+    assert_eq!(cluster.weights(), [100, 400, 400], "more may follow");
+    cluster.run(6);
+    assert_eq!(cluster.weights(), [100, 50, 100]);
+}
+
+#[test]
+fn equal_limits_store_nothing() {
+    let mut cluster = Cluster::new();
+    cluster.topology.weigh_by_memory();
+    cluster.limits = [Some(100 * MB), Some(100 * MB), None];
+    let before = cluster.topology.clone();
+    cluster.run(10);
+    assert_eq!(cluster.topology, before);
+}

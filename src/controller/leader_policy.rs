@@ -1,0 +1,113 @@
+//! Turns the operator's settings and the nodes' traffic into the nodes that should lead. Placement
+//! chooses the transfers.
+
+use super::writer::{ClusterTraffic, Traffic, WriterState, WriterTracker};
+use super::Controller;
+use crate::placement::LeaderPreference;
+use ringfort_cluster::topology::{Node, Topology};
+use ringfort_cluster::types::Monotonic;
+use ringfort_cluster::NodeId;
+use std::collections::BTreeSet;
+
+/// The first semantics version in which nodes report their traffic and a [`LeaderPolicy`] applies.
+pub const LEADER_POLICY_SINCE: u32 = 8;
+
+/// The operator's settings for leaders. The default spreads them by weight.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeaderPolicy {
+    /// Move the leaders to a node that receives nearly all writes.
+    pub follow_writes: bool,
+    /// Keep the leaders in this zone while it has a node that can lead.
+    pub zone: Option<String>,
+}
+
+/// Why the leaders are where they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeaderReasons {
+    /// The zone that they are pinned to, and whether it has a node that can lead.
+    pub zone: Option<(String, bool)>,
+    /// The node that receives nearly all writes.
+    pub writer: Option<(NodeId, WriterState)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PolicyState {
+    policy: LeaderPolicy,
+    impaired: BTreeSet<NodeId>,
+    pub tracker: WriterTracker,
+    /// As of the last tick.
+    pub preference: LeaderPreference,
+    reasons: LeaderReasons,
+}
+
+impl Controller {
+    /// Applies from the next tick on.
+    pub fn set_leader_policy(&mut self, policy: LeaderPolicy) {
+        self.leaders.policy = policy;
+    }
+
+    /// Sets the nodes that report an impairment, and would hand any leadership back.
+    pub fn set_impaired(&mut self, nodes: BTreeSet<NodeId>) {
+        self.leaders.impaired = nodes;
+    }
+
+    /// The nodes that should not lead.
+    pub(super) fn followers_only(&self, topology: &Topology, now: Monotonic) -> BTreeSet<NodeId> {
+        let all = &self.far_clocks(topology, now) | &self.leaders.impaired;
+        match topology.staying().all(|it| all.contains(&it.id)) {
+            true => self.leaders.impaired.clone(),
+            false => all,
+        }
+    }
+
+    /// Records the traffic that came with a node's latest report. Call it after [`Controller::heard`].
+    pub fn heard_traffic(&mut self, node: NodeId, traffic: Traffic) {
+        if let Some(heard) = self.reports.get_mut(&node) {
+            heard.traffic = traffic;
+        }
+    }
+
+    pub(super) fn traffic(&self, now: Monotonic) -> ClusterTraffic {
+        let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
+        ClusterTraffic::new(live.map(|(id, it)| (*id, it.traffic)).collect())
+    }
+
+    /// As of the last tick.
+    #[must_use]
+    pub fn leader_reasons(&self) -> &LeaderReasons {
+        &self.leaders.reasons
+    }
+
+    pub(super) fn update_leader_preference(&mut self, now: Monotonic, topology: &Topology) {
+        let policy = match topology.semantics >= LEADER_POLICY_SINCE {
+            true => self.leaders.policy.clone(),
+            false => LeaderPolicy::default(),
+        };
+        let unfit = self.followers_only(topology, now);
+        let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
+        let traffic = self.traffic(now);
+        let is_fit = |it: &&Node| !it.draining && !it.suspect && !unfit.contains(&it.id);
+        let fit = live
+            .filter(|(_, it)| !it.report.load.refuses_writes)
+            .filter_map(|(id, _)| topology.nodes.get(id))
+            .filter(is_fit);
+        let in_zone = (fit.clone()).filter(|it| policy.zone.as_ref() == Some(&it.zone));
+        let zone: BTreeSet<NodeId> = in_zone.map(|it| it.id).collect();
+        let fit: BTreeSet<NodeId> = fit.map(|it| it.id).collect();
+
+        let eligible = if zone.is_empty() { &fit } else { &zone };
+        let follows = policy.follow_writes && topology.nodes.len() > 1;
+        let state = &mut self.leaders;
+        let may_lead = |node| follows && eligible.contains(&node);
+        state.tracker.update(&traffic, may_lead, now);
+        state.reasons = LeaderReasons {
+            zone: policy.zone.map(|name| (name, !zone.is_empty())),
+            writer: state.tracker.state(),
+        };
+        let writer = state.tracker.preferred();
+        state.preference = LeaderPreference { zone, writer };
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,298 @@
+//! Condenses the nodes' reports into the [`Usage`] on which placement is based, and keeps enough history to filter out
+//! noise.
+
+use super::{Controller, GroupReport, Heard};
+use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
+use ringfort_cluster::topology::Topology;
+use ringfort_cluster::types::{GroupId, Index, Monotonic};
+use ringfort_cluster::NodeId;
+use std::collections::BTreeMap;
+
+/// History is kept in periods of this length: the last six for sizes, and three for loads.
+const PERIOD_US: u64 = 10_000_000;
+const SIZE_PERIODS: usize = 6;
+const LOAD_PERIODS: usize = 3;
+
+/// Sizes become skewed when a shard differs from its slots' share of all data by a tenth and by `SKEW_BYTES_MIN`. They
+/// remain so until all shards are within half of that.
+const SKEW_PART: u64 = 10;
+const SKEW_BYTES_MIN: u64 = 512 << 10;
+
+/// Load is sustained after the cluster has had this many commands per second for `SUSTAINED_US`.
+const SUSTAINED_LOAD_MIN: u64 = 1000;
+const SUSTAINED_US: u64 = 60_000_000;
+
+/// A replica on disk is a snapshot, and a log that may grow as large.
+const DISK_BYTES_PER_BYTE: u64 = 2;
+/// Reported sizes are clamped to these, so that no sum overflows.
+const SHARD_BYTES_MAX: u64 = 1 << 39;
+const NODE_BYTES_MAX: u64 = 1 << 60;
+
+/// What is remembered between measurements.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    shards: Vec<Option<ShardHistory>>,
+    period: u64,
+    map_version: u16,
+    /// False at first: a new controller must not undo its predecessor's balance by bytes.
+    is_even: bool,
+    loaded_since: Option<Monotonic>,
+}
+
+/// The extremes of each period, the newest first.
+#[derive(Debug, Clone)]
+struct ShardHistory {
+    bytes: [u64; SIZE_PERIODS],
+    loads: [LoadRange; LOAD_PERIODS],
+}
+
+/// The report that a shard's size is taken from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    is_fresh: bool,
+    leads: bool,
+    bytes: u64,
+    node: NodeId,
+}
+
+fn has_data(group: &GroupReport) -> bool {
+    group.applied > Index::ZERO || group.leads.is_some()
+}
+
+fn footprint(bytes: u64, evictable_bytes: u64) -> Footprint {
+    let bytes = bytes.min(SHARD_BYTES_MAX);
+    Footprint {
+        bytes,
+        pinned_bytes: bytes.saturating_sub(evictable_bytes),
+    }
+}
+
+impl Controller {
+    /// The cluster's usage now, if its nodes report it.
+    pub fn measure(&mut self, now: Monotonic, topology: &Topology) -> Option<Usage> {
+        if !topology.has_usage() {
+            return None;
+        }
+        let sources = self.sources(now, topology);
+        let mut usage = Usage {
+            shards: self.sizes(&sources),
+            ..Usage::default()
+        };
+        for (shard, load) in self.shard_loads(now) {
+            if let Some(stats) = usage.shards.get_mut(shard.as_usize()) {
+                let rate = load.commands_per_sec();
+                (stats.load.low, stats.load.high) = (rate, rate);
+            }
+        }
+        if let Some(map) = topology.sharing.as_ref().and_then(|_| topology.group_map()) {
+            let joined = (0..)
+                .map(GroupId)
+                .zip(&mut usage.shards)
+                .filter(|it| map.has_joined(it.0));
+            joined.for_each(|(_, stats)| *stats = ShardStats::default());
+        }
+        // A shard on a node that is up will be reported shortly.
+        usage.is_provisional = sources.iter().zip(&topology.groups).any(|(source, place)| {
+            let mut replicas = place.replicas.values();
+            source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
+        });
+        // The keys of a join are counted twice or not at all for a moment.
+        usage.is_provisional |= topology.pending_join().is_some();
+        self.capacity
+            .history
+            .update(&mut usage, &sources, topology, now);
+        usage.nodes = self.capacities(topology, &usage.shards);
+        Some(usage)
+    }
+
+    /// For each shard its leader, or else its largest replica.
+    fn sources(&self, now: Monotonic, topology: &Topology) -> Vec<Option<Source>> {
+        let mut sources = vec![None; topology.groups.len()];
+        for (&node, heard) in &self.reports {
+            let groups = &heard.report.groups;
+            for group in groups.iter().filter(|it| has_data(it)) {
+                // Until a split ends, its child counts as part of the parent.
+                let split = topology.pending_child().filter(|it| it.0 == group.shard);
+                let child = split.and_then(|(_, child)| groups.iter().find(|it| it.shard == child));
+                let source = Source {
+                    is_fresh: self.is_fresh(heard, now),
+                    leads: group.leads.is_some(),
+                    bytes: group.bytes.saturating_add(child.map_or(0, |it| it.bytes)),
+                    node,
+                };
+                if let Some(best) = sources.get_mut(group.shard.as_usize()) {
+                    *best = Some(source).max(*best);
+                }
+            }
+        }
+        sources
+    }
+
+    /// A shard that no node reports is assumed to be of average size.
+    fn sizes(&self, sources: &[Option<Source>]) -> Vec<ShardStats> {
+        let known = || {
+            sources
+                .iter()
+                .flatten()
+                .map(|it| it.bytes.min(SHARD_BYTES_MAX))
+        };
+        let mean = known().sum::<u64>() / known().count().max(1) as u64;
+        let stats = |source: &Option<Source>| ShardStats {
+            data: footprint(source.map_or(mean, |it| it.bytes), 0),
+            ..ShardStats::default()
+        };
+        let mut shards: Vec<ShardStats> = sources.iter().map(stats).collect();
+        for (&node, heard) in &self.reports {
+            for replica in heard.usage.iter().flat_map(|it| &it.shards) {
+                let at = replica.shard.as_usize();
+                let source = sources.get(at).copied().flatten();
+                if let Some(source) = source.filter(|it| it.node == node) {
+                    shards[at].data = footprint(source.bytes, replica.evictable_bytes);
+                    shards[at].databases = (replica.databases.iter())
+                        .map(|it| (it.database, footprint(it.bytes, it.evictable_bytes)))
+                        .collect();
+                    shards[at].databases.sort_unstable_by_key(|it| it.0);
+                }
+            }
+        }
+        shards
+    }
+
+    fn capacities(&self, topology: &Topology, shards: &[ShardStats]) -> BTreeMap<NodeId, Capacity> {
+        let mut given: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
+            for replica in place.replicas.values().filter(|it| !it.lost) {
+                given.entry(replica.node).or_default().push(shard);
+            }
+        }
+        let of_node = |(&node, heard): (&NodeId, &Heard)| {
+            let given = given.remove(&node).unwrap_or_default();
+            (node, capacity(heard, given, shards))
+        };
+        self.reports.iter().map(of_node).collect()
+    }
+}
+
+/// `given`: the shards of which the topology has a replica on the node.
+fn capacity(heard: &Heard, given: Vec<GroupId>, shards: &[ShardStats]) -> Capacity {
+    let Some(usage) = &heard.usage else {
+        return Capacity::default();
+    };
+    let groups = heard.report.groups.iter().filter(|it| has_data(it));
+    let mut filled: Vec<GroupId> = groups.map(|it| it.shard).collect();
+    filled.sort_unstable();
+    let (held, awaited): (Vec<_>, Vec<_>) =
+        (given.into_iter()).partition(|shard| filled.binary_search(shard).is_ok());
+    let limit = |resource, bytes: u64, base_bytes: u64, used_bytes: u64| Limit {
+        resource,
+        bytes: bytes.min(NODE_BYTES_MAX),
+        base_bytes: base_bytes.min(NODE_BYTES_MAX),
+        used_bytes: used_bytes.min(NODE_BYTES_MAX),
+    };
+    let memory = usage.memory_limit_bytes.map(|bytes| {
+        let (base, used) = (usage.memory_base_bytes, usage.memory_used_bytes);
+        limit(Resource::Memory, bytes, base, used)
+    });
+    let disk = usage.disk.map(|disk| {
+        let used: u64 = held.iter().map(|it| shards[it.as_usize()].data.bytes).sum();
+        let spare = disk.free_bytes.saturating_sub(disk.reserved_bytes) / DISK_BYTES_PER_BYTE;
+        // Rounded, so that every block written does not cause a new decision.
+        let spare = spare & !((1 << (spare.max(1).ilog2().saturating_sub(6))) - 1);
+        limit(Resource::Disk, used + spare, 0, used)
+    });
+    let mut by_database = BTreeMap::<u16, u64>::new();
+    for part in usage.shards.iter().flat_map(|it| &it.databases) {
+        let used = by_database.entry(part.database).or_default();
+        *used = used.saturating_add(part.bytes);
+    }
+    let quotas = usage.quotas.iter().map(|&(database, bytes)| {
+        let used = by_database.get(&database).copied().unwrap_or(0);
+        limit(Resource::Quota(database), bytes, 0, used)
+    });
+    Capacity {
+        limits: memory.into_iter().chain(disk).chain(quotas).collect(),
+        awaited,
+    }
+}
+
+impl History {
+    /// Records the current figures of `usage`, and fills in those that depend on history.
+    fn update(
+        &mut self,
+        usage: &mut Usage,
+        sources: &[Option<Source>],
+        topology: &Topology,
+        now: Monotonic,
+    ) {
+        let period = now.0 / PERIOD_US;
+        let passed = period.saturating_sub(std::mem::replace(&mut self.period, period));
+        self.shards.resize(sources.len(), None);
+        // A parent's history includes its child's data, so it is discarded until the child is reported.
+        // The history of a join's target is discarded too.
+        let version = std::mem::replace(&mut self.map_version, topology.map_version());
+        if let Some(map) = topology
+            .group_map()
+            .filter(|it| it.version() > it.founding())
+        {
+            for &group in map.serving() {
+                if let Some(parent) = map
+                    .parent(group)
+                    .filter(|_| self.shards[group.as_usize()].is_none())
+                {
+                    self.shards[parent.as_usize()] = None;
+                }
+                if map.last_join_into(group) > version {
+                    self.shards[group.as_usize()] = None;
+                }
+            }
+        }
+        for ((stats, past), source) in usage.shards.iter_mut().zip(&mut self.shards).zip(sources) {
+            stats.peak_bytes = stats.data.bytes;
+            if source.is_some() {
+                let past = past.get_or_insert(ShardHistory {
+                    bytes: [stats.data.bytes; SIZE_PERIODS],
+                    loads: [stats.load; LOAD_PERIODS],
+                });
+                past.update(stats, passed);
+            }
+        }
+        if !usage.is_provisional {
+            let tolerance_halves = if self.is_even { 2 } else { 1 };
+            self.is_even = is_even(&usage.shards, &topology.slot_counts(), tolerance_halves);
+        }
+        usage.is_skewed = !self.is_even;
+        let load: u64 = usage.shards.iter().map(|it| it.load.low).sum();
+        self.loaded_since = (load >= SUSTAINED_LOAD_MIN).then(|| self.loaded_since.unwrap_or(now));
+        usage.is_load_sustained =
+            (self.loaded_since).is_some_and(|it| now.since_us(it) >= SUSTAINED_US);
+    }
+}
+
+impl ShardHistory {
+    fn update(&mut self, stats: &mut ShardStats, periods_passed: u64) {
+        let widen = |one: LoadRange, other: LoadRange| LoadRange {
+            low: one.low.min(other.low),
+            high: one.high.max(other.high),
+        };
+        for _ in 0..periods_passed.min(SIZE_PERIODS as u64) {
+            self.bytes.rotate_right(1);
+            self.loads.rotate_right(1);
+            (self.bytes[0], self.loads[0]) = (stats.data.bytes, stats.load);
+        }
+        self.bytes[0] = self.bytes[0].max(stats.data.bytes);
+        self.loads[0] = widen(self.loads[0], stats.load);
+        stats.peak_bytes = self.bytes.into_iter().fold(0, u64::max);
+        stats.load = self.loads.into_iter().fold(stats.load, widen);
+    }
+}
+
+/// Whether the sizes are in proportion to the slots.
+fn is_even(shards: &[ShardStats], slots: &[u64], tolerance_halves: u64) -> bool {
+    let bytes: u64 = shards.iter().map(|it| it.peak_bytes).sum();
+    let per_slot = bytes as f64 / slots.iter().sum::<u64>().max(1) as f64;
+    shards.iter().zip(slots).all(|(stats, &slots)| {
+        let expected = (per_slot * slots as f64) as u64;
+        let tolerance = (expected / SKEW_PART).max(SKEW_BYTES_MIN) / 2 * tolerance_halves;
+        stats.peak_bytes.abs_diff(expected) <= tolerance
+    })
+}

@@ -1,0 +1,284 @@
+//! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
+
+use super::grouping::{follow_shards, halve};
+use super::propose::{propose_bounded, propose_with, Search, CHAINS_MAX};
+use super::room::Ledger;
+use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
+use ringfort_cluster::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
+use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
+use ringfort_cluster::types::GroupId;
+use ringfort_cluster::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The meta group has as many voters as a shard, but at least this many if there are enough nodes.
+const META_VOTERS_MIN: u8 = 3;
+
+/// The maximum number of learners in the meta group. A group has at most `replica::MEMBERS_MAX` members, with voters
+/// counted twice. Further nodes fetch the topology from others.
+const META_LEARNERS_MAX: usize = 40;
+
+/// The limit on chains of moves in an operator's rebalance: more than could ever be needed.
+const CHAINS_OF_REBALANCE_MAX: usize = 1 << 16;
+
+/// The maximum number of rounds in which voters and learners swap roles.
+const VOTE_ROUNDS_MAX: usize = 64;
+
+/// Returns the commands that update the stored desired placements, or none if they are up to date.
+///
+/// A draining node is excluded immediately. A node that has been given up on is replaced only if the other nodes
+/// suffice for all replicas. Losing nodes thus never lowers the number of replicas or voters; only draining does.
+#[must_use]
+pub fn plan_desired(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+) -> Vec<MetaCommand> {
+    plan_desired_with_shortage(topology, observed, limits, false).0
+}
+
+/// Returns the commands that spread replicas and voters as evenly as possible, with as few moves as that takes. This is
+/// for an operator's rebalance: automatic placement searches less thoroughly, and leaves existing voters in their role.
+#[must_use]
+pub fn rebalance(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+) -> Vec<MetaCommand> {
+    plan_desired_with_shortage(topology, observed, limits, true).0
+}
+
+/// [`plan_desired`] or [`rebalance`], and the replicas for which no node has room. These keep their present placement, even on a node that is
+/// down or draining.
+#[must_use]
+pub fn plan_desired_with_shortage(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+    is_rebalancing: bool,
+) -> (Vec<MetaCommand>, Shortage) {
+    if !topology.is_formed() {
+        return Default::default();
+    }
+    let health = Health::new(topology, observed, limits);
+    let chains_max = match is_rebalancing {
+        true => CHAINS_OF_REBALANCE_MAX,
+        false => CHAINS_MAX,
+    };
+    let by_shard = topology.sharing.is_some().then(|| {
+        let usage = health.usage.map(|it| it.by_shard(&topology.shard_parts()));
+        (topology.by_shard(), usage)
+    });
+    let mut of_shards = Health::new(topology, observed, limits);
+    if let Some((topology, usage)) = &by_shard {
+        (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
+    }
+    let search = Search {
+        chains_max,
+        prefers_few_sets: by_shard.is_some(),
+    };
+    let (mut desired, shortage) = desired_shards(&of_shards, search);
+    if is_rebalancing {
+        spread_votes(&of_shards, &mut desired);
+    }
+    let mut division = None;
+    if by_shard.is_some() {
+        // Only a group with a leader is divided: a division cannot be cancelled, and blocks all others until it ends.
+        let is_led = |group| observed.groups.contains_key(&group);
+        (desired, division) = follow_shards(topology, desired, is_led);
+        division = division.or_else(|| division_for_room(&health, &desired, is_led));
+    }
+    desired.retain(|(group, _)| !topology.is_regrouping_of(*group));
+    let mut commands = commands(topology, desired, desired_meta(&health));
+    commands.extend(division);
+    (commands, shortage)
+}
+
+/// The division of a group that is too large for a node which is to get a replica of it.
+fn division_for_room(
+    health: &Health,
+    desired: &[(GroupId, DesiredPlacement)],
+    is_led: impl Fn(GroupId) -> bool,
+) -> Option<MetaCommand> {
+    let (topology, ledger) = (health.topology, Ledger::new(health.topology, health.usage?));
+    let is_too_large = |(group, wish): &&(GroupId, DesiredPlacement)| {
+        let place = &topology.groups[group.as_usize()];
+        wish.nodes().filter(|it| health.is_alive(*it)).any(|node| {
+            let replica = place.replica_on(node);
+            !replica.is_some_and(|id| place.members.all().contains(&id))
+                && ledger.is_too_large(node, *group, replica.is_some())
+        })
+    };
+    desired
+        .iter()
+        .filter(is_too_large)
+        .filter(|it| is_led(it.0))
+        .find_map(|it| halve(topology, it.0))
+}
+
+/// Builds commands for the desired placements that differ from the stored ones.
+fn commands(
+    topology: &Topology,
+    shards: Vec<(GroupId, DesiredPlacement)>,
+    meta: DesiredPlacement,
+) -> Vec<MetaCommand> {
+    let mut changed = shards;
+    changed.push((META_GROUP, meta));
+    changed.retain(|(shard, desired)| {
+        topology
+            .place(*shard)
+            .is_some_and(|place| place.desired != *desired)
+    });
+    (changed.chunks(DESIRED_PLACEMENTS_MAX))
+        .map(|placements| MetaCommand::SetDesiredPlacements {
+            placements: placements.to_vec(),
+        })
+        .collect()
+}
+
+/// The nodes that may hold replicas, and the replication factor `replicas` capped by the number of nodes that are not
+/// draining.
+fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
+    let staying: Vec<&Node> = health.topology.staying().collect();
+    let replicas = usize::from(replicas).min(staying.len());
+    let counted_on = staying
+        .iter()
+        .filter(|node| !health.is_given_up(node.id))
+        .count();
+    let candidates = (staying.into_iter())
+        .filter(|node| counted_on < replicas || !health.is_given_up(node.id))
+        .map(|node| Candidate {
+            id: node.id,
+            weight: health.topology.weight_of(node),
+            zone: node.zone.clone(),
+        });
+    (candidates.collect(), replicas)
+}
+
+fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
+    let topology = health.topology;
+    let (candidates, replicas) = candidates(health, topology.replicas);
+    let shards = || (0..).map(GroupId).zip(&topology.groups);
+    let (sets, shortage) = match health.usage {
+        Some(usage) => propose_bounded(topology, usage, &candidates, replicas, search),
+        None => {
+            let held: Vec<(GroupId, Vec<NodeId>)> = shards()
+                .map(|(shard, place)| (shard, place.desired.nodes().collect()))
+                .collect();
+            (
+                propose_with(&held, &candidates, replicas, search),
+                Shortage::default(),
+            )
+        }
+    };
+    let desired = (shards().zip(sets))
+        // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
+        .filter(|(_, nodes)| !nodes.is_empty())
+        .map(|((shard, place), nodes)| (shard, with_roles(place, nodes, replicas)));
+    (desired.collect(), shortage)
+}
+
+/// Divides `nodes` into voters and learners. The number of voters is odd, except that a shard with fewer than
+/// `replicas` nodes keeps as many voters as it can, because a single voter would acknowledge writes alone. If the nodes
+/// are unchanged, so are their roles. Otherwise current voters are preferred as voters.
+fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -> DesiredPlacement {
+    let desired = &place.desired;
+    let kept = desired.voters.len().min(odd(replicas)).min(nodes.len());
+    let voters = odd(nodes.len()).max(kept);
+    let is_desired =
+        |node: &NodeId| desired.voters.contains(node) || desired.learners.contains(node);
+    let as_many = desired.voters.len() + desired.learners.len() == nodes.len();
+    if as_many && desired.voters.len() == voters && nodes.iter().all(is_desired) {
+        return desired.clone();
+    }
+    let votes = |node: &NodeId| {
+        let replica = place.replica_on(*node);
+        replica.is_some_and(|id| place.members.voters.contains(&id))
+    };
+    nodes.sort_by_key(|node| (!votes(node), !place.desired.voters.contains(node), *node));
+    let learners = nodes.split_off(voters);
+    DesiredPlacement::new(&nodes, &learners)
+}
+
+/// Swaps a shard's voter and learner if one node has more than its share of voters and the other less. This also
+/// balances leaders, because a sole voter is always the leader.
+fn spread_votes(health: &Health, shards: &mut [(GroupId, DesiredPlacement)]) {
+    let weight = |node: &NodeId| {
+        let node = health.topology.nodes.get(node);
+        node.map_or(1, |node| u64::from(health.topology.weight_of(node)))
+    };
+    let mut votes: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for node in shards.iter().flat_map(|(_, desired)| &desired.voters) {
+        *votes.entry(*node).or_default() += 1;
+    }
+    // Each swap improves the balance, so this terminates. A few rounds are nearly always enough.
+    for _ in 0..VOTE_ROUNDS_MAX {
+        let mut changed = false;
+        for (_, desired) in shards
+            .iter_mut()
+            .filter(|(_, desired)| !desired.learners.is_empty())
+        {
+            let count = |node: &NodeId| votes.get(node).copied().unwrap_or(0);
+            let fullest = |one: &&NodeId, other: &&NodeId| {
+                (count(one) * weight(other)).cmp(&(count(other) * weight(one)))
+            };
+            let learners = desired
+                .learners
+                .iter()
+                .filter(|node| health.is_alive(**node));
+            let (Some(&from), Some(&to)) = (
+                desired.voters.iter().max_by(fullest),
+                learners.min_by(fullest),
+            ) else {
+                continue;
+            };
+            if count(&from) * weight(&to) > (count(&to) + 1) * weight(&from) {
+                let exchange = |nodes: &[NodeId], gone, come| {
+                    let kept = nodes.iter().copied().filter(|node| *node != gone);
+                    kept.chain([come]).collect::<Vec<_>>()
+                };
+                let (voters, learners) = (&desired.voters, &desired.learners);
+                *desired = DesiredPlacement::new(
+                    &exchange(voters, from, to),
+                    &exchange(learners, to, from),
+                );
+                *votes.entry(from).or_default() -= 1;
+                *votes.entry(to).or_default() += 1;
+                changed = true;
+            }
+        }
+        if !changed {
+            return;
+        }
+    }
+}
+
+/// The meta group has voters on a few nodes and learners on the others, up to the limit, so that each node has a copy
+/// of the topology while it belongs to the cluster. A draining node gives up this replica last, and cannot be removed
+/// before.
+fn desired_meta(health: &Health) -> DesiredPlacement {
+    let topology = health.topology;
+    let (candidates, replicas) = candidates(health, topology.replicas.max(META_VOTERS_MIN));
+    let held = [(META_GROUP, topology.meta.desired.voters.clone())];
+    let voters = propose(&held, &candidates, odd(replicas))
+        .pop()
+        .unwrap_or_default();
+    let voting: BTreeSet<NodeId> = voters.iter().copied().collect();
+    let learns = |node: &&Node| {
+        let is_empty = node.draining && !topology.holds_data(node.id);
+        !voting.contains(&node.id) && !is_empty
+    };
+    let learning = topology.nodes.values().filter(learns);
+    let mut learners: Vec<NodeId> = learning.map(|node| node.id).collect();
+    // Prefer the existing learners.
+    learners.sort_by_key(|id| (!topology.meta.desired.learners.contains(id), *id));
+    learners.truncate(META_LEARNERS_MAX);
+    DesiredPlacement::new(&voters, &learners)
+}
+
+/// Rounds down to an odd number. An even number of voters tolerates no more failures than one fewer.
+fn odd(count: usize) -> usize {
+    match count % 2 {
+        0 => count.saturating_sub(1),
+        _ => count,
+    }
+}

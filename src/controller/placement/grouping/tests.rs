@@ -1,0 +1,234 @@
+//! Checks the placement of shards that share groups, without a controller.
+
+use super::*;
+use crate::bootstrap::{initial_topology, share_groups};
+use crate::placement::{plan_desired, Observed, PlacementLimits};
+use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
+
+fn node(id: u128, zones: u128) -> Node {
+    let mut node = Node::new(NodeId(id), format!("host{id}"), NodePorts::default());
+    node.zone = (id.checked_rem(zones)).map_or(String::new(), |it| format!("zone{it}"));
+    node
+}
+
+fn founded(nodes: u128, zones: u128, shards: u32) -> Topology {
+    let others = Vec::from_iter((2..=nodes).map(|id| node(id, zones)));
+    initial_topology(ClusterId(1), shards, 3, node(1, zones), &others).unwrap()
+}
+
+fn shared(nodes: u128, zones: u128, shards: u32, workers: u16) -> Topology {
+    let mut topology = founded(nodes, zones, shards);
+    share_groups(&mut topology, workers);
+    assert_eq!(
+        Topology::decode(&topology.encode().unwrap()).unwrap(),
+        topology
+    );
+    topology
+}
+
+/// Every group is led, and in sync at its recorded membership.
+fn observed(topology: &Topology) -> Observed {
+    let seen = |place: &GroupPlacement| GroupSeen {
+        leader: place.members.voters[0],
+        members: place.members.clone(),
+        changed: place.changed,
+        changing: false,
+        caught_up: place.members.all(),
+        is_small: true,
+    };
+    Observed {
+        silent_ticks: topology.nodes.keys().map(|id| (*id, 0)).collect(),
+        groups: topology
+            .places()
+            .map(|(id, place)| (id, seen(place)))
+            .collect(),
+        ..Observed::default()
+    }
+}
+
+/// The nodes that each shard should be on.
+fn nodes_by_shard(topology: &Topology) -> Vec<Vec<NodeId>> {
+    let groups = topology.by_shard().groups.into_iter();
+    groups.map(|it| it.desired.nodes().collect()).collect()
+}
+
+fn shards_on(topology: &Topology, node: u128) -> usize {
+    nodes_by_shard(topology)
+        .iter()
+        .filter(|it| it.contains(&NodeId(node)))
+        .count()
+}
+
+/// Applies what placement asks for, and completes each division at once.
+fn settle(topology: &mut Topology) {
+    for _ in 0..100 {
+        let commands = plan_desired(topology, &observed(topology), &PlacementLimits::default());
+        if commands.is_empty() {
+            return;
+        }
+        for command in &commands {
+            topology.apply(command).unwrap();
+        }
+        if let Some((_, child)) = topology.pending_child() {
+            topology.apply(&MetaCommand::EndSplit { child }).unwrap();
+        }
+    }
+    panic!("placement does not come to rest");
+}
+
+#[test]
+fn a_new_cluster_has_groups_for_its_nodes_and_workers_whatever_its_shards() {
+    for shards in [64, 1024] {
+        for (nodes, zones, workers, groups) in [
+            (1, 0, 1, 1),
+            (1, 0, 4, 4),
+            (3, 0, 1, 1),
+            (3, 3, 2, 2),
+            (5, 0, 1, 5),
+            (5, 0, 2, 10),
+            (8, 0, 1, 8),
+        ] {
+            let mut topology = shared(nodes, zones, shards, workers);
+            assert_eq!(
+                (topology.shard_count(), topology.groups.len()),
+                (shards as usize, groups),
+                "{nodes} nodes"
+            );
+            let before = topology.groups.clone();
+            settle(&mut topology);
+            assert_eq!(topology.groups, before, "{nodes} nodes begin in balance");
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_keeps_its_zones_apart() {
+    let topology = shared(7, 3, 64, 1);
+    assert!(topology.groups.len() <= 7);
+    for nodes in nodes_by_shard(&topology) {
+        assert_eq!(
+            BTreeSet::from_iter(nodes.iter().map(|it| it.0 % 3)).len(),
+            3
+        );
+    }
+}
+
+#[test]
+fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
+    let mut topology = shared(3, 0, 64, 1);
+    for (id, share, sets_of_three) in [
+        (4, 48..=48, 4),
+        (5, 38..=39, 6),
+        (6, 32..=32, 10),
+        (7, 27..=28, 13),
+    ] {
+        let before = nodes_by_shard(&topology);
+        let join = MetaCommand::Join {
+            cluster_id: None,
+            node: node(id, 0),
+        };
+        topology.apply(&join).unwrap();
+        settle(&mut topology);
+        assert!((1..=id).all(|node| share.contains(&shards_on(&topology, node))));
+        for (before, after) in before.iter().zip(nodes_by_shard(&topology)) {
+            assert!(after.iter().all(|it| before.contains(it) || it.0 == id));
+        }
+        // Groups from different parents can have the same nodes until they are joined.
+        let sets = BTreeSet::from_iter(nodes_by_shard(&topology)).len();
+        let groups = topology.groups.len();
+
+        assert!(
+            sets == sets_of_three && groups < 2 * sets,
+            "{groups} groups on {sets} sets"
+        );
+    }
+}
+
+#[test]
+fn two_new_nodes_or_a_drain_leave_few_sets_and_keep_zones_apart() {
+    for (zones, shards) in [(0, 64), (0, 1024), (3, 64)] {
+        let mut topology = shared(3, zones, shards, 1);
+        for id in [4, 5] {
+            let (cluster_id, node) = (None, node(id, zones));
+            topology
+                .apply(&MetaCommand::Join { cluster_id, node })
+                .unwrap();
+        }
+        settle(&mut topology);
+        let sets = BTreeSet::from_iter(nodes_by_shard(&topology));
+
+        assert!(sets.len() <= 6, "{sets:?}");
+        topology.nodes.get_mut(&NodeId(2)).unwrap().draining = true;
+        settle(&mut topology);
+        assert_eq!(shards_on(&topology, 2), 0);
+        for nodes in sets.into_iter().chain(nodes_by_shard(&topology)) {
+            let zones = nodes
+                .iter()
+                .map(|it| it.0.checked_rem(zones).unwrap_or(it.0));
+            assert_eq!(BTreeSet::from_iter(zones).len(), 3);
+        }
+    }
+}
+
+/// The joins that a cluster makes one after the other.
+fn join_all(
+    topology: &mut Topology,
+    workers: &[u16],
+    is_up: impl Fn(NodeId) -> bool,
+) -> Vec<Regroup> {
+    topology.apply(&MetaCommand::ShareGroups).unwrap();
+    let workers = workers.iter().copied().collect();
+    let join = || {
+        let change = next_join(
+            topology,
+            &observed(topology).groups,
+            &is_up,
+            &workers,
+            &[],
+            |_, _| true,
+        )?;
+        let based_on = topology.map_version();
+        let begin = MetaCommand::BeginRegroup {
+            based_on,
+            change: change.clone(),
+            destination: None,
+        };
+        topology.apply(&begin).unwrap();
+        topology
+            .apply(&MetaCommand::EndJoin {
+                version: based_on + 1,
+            })
+            .unwrap();
+        Some(change)
+    };
+    std::iter::from_fn(join).collect()
+}
+
+#[test]
+fn groups_join_until_there_is_one_for_each_worker() {
+    for (workers, groups) in [(&[1][..], 1), (&[4], 4), (&[1, 2], 2), (&[2, 3], 6)] {
+        let mut topology = founded(3, 0, 24);
+        let joins = join_all(&mut topology, workers, |_| true);
+        let map = topology.group_map().unwrap();
+        assert_eq!(map.serving().len(), groups);
+        let moves_twice =
+            |it: &Regroup| matches!(it, Regroup::Join { target, .. } if map.has_joined(*target));
+        assert!(!joins.iter().any(moves_twice));
+    }
+}
+
+#[test]
+fn no_group_joins_while_a_node_of_it_is_down() {
+    assert_eq!(
+        join_all(&mut founded(3, 0, 8), &[1], |node| node != NodeId(2)),
+        []
+    );
+}
+
+#[test]
+fn the_parts_of_a_groups_shards_add_up_to_the_whole() {
+    let parts = shared(1, 0, 7, 1).shard_parts();
+    for amount in [0, 1, 1000, u64::MAX] {
+        assert_eq!(parts.iter().map(|it| it.of(amount)).sum::<u64>(), amount);
+    }
+}

@@ -1,0 +1,86 @@
+//! Moves leaders to preferred nodes, and balances them among equally preferred ones. The
+//! controller decides which nodes are preferred.
+
+use super::leaders::{balance, takers, LeaderCounts};
+use super::steps::ObservedGroup;
+use super::{Observed, PlacementLimits, PlacementStep};
+use ringfort_cluster::topology::META_GROUP;
+use ringfort_cluster::NodeId;
+use std::collections::BTreeSet;
+
+/// The nodes that should lead. The default prefers none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeaderPreference {
+    /// The nodes of the zone that leaders are pinned to.
+    pub zone: BTreeSet<NodeId>,
+    /// A node in `zone`, unless that is empty.
+    pub writer: Option<PreferredWriter>,
+}
+
+/// The node that receives the writes. Balancing takes no leadership from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PreferredWriter {
+    pub node: NodeId,
+    /// Whether it also takes every leadership that it can.
+    pub attracts: bool,
+}
+
+/// A node's preference as a leader, best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    Writer,
+    InZone,
+    Other,
+}
+
+impl LeaderPreference {
+    pub(super) fn rank(&self, node: NodeId) -> Rank {
+        match self.writer {
+            Some(writer) if writer.node == node && writer.attracts => Rank::Writer,
+            _ if self.zone.contains(&node) => Rank::InZone,
+            _ => Rank::Other,
+        }
+    }
+}
+
+/// Transfers for groups that need nothing else. None goes to a node of a worse rank, so attraction
+/// and balancing cannot undo each other.
+pub(super) fn place_leaders(
+    idle: &[&ObservedGroup],
+    observed: &Observed,
+    led: &mut LeaderCounts,
+    is_at_rest: bool,
+    limits: &PlacementLimits,
+) -> Vec<PlacementStep> {
+    let (preference, held) = (&observed.preference, &observed.held_leaders);
+    let writer = preference.writer.map(|it| it.node);
+    let mut steps = Vec::new();
+    if writer.is_some() || !preference.zone.is_empty() {
+        let movable =
+            (idle.iter()).filter(|it| it.shard != META_GROUP && !held.contains(&it.shard));
+        let attracted = movable.filter_map(|group| attract(group, preference, led));
+        steps.extend(attracted.take(limits.transfers_max));
+    }
+    for rank in [Rank::InZone, Rank::Other] {
+        let peers = led.among(|node| Some(node) != writer && preference.rank(node) == rank);
+        if let Some(mut peers) = peers.filter(|_| steps.is_empty()) {
+            steps = balance(idle, held, &mut peers, is_at_rest, limits);
+        }
+    }
+    steps
+}
+
+/// The transfer to a voter that ranks better than the leader, if there is one.
+fn attract(
+    group: &ObservedGroup,
+    preference: &LeaderPreference,
+    led: &mut LeaderCounts,
+) -> Option<PlacementStep> {
+    let from = group.sender()?;
+    let (node, to) = (takers(group).into_iter())
+        .filter(|&(node, _)| preference.rank(node) < preference.rank(from))
+        .min_by_key(|&(node, id)| (preference.rank(node), led.fullness(node), id))?;
+    let shard = group.shard;
+    led.moved(shard, Some(from), Some(node));
+    Some(PlacementStep::TransferLeader { shard, to })
+}
