@@ -6,7 +6,7 @@ mod allocator;
 use std::hint::black_box;
 
 use criterion::{criterion_group, criterion_main, Criterion};
-use ringfort::commands::testing::TestShard;
+use ringfort::commands::testing::TestGroup;
 use ringfort::commands::{registry, run_on, Call};
 use ringfort::protocol::{OwnedArgs, Proto, Reply};
 
@@ -56,25 +56,25 @@ const FAMILIES: &[(&str, &str, &[&str])] = &[
 fn families(c: &mut Criterion) {
     allocator::introduce();
     for (family, fill, measured) in FAMILIES {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         for element in 0..ELEMENTS {
-            let reply = shard.run(&fill.replace('#', &element.to_string()));
+            let reply = group.run(&fill.replace('#', &element.to_string()));
             assert!(!reply.starts_with('-'), "{fill}: {reply}");
         }
         for line in *measured {
-            measure(c, &format!("{family}: {line}"), &mut shard, line);
+            measure(c, &format!("{family}: {line}"), &mut group, line);
         }
     }
 }
 
-fn measure(c: &mut Criterion, name: &str, shard: &mut TestShard, line: &str) {
+fn measure(c: &mut Criterion, name: &str, group: &mut TestGroup, line: &str) {
     let args = OwnedArgs::new(line.split(' '));
     let command = registry().resolve(&args.as_args()).expect("it is known");
     let call = Call {
         args: args.as_args(),
-        now: shard.now,
-        seed: shard.seed,
-        database: shard.database,
+        now: group.now,
+        seed: group.seed,
+        database: group.database,
         proto: Proto::Resp2,
         semantics: Call::SEMANTICS_NEWEST,
     };
@@ -83,7 +83,7 @@ fn measure(c: &mut Criterion, name: &str, shard: &mut TestShard, line: &str) {
         b.iter(|| {
             out.clear();
             let mut reply = Reply::new(&mut out, Proto::Resp2);
-            let ran = run_on(&mut shard.databases, command, black_box(&call), &mut reply);
+            let ran = run_on(&mut group.databases, command, black_box(&call), &mut reply);
             ran.expect("it suits the value");
         });
     });

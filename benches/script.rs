@@ -4,7 +4,7 @@
 mod allocator;
 
 use criterion::{criterion_group, criterion_main, Criterion};
-use ringfort::commands::testing::TestShard;
+use ringfort::commands::testing::TestGroup;
 use ringfort::protocol::OwnedArgs;
 
 /// Counts the visits of a client, and refuses more than it may make.
@@ -18,15 +18,15 @@ const SCRIPT: &str = "
 
 fn eval(c: &mut Criterion) {
     allocator::introduce();
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let args = OwnedArgs::new(["EVAL", SCRIPT, "2", "visits:7", "client:7", "60"]);
-    assert_eq!(shard.raw(&args.as_args()), b":60\r\n");
+    assert_eq!(group.raw(&args.as_args()), b":60\r\n");
     c.bench_function("EVAL with three commands", |b| {
-        b.iter(|| shard.raw(&args.as_args()));
+        b.iter(|| group.raw(&args.as_args()));
     });
     let args = OwnedArgs::new(["EVAL", "return 1", "0"]);
     c.bench_function("EVAL without any", |b| {
-        b.iter(|| shard.raw(&args.as_args()));
+        b.iter(|| group.raw(&args.as_args()));
     });
 }
 

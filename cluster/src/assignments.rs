@@ -39,16 +39,16 @@ pub fn replica_assignments(
     let mut due = ReplicaAssignments::default();
     // This includes replicas that were allocated but never became members, which the topology no longer lists.
     if topology.removed.contains_key(&me) {
-        due.drop = here.iter().map(|(&shard, &id)| (shard, id)).collect();
+        due.drop = here.iter().map(|(&group, &id)| (group, id)).collect();
         return due;
     }
-    for (&shard, &id) in here {
-        let place = topology.place_or_parents(shard);
+    for (&group, &id) in here {
+        let place = topology.place_or_parents(group);
         let given_up = place.and_then(|place| place.replicas.get(&id));
         let given_up = given_up.is_some_and(|held| held.lost || held.node != me);
         if given_up || place.is_some_and(|place| place.replica_state(id) == ReplicaIdState::Removed)
         {
-            due.drop.push((shard, id));
+            due.drop.push((group, id));
         }
     }
     // The child of a split starts empty on its parent's node, under the same replica id.
@@ -56,13 +56,13 @@ pub fn replica_assignments(
         .pending_child()
         .and_then(|(parent, child)| Some((child, topology.place(parent)?.replica_on(me)?)));
     let held = topology.held_by(me).filter(|(.., held)| !held.lost);
-    for (shard, id) in held.map(|(shard, id, _)| (shard, id)).chain(child) {
-        if here.get(&shard) == Some(&id) {
+    for (group, id) in held.map(|(group, id, _)| (group, id)).chain(child) {
+        if here.get(&group) == Some(&id) {
             continue;
         }
         match since {
-            Since::Restart => due.lost.push((shard, id)),
-            Since::Running => due.start.push((shard, id)),
+            Since::Restart => due.lost.push((group, id)),
+            Since::Running => due.start.push((group, id)),
         }
     }
     due

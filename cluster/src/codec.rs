@@ -117,7 +117,7 @@ mod tests {
 
     #[derive(Debug, Clone, PartialEq, Encode, Decode)]
     struct Sample {
-        shard: GroupId,
+        group: GroupId,
         term: Term,
         index: Option<Index>,
         name: String,
@@ -132,8 +132,8 @@ mod tests {
             ".{0,20}",
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 0..5),
         )
-            .prop_map(|(shard, term, index, name, list)| Sample {
-                shard: GroupId(shard),
+            .prop_map(|(group, term, index, name, list)| Sample {
+                group: GroupId(group),
                 term: Term(term),
                 index: index.map(Index),
                 name,

@@ -1,21 +1,21 @@
 //! Restarts groups that have lost their quorum, without an operator. Pure: the node sends, stores and proposes.
 //!
 //! - [`meta`]: nodes without a disk restart the meta group from the topology that they have stored.
-//! - [`ShardResets`]: the leader of the meta group restarts shards empty.
+//! - [`GroupResets`]: the leader of the meta group restarts shards empty.
 //! - [`restart`]: a rolling restart waits until lost replicas are replaced, so that no group loses its quorum.
 //! - [`NodeLease`]: a node stops serving before its shards can be restarted elsewhere.
 //!
 //! A restarted group has new replica ids, and nothing in common with the old one. The safety argument is in docs/replication.md,
 //! "Self-healing".
 
+mod groups;
 mod lease;
 pub mod meta;
 pub mod restart;
-mod shards;
 mod wire;
 
+pub use groups::{GroupResets, ResetPolicy};
 pub use lease::{NodeLease, LEASE_OVER_US, LEASE_US};
-pub use shards::{ResetPolicy, ShardResets};
 pub use wire::{CheckIn, HealAnswer, HealRequest, MetaStatus};
 
 use crate::replica::{HardState, Membership, Restored};

@@ -88,18 +88,18 @@ pub enum MetaCommand {
     /// Allocates a group's next replica id to a node in its desired placement, before the replica is added to the
     /// group. `replica` must be the next id, so that a repeated proposal allocates only one.
     Allot {
-        shard: GroupId,
+        group: GroupId,
         node: NodeId,
         replica: ReplicaId,
     },
     /// Records a group's membership as of the epoch `changed`.
     RecordMembership {
-        shard: GroupId,
+        group: GroupId,
         members: Members,
         changed: Epoch,
     },
     /// A node has lost its replica (wiped or unreliable disk, or no persistence), and needs a new one with a new id.
-    MarkLost { shard: GroupId, replica: ReplicaId },
+    MarkLost { group: GroupId, replica: ReplicaId },
     /// Forced recovery: the operator has declared nodes permanently lost.
     Recover(Recovery),
     /// Sets and removes several metadata items atomically. Refused if the topology has changed since the epoch

@@ -103,7 +103,7 @@ pub enum ProposeError {
     #[error("the shard is busy")]
     Busy,
     /// This replica is not the leader.
-    #[error("this replica does not lead the shard")]
+    #[error("this replica does not lead the group")]
     NotLeader,
 }
 

@@ -17,7 +17,7 @@ pub use node::{
     Node, NodeError, NodePorts, HOST_BYTES_MAX, PEER_PORT_NONE, VERSION_BYTES_MAX, ZONE_BYTES_MAX,
 };
 pub use place::{
-    DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_SHARD_MAX,
+    DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_GROUP_MAX,
 };
 pub use shard_parts::ShardPart;
 pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
@@ -33,7 +33,7 @@ use std::fmt;
 /// The id of the meta group. No other group can have it, because there are at most 16,384 of them.
 pub const META_GROUP: GroupId = GroupId(u16::MAX);
 
-/// Displays a group as `shard 17` or `the meta group`.
+/// Displays a group as `group 17` or `the meta group`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupName(GroupId);
 
@@ -49,7 +49,7 @@ impl fmt::Display for GroupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             META_GROUP => f.write_str("the meta group"),
-            shard => write!(f, "shard {shard}"),
+            group => write!(f, "group {group}"),
         }
     }
 }
@@ -135,24 +135,24 @@ impl Topology {
 
     /// Like [`Topology::place`], but returns the parent's placement for the child of the division in progress.
     #[must_use]
-    pub fn place_or_parents(&self, shard: GroupId) -> Option<&GroupPlacement> {
-        let pending = self.pending_child().filter(|(_, child)| *child == shard);
-        self.place(pending.map_or(shard, |(parent, _)| parent))
+    pub fn place_or_parents(&self, group: GroupId) -> Option<&GroupPlacement> {
+        let pending = self.pending_child().filter(|(_, child)| *child == group);
+        self.place(pending.map_or(group, |(parent, _)| parent))
     }
 
-    /// The placement of a shard or of the [`META_GROUP`].
+    /// The placement of a data group or of the [`META_GROUP`].
     #[must_use]
-    pub fn place(&self, shard: GroupId) -> Option<&GroupPlacement> {
-        match shard {
+    pub fn place(&self, group: GroupId) -> Option<&GroupPlacement> {
+        match group {
             META_GROUP => self.is_formed().then_some(&self.meta),
-            _ => self.groups.get(shard.as_usize()),
+            _ => self.groups.get(group.as_usize()),
         }
     }
 
-    pub(crate) fn place_mut(&mut self, shard: GroupId) -> Option<&mut GroupPlacement> {
-        match shard {
+    pub(crate) fn place_mut(&mut self, group: GroupId) -> Option<&mut GroupPlacement> {
+        match group {
             META_GROUP => Some(&mut self.meta),
-            _ => self.groups.get_mut(shard.as_usize()),
+            _ => self.groups.get_mut(group.as_usize()),
         }
     }
 
@@ -165,8 +165,8 @@ impl Topology {
     /// The state of a replica id. Ids are allocated in order and never reused (invariant 7), so any allocated id that
     /// is not in use has been removed. No list of tombstones is needed.
     #[must_use]
-    pub fn replica_state(&self, shard: GroupId, replica: ReplicaId) -> ReplicaIdState {
-        self.place(shard).map_or(ReplicaIdState::Unknown, |place| {
+    pub fn replica_state(&self, group: GroupId, replica: ReplicaId) -> ReplicaIdState {
+        self.place(group).map_or(ReplicaIdState::Unknown, |place| {
             place.replica_state(replica)
         })
     }
@@ -176,10 +176,10 @@ impl Topology {
         &self,
         node: NodeId,
     ) -> impl Iterator<Item = (GroupId, ReplicaId, &PlacedReplica)> {
-        self.places().flat_map(move |(shard, place)| {
+        self.places().flat_map(move |(group, place)| {
             (place.replicas.iter())
                 .filter(move |(_, replica)| replica.node == node)
-                .map(move |(&id, replica)| (shard, id, replica))
+                .map(move |(&id, replica)| (group, id, replica))
         })
     }
 

@@ -14,15 +14,15 @@ use world::{ControllerWorld, SECOND_US};
 const SHARDS: u32 = 9;
 
 /// Voters and learners of a group, as recorded.
-fn roles(world: &ControllerWorld, shard: GroupId) -> (usize, usize) {
+fn roles(world: &ControllerWorld, group: GroupId) -> (usize, usize) {
     let topology = world.topology();
-    let members = &topology.place(shard).expect("a group").members;
+    let members = &topology.place(group).expect("a group").members;
     (members.voters.len(), members.learners.len())
 }
 
 fn all_have(world: &ControllerWorld, expected: (usize, usize)) {
-    for shard in world.shards() {
-        assert_eq!(roles(world, shard), expected, "shard {shard}");
+    for group in world.shards() {
+        assert_eq!(roles(world, group), expected, "group {group}");
     }
 }
 
@@ -90,8 +90,8 @@ fn a_node_dies_and_comes_back_and_nothing_is_lost() {
         let leader = world.leader().expect("a leader");
         world.node(id).crash();
         world.run(8 * SECOND_US);
-        for shard in world.shards() {
-            let (node, _) = world.leader_of(shard).expect("the others go on");
+        for group in world.shards() {
+            let (node, _) = world.leader_of(group).expect("the others go on");
             assert_ne!(node, NodeId(id));
         }
         assert!(world.leader().is_some_and(|new| new != NodeId(id)));
@@ -118,17 +118,17 @@ fn a_fourth_node_takes_the_place_of_one_that_stays_away() {
     world.join(4);
     world.run(30 * SECOND_US);
     let topology = world.topology();
-    for shard in world.shards() {
-        let place = topology.place(shard).expect("a shard");
-        assert_eq!(place.replica_on(NodeId(2)), None, "shard {shard}");
-        assert!(place.replica_on(NodeId(4)).is_some(), "shard {shard}");
+    for group in world.shards() {
+        let place = topology.place(group).expect("a group");
+        assert_eq!(place.replica_on(NodeId(2)), None, "group {group}");
+        assert!(place.replica_on(NodeId(4)).is_some(), "group {group}");
     }
     world.node(2).restart();
     world.settle("back");
     let held: Vec<GroupId> = world.node(2).groups();
     let topology = world.topology();
-    for shard in held {
-        let place = topology.place(shard).expect("a group");
+    for group in held {
+        let place = topology.place(group).expect("a group");
         assert!(
             place.replica_on(NodeId(2)).is_some(),
             "what is gone is dropped"
@@ -145,9 +145,9 @@ fn a_node_that_lost_its_disk_gets_new_replicas_under_new_ids() {
     world.node(3).restart();
     world.settle("wiped");
     let topology = world.topology();
-    for (shard, place) in topology.places() {
+    for (group, place) in topology.places() {
         let id = place.replica_on(NodeId(3)).expect("a new replica");
-        assert!(id > ReplicaId(3), "shard {shard}: {id}");
+        assert!(id > ReplicaId(3), "group {group}: {id}");
         assert_eq!(place.members.voters.len(), 3);
         assert!(place.replicas.values().all(|held| !held.lost));
     }

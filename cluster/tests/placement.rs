@@ -37,22 +37,22 @@ fn grown_to(count: u128, shards: u32) -> PlacementWorld {
 fn check_settled(world: &PlacementWorld) {
     let staying: Vec<NodeId> = world.topology.staying().map(|node| node.id).collect();
     let copies = staying.len().min(3);
-    for (&shard, group) in world
+    for (&group_id, group) in world
         .groups
         .iter()
-        .filter(|(&shard, _)| shard != META_GROUP)
+        .filter(|(&group_id, _)| group_id != META_GROUP)
     {
-        let place = world.topology.place(shard).expect("a group");
+        let place = world.topology.place(group_id).expect("a group");
         let nodes: Vec<NodeId> = group
             .members
             .all()
             .iter()
             .map(|id| place.replicas[id].node)
             .collect();
-        assert_eq!(nodes.len(), copies, "shard {shard}: {group:?}");
+        assert_eq!(nodes.len(), copies, "group {group_id}: {group:?}");
         assert!(
             nodes.iter().all(|node| staying.contains(node)),
-            "shard {shard}"
+            "group {group_id}"
         );
         assert_eq!(group.members.voters.len(), if copies == 3 { 3 } else { 1 });
         assert_eq!(group.members, place.members, "all is recorded");
@@ -143,7 +143,7 @@ fn most_copies_at_a_time(is_small: bool) -> usize {
         let added = steps
             .iter()
             .filter(|step| matches!(step, PlacementStep::AddLearner { .. }));
-        let added = added.filter(|step| step.shard() != META_GROUP).count();
+        let added = added.filter(|step| step.group() != META_GROUP).count();
         most = most.max(added);
     }
     check_settled(&world);
@@ -176,15 +176,15 @@ fn a_step_that_comes_late_is_refused_or_harmless() {
 #[test]
 fn a_replica_that_is_no_longer_desired_before_it_has_joined_is_removed() {
     let mut world = grown_to(4, 1);
-    let (shard, before) = (GroupId(0), world.topology.groups[0].clone());
+    let (group, before) = (GroupId(0), world.topology.groups[0].clone());
     let mut nodes = world.topology.nodes.keys().copied();
     let node = nodes.find(|&it| before.replica_on(it).is_none()).unwrap();
     let desire = |desired| MetaCommand::SetDesiredPlacements {
-        placements: vec![(shard, desired)],
+        placements: vec![(group, desired)],
     };
     let with_learner = DesiredPlacement::new(&before.desired.voters, &[node]);
     let allot = MetaCommand::Allot {
-        shard,
+        group,
         node,
         replica: before.next_replica,
     };
@@ -212,7 +212,7 @@ fn a_voter_that_is_down_gives_its_place_before_one_that_is_up() {
     for _ in 0..20 {
         world.pass(10);
         let mut steps = plan(&world.topology, world.observe(), &world.limits);
-        steps.retain(|step| step.shard() == GroupId(0));
+        steps.retain(|step| step.group() == GroupId(0));
         for step in &steps {
             assert!(world.carry_out(step), "{step:?}");
         }
@@ -274,11 +274,11 @@ fn what_is_not_heard_of_is_left_alone() {
     join(&mut world, 4);
     world.round();
     let mut observed = world.observe().clone();
-    observed.groups.retain(|&shard, _| shard == GroupId(5));
+    observed.groups.retain(|&group, _| group == GroupId(5));
     observed.silent_ticks.remove(&NodeId(2));
     let steps = plan(&world.topology, &observed, &world.limits);
     assert!(
-        steps.iter().all(|step| step.shard() == GroupId(5)),
+        steps.iter().all(|step| step.group() == GroupId(5)),
         "{steps:?}"
     );
     let decided = plan_desired(&world.topology, &observed, &world.limits);

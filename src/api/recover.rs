@@ -16,6 +16,8 @@ pub struct RecoverView {
     pub groups: Vec<RecoveredGroup>,
     /// Shards without a surviving replica. They restart empty.
     pub empty_shards: Vec<u32>,
+    /// The number of groups that these shards were in.
+    pub empty_groups: u32,
     /// Groups that still have a quorum and were not changed.
     pub left_alone: u32,
     /// Human-readable notes.
@@ -26,8 +28,10 @@ pub struct RecoverView {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RecoveredGroup {
-    /// Null for the meta group, which stores the cluster's topology and settings.
+    /// The first of `shards`. Null for the meta group, which stores the cluster's topology and settings.
     pub shard: Option<u32>,
+    /// The shards that share this group.
+    pub shards: Vec<u32>,
     /// The node with the most up-to-date surviving replica.
     pub node: String,
     /// Term and index of its last log entry. The whole log is kept.

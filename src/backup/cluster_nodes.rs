@@ -182,7 +182,7 @@ impl Nodes for ClusterNodes {
         let kind = FeedKind::Entries;
         if self.continuous.is_some() {
             // A node that is up but refuses (an older version, say) is an error: it may lead
-            // shards, so no point in time is certain without its positions.
+            // groups, so no point in time is certain without its positions.
             let own = self
                 .start(self.node.node_id(), kind)
                 .map_err(BackupError::Nodes)?;
@@ -217,14 +217,14 @@ impl Nodes for ClusterNodes {
     fn snapshot(
         &self,
         node: &str,
-        shard: u32,
+        group: u32,
         from: u64,
     ) -> Result<Box<dyn Read + Send>, BackupError> {
         Ok(Box::new(SnapshotParts {
             nodes: self.clone(),
             node: parse_id(node)?,
             next: Some(FeedRequest::Snapshot {
-                group: shard,
+                group,
                 at_least: from,
                 index: 0,
                 offset: 0,

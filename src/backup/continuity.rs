@@ -4,7 +4,7 @@
 //! idle. A group is therefore complete up to a time only if its entries continue without a gap to a checkpoint of that time or later, or to an entry that
 //! was written clearly later.
 //!
-//! A shard that splits off after its parent's snapshot is followed from the record of that split on.
+//! A group that splits off after its parent's snapshot is followed from the record of that split on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub(super) const BEFORE_BACKUP_MS: u64 = 2 * NEAR_MS;
 const SKEW_MS: u64 = 1_000;
 /// Checkpoints that wait for entries in later files. More than a few do so only where entries are lost.
 const PENDING_MAX: usize = 256;
-/// Files and shards that an error names.
+/// Files and groups that an error names.
 const NAMED_MAX: usize = 4;
 
 /// Follows the entries of one group from its snapshot on.
@@ -122,7 +122,7 @@ struct LogCheck<'a> {
 }
 
 /// Checks a claim against `all` files of the log. `visit` gets each group's entries after its snapshot, in order and up to the first gap. For a
-/// shard without a snapshot they begin with the record of its split.
+/// group without a snapshot they begin with the record of its split.
 ///
 /// # Errors
 /// When the store cannot be read. Damage is a verdict.
@@ -264,7 +264,7 @@ impl<'a> LogCheck<'a> {
         let may_appear =
             |group: u16| Some(group) > newest || base.replayed.iter().any(|it| it.group == group);
         self.pending.retain(|checkpoint| {
-            // It is kept for the shards whose splits are still to come.
+            // It is kept for the groups whose splits are still to come.
             let mut listed = checkpoint.reached.keys().filter(|it| may_appear(**it));
             let mut is_pending = listed.any(|group| !self.groups.contains_key(&GroupId(*group)));
             for (group, log) in &mut self.groups {

@@ -1,16 +1,16 @@
-//! Chooses where to cut each shard's log so that the cuts form a consistent point in time: no
-//! cross-shard command is partly included.
+//! Chooses where to cut each group's log so that the cuts form a consistent point in time: no
+//! cross-group command is partly included.
 //!
-//! Each shard has its own log and the leaders' clocks differ slightly, so timestamps are only the
+//! Each group has its own log and the leaders' clocks differ slightly, so timestamps are only the
 //! starting point of the search. Whatever an included entry implies must be included too:
 //! - On a node without peers, the parts of a command are applied and timestamped in one turn of the
 //!   worker. The timestamps matter as well: once other nodes have joined, one turn may apply
 //!   unrelated entries that are seconds apart.
-//! - Otherwise the command is a transaction, in which each step starts after all shards have
-//!   completed the previous one. A shard that has prepared but not finished takes the outcome from
-//!   the deciding shard, or from the votes of all participants. The recovery of an orphan repeats
-//!   steps seconds later, so only a shard's first entry with a step counts.
-//! - A shard that has split off is included if and only if its parent's split is.
+//! - Otherwise the command is a transaction, in which each step starts after all groups have
+//!   completed the previous one. A group that has prepared but not finished takes the outcome from
+//!   the deciding group, or from the votes of all participants. The recovery of an orphan repeats
+//!   steps seconds later, so only a group's first entry with a step counts.
+//! - A group that has split off is included if and only if its parent's split is.
 //! - A join implies the freeze of its source.
 
 use super::joins::Joins;
@@ -22,7 +22,7 @@ use ringfort_node::changefeed::image::{EntrySummary, TransactionStep};
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_store::TransactionId;
 
-/// The last entry of each shard that is in.
+/// The last entry of each group that is in.
 pub(super) type ConsistentCut = BTreeMap<GroupId, u64>;
 
 /// An entry.
@@ -205,8 +205,8 @@ mod tests {
         assert_eq!(found([None, Some(73_000)]), 8);
     }
 
-    /// A coordinator died after only one shard had forgotten its transaction. Seven seconds later
-    /// the other shard finished it again, and a restore included those seven seconds.
+    /// A coordinator died after only one group had forgotten its transaction. Seven seconds later
+    /// the other group finished it again, and a restore included those seven seconds.
     #[test]
     fn a_repeated_step_does_not_extend_the_cut() {
         let mut entries: Vec<ShownEntry> = vec![
@@ -244,7 +244,7 @@ mod tests {
         };
         assert_eq!(found([4, 2]), [4, 2]);
         assert_eq!(found([5, 2]), [5, 2, 5]);
-        // Shard 1 has committed what the child has prepared.
+        // Group 1 has committed what the child has prepared.
         assert_eq!(found([4, 3]), [5, 3, 7]);
     }
 
@@ -258,7 +258,7 @@ mod tests {
             (5, (0, 6), &[(2, Finish)]),
             (6, (2, 4), &[(2, Forget)]),
         ];
-        // Finished in shard 1, so its decider has committed it. That entry follows one that finishes another, which shard 2 decides.
+        // Finished in group 1, so its decider has committed it. That entry follows one that finishes another, which group 2 decides.
         assert_eq!(
             found(&[(0, 2), (1, 5), (2, 0)], &[], entries),
             [(0, 7), (1, 5), (2, 3)]

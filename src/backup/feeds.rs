@@ -49,7 +49,7 @@ pub trait Nodes: Sync {
     fn snapshot(
         &self,
         node: &str,
-        shard: u32,
+        group: u32,
         from: u64,
     ) -> Result<Box<dyn Read + Send>, BackupError>;
 }

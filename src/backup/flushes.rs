@@ -1,6 +1,6 @@
-//! Excludes a FLUSHALL, FLUSHDB or SWAPDB from a cut unless every shard includes it.
+//! Excludes a FLUSHALL, FLUSHDB or SWAPDB from a cut unless every group includes it.
 //!
-//! Each shard logs such a command separately and timestamps it with its own clock, so a point in
+//! Each group logs such a command separately and timestamps it with its own clock, so a point in
 //! time can fall between the timestamps. The entries share no id: those closest in time are treated
 //! as one command.
 
@@ -13,9 +13,9 @@ use super::cut::ConsistentCut;
 /// The stamps of one command are at most this far apart.
 const APART_MS_MAX: u64 = 5_000;
 
-/// The flushes of one shard on both sides of the cut.
+/// The flushes of one group on both sides of the cut.
 #[derive(Default)]
-struct ShardFlushes {
+struct GroupFlushes {
     /// The index and stamp of the last one in the cut.
     last: Option<(u64, u64)>,
     /// The stamps of the one before it, and of the first one after the cut.
@@ -24,23 +24,23 @@ struct ShardFlushes {
 }
 
 #[derive(Default)]
-pub(super) struct FlushFinder(BTreeMap<GroupId, ShardFlushes>);
+pub(super) struct FlushFinder(BTreeMap<GroupId, GroupFlushes>);
 
 impl FlushFinder {
-    /// Notes an entry that holds a flush. Each shard's entries come in order.
-    pub fn note(&mut self, shard: GroupId, (index, stamp_ms): (u64, u64), is_in_cut: bool) {
-        let flushes = self.0.entry(shard).or_default();
+    /// Notes an entry that holds a flush. Each group's entries come in order.
+    pub fn note(&mut self, group: GroupId, (index, stamp_ms): (u64, u64), is_in_cut: bool) {
+        let flushes = self.0.entry(group).or_default();
         match is_in_cut {
             true => flushes.previous_ms = flushes.last.replace((index, stamp_ms)).map(|it| it.1),
             false => flushes.next_ms = flushes.next_ms.or(Some(stamp_ms)),
         }
     }
 
-    /// Moves the cut before a flush that only some shards have in it. Returns the first stamp of the last flush that remains.
+    /// Moves the cut before a flush that only some groups have in it. Returns the first stamp of the last flush that remains.
     pub fn exclude_partial(self, cut: &mut ConsistentCut) -> Option<u64> {
         let excluded_ms = self.0.values().filter_map(|it| it.next_ms).min();
         let mut included = Vec::new();
-        for (shard, flushes) in self.0 {
+        for (group, flushes) in self.0 {
             let Some((index, stamp_ms)) = flushes.last else {
                 continue;
             };
@@ -50,7 +50,7 @@ impl FlushFinder {
                 apart_ms <= APART_MS_MAX && flushes.next_ms.is_none_or(is_nearer)
             });
             if is_partial {
-                cut.insert(shard, index - 1);
+                cut.insert(group, index - 1);
                 included.extend(flushes.previous_ms);
             } else {
                 included.push(stamp_ms);
@@ -66,20 +66,20 @@ impl FlushFinder {
 mod tests {
     use super::*;
 
-    /// Every entry is a flush with these stamps. Returns the cut of each shard, and the flush that is reported.
+    /// Every entry is a flush with these stamps. Returns the cut of each group, and the flush that is reported.
     fn cut_at(at_ms: u64, shards: [&[u64]; 2]) -> (Vec<u64>, Option<u64>) {
         let (mut finder, mut cut) = (FlushFinder::default(), ConsistentCut::new());
-        for (shard, stamps) in (0..).map(GroupId).zip(shards) {
+        for (group, stamps) in (0..).map(GroupId).zip(shards) {
             for (index, stamp_ms) in (1..).zip(stamps) {
-                finder.note(shard, (index, *stamp_ms), *stamp_ms <= at_ms);
-                *cut.entry(shard).or_default() += u64::from(*stamp_ms <= at_ms);
+                finder.note(group, (index, *stamp_ms), *stamp_ms <= at_ms);
+                *cut.entry(group).or_default() += u64::from(*stamp_ms <= at_ms);
             }
         }
         let flushed_ms = finder.exclude_partial(&mut cut);
         (cut.into_values().collect(), flushed_ms)
     }
 
-    /// One shard's clock was behind, and the moment before a FLUSHALL lacked its keys.
+    /// One group's clock was behind, and the moment before a FLUSHALL lacked its keys.
     #[test]
     fn a_flush_is_in_for_all_shards_or_for_none() {
         let once: [&[u64]; 2] = [&[9_200], &[10_001]];

@@ -64,7 +64,7 @@ pub struct Manifest {
     pub(super) last_file: Option<String>,
     pub groups: Vec<GroupBackup>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) replayed: Vec<ReplayedShard>,
+    pub(super) replayed: Vec<ReplayedGroup>,
     /// The founding groups that had joined others and were retired when it began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) retired: Vec<u16>,
@@ -72,7 +72,7 @@ pub struct Manifest {
 
 /// A shard without a snapshot: its keys are in that of the shard from which it split off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReplayedShard {
+pub(super) struct ReplayedGroup {
     pub group: u16,
     /// As in [`GroupBackup`]. `None` if it split off after the moment of the backup.
     pub until: Option<u64>,

@@ -25,7 +25,7 @@ use super::feeds::{
     feeds_of, positions, read_feed, retired_in, shards_in, ClusterClock, Heard, Nodes, ReadFeed,
     SeenEntries,
 };
-use super::format::{claim, GroupBackup, Manifest, ReplayedShard};
+use super::format::{claim, GroupBackup, Manifest, ReplayedGroup};
 use super::lease::{Activity, StoreLease};
 use super::log_writer::LogWriter;
 use super::prune::{self, PruneOrder};
@@ -562,7 +562,7 @@ impl Gathering<'_> {
             let is_late = (self.resumed.as_ref()).is_some_and(|(_, until)| *until < Instant::now());
             return match is_late || round.asked_at.elapsed() > SILENCE_MAX {
                 true => Err(BackupError::Nodes(format!(
-                    "timed out waiting for the log of shard {}",
+                    "timed out waiting for the log of group {}",
                     group.0
                 ))),
                 false => Ok(None),
@@ -632,7 +632,7 @@ impl Gathering<'_> {
         let others = others.filter(|(group, _)| {
             manifest.snapshot_of(**group).is_none() && !running.retired.contains(group)
         });
-        let replayed = others.map(|(group, logged)| ReplayedShard {
+        let replayed = others.map(|(group, logged)| ReplayedGroup {
             group: group.0,
             until: until.get(group).copied().or(self
                 .sources

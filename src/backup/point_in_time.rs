@@ -72,11 +72,11 @@ pub struct PointInTime<'v> {
     checked: Mutex<BTreeMap<usize, LoadedPart>>,
 }
 
-type ShardImages = BTreeMap<GroupId, GroupImage>;
+type GroupImages = BTreeMap<GroupId, GroupImage>;
 
 /// Shards that are in memory.
 enum LoadedPart {
-    Images(ShardImages),
+    Images(GroupImages),
     /// Of one to which nothing was written between its snapshot and the moment.
     Keys(GroupId, Box<SnapshotKeys>),
 }
@@ -208,11 +208,11 @@ fn complete_commands(
 }
 
 /// The shard itself, or the one from whose snapshot it arises.
-fn ancestor_with_snapshot(splits: &BTreeMap<GroupId, SplitRecord>, mut shard: GroupId) -> GroupId {
-    while let Some(split) = splits.get(&shard) {
-        shard = split.parent;
+fn ancestor_with_snapshot(splits: &BTreeMap<GroupId, SplitRecord>, mut group: GroupId) -> GroupId {
+    while let Some(split) = splits.get(&group) {
+        group = split.parent;
     }
-    shard
+    group
 }
 
 /// Shows the keys of a shard that are not due, with deadlines by the wall clock.
@@ -443,11 +443,11 @@ impl PointInTime<'_> {
         // A frozen group no longer knows its slots.
         let count = |it: &Ownership| it.frozen_for.map_or(it.slots.len(), |_| SLOTS.into());
         match part {
-            LoadedPart::Keys(shard, keys) => match keys.ownership() {
+            LoadedPart::Keys(group, keys) => match keys.ownership() {
                 Some(owned) => count(&owned),
                 None => self
                     .founding
-                    .founding_slots(*shard)
+                    .founding_slots(*group)
                     .map_or(SLOTS.into(), SlotSet::len),
             },
             LoadedPart::Images(images) => images.values().map(|it| count(it.ownership())).sum(),

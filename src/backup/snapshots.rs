@@ -20,7 +20,7 @@ const FETCHES_MIN: usize = 2;
 /// More are fetched together while they fit into this many bytes: small ones have too few pieces to hide the latency of a store.
 const TOGETHER_BYTES: u64 = 64 << 20;
 /// And while they are at most one in this many shards: a node without a disk holds them in memory.
-const SHARDS_PER_FETCH: usize = 8;
+const GROUPS_PER_FETCH: usize = 8;
 
 /// Decides how many snapshots are fetched at the same time.
 pub(super) struct FetchLimit {
@@ -31,7 +31,7 @@ pub(super) struct FetchLimit {
 
 impl FetchLimit {
     pub fn new(parallelism: usize, shards: u32) -> Self {
-        let useful = (parallelism / 2).min(shards as usize / SHARDS_PER_FETCH);
+        let useful = (parallelism / 2).min(shards as usize / GROUPS_PER_FETCH);
         Self {
             threads: useful.max(FETCHES_MIN),
             largest_bytes: AtomicU64::new(0),
@@ -79,15 +79,15 @@ pub(super) fn fetch(
     let mut source = nodes.snapshot(&wanted.node, wanted.shard, wanted.from)?;
     let mut file = private::new_file().open(&path).map_err(failed)?;
     io::copy(&mut source, &mut file).map_err(|error| {
-        let (node, shard) = (&wanted.node, wanted.shard);
+        let (node, group) = (&wanted.node, wanted.shard);
         BackupError::Nodes(format!(
-            "cannot download the snapshot of shard {shard} from node {node}: {error}"
+            "cannot download the snapshot of group {group} from node {node}: {error}"
         ))
     })?;
     let disk: SharedDisk = Arc::new(RealDisk);
     let unsound = |error: &dyn std::fmt::Display| {
         BackupError::Nodes(format!(
-            "node {} sent an invalid snapshot of shard {}: {error}",
+            "node {} sent an invalid snapshot of group {}: {error}",
             wanted.node, wanted.shard
         ))
     };
@@ -151,7 +151,7 @@ fn unusable(store: &dyn BackupStore, backup: &GroupBackup, error: &dyn Error) ->
 fn unsound(store: &dyn BackupStore, backup: &GroupBackup, what: &str) -> BackupError {
     BackupError::Damaged {
         place: store.place(""),
-        what: format!("the snapshot of shard {} {what}", backup.group),
+        what: format!("the snapshot of group {} {what}", backup.group),
     }
 }
 

@@ -303,12 +303,12 @@ impl Sources {
 /// Whether an entry follows entry `last` of its group. False for a repetition.
 fn is_next(head: &FedHead, last: u64) -> Result<bool, BackupError> {
     if last > 0 && is_first_after_restart(head.index, head.term) {
-        let shard = head.group.name();
-        return Err(BackupError::Nodes(format!("{shard} has restarted empty")));
+        let group = head.group.name();
+        return Err(BackupError::Nodes(format!("{group} has restarted empty")));
     }
     if head.index.0 > last + 1 {
         return Err(BackupError::Nodes(format!(
-            "the log of shard {} has a gap after entry {last}",
+            "the log of group {} has a gap after entry {last}",
             head.group.0
         )));
     }

@@ -51,7 +51,7 @@ pub fn flush_of(command: &Registered, args: &Args, databases: u32) -> Option<Str
     is_valid.then(|| text_of_words(name.chain(args.from(1))))
 }
 
-/// A flush that a script has run. The node that leads the shard logs it.
+/// A flush that a script has run. The node that leads the group logs it.
 #[derive(Clone, Debug)]
 pub struct ScriptFlush {
     pub command: String,

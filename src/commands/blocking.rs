@@ -55,7 +55,7 @@ impl BlockingType {
         }
     }
 
-    /// The internal command that blocks on a shard's leader until a key holds this type, without consuming anything.
+    /// The internal command that blocks on a group's leader until a key holds this type, without consuming anything.
     pub fn announced_by(self) -> &'static str {
         match self {
             BlockingType::List => "RF.LISTS",
@@ -201,13 +201,13 @@ fn checked_ms(ms: i64, now: Timestamp, far: CommandError) -> Result<Option<u64>,
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::TestShard;
+    use super::super::testing::TestGroup;
 
     #[test]
     fn a_timeout_is_a_number_of_seconds_that_can_be() {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         for good in ["0", "0.001", "1", "1e3", "-0.0000001", "0x10", "1e-400"] {
-            assert_eq!(shard.run(&format!("BLPOP k {good}")), "*-1", "{good}");
+            assert_eq!(group.run(&format!("BLPOP k {good}")), "*-1", "{good}");
         }
         for (bad, error) in [
             ("x", "-ERR timeout is not a float or out of range"),
@@ -219,32 +219,32 @@ mod tests {
             ("1e400", "-ERR timeout is out of range"),
             ("9223372036854775", "-ERR timeout is out of range"),
         ] {
-            assert_eq!(shard.run(&format!("BLPOP k {bad}")), error, "{bad}");
+            assert_eq!(group.run(&format!("BLPOP k {bad}")), error, "{bad}");
         }
     }
 
     #[test]
     fn whoever_finds_something_takes_it_without_waiting() {
-        let mut shard = TestShard::new();
-        shard.run("RPUSH l a b c d");
-        assert_eq!(shard.run("BLPOP none l 0"), "*2 $1 l $1 a");
-        assert_eq!(shard.run("BRPOP l 0"), "*2 $1 l $1 d");
-        assert_eq!(shard.run("BLMOVE l m LEFT RIGHT 0"), "$1 b");
-        assert_eq!(shard.run("BRPOPLPUSH none m 0"), "$-1");
-        assert_eq!(shard.run("BLMPOP 0 2 l m RIGHT COUNT 9"), "*2 $1 l *1 $1 c");
-        shard.run("ZADD z 1 a 2 b 3 c 4 d");
-        assert_eq!(shard.run("BZPOPMIN none z 0"), "*3 $1 z $1 a $1 1");
-        assert_eq!(shard.run("BZPOPMAX z 0"), "*3 $1 z $1 d $1 4");
+        let mut group = TestGroup::new();
+        group.run("RPUSH l a b c d");
+        assert_eq!(group.run("BLPOP none l 0"), "*2 $1 l $1 a");
+        assert_eq!(group.run("BRPOP l 0"), "*2 $1 l $1 d");
+        assert_eq!(group.run("BLMOVE l m LEFT RIGHT 0"), "$1 b");
+        assert_eq!(group.run("BRPOPLPUSH none m 0"), "$-1");
+        assert_eq!(group.run("BLMPOP 0 2 l m RIGHT COUNT 9"), "*2 $1 l *1 $1 c");
+        group.run("ZADD z 1 a 2 b 3 c 4 d");
+        assert_eq!(group.run("BZPOPMIN none z 0"), "*3 $1 z $1 a $1 1");
+        assert_eq!(group.run("BZPOPMAX z 0"), "*3 $1 z $1 d $1 4");
         assert_eq!(
-            shard.run("BZMPOP 0 1 z MIN COUNT 9"),
+            group.run("BZMPOP 0 1 z MIN COUNT 9"),
             "*2 $1 z *2 *2 $1 b $1 2 *2 $1 c $1 3"
         );
-        assert_eq!(shard.run("BZMPOP 0 1 z MIN"), "*-1");
-        shard.run("SET s 1");
-        assert!(shard.run("BLPOP none s 0").starts_with("-WRONGTYPE"));
-        assert!(shard
+        assert_eq!(group.run("BZMPOP 0 1 z MIN"), "*-1");
+        group.run("SET s 1");
+        assert!(group.run("BLPOP none s 0").starts_with("-WRONGTYPE"));
+        assert!(group
             .run("BLMOVE m s LEFT LEFT 0")
             .starts_with("-WRONGTYPE"));
-        assert_eq!(shard.run("LLEN m"), ":1");
+        assert_eq!(group.run("LLEN m"), ":1");
     }
 }

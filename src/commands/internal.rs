@@ -111,7 +111,7 @@ pub static COMMANDS: &[Command] = &[
         since: "7.2.0",
         family: CommandFamily::Generic,
         complexity: "O(N), N: size of the value",
-        summary: "Sets a key to a value computed by a cross-shard command.",
+        summary: "Sets a key to a value computed by a cross-group command.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::OW_UPDATE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -123,7 +123,7 @@ pub static COMMANDS: &[Command] = &[
         since: "8.2.0",
         family: CommandFamily::Generic,
         complexity: "Depends on the command",
-        summary: "Repeats a write of a cross-shard command, with the time and seed that it had.",
+        summary: "Repeats a write of a cross-group command, with the time and seed that it had.",
         arity: Arity::AtLeast(6),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -149,7 +149,7 @@ pub static COMMANDS: &[Command] = &[
         since: "8.2.0",
         family: CommandFamily::Transactions,
         complexity: "Depends on the command",
-        summary: "Has a shard's leader coordinate a cross-shard command.",
+        summary: "Has a shard's leader coordinate a cross-group command.",
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE.and(Flags::INTERNAL),
         semantics: VERSIONS_SINCE,
@@ -162,7 +162,7 @@ pub static COMMANDS: &[Command] = &[
         family: CommandFamily::Generic,
         complexity: "O(1)",
         summary:
-            "Removes a key for a cross-shard command; before semantics version 6 also for eviction.",
+            "Removes a key for a cross-group command; before semantics version 6 also for eviction.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RM_DELETE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -314,7 +314,7 @@ fn put_held(keyspace: &mut Keyspace, key: &[u8], mut held: DetachedValue, now: T
     keyspace.without_events(|keyspace| keyspace.set_held(key, held, now));
 }
 
-/// Converts a wall-clock expiry time, which may come from another shard, to this shard's time.
+/// Converts a wall-clock expiry time, which may come from another group, to this group's time.
 fn own_time(keyspace: &Keyspace, at: Timestamp) -> Timestamp {
     let at = i64::try_from(at.0).unwrap_or(i64::MAX);
     Timestamp(keyspace.at_wall_ms(at).max(0) as u64)
@@ -400,28 +400,28 @@ fn sweep_fields(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::TestShard;
+    use super::super::testing::TestGroup;
     use super::*;
     use ringfort_store::rdb::put_record;
     use ringfort_store::{Deadline, KeyMarks, StrRef, ValueRef};
 
     #[test]
     fn a_sweep_removes_what_is_due_and_nothing_else() {
-        let mut shard = TestShard::new();
-        let now = shard.now;
-        let keyspace = shard.databases.keyspace_mut(0);
+        let mut group = TestGroup::new();
+        let now = group.now;
+        let keyspace = group.databases.keyspace_mut(0);
         keyspace.set_str(b"gone", b"v", Deadline::At(Timestamp(now.0 + 10)), now);
         keyspace.set_str(b"later", b"v", Deadline::At(Timestamp(now.0 + 1000)), now);
         keyspace.set_str(b"ever", b"v", Deadline::None, now);
-        shard.advance(11);
-        assert_eq!(shard.run("RF.SWEEP 0 -1"), ":1");
-        assert_eq!(shard.databases.keyspace(0).len(), 2);
+        group.advance(11);
+        assert_eq!(group.run("RF.SWEEP 0 -1"), ":1");
+        assert_eq!(group.databases.keyspace(0).len(), 2);
     }
 
     #[test]
     fn a_put_brings_value_and_deadline() {
-        let mut shard = TestShard::new();
-        let at = Timestamp(shard.now.0 + 500);
+        let mut group = TestGroup::new();
+        let at = Timestamp(group.now.0 + 500);
         let mut record = Vec::new();
         put_record(
             0,
@@ -430,19 +430,19 @@ mod tests {
             ValueRef::Str(StrRef::Bytes(b"v")),
             &mut record,
         );
-        assert_eq!(shard.run_args([&b"RF.PUT"[..], b"k", &record]), "+OK");
-        assert_eq!(shard.run("GET k"), "$1 v");
+        assert_eq!(group.run_args([&b"RF.PUT"[..], b"k", &record]), "+OK");
+        assert_eq!(group.run("GET k"), "$1 v");
         assert_eq!(
-            shard.databases.keyspace(0).deadline(b"k", shard.now),
+            group.databases.keyspace(0).deadline(b"k", group.now),
             Some(Some(at))
         );
-        assert_eq!(shard.run("RF.REMOVE k"), ":1");
-        assert_eq!(shard.run("GET k"), "$-1");
+        assert_eq!(group.run("RF.REMOVE k"), ":1");
+        assert_eq!(group.run("GET k"), "$-1");
     }
 
     #[test]
     fn a_put_keeps_the_form_of_a_string() {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         let mut record = Vec::new();
         let value = ValueRef::Str(StrRef::Bytes(b"12"));
         put_record(0, b"k", KeyMarks::default(), value, &mut record);
@@ -451,27 +451,27 @@ mod tests {
             (StringForm::Bytes, "$6 embstr"),
             (StringForm::Raw, "$3 raw"),
         ] {
-            shard.raw(&put_args(b"k", form, 0, |out| out.extend(&record)).as_args());
-            assert_eq!(shard.run("OBJECT ENCODING k"), encoding);
+            group.raw(&put_args(b"k", form, 0, |out| out.extend(&record)).as_args());
+            assert_eq!(group.run("OBJECT ENCODING k"), encoding);
         }
     }
 
     #[test]
     fn limits_arrive_as_they_were_sent() {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         let wanted = Limits {
             hash_max_listpack_entries: 3,
             bulk_len_max: 1 << 40,
             ..Limits::default()
         };
-        shard.raw(&limits_args(&wanted).as_args());
-        assert_eq!(*shard.databases.limits(), wanted);
+        group.raw(&limits_args(&wanted).as_args());
+        assert_eq!(*group.databases.limits(), wanted);
         let further = Limits {
             hll_sparse_max_bytes: 100,
             ..wanted
         };
-        shard.raw(&limits_args(&further).as_args());
-        assert_eq!(*shard.databases.limits(), further);
+        group.raw(&limits_args(&further).as_args());
+        assert_eq!(*group.databases.limits(), further);
     }
 
     #[test]

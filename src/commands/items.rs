@@ -1,4 +1,4 @@
-//! The internal commands that the memcached port runs on shards, in addition to the Redis commands that it reuses.
+//! The internal commands that the memcached port runs on groups, in addition to the Redis commands that it reuses.
 //! Clients cannot call them, except RF.KEEP, which restores backups. `asked` translates memcached requests into calls;
 //! `answered` and `binary` translate the replies into responses.
 

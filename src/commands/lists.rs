@@ -18,7 +18,7 @@ use crate::internal::propagation::lists::FROM_TAIL;
 use crate::internal::propagation::lists::SEVERAL;
 use crate::internal::propagation::lists::WAITED_MOVE;
 use crate::internal::propagation::SAME;
-use crate::internal::split::PerShardPlan;
+use crate::internal::split::PerGroupPlan;
 use ringfort_store::list::Side;
 
 /// The keyspace event for a push at this end.
@@ -64,7 +64,7 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Write(blocking::blmove),
         propagation: WAITED_MOVE,
         waits: Some(BlockingWait::LIST),
-        per_shard: Some(PerShardPlan::MovesElement),
+        per_group: Some(PerGroupPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -87,7 +87,7 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Write(blocking::blmpop),
         propagation: SEVERAL,
         waits: Some(BlockingWait::LIST.timeout_first()),
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -105,7 +105,7 @@ pub static COMMANDS: &[Command] = &[
         propagation: FROM_HEAD,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -123,7 +123,7 @@ pub static COMMANDS: &[Command] = &[
         propagation: FROM_TAIL,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -149,7 +149,7 @@ pub static COMMANDS: &[Command] = &[
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
         deprecated: Some(("6.2.0", "`BLMOVE ... RIGHT LEFT`")),
-        per_shard: Some(PerShardPlan::MovesElement),
+        per_group: Some(PerGroupPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -225,7 +225,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::lmove),
         propagation: SAME,
-        per_shard: Some(PerShardPlan::MovesElement),
+        per_group: Some(PerGroupPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -246,7 +246,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(pop::lmpop),
         propagation: SEVERAL,
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -415,7 +415,7 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Write(write::rpoplpush),
         propagation: SAME,
         deprecated: Some(("6.2.0", "`LMOVE ... RIGHT LEFT`")),
-        per_shard: Some(PerShardPlan::MovesElement),
+        per_group: Some(PerGroupPlan::MovesElement),
         ..Command::BASE
     },
     Command {

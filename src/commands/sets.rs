@@ -13,7 +13,7 @@ use crate::framework::spec::{
 use crate::internal::propagation::parts::DRAWN;
 use crate::internal::propagation::SAME;
 use crate::internal::propagation::UNLESS_ZERO;
-use crate::internal::split::PerShardPlan;
+use crate::internal::split::PerGroupPlan;
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "SADD",
@@ -193,7 +193,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(members::smove),
         propagation: UNLESS_ZERO,
-        per_shard: Some(PerShardPlan::MovesMember),
+        per_group: Some(PerGroupPlan::MovesMember),
         ..Command::BASE
     },
     Command {

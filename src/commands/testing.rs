@@ -1,4 +1,4 @@
-//! Runs commands on one in-memory shard for the families' unit tests: no log, no sockets, and a manual clock.
+//! Runs commands on one in-memory group for the families' unit tests: no log, no sockets, and a manual clock.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Limits, Timestamp};
@@ -6,8 +6,8 @@ use ringfort_store::{Databases, Limits, Timestamp};
 use super::events::run_write;
 use super::{registry, Call, CommandError, CommandResult, Run, Spread};
 
-/// A shard with 16 databases and a clock.
-pub struct TestShard {
+/// A group with 16 databases and a clock.
+pub struct TestGroup {
     pub databases: Databases,
     pub now: Timestamp,
     pub seed: u64,
@@ -16,13 +16,13 @@ pub struct TestShard {
     pub semantics: u16,
 }
 
-impl Default for TestShard {
+impl Default for TestGroup {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl TestShard {
+impl TestGroup {
     pub fn new() -> Self {
         Self {
             databases: Databases::new(16, (1, 2), Limits::default()),
@@ -52,7 +52,7 @@ impl TestShard {
         self.run_args(line.split(' '))
     }
 
-    /// As [`TestShard::run`] with any arguments.
+    /// As [`TestGroup::run`] with any arguments.
     pub fn run_args<I, A>(&mut self, args: I) -> String
     where
         I: IntoIterator<Item = A>,

@@ -53,7 +53,7 @@ pub static COMMANDS: &[Command] = &[
 pub struct Acknowledged {
     /// The client id.
     pub client: u64,
-    /// The shards that it wrote to: bit `s % 64` stands for shard `s`.
+    /// The groups that it wrote to: bit `s % 64` stands for group `s`.
     pub wrote: u64,
     pub replicas: u64,
     /// Set for WAITAOF: `numlocal`, 0 or 1, for the leaders' logs. The logs of `replicas` replicas must then be synced

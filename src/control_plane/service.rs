@@ -294,7 +294,7 @@ impl ControlPlane {
 
 #[derive(Debug, thiserror::Error)]
 enum GroupQueryError {
-    #[error("there is no shard {0}")]
+    #[error("there is no group {0}")]
     NoSuchShard(GroupId),
     #[error("the shard's worker thread did not respond in time")]
     TimedOut,

@@ -10,7 +10,7 @@ use ringfort_cluster::types::Monotonic;
 use ringfort_cluster::NodeId;
 
 /// Usage changes constantly. On its own it triggers at most one decision per second, and fewer in a cluster with
-/// thousands of shards, where each decision takes longer.
+/// thousands of groups, where each decision takes longer.
 const MEASURE_US_MIN: u64 = 1_000_000;
 const MEASURE_US_PER_SHARD: u64 = 500;
 /// A cluster-wide change of `maxmemory` reaches the reports one by one, so weights wait this long.
@@ -67,9 +67,9 @@ impl Controller {
     /// [`Controller::tick`]. The lists are repeated periodically, and expire on the node otherwise.
     pub fn reservations_due(&mut self, now: Monotonic) -> Vec<(NodeId, Vec<Reservation>)> {
         let (state, repeat_us) = (&mut self.capacity, self.limits.repeat_after_us);
-        let shards = |all: &Reservations, node: &NodeId| {
+        let groups = |all: &Reservations, node: &NodeId| {
             let of_node = all.get(node).into_iter().flatten();
-            of_node.map(|it| it.shard).collect::<Vec<_>>()
+            of_node.map(|it| it.group).collect::<Vec<_>>()
         };
         let repeats = state.sent_at.is_none_or(|at| now.since_us(at) >= repeat_us);
         if repeats {
@@ -80,7 +80,7 @@ impl Controller {
             due.entry(*node).or_default();
         }
         due.retain(|node, _| {
-            repeats || shards(&state.sent, node) != shards(&state.reservations, node)
+            repeats || groups(&state.sent, node) != groups(&state.reservations, node)
         });
         state.sent.clone_from(&state.reservations);
         due.into_iter().collect()

@@ -1,31 +1,31 @@
-//! Shortens a node's report to what has changed since its previous one, so that idle shards add no
+//! Shortens a node's report to what has changed since its previous one, so that idle groups add no
 //! traffic. The controller always gets the whole report.
 
-use super::{GroupReport, NodeReport, NodeUsage, ShardUsage};
+use super::{GroupReport, GroupUsage, NodeReport, NodeUsage};
 use bincode::{Decode, Encode};
 use ringfort_cluster::types::GroupId;
 
 /// The first semantics version in which reports may be shortened.
 pub const DELTAS_SINCE: u32 = 8;
 
-/// Accompanies a report whose lists hold only the shards that have changed.
+/// Accompanies a report whose lists hold only the groups that have changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReportDelta {
     /// Numbers the reports of one node. It does not repeat after a restart.
     pub version: u64,
     /// The version of the report that this one is relative to; `None` if its lists are complete.
     pub base: Option<u64>,
-    /// The shards that are no longer in each list.
+    /// The groups that are no longer in each list.
     pub dropped_groups: Vec<GroupId>,
     pub dropped_usage: Vec<GroupId>,
 }
 
-/// The per-shard lists of one report, ordered by shard. Sender and receiver each keep the last.
+/// The per-shard lists of one report, ordered by group. Sender and receiver each keep the last.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReportLists {
     version: u64,
     groups: Vec<GroupReport>,
-    usage: Vec<ShardUsage>,
+    usage: Vec<GroupUsage>,
 }
 
 impl ReportLists {
@@ -37,13 +37,13 @@ impl ReportLists {
         report: &mut NodeReport,
         usage: &mut NodeUsage,
     ) -> (Self, ReportDelta) {
-        let (groups, shards) = base.map_or((&[][..], &[][..]), |it| (&it.groups, &it.usage));
-        let (groups, dropped_groups) = shorten(groups, &mut report.groups, |it| it.shard);
-        let (shards, dropped_usage) = shorten(shards, &mut usage.shards, |it| it.shard);
+        let (groups, group_ids) = base.map_or((&[][..], &[][..]), |it| (&it.groups, &it.usage));
+        let (groups, dropped_groups) = shorten(groups, &mut report.groups, |it| it.group);
+        let (group_ids, dropped_usage) = shorten(group_ids, &mut usage.groups, |it| it.group);
         let lists = Self {
             version,
             groups,
-            usage: shards,
+            usage: group_ids,
         };
         let delta = ReportDelta {
             version,
@@ -68,33 +68,33 @@ impl ReportLists {
             None => Self::default(),
         };
         lists.version = delta.version;
-        let (groups, shards) = (&mut report.groups, &mut usage.shards);
+        let (groups, group_ids) = (&mut report.groups, &mut usage.groups);
         restore(&mut lists.groups, groups, &delta.dropped_groups, |it| {
-            it.shard
+            it.group
         });
-        restore(&mut lists.usage, shards, &delta.dropped_usage, |it| {
-            it.shard
+        restore(&mut lists.usage, group_ids, &delta.dropped_usage, |it| {
+            it.group
         });
-        (groups.len().max(shards.len()) <= super::GROUPS_OF_REPORT_MAX).then_some(lists)
+        (groups.len().max(group_ids.len()) <= super::GROUPS_OF_REPORT_MAX).then_some(lists)
     }
 }
 
-/// Keeps in `list` only what differs from `base`. Returns the whole list, and the shards that only `base` has.
+/// Keeps in `list` only what differs from `base`. Returns the whole list, and the groups that only `base` has.
 fn shorten<T: Clone + PartialEq>(
     base: &[T],
     list: &mut Vec<T>,
-    shard: impl Fn(&T) -> GroupId + Copy,
+    group: impl Fn(&T) -> GroupId + Copy,
 ) -> (Vec<T>, Vec<GroupId>) {
     let mut whole = std::mem::take(list);
-    whole.sort_by_key(shard);
+    whole.sort_by_key(group);
     if whole == base {
         return (whole, Vec::new());
     }
-    let find = |within: &[T], it: &T| within.binary_search_by_key(&shard(it), shard).ok();
+    let find = |within: &[T], it: &T| within.binary_search_by_key(&group(it), group).ok();
     let is_new = |it: &&T| find(base, it).is_none_or(|at| base[at] != **it);
     list.extend(whole.iter().filter(is_new).cloned());
     let dropped = base.iter().filter(|it| find(&whole, it).is_none());
-    let dropped = dropped.map(shard).collect();
+    let dropped = dropped.map(group).collect();
     (whole, dropped)
 }
 
@@ -103,15 +103,15 @@ fn restore<T: Clone>(
     base: &mut Vec<T>,
     list: &mut Vec<T>,
     dropped: &[GroupId],
-    shard: impl Fn(&T) -> GroupId + Copy,
+    group: impl Fn(&T) -> GroupId + Copy,
 ) {
     let mut dropped = dropped.to_vec();
     dropped.sort_unstable();
-    base.retain(|it| dropped.binary_search(&shard(it)).is_err());
+    base.retain(|it| dropped.binary_search(&group(it)).is_err());
     // The sort is stable, so a changed element comes before its old version, and survives the dedup.
     list.append(base);
-    list.sort_by_key(shard);
-    list.dedup_by_key(|it| shard(it));
+    list.sort_by_key(group);
+    list.dedup_by_key(|it| group(it));
     base.clone_from(list);
 }
 
@@ -123,20 +123,20 @@ mod tests {
     use ringfort_cluster::types::{Epoch, Index, ReplicaId, Term};
     use ringfort_cluster::NodeId;
 
-    /// Each shard with its size. Those of size 0 have no usage.
+    /// Each group with its size. Those of size 0 have no usage.
     fn report(sizes: &[(u16, u64)]) -> (NodeReport, NodeUsage) {
-        let group = |&(shard, bytes): &(u16, u64)| GroupReport {
-            shard: GroupId(shard),
+        let group = |&(group_id, bytes): &(u16, u64)| GroupReport {
+            group: GroupId(group_id),
             replica: ReplicaId(1),
             term: Term(1),
             bytes,
             applied: Index(1),
             leads: None,
         };
-        let usage = |&(shard, evictable_bytes): &(u16, u64)| ShardUsage {
-            shard: GroupId(shard),
+        let usage = |&(group_id, evictable_bytes): &(u16, u64)| GroupUsage {
+            group: GroupId(group_id),
             evictable_bytes,
-            ..ShardUsage::default()
+            ..GroupUsage::default()
         };
         let ports = NodePorts {
             plain: 1,
@@ -153,7 +153,7 @@ mod tests {
             load: NodeLoad::default(),
         };
         let usage = NodeUsage {
-            shards: sizes.iter().filter(|it| it.1 > 0).map(usage).collect(),
+            groups: sizes.iter().filter(|it| it.1 > 0).map(usage).collect(),
             ..NodeUsage::default()
         };
         (report, usage)

@@ -35,7 +35,7 @@ impl Controller {
             let free = self.usage_of(*node)?.disk?.free_bytes;
             let groups = self.reports.get(node)?.report.groups.iter();
             let mut large = groups.filter(|it| (*room..free).contains(&it.bytes));
-            large.find_map(|it| halve(topology, it.shard))
+            large.find_map(|it| halve(topology, it.group))
         })
     }
 
@@ -57,7 +57,7 @@ impl Controller {
             .get(&node)
             .into_iter()
             .flat_map(|it| &it.report.groups);
-        let wanted = reported.filter(|it| groups.contains(&it.shard));
+        let wanted = reported.filter(|it| groups.contains(&it.group));
         wanted.fold(0, |sum, it| sum.saturating_add(it.bytes))
     }
 }

@@ -70,7 +70,7 @@ impl NodeReport {
         let same_groups = || {
             let mut pairs = self.groups.iter().zip(&other.groups);
             pairs.all(|(one, other)| {
-                (one.shard, one.replica, one.term) == (other.shard, other.replica, other.term)
+                (one.group, one.replica, one.term) == (other.group, other.replica, other.term)
                     && one.leads == other.leads
                     && one.is_small() == other.is_small()
             })

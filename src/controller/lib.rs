@@ -45,7 +45,7 @@ pub use split_policy::{
     splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardShares, ShardStats,
     SplitPolicy, SplitRules, SplitStep, WantedSample,
 };
-pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
+pub use usage::{DatabaseBytes, DiskUsage, GroupLoad, GroupUsage, NodeUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
@@ -144,7 +144,7 @@ pub struct Controller {
     decided: Option<Decided>,
     under_way: UnderWay,
     vacancies: Vacancies,
-    /// The shards whose leaders an operator has moved, and when.
+    /// The groups whose leaders an operator has moved, and when.
     held: BTreeMap<GroupId, Monotonic>,
     /// The start of the rebalance in progress.
     rebalancing: Option<Monotonic>,
@@ -236,11 +236,11 @@ impl Controller {
         self.rebalancing.is_some()
     }
 
-    /// Records that an operator has moved a shard's leader. Balancing leaves it in place for a while, and moves others
+    /// Records that an operator has moved a group's leader. Balancing leaves it in place for a while, and moves others
     /// instead.
-    pub fn hold_leader(&mut self, shard: GroupId, now: Monotonic) {
-        if self.held.len() < usize::from(SLOTS) || self.held.contains_key(&shard) {
-            self.held.insert(shard, now);
+    pub fn hold_leader(&mut self, group: GroupId, now: Monotonic) {
+        if self.held.len() < usize::from(SLOTS) || self.held.contains_key(&group) {
+            self.held.insert(group, now);
         }
     }
 
@@ -338,7 +338,7 @@ impl Controller {
         // A group without a report from its leader cannot be assumed to be at its desired placement.
         let all_heard = topology
             .places()
-            .all(|(shard, _)| observed.groups.contains_key(&shard));
+            .all(|(group, _)| observed.groups.contains_key(&group));
         let is_placed = desired.is_empty() && topology.pending_child().is_none() && !awaits_limits;
         let is_even = is_placed && steps.is_empty() && all_heard;
         let is_at_rest = is_placed
@@ -419,8 +419,8 @@ impl Controller {
     fn doubted(&self, now: Monotonic, topology: &Topology) -> Doubted {
         let mut doubted = Doubted::new();
         for report in self.fresh(now) {
-            let own = |(shard, id): &&(GroupId, ReplicaId)| {
-                let place = topology.place(*shard);
+            let own = |(group, id): &&(GroupId, ReplicaId)| {
+                let place = topology.place(*group);
                 place.and_then(|place| place.node_of(*id)) == Some(report.node.id)
             };
             let all = report.suspect.iter().chain(&report.lost);
@@ -436,16 +436,16 @@ impl Controller {
         let mut seen = Seen::default();
         for report in self.fresh(now) {
             for group in &report.groups {
-                let (Some(led), Some(place)) = (&group.leads, topology.place(group.shard)) else {
+                let (Some(led), Some(place)) = (&group.leads, topology.place(group.group)) else {
                     continue;
                 };
-                let newest = seen.terms.get(&group.shard).copied();
+                let newest = seen.terms.get(&group.group).copied();
                 if newest >= Some(group.term)
                     || place.node_of(group.replica) != Some(report.node.id)
                 {
                     continue;
                 }
-                let sound = |id: &ReplicaId| !doubted.contains(&(group.shard, *id));
+                let sound = |id: &ReplicaId| !doubted.contains(&(group.group, *id));
                 let caught_up = led.caught_up.iter().copied();
                 let group_seen = GroupSeen {
                     leader: group.replica,
@@ -455,8 +455,8 @@ impl Controller {
                     caught_up: caught_up.filter(sound).collect(),
                     is_small: group.is_small(),
                 };
-                seen.terms.insert(group.shard, group.term);
-                seen.groups.insert(group.shard, group_seen);
+                seen.terms.insert(group.group, group.term);
+                seen.groups.insert(group.group, group_seen);
             }
         }
         seen
@@ -484,17 +484,20 @@ impl Controller {
             // A suspect replica is replaced by a new one if the others could elect a leader without it. Otherwise it
             // may still be needed. The reports about suspects may be older than the leader's report.
             let suspects = report.suspect.iter();
-            let given_up = suspects.filter(|(shard, id)| {
-                let group = seen.groups.get(shard);
+            let given_up = suspects.filter(|(group_id, id)| {
+                let group = seen.groups.get(group_id);
                 group.is_some_and(|group| {
-                    group.leader != *id && is_without_doubt(topology, *shard, group, doubted)
+                    group.leader != *id && is_without_doubt(topology, *group_id, group, doubted)
                 })
             });
-            for &(shard, replica) in report.lost.iter().chain(given_up) {
-                let place = topology.place(shard);
+            for &(group_id, replica) in report.lost.iter().chain(given_up) {
+                let place = topology.place(group_id);
                 let held = place.and_then(|place| place.replicas.get(&replica));
                 if held.is_some_and(|held| held.node == node.id && !held.lost) {
-                    commands.push(MetaCommand::MarkLost { shard, replica });
+                    commands.push(MetaCommand::MarkLost {
+                        group: group_id,
+                        replica,
+                    });
                 }
             }
         }
@@ -513,16 +516,16 @@ fn newer_semantics(topology: &Topology) -> Option<MetaCommand> {
 /// lost, and thus removed.
 fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
     let mut strangers = Vec::new();
-    for (&shard, group) in &seen.groups {
+    for (&group_id, group) in &seen.groups {
         let Some(place) = topology
-            .place(shard)
+            .place(group_id)
             .filter(|it| group.changed > it.changed)
         else {
             continue;
         };
         let members = group.members.all().into_iter();
         let forgotten = members.filter(|id| place.replica_state(*id) == ReplicaIdState::Removed);
-        strangers.extend(forgotten.map(|id| (shard, id)));
+        strangers.extend(forgotten.map(|id| (group_id, id)));
     }
     (!strangers.is_empty()).then(|| {
         MetaCommand::Recover(Recovery {
@@ -535,14 +538,14 @@ fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
 /// Whether a majority of a group's voters is neither suspect nor lost, so that dropping the others loses no data.
 fn is_without_doubt(
     topology: &Topology,
-    shard: GroupId,
+    group_id: GroupId,
     group: &GroupSeen,
     doubted: &Doubted,
 ) -> bool {
-    let place = topology.place(shard);
+    let place = topology.place(group_id);
     let is_sound = |id: &&ReplicaId| {
         let held = place.and_then(|place| place.replicas.get(id));
-        held.is_some_and(|held| !held.lost) && !doubted.contains(&(shard, **id))
+        held.is_some_and(|held| !held.lost) && !doubted.contains(&(group_id, **id))
     };
     let most = |voters: &[ReplicaId]| voters.iter().filter(is_sound).count() > voters.len() / 2;
     let Members {
@@ -553,15 +556,15 @@ fn is_without_doubt(
 
 /// Converts a placement step into an action.
 fn act(step: PlacementStep, topology: &Topology, seen: &Seen) -> Option<ControllerAction> {
-    let shard = step.shard();
-    let (term, group) = (seen.terms.get(&shard)?, seen.groups.get(&shard)?);
-    let place = topology.place(shard)?;
+    let group_id = step.group();
+    let (term, group) = (seen.terms.get(&group_id)?, seen.groups.get(&group_id)?);
+    let place = topology.place(group_id)?;
     let order = |based_on, task| {
         let to = place.node_of(group.leader)?;
         let term = *term;
         Some(ControllerAction::Order(Order {
             to,
-            shard,
+            group: group_id,
             term,
             based_on,
             task,
@@ -569,18 +572,18 @@ fn act(step: PlacementStep, topology: &Topology, seen: &Seen) -> Option<Controll
     };
     match step {
         PlacementStep::Record {
-            shard,
+            group: group_id,
             members,
             changed,
         } => Some(ControllerAction::Propose(MetaCommand::RecordMembership {
-            shard,
+            group: group_id,
             members,
             changed,
         })),
         // The meta group allocates the id before the replica is added to the group.
         PlacementStep::AddLearner { node, replica, .. } if place.node_of(replica) != Some(node) => {
             Some(ControllerAction::Propose(MetaCommand::Allot {
-                shard,
+                group: group_id,
                 node,
                 replica,
             }))

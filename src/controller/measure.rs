@@ -2,7 +2,7 @@
 //! noise.
 
 use super::{Controller, GroupReport, Heard};
-use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
+use crate::placement::{Capacity, Footprint, GroupStats, Limit, LoadRange, Resource, Usage};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::types::{GroupId, Index, Monotonic};
 use ringfort_cluster::NodeId;
@@ -13,8 +13,8 @@ const PERIOD_US: u64 = 10_000_000;
 const SIZE_PERIODS: usize = 6;
 const LOAD_PERIODS: usize = 3;
 
-/// Sizes become skewed when a shard differs from its slots' share of all data by a tenth and by `SKEW_BYTES_MIN`. They
-/// remain so until all shards are within half of that.
+/// Sizes become skewed when a group differs from its slots' share of all data by a tenth and by `SKEW_BYTES_MIN`. They
+/// remain so until all groups are within half of that.
 const SKEW_PART: u64 = 10;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
 
@@ -31,7 +31,7 @@ const NODE_BYTES_MAX: u64 = 1 << 60;
 /// What is remembered between measurements.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    shards: Vec<Option<ShardHistory>>,
+    groups: Vec<Option<GroupHistory>>,
     period: u64,
     map_version: u16,
     /// False at first: a new controller must not undo its predecessor's balance by bytes.
@@ -41,12 +41,12 @@ pub(super) struct History {
 
 /// The extremes of each period, the newest first.
 #[derive(Debug, Clone)]
-struct ShardHistory {
+struct GroupHistory {
     bytes: [u64; SIZE_PERIODS],
     loads: [LoadRange; LOAD_PERIODS],
 }
 
-/// The report that a shard's size is taken from.
+/// The report that a group's size is taken from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     is_fresh: bool,
@@ -75,11 +75,11 @@ impl Controller {
         }
         let sources = self.sources(now, topology);
         let mut usage = Usage {
-            shards: self.sizes(&sources),
+            groups: self.sizes(&sources),
             ..Usage::default()
         };
-        for (shard, load) in self.shard_loads(now) {
-            if let Some(stats) = usage.shards.get_mut(shard.as_usize()) {
+        for (group, load) in self.group_loads(now) {
+            if let Some(stats) = usage.groups.get_mut(group.as_usize()) {
                 let rate = load.commands_per_sec();
                 (stats.load.low, stats.load.high) = (rate, rate);
             }
@@ -87,11 +87,11 @@ impl Controller {
         if let Some(map) = topology.sharing.as_ref().and_then(|_| topology.group_map()) {
             let joined = (0..)
                 .map(GroupId)
-                .zip(&mut usage.shards)
+                .zip(&mut usage.groups)
                 .filter(|it| map.has_joined(it.0));
-            joined.for_each(|(_, stats)| *stats = ShardStats::default());
+            joined.for_each(|(_, stats)| *stats = GroupStats::default());
         }
-        // A shard on a node that is up will be reported shortly.
+        // A group on a node that is up will be reported shortly.
         usage.is_provisional = sources.iter().zip(&topology.groups).any(|(source, place)| {
             let mut replicas = place.replicas.values();
             source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
@@ -101,26 +101,26 @@ impl Controller {
         self.capacity
             .history
             .update(&mut usage, &sources, topology, now);
-        usage.nodes = self.capacities(topology, &usage.shards);
+        usage.nodes = self.capacities(topology, &usage.groups);
         Some(usage)
     }
 
-    /// For each shard its leader, or else its largest replica.
+    /// For each group its leader, or else its largest replica.
     fn sources(&self, now: Monotonic, topology: &Topology) -> Vec<Option<Source>> {
         let mut sources = vec![None; topology.groups.len()];
         for (&node, heard) in &self.reports {
             let groups = &heard.report.groups;
             for group in groups.iter().filter(|it| has_data(it)) {
                 // Until a split ends, its child counts as part of the parent.
-                let split = topology.pending_child().filter(|it| it.0 == group.shard);
-                let child = split.and_then(|(_, child)| groups.iter().find(|it| it.shard == child));
+                let split = topology.pending_child().filter(|it| it.0 == group.group);
+                let child = split.and_then(|(_, child)| groups.iter().find(|it| it.group == child));
                 let source = Source {
                     is_fresh: self.is_fresh(heard, now),
                     leads: group.leads.is_some(),
                     bytes: group.bytes.saturating_add(child.map_or(0, |it| it.bytes)),
                     node,
                 };
-                if let Some(best) = sources.get_mut(group.shard.as_usize()) {
+                if let Some(best) = sources.get_mut(group.group.as_usize()) {
                     *best = Some(source).max(*best);
                 }
             }
@@ -128,8 +128,8 @@ impl Controller {
         sources
     }
 
-    /// A shard that no node reports is assumed to be of average size.
-    fn sizes(&self, sources: &[Option<Source>]) -> Vec<ShardStats> {
+    /// A group that no node reports is assumed to be of average size.
+    fn sizes(&self, sources: &[Option<Source>]) -> Vec<GroupStats> {
         let known = || {
             sources
                 .iter()
@@ -137,52 +137,52 @@ impl Controller {
                 .map(|it| it.bytes.min(SHARD_BYTES_MAX))
         };
         let mean = known().sum::<u64>() / known().count().max(1) as u64;
-        let stats = |source: &Option<Source>| ShardStats {
+        let stats = |source: &Option<Source>| GroupStats {
             data: footprint(source.map_or(mean, |it| it.bytes), 0),
-            ..ShardStats::default()
+            ..GroupStats::default()
         };
-        let mut shards: Vec<ShardStats> = sources.iter().map(stats).collect();
+        let mut groups: Vec<GroupStats> = sources.iter().map(stats).collect();
         for (&node, heard) in &self.reports {
-            for replica in heard.usage.iter().flat_map(|it| &it.shards) {
-                let at = replica.shard.as_usize();
+            for replica in heard.usage.iter().flat_map(|it| &it.groups) {
+                let at = replica.group.as_usize();
                 let source = sources.get(at).copied().flatten();
                 if let Some(source) = source.filter(|it| it.node == node) {
-                    shards[at].data = footprint(source.bytes, replica.evictable_bytes);
-                    shards[at].databases = (replica.databases.iter())
+                    groups[at].data = footprint(source.bytes, replica.evictable_bytes);
+                    groups[at].databases = (replica.databases.iter())
                         .map(|it| (it.database, footprint(it.bytes, it.evictable_bytes)))
                         .collect();
-                    shards[at].databases.sort_unstable_by_key(|it| it.0);
+                    groups[at].databases.sort_unstable_by_key(|it| it.0);
                 }
             }
         }
-        shards
+        groups
     }
 
-    fn capacities(&self, topology: &Topology, shards: &[ShardStats]) -> BTreeMap<NodeId, Capacity> {
+    fn capacities(&self, topology: &Topology, groups: &[GroupStats]) -> BTreeMap<NodeId, Capacity> {
         let mut given: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
-                given.entry(replica.node).or_default().push(shard);
+                given.entry(replica.node).or_default().push(group);
             }
         }
         let of_node = |(&node, heard): (&NodeId, &Heard)| {
             let given = given.remove(&node).unwrap_or_default();
-            (node, capacity(heard, given, shards))
+            (node, capacity(heard, given, groups))
         };
         self.reports.iter().map(of_node).collect()
     }
 }
 
-/// `given`: the shards of which the topology has a replica on the node.
-fn capacity(heard: &Heard, given: Vec<GroupId>, shards: &[ShardStats]) -> Capacity {
+/// `given`: the groups of which the topology has a replica on the node.
+fn capacity(heard: &Heard, given: Vec<GroupId>, group_ids: &[GroupStats]) -> Capacity {
     let Some(usage) = &heard.usage else {
         return Capacity::default();
     };
     let groups = heard.report.groups.iter().filter(|it| has_data(it));
-    let mut filled: Vec<GroupId> = groups.map(|it| it.shard).collect();
+    let mut filled: Vec<GroupId> = groups.map(|it| it.group).collect();
     filled.sort_unstable();
     let (held, awaited): (Vec<_>, Vec<_>) =
-        (given.into_iter()).partition(|shard| filled.binary_search(shard).is_ok());
+        (given.into_iter()).partition(|group| filled.binary_search(group).is_ok());
     let limit = |resource, bytes: u64, base_bytes: u64, used_bytes: u64| Limit {
         resource,
         bytes: bytes.min(NODE_BYTES_MAX),
@@ -194,14 +194,17 @@ fn capacity(heard: &Heard, given: Vec<GroupId>, shards: &[ShardStats]) -> Capaci
         limit(Resource::Memory, bytes, base, used)
     });
     let disk = usage.disk.map(|disk| {
-        let used: u64 = held.iter().map(|it| shards[it.as_usize()].data.bytes).sum();
+        let used: u64 = held
+            .iter()
+            .map(|it| group_ids[it.as_usize()].data.bytes)
+            .sum();
         let spare = disk.free_bytes.saturating_sub(disk.reserved_bytes) / DISK_BYTES_PER_BYTE;
         // Rounded, so that every block written does not cause a new decision.
         let spare = spare & !((1 << (spare.max(1).ilog2().saturating_sub(6))) - 1);
         limit(Resource::Disk, used + spare, 0, used)
     });
     let mut by_database = BTreeMap::<u16, u64>::new();
-    for part in usage.shards.iter().flat_map(|it| &it.databases) {
+    for part in usage.groups.iter().flat_map(|it| &it.databases) {
         let used = by_database.entry(part.database).or_default();
         *used = used.saturating_add(part.bytes);
     }
@@ -226,7 +229,7 @@ impl History {
     ) {
         let period = now.0 / PERIOD_US;
         let passed = period.saturating_sub(std::mem::replace(&mut self.period, period));
-        self.shards.resize(sources.len(), None);
+        self.groups.resize(sources.len(), None);
         // A parent's history includes its child's data, so it is discarded until the child is reported.
         // The history of a join's target is discarded too.
         let version = std::mem::replace(&mut self.map_version, topology.map_version());
@@ -237,19 +240,19 @@ impl History {
             for &group in map.serving() {
                 if let Some(parent) = map
                     .parent(group)
-                    .filter(|_| self.shards[group.as_usize()].is_none())
+                    .filter(|_| self.groups[group.as_usize()].is_none())
                 {
-                    self.shards[parent.as_usize()] = None;
+                    self.groups[parent.as_usize()] = None;
                 }
                 if map.last_join_into(group) > version {
-                    self.shards[group.as_usize()] = None;
+                    self.groups[group.as_usize()] = None;
                 }
             }
         }
-        for ((stats, past), source) in usage.shards.iter_mut().zip(&mut self.shards).zip(sources) {
+        for ((stats, past), source) in usage.groups.iter_mut().zip(&mut self.groups).zip(sources) {
             stats.peak_bytes = stats.data.bytes;
             if source.is_some() {
-                let past = past.get_or_insert(ShardHistory {
+                let past = past.get_or_insert(GroupHistory {
                     bytes: [stats.data.bytes; SIZE_PERIODS],
                     loads: [stats.load; LOAD_PERIODS],
                 });
@@ -258,18 +261,18 @@ impl History {
         }
         if !usage.is_provisional {
             let tolerance_halves = if self.is_even { 2 } else { 1 };
-            self.is_even = is_even(&usage.shards, &topology.slot_counts(), tolerance_halves);
+            self.is_even = is_even(&usage.groups, &topology.slot_counts(), tolerance_halves);
         }
         usage.is_skewed = !self.is_even;
-        let load: u64 = usage.shards.iter().map(|it| it.load.low).sum();
+        let load: u64 = usage.groups.iter().map(|it| it.load.low).sum();
         self.loaded_since = (load >= SUSTAINED_LOAD_MIN).then(|| self.loaded_since.unwrap_or(now));
         usage.is_load_sustained =
             (self.loaded_since).is_some_and(|it| now.since_us(it) >= SUSTAINED_US);
     }
 }
 
-impl ShardHistory {
-    fn update(&mut self, stats: &mut ShardStats, periods_passed: u64) {
+impl GroupHistory {
+    fn update(&mut self, stats: &mut GroupStats, periods_passed: u64) {
         let widen = |one: LoadRange, other: LoadRange| LoadRange {
             low: one.low.min(other.low),
             high: one.high.max(other.high),
@@ -287,10 +290,10 @@ impl ShardHistory {
 }
 
 /// Whether the sizes are in proportion to the slots.
-fn is_even(shards: &[ShardStats], slots: &[u64], tolerance_halves: u64) -> bool {
-    let bytes: u64 = shards.iter().map(|it| it.peak_bytes).sum();
+fn is_even(groups: &[GroupStats], slots: &[u64], tolerance_halves: u64) -> bool {
+    let bytes: u64 = groups.iter().map(|it| it.peak_bytes).sum();
     let per_slot = bytes as f64 / slots.iter().sum::<u64>().max(1) as f64;
-    shards.iter().zip(slots).all(|(stats, &slots)| {
+    groups.iter().zip(slots).all(|(stats, &slots)| {
         let expected = (per_slot * slots as f64) as u64;
         let tolerance = (expected / SKEW_PART).max(SKEW_BYTES_MIN) / 2 * tolerance_halves;
         stats.peak_bytes.abs_diff(expected) <= tolerance

@@ -18,7 +18,7 @@ const VOTES_MAX: usize = REPLICAS_MAX as usize * 2;
 pub struct Order {
     /// The node that leads the group.
     pub to: NodeId,
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The term in which it leads.
     pub term: Term,
     /// The membership epoch that the order is based on.
@@ -52,22 +52,22 @@ pub enum BegunOrder {
     /// A membership change, whose outcome the ticket determines.
     Change(ChangeTicket),
     Transfer,
-    /// The node logs the split entry once the shard has no transaction in progress.
+    /// The node logs the split entry once the group has no transaction in progress.
     Split,
 }
 
 /// Why an order was refused. Nothing has changed, and the next report leads to a new order.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefused {
-    #[error("command for {} was sent to a different shard", .0.name())]
-    OtherShard(GroupId),
-    #[error("this replica does not lead the shard in term {0}")]
+    #[error("command for {} was sent to a different group", .0.name())]
+    OtherGroup(GroupId),
+    #[error("this replica does not lead the group in term {0}")]
     OtherTerm(Term),
     #[error("command is based on membership {based_on}, but the current one is {now}")]
     OtherMembership { based_on: Epoch, now: Epoch },
-    #[error("the shard is being split")]
+    #[error("the group is being split")]
     Splitting,
-    #[error("the shard is not ready to be split")]
+    #[error("the group is not ready to be split")]
     NotReadyToSplit,
     #[error("{0}")]
     Change(#[from] ChangeError),
@@ -107,8 +107,8 @@ impl Order {
 /// # Errors
 /// [`OrderRefused`].
 pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
-    if replica.group() != order.shard {
-        return Err(OrderRefused::OtherShard(order.shard));
+    if replica.group() != order.group {
+        return Err(OrderRefused::OtherGroup(order.group));
     }
     if !replica.is_leader() || replica.term() != order.term {
         return Err(OrderRefused::OtherTerm(order.term));

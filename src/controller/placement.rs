@@ -35,7 +35,7 @@ pub use presplit::assume_split;
 pub use propose::{propose, Candidate};
 pub use room::{Reservation, Reservations, Shortage, FILL_PERCENT_MAX};
 pub use steps::{plan, plan_with_reservations};
-pub use usage::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
+pub use usage::{Capacity, Footprint, GroupStats, Limit, LoadRange, Resource, Usage};
 
 use ringfort_cluster::topology::{Members, Topology};
 use ringfort_cluster::types::{Epoch, GroupId, ReplicaId};
@@ -50,7 +50,7 @@ pub struct Observed {
     pub silent_ticks: BTreeMap<NodeId, u64>,
     /// The state of each group, including the meta group, as reported by its leader.
     pub groups: BTreeMap<GroupId, GroupSeen>,
-    /// Shards whose leaders are exempt from balancing.
+    /// Groups whose leaders are exempt from balancing.
     pub held_leaders: BTreeSet<GroupId>,
     /// Nodes that should lead no group.
     pub followers_only: BTreeSet<NodeId>,
@@ -83,10 +83,10 @@ impl GroupSeen {
     }
 }
 
-/// Shards with less data than this are copied almost instantly.
+/// Groups with less data than this are copied almost instantly.
 pub const SMALL_BYTES: u64 = 1 << 20;
-/// This many copies of small shards count as one towards the limits. Otherwise a new cluster would take longer to
-/// spread its empty shards than to start.
+/// This many copies of small groups count as one towards the limits. Otherwise a new cluster would take longer to
+/// spread its empty groups than to start.
 pub const SMALL_COPIES_AS_ONE: usize = 8;
 
 /// The cost of a copy towards the limits, where a full-size copy costs [`SMALL_COPIES_AS_ONE`].
@@ -109,7 +109,7 @@ pub struct PlacementLimits {
     pub copies_from_node_max: usize,
     /// Leadership transfers for balancing in one plan.
     pub transfers_max: usize,
-    /// How many more shards one node may lead than another before leaders move, in percent of an even share, rounded
+    /// How many more groups one node may lead than another before leaders move, in percent of an even share, rounded
     /// down.
     pub leader_slack_percent: u64,
     /// Steps in one plan.
@@ -141,44 +141,44 @@ impl Default for PlacementLimits {
 pub enum PlacementStep {
     /// The topology lacks the group's latest membership. Propose it as `RecordMembership`.
     Record {
-        shard: GroupId,
+        group: GroupId,
         members: Members,
         changed: Epoch,
     },
     /// Allocate the id, then add it to the group as a learner, which starts the copy.
     AddLearner {
-        shard: GroupId,
+        group: GroupId,
         node: NodeId,
         replica: ReplicaId,
         based_on: Epoch,
     },
     /// Promote these learners and demote these voters to learners, in one joint change. The leader is never among them.
     ChangeVoters {
-        shard: GroupId,
+        group: GroupId,
         promote: Vec<ReplicaId>,
         demote: Vec<ReplicaId>,
         based_on: Epoch,
     },
     /// Remove a learner. Its node deletes the replica and keeps a tombstone for the id.
     Remove {
-        shard: GroupId,
+        group: GroupId,
         replica: ReplicaId,
         based_on: Epoch,
     },
     /// Transfer leadership to another voter.
-    TransferLeader { shard: GroupId, to: ReplicaId },
+    TransferLeader { group: GroupId, to: ReplicaId },
 }
 
 impl PlacementStep {
     /// The group that the step applies to.
     #[must_use]
-    pub fn shard(&self) -> GroupId {
+    pub fn group(&self) -> GroupId {
         match self {
-            Self::Record { shard, .. }
-            | Self::AddLearner { shard, .. }
-            | Self::ChangeVoters { shard, .. }
-            | Self::Remove { shard, .. }
-            | Self::TransferLeader { shard, .. } => *shard,
+            Self::Record { group, .. }
+            | Self::AddLearner { group, .. }
+            | Self::ChangeVoters { group, .. }
+            | Self::Remove { group, .. }
+            | Self::TransferLeader { group, .. } => *group,
         }
     }
 }

@@ -272,7 +272,7 @@ impl Controller {
             )
         };
         let loads = self
-            .shard_loads(now)
+            .group_loads(now)
             .into_iter()
             .filter(|it| is_saturated(&it.0) == Some(true));
         loads
@@ -389,12 +389,17 @@ fn is_due(
         && (are_all_ready || wait.is_overdue)
 }
 
-fn order(topology: &Topology, seen: &Seen, shard: GroupId, task: Task) -> Option<ControllerAction> {
-    let (term, group) = (*seen.terms.get(&shard)?, seen.groups.get(&shard)?);
-    let to = topology.place(shard)?.node_of(group.leader)?;
+fn order(
+    topology: &Topology,
+    seen: &Seen,
+    group_id: GroupId,
+    task: Task,
+) -> Option<ControllerAction> {
+    let (term, group) = (*seen.terms.get(&group_id)?, seen.groups.get(&group_id)?);
+    let to = topology.place(group_id)?.node_of(group.leader)?;
     Some(ControllerAction::Order(Order {
         to,
-        shard,
+        group: group_id,
         term,
         based_on: group.changed,
         task,

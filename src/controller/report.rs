@@ -4,11 +4,11 @@ use super::{decode, encode, ControllerMessageError};
 use crate::placement::SMALL_BYTES;
 use bincode::{Decode, Encode};
 use ringfort_cluster::replica::Replica;
-use ringfort_cluster::topology::{Members, Node, META_GROUP, REPLICAS_OF_SHARD_MAX};
+use ringfort_cluster::topology::{Members, Node, META_GROUP, REPLICAS_OF_GROUP_MAX};
 use ringfort_cluster::types::{Epoch, GroupId, Index, ReplicaId, Term};
 use ringfort_cluster::SLOTS;
 
-/// The limit on each list in a report: one element for every shard and one for the meta group.
+/// The limit on each list in a report: one element for every group and one for the meta group.
 pub const GROUPS_OF_REPORT_MAX: usize = SLOTS as usize + 1;
 
 /// The status of a node and its replicas.
@@ -44,7 +44,7 @@ pub struct NodeLoad {
 /// One replica of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct GroupReport {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub replica: ReplicaId,
     pub term: Term,
     /// How much data it holds.
@@ -74,7 +74,7 @@ impl GroupReport {
     pub fn of(replica: &Replica, bytes: u64) -> Self {
         let leads = replica.is_leader() && replica.has_applied_own_term();
         Self {
-            shard: replica.group(),
+            group: replica.group(),
             replica: replica.id(),
             term: replica.term(),
             bytes,
@@ -102,9 +102,9 @@ impl LedGroup {
         }
     }
 
-    fn is_sound(&self, shard: GroupId) -> bool {
+    fn is_sound(&self, group: GroupId) -> bool {
         let count = self.members.all().len();
-        let fits = shard == META_GROUP || count <= REPLICAS_OF_SHARD_MAX;
+        let fits = group == META_GROUP || count <= REPLICAS_OF_GROUP_MAX;
         fits && self.members.is_sound() && self.caught_up.len() <= count
     }
 }
@@ -126,7 +126,7 @@ impl NodeReport {
         let report: Self = decode(bytes)?;
         let sound = |group: &GroupReport| {
             let led = group.leads.as_ref();
-            led.is_none_or(|led| led.is_sound(group.shard))
+            led.is_none_or(|led| led.is_sound(group.group))
         };
         let lists = [report.groups.len(), report.lost.len(), report.suspect.len()];
         match () {

@@ -7,7 +7,7 @@
 //! crate's replica lists may contain a node twice. A test pins the result.
 
 use hashring::HashRing;
-use ringfort_cluster::types::GroupId;
+use ringfort_cluster::types::ShardId;
 use ringfort_cluster::NodeId;
 use std::cell::OnceCell;
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -58,7 +58,7 @@ impl BuildHasher for StableHashes {
 /// A point on the circle. It is hashed from explicit bytes, never by a derived `Hash`.
 enum Point {
     Virtual { id: NodeId, nth: u32 },
-    Shard(GroupId),
+    Shard(ShardId),
 }
 
 impl Hash for Point {
@@ -130,7 +130,7 @@ impl Ring {
     }
 
     /// All nodes in the order in which a shard prefers them, each once.
-    pub fn walk(&self, shard: GroupId) -> impl Iterator<Item = usize> + '_ {
+    pub fn walk(&self, shard: ShardId) -> impl Iterator<Item = usize> + '_ {
         let circle = self.circle.get_or_init(|| Circle::new(&self.nodes));
         let first = match circle.ring.get(&Point::Shard(shard)) {
             Some(point @ Point::Virtual { .. }) => StableHashes.hash_one(point),
@@ -147,7 +147,7 @@ impl Ring {
 
     /// The distance along the ring from the shard's position to the node. The shard prefers nearer nodes.
     #[must_use]
-    pub fn distance(&self, shard: GroupId, node: usize) -> u64 {
+    pub fn distance(&self, shard: ShardId, node: usize) -> u64 {
         let place = StableHashes.hash_one(Point::Shard(shard));
         let own = self.own[node].get_or_init(|| self.hashes_of(node));
         let next = own.partition_point(|&hash| hash < place);
@@ -180,7 +180,7 @@ mod tests {
         let ring = ring(&[1, 2, 3, 4, 5]);
         let walks: Vec<String> = (0..8)
             .map(|shard| {
-                ring.walk(GroupId(shard))
+                ring.walk(ShardId(shard))
                     .map(|node| char::from(b'1' + node as u8))
                     .collect()
             })
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_ring_without_nodes_leads_nowhere() {
-        assert_eq!(ring(&[]).walk(GroupId(0)).count(), 0);
+        assert_eq!(ring(&[]).walk(ShardId(0)).count(), 0);
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
         let ring = Ring::new(&[(NodeId(1), 100), (NodeId(2), 300), (NodeId(3), 0)]);
         let mut first = [0; 3];
         for shard in 0..4000 {
-            first[ring.walk(GroupId(shard)).next().unwrap()] += 1;
+            first[ring.walk(ShardId(shard)).next().unwrap()] += 1;
         }
         assert!(
             first[1] > 2 * first[0] && first[0] > 5 * first[2],
@@ -215,7 +215,7 @@ mod tests {
             ids in proptest::collection::hash_set(any::<u128>(), 1..20), shard in any::<u16>()
         ) {
             let ids: Vec<u128> = ids.into_iter().collect();
-            let (ring, shard) = (ring(&ids), GroupId(shard));
+            let (ring, shard) = (ring(&ids), ShardId(shard));
             let walk: Vec<usize> = ring.walk(shard).collect();
             let distances: Vec<u64> = walk.iter().map(|&node| ring.distance(shard, node)).collect();
             prop_assert!(distances.is_sorted());
@@ -230,8 +230,8 @@ mod tests {
         ) {
             let ids: Vec<u128> = ids.into_iter().collect();
             let reversed: Vec<u128> = ids.iter().rev().copied().collect();
-            let one: Vec<u128> = ring(&ids).walk(GroupId(shard)).map(|node| ids[node]).collect();
-            let other: Vec<u128> = ring(&reversed).walk(GroupId(shard)).map(|node| reversed[node]).collect();
+            let one: Vec<u128> = ring(&ids).walk(ShardId(shard)).map(|node| ids[node]).collect();
+            let other: Vec<u128> = ring(&reversed).walk(ShardId(shard)).map(|node| reversed[node]).collect();
             prop_assert_eq!(one, other);
         }
 
@@ -240,8 +240,8 @@ mod tests {
             ids in proptest::collection::hash_set(any::<u128>(), 2..20), shard in any::<u16>()
         ) {
             let ids: Vec<u128> = ids.into_iter().collect();
-            let before: Vec<usize> = ring(&ids[..ids.len() - 1]).walk(GroupId(shard)).collect();
-            let after: Vec<usize> = ring(&ids).walk(GroupId(shard)).filter(|&node| node != ids.len() - 1).collect();
+            let before: Vec<usize> = ring(&ids[..ids.len() - 1]).walk(ShardId(shard)).collect();
+            let after: Vec<usize> = ring(&ids).walk(ShardId(shard)).filter(|&node| node != ids.len() - 1).collect();
             prop_assert_eq!(before, after);
         }
     }

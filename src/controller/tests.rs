@@ -7,7 +7,7 @@ use ringfort_cluster::replica::{ChangeError, Config, Outputs, Replica, Restored}
 use ringfort_cluster::topology::{ClusterId, Members, Node, NodePorts, META_GROUP};
 use ringfort_cluster::types::{Epoch, Index};
 
-const SHARD: GroupId = GroupId(0);
+const GROUP: GroupId = GroupId(0);
 
 pub(crate) fn node(id: u128) -> Node {
     Node::new(NodeId(id), format!("node{id}"), NodePorts::default())
@@ -49,10 +49,10 @@ fn report(id: u128, groups: Vec<GroupReport>) -> NodeReport {
 }
 
 /// Replica 1 leads a group, as the topology has it.
-fn led(topology: &Topology, shard: GroupId) -> GroupReport {
-    let place = topology.place(shard).unwrap();
+fn led(topology: &Topology, group: GroupId) -> GroupReport {
+    let place = topology.place(group).unwrap();
     GroupReport {
-        shard,
+        group,
         replica: ReplicaId(1),
         term: Term(3),
         bytes: 0,
@@ -67,7 +67,7 @@ fn led(topology: &Topology, shard: GroupId) -> GroupReport {
 }
 
 fn leads_all(topology: &Topology) -> NodeReport {
-    report(1, vec![led(topology, SHARD), led(topology, META_GROUP)])
+    report(1, vec![led(topology, GROUP), led(topology, META_GROUP)])
 }
 
 /// Applies what is proposed, and gives what is ordered.
@@ -122,8 +122,8 @@ fn an_id_is_given_out_before_the_group_hears_of_it() {
     apply(&mut topology, actions);
     let actions = controller.tick(at(300), &topology);
     let orders = apply(&mut topology, actions);
-    let shards: Vec<GroupId> = orders.iter().map(|order| order.shard).collect();
-    assert_eq!(shards, [META_GROUP, SHARD]);
+    let groups: Vec<GroupId> = orders.iter().map(|order| order.group).collect();
+    assert_eq!(groups, [META_GROUP, GROUP]);
     for order in orders {
         assert_eq!((order.to, order.term), (NodeId(1), Term(3)));
         assert_eq!(order.based_on, Epoch::ZERO);
@@ -157,7 +157,7 @@ fn a_membership_that_the_topology_has_not_heard_of_is_recorded() {
     controller.heard(reported, at(200));
     let actions = controller.tick(at(200), &topology);
     let record = MetaCommand::RecordMembership {
-        shard: SHARD,
+        group: GROUP,
         members,
         changed: Epoch(1),
     };
@@ -168,14 +168,14 @@ fn a_membership_that_the_topology_has_not_heard_of_is_recorded() {
 fn of_two_that_say_they_lead_the_newer_term_counts_and_strangers_never() {
     let mut topology = cluster(2);
     let placements = vec![(
-        SHARD,
+        GROUP,
         ringfort_cluster::topology::DesiredPlacement::new(&[NodeId(1), NodeId(2)], &[]),
     )];
     topology
         .apply(&MetaCommand::SetDesiredPlacements { placements })
         .unwrap();
     let allot = MetaCommand::Allot {
-        shard: SHARD,
+        group: GROUP,
         node: NodeId(2),
         replica: ReplicaId(2),
     };
@@ -184,18 +184,18 @@ fn of_two_that_say_they_lead_the_newer_term_counts_and_strangers_never() {
     let of = |replica, term| GroupReport {
         replica: ReplicaId(replica),
         term: Term(term),
-        ..led(&topology, SHARD)
+        ..led(&topology, GROUP)
     };
     controller.heard(report(1, vec![of(1, 3)]), at(0));
     controller.heard(report(2, vec![of(2, 4)]), at(0));
     let leader = |controller: &Controller| {
-        controller.seen(at(0), &topology, &Doubted::new()).groups[&SHARD].leader
+        controller.seen(at(0), &topology, &Doubted::new()).groups[&GROUP].leader
     };
     assert_eq!(leader(&controller), ReplicaId(2));
     controller.heard(report(2, vec![of(1, 9)]), at(0));
     assert_eq!(leader(&controller), ReplicaId(1));
     let seen = controller.seen(at(0), &topology, &Doubted::new());
-    assert_eq!(seen.terms[&SHARD], Term(3), "replica 1 is not on node 2");
+    assert_eq!(seen.terms[&GROUP], Term(3), "replica 1 is not on node 2");
 }
 
 #[test]
@@ -213,11 +213,11 @@ fn a_group_that_loses_its_leader_was_led_lately_until_it_is_led_again_or_time_pa
     let nobody: [GroupId; 0] = [];
     assert_eq!(lately(&without, 0), nobody, "nobody has ever led it");
     assert_eq!(lately(&whole, 100), nobody);
-    assert_eq!(lately(&without, 1_000), [SHARD]);
-    assert_eq!(lately(&without, 2_900), [SHARD]);
+    assert_eq!(lately(&without, 1_000), [GROUP]);
+    assert_eq!(lately(&without, 2_900), [GROUP]);
     assert_eq!(lately(&without, 3_000), nobody, "for too long");
     assert_eq!(lately(&whole, 3_100), nobody);
-    assert_eq!(lately(&without, 3_200), [SHARD]);
+    assert_eq!(lately(&without, 3_200), [GROUP]);
     assert_eq!(lately(&whole, 3_300), nobody);
 }
 
@@ -273,14 +273,14 @@ fn a_node_that_describes_itself_anew_is_taken_at_its_word() {
 fn a_lost_replica_is_marked_and_a_suspect_one_only_when_it_is_not_needed() {
     let mut topology = cluster(2);
     let placements = vec![(
-        SHARD,
+        GROUP,
         ringfort_cluster::topology::DesiredPlacement::new(&[NodeId(1), NodeId(2)], &[]),
     )];
     topology
         .apply(&MetaCommand::SetDesiredPlacements { placements })
         .unwrap();
     let allot = MetaCommand::Allot {
-        shard: SHARD,
+        group: GROUP,
         node: NodeId(2),
         replica: ReplicaId(2),
     };
@@ -294,7 +294,7 @@ fn a_lost_replica_is_marked_and_a_suspect_one_only_when_it_is_not_needed() {
         marks.collect::<Vec<_>>()
     };
     let says = |lost: &[u64], suspect: &[u64]| {
-        let of = |ids: &[u64]| ids.iter().map(|&id| (SHARD, ReplicaId(id))).collect();
+        let of = |ids: &[u64]| ids.iter().map(|&id| (GROUP, ReplicaId(id))).collect();
         NodeReport {
             lost: of(lost),
             suspect: of(suspect),
@@ -314,19 +314,19 @@ fn a_lost_replica_is_marked_and_a_suspect_one_only_when_it_is_not_needed() {
 #[test]
 fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
     let mut topology = cluster(2);
-    let (shard, node, replica) = (SHARD, NodeId(2), ReplicaId(2));
+    let (group, node, replica) = (GROUP, NodeId(2), ReplicaId(2));
     let placements = vec![(
-        shard,
+        group,
         ringfort_cluster::topology::DesiredPlacement::new(&[NodeId(1), node], &[]),
     )];
     let members = Members::new(&[ReplicaId(1)], &[replica]);
     let allot = MetaCommand::Allot {
-        shard,
+        group,
         node,
         replica,
     };
     let record = MetaCommand::RecordMembership {
-        shard,
+        group,
         members,
         changed: Epoch(1),
     };
@@ -339,7 +339,7 @@ fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
     }
     let counts = |teller: u128, lost: &[(GroupId, ReplicaId)], suspect: &[(GroupId, ReplicaId)]| {
         let mut controller = Controller::new(ControllerLimits::default());
-        controller.heard(report(1, vec![led(&topology, SHARD)]), at(0));
+        controller.heard(report(1, vec![led(&topology, GROUP)]), at(0));
         let says = NodeReport {
             lost: lost.to_vec(),
             suspect: suspect.to_vec(),
@@ -348,12 +348,12 @@ fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
         controller.heard(says, at(0));
         let doubted = controller.doubted(at(0), &topology);
         let seen = controller.seen(at(0), &topology, &doubted);
-        seen.groups[&SHARD].caught_up.contains(&replica)
+        seen.groups[&GROUP].caught_up.contains(&replica)
     };
     assert!(counts(2, &[], &[]));
-    assert!(!counts(2, &[(shard, replica)], &[]), "lost");
-    assert!(!counts(2, &[], &[(shard, replica)]), "suspect");
-    assert!(counts(3, &[(shard, replica)], &[]), "not its own");
+    assert!(!counts(2, &[(group, replica)], &[]), "lost");
+    assert!(!counts(2, &[], &[(group, replica)]), "suspect");
+    assert!(counts(3, &[(group, replica)], &[]), "not its own");
 }
 
 #[test]
@@ -370,8 +370,8 @@ fn a_report_that_says_nothing_new_is_not_decided_upon_again() {
     let changes: [fn(&mut NodeReport); 5] = [
         |report| report.groups[0].term = Term(4),
         |report| report.groups[0].leads = None,
-        |report| report.lost.push((SHARD, ReplicaId(1))),
-        |report| report.suspect.push((SHARD, ReplicaId(1))),
+        |report| report.lost.push((GROUP, ReplicaId(1))),
+        |report| report.suspect.push((GROUP, ReplicaId(1))),
         |report| report.node.host = "elsewhere".into(),
     ];
     for change in changes {
@@ -402,12 +402,12 @@ fn what_the_operator_says_of_leaders_holds_for_a_while() {
     };
     let mut controller = Controller::new(limits);
     controller.heard(leads_all(&topology), at(0));
-    controller.hold_leader(SHARD, at(0));
+    controller.hold_leader(GROUP, at(0));
     controller.tick(at(900), &topology);
-    assert!(controller.held.contains_key(&SHARD));
+    assert!(controller.held.contains_key(&GROUP));
     controller.tick(at(1_000), &topology);
     assert!(controller.held.is_empty());
-    controller.hold_leader(SHARD, at(1_000));
+    controller.hold_leader(GROUP, at(1_000));
     controller.rebalance(at(1_000));
     assert!(controller.held.is_empty() && controller.is_rebalancing());
     controller.tick(at(1_100), &topology);
@@ -443,7 +443,7 @@ fn before_there_is_a_cluster_there_is_nothing_to_do() {
 
 /// A replica that leads a shard alone.
 fn leader() -> Replica {
-    let config = Config::new(SHARD, ReplicaId(1));
+    let config = Config::new(GROUP, ReplicaId(1));
     let mut replica = Replica::new(&config, Restored::fresh([ReplicaId(1)])).unwrap();
     replica.campaign();
     turn(&mut replica);
@@ -466,7 +466,7 @@ fn turn(replica: &mut Replica) {
 fn order(task: Task, based_on: u64) -> Order {
     Order {
         to: NodeId(1),
-        shard: SHARD,
+        group: GROUP,
         term: Term(1),
         based_on: Epoch(based_on),
         task,
@@ -490,7 +490,7 @@ fn an_order_is_carried_out_once_whatever_comes_late_or_twice() {
 }
 
 #[test]
-fn an_order_for_another_term_or_shard_or_beyond_reason_is_refused() {
+fn an_order_for_another_term_or_group_or_beyond_reason_is_refused() {
     let mut replica = leader();
     let refused = |order: &Order, replica: &mut Replica| {
         let refused = carry_out(order, replica, at(0)).unwrap_err();
@@ -498,10 +498,10 @@ fn an_order_for_another_term_or_shard_or_beyond_reason_is_refused() {
     };
     let add = order(Task::AddLearner(ReplicaId(2)), 0);
     let other = Order {
-        shard: GroupId(5),
+        group: GroupId(5),
         ..add.clone()
     };
-    assert!(refused(&other, &mut replica).contains("a different shard"));
+    assert!(refused(&other, &mut replica).contains("a different group"));
     let later = Order {
         term: Term(2),
         ..add
@@ -544,7 +544,7 @@ fn the_epoch_of_a_membership_is_the_same_behind_a_restart_and_a_snapshot() {
         applied: replica.applied_index(),
         entries: vec![],
     };
-    let config = Config::new(SHARD, ReplicaId(1));
+    let config = Config::new(GROUP, ReplicaId(1));
     let mut again = Replica::new(&config, restored).unwrap();
     assert_eq!(again.epoch(), Epoch(2));
     again.campaign();
@@ -562,37 +562,37 @@ fn the_epoch_of_a_membership_is_the_same_behind_a_restart_and_a_snapshot() {
 fn a_node_starts_what_is_new_and_drops_what_is_gone() {
     let mut topology = cluster(2);
     let placements = vec![(
-        SHARD,
+        GROUP,
         ringfort_cluster::topology::DesiredPlacement::new(&[NodeId(1)], &[NodeId(2)]),
     )];
     topology
         .apply(&MetaCommand::SetDesiredPlacements { placements })
         .unwrap();
     let allot = |replica| MetaCommand::Allot {
-        shard: SHARD,
+        group: GROUP,
         node: NodeId(2),
         replica: ReplicaId(replica),
     };
     topology.apply(&allot(2)).unwrap();
-    let here = BTreeMap::from([(SHARD, ReplicaId(2))]);
+    let here = BTreeMap::from([(GROUP, ReplicaId(2))]);
     let (none, me) = (BTreeMap::new(), NodeId(2));
     let new = replica_assignments(&topology, me, &none, Since::Running);
-    assert_eq!(new.start, [(SHARD, ReplicaId(2))]);
+    assert_eq!(new.start, [(GROUP, ReplicaId(2))]);
     let restarted = replica_assignments(&topology, me, &none, Since::Restart);
-    assert_eq!(restarted.lost, [(SHARD, ReplicaId(2))]);
+    assert_eq!(restarted.lost, [(GROUP, ReplicaId(2))]);
     assert!(restarted.start.is_empty());
     let nothing = replica_assignments(&topology, me, &here, Since::Restart);
     assert_eq!(nothing, ReplicaAssignments::default());
 
-    let (shard, replica) = (SHARD, ReplicaId(2));
+    let (group, replica) = (GROUP, ReplicaId(2));
     topology
-        .apply(&MetaCommand::MarkLost { shard, replica })
+        .apply(&MetaCommand::MarkLost { group, replica })
         .unwrap();
     topology.apply(&allot(3)).unwrap();
     let exchanged = replica_assignments(&topology, me, &here, Since::Running);
-    assert_eq!(exchanged.drop, [(SHARD, ReplicaId(2))]);
-    assert_eq!(exchanged.start, [(SHARD, ReplicaId(3))]);
-    let unknown = BTreeMap::from([(SHARD, ReplicaId(9))]);
+    assert_eq!(exchanged.drop, [(GROUP, ReplicaId(2))]);
+    assert_eq!(exchanged.start, [(GROUP, ReplicaId(3))]);
+    let unknown = BTreeMap::from([(GROUP, ReplicaId(9))]);
     let ahead = replica_assignments(&topology, me, &unknown, Since::Running);
     assert!(ahead.drop.is_empty(), "the topology may be older");
 }
@@ -604,16 +604,16 @@ fn orders_under_way_are_bounded_and_few_of_them_move_leaders() {
         ..ControllerLimits::default()
     };
     let mut under_way = UnderWay::default();
-    let mut begin = |shard: u16, task: Task| {
+    let mut begin = |group: u16, task: Task| {
         let order = Order {
-            shard: GroupId(shard),
+            group: GroupId(group),
             ..order(task, 0)
         };
         under_way.begin(&ControllerAction::Order(order), at(0), &limits)
     };
-    let moved = (0..9).filter(|&shard| begin(shard, Task::TransferLeader(ReplicaId(2))));
+    let moved = (0..9).filter(|&group| begin(group, Task::TransferLeader(ReplicaId(2))));
     assert_eq!(moved.count(), limits.placement.transfers_max);
-    let added = (10..19).filter(|&shard| begin(shard, Task::AddLearner(ReplicaId(2))));
+    let added = (10..19).filter(|&group| begin(group, Task::AddLearner(ReplicaId(2))));
     assert_eq!(added.count(), 2);
     under_way.forget(at(5_000), &limits, &Seen::default());
     assert!(under_way.begin(
@@ -629,22 +629,22 @@ proptest! {
         ids in prop::collection::btree_set(1u64..20, 1..6), numbers in any::<(u16, u64, u64)>(), kind in 0..4
     ) {
         let ids: Vec<ReplicaId> = ids.into_iter().map(ReplicaId).collect();
-        let (shard, term, based_on) = numbers;
+        let (group_id, term, based_on) = numbers;
         let task = match kind {
             0 => Task::AddLearner(ids[0]),
             1 => Task::Remove(ids[0]),
             2 => Task::TransferLeader(ids[0]),
             _ => Task::ChangeVoters { promote: ids.clone(), demote: vec![] },
         };
-        let sent = Order { shard: GroupId(shard), term: Term(term), ..order(task, based_on) };
+        let sent = Order { group: GroupId(group_id), term: Term(term), ..order(task, based_on) };
         prop_assert_eq!(Order::decode(&sent.encode().unwrap()), Ok(sent));
         let leads = LedGroup {
             members: Members::new(&ids, &[]), changed: Epoch(based_on), changing: kind == 0, caught_up: ids,
         };
         let group = GroupReport {
-            shard: GroupId(shard), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
+            group: GroupId(group_id), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
         };
-        let sent = NodeReport { lost: vec![(SHARD, ReplicaId(4))], ..report(3, vec![group]) };
+        let sent = NodeReport { lost: vec![(GROUP, ReplicaId(4))], ..report(3, vec![group]) };
         prop_assert_eq!(NodeReport::decode(&sent.encode().unwrap()), Ok(sent));
     }
 
@@ -657,13 +657,13 @@ proptest! {
 
 #[test]
 fn what_is_beyond_its_bounds_is_not_read() {
-    let many = vec![(SHARD, ReplicaId(1)); GROUPS_OF_REPORT_MAX + 1];
+    let many = vec![(GROUP, ReplicaId(1)); GROUPS_OF_REPORT_MAX + 1];
     let sent = NodeReport {
         lost: many,
         ..report(1, vec![])
     };
     assert!(NodeReport::decode(&sent.encode().unwrap()).is_err());
-    let mut sent = report(1, vec![led(&cluster(1), SHARD)]);
+    let mut sent = report(1, vec![led(&cluster(1), GROUP)]);
     sent.groups[0]
         .leads
         .as_mut()
@@ -755,7 +755,7 @@ fn a_split_is_ordered_when_its_replicas_are_ready_and_ends_when_one_has_applied_
 fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() {
     let mut topology = ringfort_cluster::heal::meta::restarted(&cluster(3), Epoch(1 << 23));
     let members = Members::new(&[ReplicaId(1)], &[ReplicaId(10)]);
-    let mut leader = led(&topology, SHARD);
+    let mut leader = led(&topology, GROUP);
     leader.leads = Some(LedGroup {
         members: members.clone(),
         changed: topology.groups[0].changed.next(),

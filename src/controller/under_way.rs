@@ -31,9 +31,12 @@ impl UnderWay {
     pub fn forget(&mut self, now: Monotonic, limits: &ControllerLimits, seen: &Seen) {
         self.proposals
             .retain(|_, (_, at)| now.since_us(*at) < limits.repeat_after_us);
-        self.orders.retain(|shard, (order, at)| {
-            let newer_term = seen.terms.get(shard).is_some_and(|term| *term > order.term);
-            let group = seen.groups.get(shard);
+        self.orders.retain(|group_id, (order, at)| {
+            let newer_term = seen
+                .terms
+                .get(group_id)
+                .is_some_and(|term| *term > order.term);
+            let group = seen.groups.get(group_id);
             let shows = newer_term || group.is_some_and(|group| group.changed > order.based_on);
             !shows && now.since_us(*at) < limits.order_timeout_us
         });
@@ -64,13 +67,13 @@ impl UnderWay {
 
     fn begin_order(&mut self, order: &Order, now: Monotonic, limits: &ControllerLimits) -> bool {
         let transfers = |order: &Order| matches!(order.task, Task::TransferLeader(_));
-        let known = self.orders.get(&order.shard);
+        let known = self.orders.get(&order.group);
         let again = known.is_some_and(|(known, at)| {
             known == order && now.since_us(*at) < limits.repeat_after_us
         });
         let others = || {
             let others = self.orders.iter();
-            others.filter(|(shard, _)| **shard != order.shard)
+            others.filter(|(group, _)| **group != order.group)
         };
         let moving = others().filter(|(_, (other, _))| transfers(other)).count();
         let too_many = others().count() >= limits.orders_max
@@ -78,7 +81,7 @@ impl UnderWay {
         if again || too_many {
             return false;
         }
-        self.orders.insert(order.shard, (order.clone(), now));
+        self.orders.insert(order.group, (order.clone(), now));
         true
     }
 }
@@ -93,12 +96,18 @@ fn about(command: &MetaCommand) -> Option<About> {
         }
         MetaCommand::BeginRegroup { .. } => Some(About::Regroup),
         MetaCommand::Retire { group } => Some(About::Group(*group)),
-        MetaCommand::MarkLost { shard, replica } => Some(About::Lost(*shard, *replica)),
-        MetaCommand::Allot { shard, .. } | MetaCommand::RecordMembership { shard, .. } => {
-            Some(About::Group(*shard))
+        MetaCommand::MarkLost {
+            group: group_id,
+            replica,
+        } => Some(About::Lost(*group_id, *replica)),
+        MetaCommand::Allot {
+            group: group_id, ..
         }
+        | MetaCommand::RecordMembership {
+            group: group_id, ..
+        } => Some(About::Group(*group_id)),
         MetaCommand::SetDesiredPlacements { placements } => {
-            let first = placements.first().map(|(shard, _)| *shard);
+            let first = placements.first().map(|(group_id, _)| *group_id);
             first.map(About::Desired)
         }
         _ => None,

@@ -27,7 +27,7 @@ pub struct NodeUsage {
     /// The databases that have a quota, and its bytes.
     pub quotas: Vec<(u16, u64)>,
     /// Replicas for which all figures are zero are left out.
-    pub shards: Vec<ShardUsage>,
+    pub groups: Vec<GroupUsage>,
     /// Its progress with the current division or join.
     pub split: Option<RegroupProgress>,
 }
@@ -40,14 +40,14 @@ pub struct DiskUsage {
     pub reserved_bytes: u64,
 }
 
-/// One replica of a data shard.
+/// One replica of a data group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct ShardUsage {
-    pub shard: GroupId,
+pub struct GroupUsage {
+    pub group: GroupId,
     /// What eviction could free. An estimate under `volatile-*` policies.
     pub evictable_bytes: u64,
     /// The reads that this replica served and the writes that it applied.
-    pub load: ShardLoad,
+    pub load: GroupLoad,
     /// Its data in the databases that have a quota.
     pub databases: Vec<DatabaseBytes>,
 }
@@ -62,18 +62,18 @@ pub struct DatabaseBytes {
 
 /// Commands per second, averaged over about ten seconds. A read counts once for each of its keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub struct ShardLoad {
+pub struct GroupLoad {
     pub reads_per_sec: u32,
     pub writes_per_sec: u32,
 }
 
-impl ShardLoad {
+impl GroupLoad {
     #[must_use]
     pub fn commands_per_sec(self) -> u64 {
         u64::from(self.reads_per_sec) + u64::from(self.writes_per_sec)
     }
 
-    /// Adds the load of another replica of the same shard. One replica serves a read, but all of
+    /// Adds the load of another replica of the same group. One replica serves a read, but all of
     /// them apply a write.
     fn merge(&mut self, other: Self) {
         self.reads_per_sec = self.reads_per_sec.saturating_add(other.reads_per_sec);
@@ -92,7 +92,7 @@ impl NodeUsage {
     /// When the bytes are of another version, damaged, or beyond a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let usage: Self = decode(bytes)?;
-        match usage.shards.len() <= GROUPS_OF_REPORT_MAX {
+        match usage.groups.len() <= GROUPS_OF_REPORT_MAX {
             true => Ok(usage),
             false => Err(ControllerMessageError::Unsound("number of shards")),
         }
@@ -118,15 +118,15 @@ impl Controller {
         self.reports.get(&node)?.usage.as_ref()
     }
 
-    /// The load of each shard over all its live replicas, which does not depend on where its leader
-    /// is. Shards without load may be missing.
+    /// The load of each group over all its live replicas, which does not depend on where its leader
+    /// is. Groups without load may be missing.
     #[must_use]
-    pub fn shard_loads(&self, now: Monotonic) -> BTreeMap<GroupId, ShardLoad> {
-        let mut loads: BTreeMap<GroupId, ShardLoad> = BTreeMap::new();
+    pub fn group_loads(&self, now: Monotonic) -> BTreeMap<GroupId, GroupLoad> {
+        let mut loads: BTreeMap<GroupId, GroupLoad> = BTreeMap::new();
         let live = self.reports.values().filter(|it| self.is_fresh(it, now));
         for usage in live.filter_map(|heard| heard.usage.as_ref()) {
-            for replica in &usage.shards {
-                loads.entry(replica.shard).or_default().merge(replica.load);
+            for replica in &usage.groups {
+                loads.entry(replica.group).or_default().merge(replica.load);
             }
         }
         loads

@@ -1,5 +1,5 @@
-//! Reads the effects of all shards, each from one node, preferably this one. Any replica will do,
-//! because all produce the same effects. A shard that splits off is read from its parent's feed, which
+//! Reads the effects of all groups, each from one node, preferably this one. Any replica will do,
+//! because all produce the same effects. A group that splits off is read from its parent's feed, which
 //! keeps the changes of each key in order.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +24,14 @@ const SPLIT_DELAY_MAX: Duration = Duration::from_secs(30);
 
 type Batch = Result<Vec<FedEntry>, String>;
 
-/// A worker's feed, and the shards that are taken from it.
+/// A worker's feed, and the groups that are taken from it.
 #[derive(Clone)]
 struct Source {
     node: NodeId,
     worker: u16,
     at: FeedPosition,
     /// Its reader thread adds the children of splits.
-    shards: Arc<Mutex<BTreeSet<GroupId>>>,
+    groups: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 /// The merged feeds, with one reader thread each. Dropping it stops the threads.
@@ -39,9 +39,9 @@ pub struct EffectFeeds {
     sources: Vec<Source>,
     batches: Receiver<Batch>,
     stop: Arc<AtomicBool>,
-    /// A shard of the topology that no feed has announced, and since when.
+    /// A group of the topology that no feed has announced, and since when.
     unannounced: Option<(GroupId, Instant)>,
-    /// Per shard, the last entry that any node had applied at the start. So a child that is read from
+    /// Per group, the last entry that any node had applied at the start. So a child that is read from
     /// one node is not followed by older entries of its parent from another.
     pub reached: BTreeMap<GroupId, u64>,
 }
@@ -56,17 +56,17 @@ impl EffectFeeds {
             batches,
             stop: Arc::default(),
             unannounced: None,
-            reached: missing.iter().map(|shard| (*shard, 0)).collect(),
+            reached: missing.iter().map(|group| (*group, 0)).collect(),
         };
-        for (shard, index) in feeds_of(&starts).flat_map(|(start, feed)| positions(start, feed)) {
-            (all.reached.entry(shard)).and_modify(|reached| *reached = index.max(*reached));
+        for (group, index) in feeds_of(&starts).flat_map(|(start, feed)| positions(start, feed)) {
+            (all.reached.entry(group)).and_modify(|reached| *reached = index.max(*reached));
         }
         // This node is the last one.
         for start in starts.iter().rev() {
             all.choose_sources(start, &mut missing)?;
         }
-        if let Some(shard) = missing.first() {
-            return Err(format!("no reachable node has shard {shard}"));
+        if let Some(group) = missing.first() {
+            return Err(format!("no reachable node has group {group}"));
         }
         for source in all.sources.iter().cloned() {
             let (nodes, sender, stop) = (nodes.clone(), sender.clone(), all.stop.clone());
@@ -77,7 +77,7 @@ impl EffectFeeds {
         Ok(all)
     }
 
-    /// Takes the `missing` shards that this node has from its feeds.
+    /// Takes the `missing` groups that this node has from its feeds.
     fn choose_sources(
         &mut self,
         start: &BackupStart,
@@ -85,16 +85,16 @@ impl EffectFeeds {
     ) -> Result<(), String> {
         let node = start.node.parse().map_err(|_| "invalid node id")?;
         for feed in &start.feeds {
-            let held = positions(start, feed).map(|(shard, _)| shard);
-            let shards: BTreeSet<GroupId> = held.filter(|shard| missing.remove(shard)).collect();
-            if !shards.is_empty() {
+            let held = positions(start, feed).map(|(group, _)| group);
+            let groups: BTreeSet<GroupId> = held.filter(|group| missing.remove(group)).collect();
+            if !groups.is_empty() {
                 let (worker, run, from) = (feed.worker, feed.run, feed.next);
                 let at = FeedPosition { run, from };
                 self.sources.push(Source {
                     node,
                     worker,
                     at,
-                    shards: Arc::new(Mutex::new(shards)),
+                    groups: Arc::new(Mutex::new(groups)),
                 });
             }
         }
@@ -110,13 +110,13 @@ impl EffectFeeds {
         }
     }
 
-    /// Fails if a shard has moved away from its source node, whose feed would just go quiet.
+    /// Fails if a group has moved away from its source node, whose feed would just go quiet.
     pub fn check_replicas(&mut self, nodes: &ClusterNodes) -> Result<(), String> {
         let mut followed = BTreeSet::new();
         for source in &self.sources {
             // Before the request, whose response then has every child that is in here.
-            let shards = source.shards().clone();
-            followed.extend(shards.iter().copied());
+            let groups = source.shards().clone();
+            followed.extend(groups.iter().copied());
             // A node that does not answer is reported by its reader thread.
             let Ok(start) = nodes.start(source.node, FeedKind::Effects) else {
                 continue;
@@ -124,11 +124,11 @@ impl EffectFeeds {
             let feeds = start.feeds.iter();
             let feed = feeds.filter(|it| it.worker == source.worker && it.run == source.at.run);
             let held = feed.flat_map(|feed| positions(&start, feed));
-            let held: BTreeSet<GroupId> = held.map(|(shard, _)| shard).collect();
+            let held: BTreeSet<GroupId> = held.map(|(group, _)| group).collect();
             let retired = retired_in(std::slice::from_ref(&start));
-            if let Some(shard) = shards.difference(&held).find(|it| !retired.contains(it)) {
+            if let Some(group) = groups.difference(&held).find(|it| !retired.contains(it)) {
                 let node = source.node;
-                return Err(format!("shard {shard} has moved away from node {node}"));
+                return Err(format!("group {group} has moved away from node {node}"));
             }
         }
         self.check_splits(nodes, &followed)
@@ -146,10 +146,10 @@ impl EffectFeeds {
             .map(|it| it.0)
             .find(|it| !followed.contains(it));
         let before = self.unannounced.filter(|it| Some(it.0) == missing);
-        self.unannounced = before.or(missing.map(|shard| (shard, Instant::now())));
+        self.unannounced = before.or(missing.map(|group| (group, Instant::now())));
         match self.unannounced {
-            Some((shard, since)) if since.elapsed() > SPLIT_DELAY_MAX => Err(format!(
-                "the replica that is read has skipped the split that created shard {shard}"
+            Some((group, since)) if since.elapsed() > SPLIT_DELAY_MAX => Err(format!(
+                "the replica that is read has skipped the split that created group {group}"
             )),
             _ => Ok(()),
         }
@@ -164,7 +164,7 @@ impl Drop for EffectFeeds {
 
 impl Source {
     fn shards(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn run(mut self, nodes: &ClusterNodes, sender: &SyncSender<Batch>, stop: &AtomicBool) {
@@ -184,16 +184,16 @@ impl Source {
         let entries: Result<Vec<_>, _> = FedEntries::new(bytes.ok_or_else(lost)?.into()).collect();
         let mut entries = entries.map_err(|error| error.to_string())?;
         self.at.from += entries.len() as u64;
-        let mut shards = self.shards();
+        let mut groups = self.shards();
         entries.retain(|fed| {
-            let split = SplitRecord::of(fed).filter(|split| shards.contains(&split.parent));
-            shards.extend(split.map(|split| split.child));
-            shards.contains(&fed.group)
+            let split = SplitRecord::of(fed).filter(|split| groups.contains(&split.parent));
+            groups.extend(split.map(|split| split.child));
+            groups.contains(&fed.group)
         });
         for fed in &mut entries {
             if let Some(source) = RegroupEntry::of(&fed.entry.data).and_then(|it| it.source()) {
                 // Only within one feed do the source's last writes come before the target's next ones.
-                if !shards.contains(&source) {
+                if !groups.contains(&source) {
                     return Err(format!(
                         "group {source} has joined group {}, which is read from another feed",
                         fed.group

@@ -1,4 +1,4 @@
-//! Produces one replica's stream. It holds every entry after the copy, in each shard's order. Any
+//! Produces one replica's stream. It holds every entry after the copy, in each group's order. Any
 //! gap ends the stream and forces a full resync; data is never skipped silently.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,7 +24,7 @@ use super::StreamError;
 /// How long to wait for entries before the periodic checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// How often to check that the shards are still on their source nodes.
+/// How often to check that the groups are still on their source nodes.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn run(
@@ -64,7 +64,7 @@ struct StreamWriter<'a> {
     nodes: &'a ClusterNodes,
     traits: &'a ReplconfOptions,
     stream: &'a ReplicationStream,
-    /// Each shard's last entry in the stream.
+    /// Each group's last entry in the stream.
     reached: BTreeMap<GroupId, u64>,
     /// The selected database.
     database: Option<u16>,
@@ -91,7 +91,7 @@ impl StreamWriter<'_> {
                 .map_err(StreamError::Copy)
         });
         let made = made?;
-        // The copy may have shards that split off while it was made.
+        // The copy may have groups that split off while it was made.
         self.reached.extend(made.reached);
         self.functions = made.functions;
         for fed in waiting {
@@ -160,7 +160,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Appends a shard's next entry, and skips those that the copy covers.
+    /// Appends a group's next entry, and skips those that the copy covers.
     fn take(&mut self, fed: &FedEntry) -> Result<(), StreamError> {
         let index = fed.entry.index.0;
         if SplitRecord::of(fed).is_some() {
@@ -173,7 +173,7 @@ impl StreamWriter<'_> {
         }
         if index != *reached + 1 {
             return Err(StreamError::Feed(format!(
-                "shard {}: entry {index} does not follow entry {reached}",
+                "group {}: entry {index} does not follow entry {reached}",
                 fed.group
             )));
         }
@@ -217,7 +217,7 @@ impl StreamWriter<'_> {
         put(&mut self.out, &[b"EXEC"]);
     }
 
-    /// Functions are stored in the topology, not in the shards.
+    /// Functions are stored in the topology, not in the groups.
     fn sync_functions(&mut self) {
         let topology = self.nodes.node.topology.current();
         if self.traits.leaves_functions || topology.epoch == self.epoch {

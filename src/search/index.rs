@@ -39,7 +39,7 @@ pub struct Changes {
     pub is_complete: bool,
 }
 
-/// The time of a query: the shard's, by which keys expire, and the wall clock's, by which hash fields do.
+/// The time of a query: the group's, by which keys expire, and the wall clock's, by which hash fields do.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     pub shard: Timestamp,

@@ -1,7 +1,7 @@
 //! Secondary indexes over hashes and JSON documents, and the queries of the FT.* commands (docs/search.md).
 //!
 //! An [`Index`] covers the documents of one replica. A [`Query`] runs on each of them, and [`Query::finish`] merges
-//! the parts into the reply. Knows nothing of threads, shards or nodes.
+//! the parts into the reply. Knows nothing of threads, groups or nodes.
 
 #![forbid(unsafe_code)]
 

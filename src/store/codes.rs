@@ -1,4 +1,4 @@
-//! The function code that a shard's log entries have loaded, to which later entries refer by digest. It is stored in an
+//! The function code that a group's log entries have loaded, to which later entries refer by digest. It is stored in an
 //! internal keyspace, so it is replicated like any key, as transaction records are. The code is opaque here.
 
 use super::value::{StrRef, ValueRef};
@@ -8,7 +8,7 @@ use super::{Databases, Deadline, Timestamp};
 const ANY_TIME: Timestamp = Timestamp(0);
 
 impl Databases {
-    /// The code with this digest, if the shard has it.
+    /// The code with this digest, if the group has it.
     pub fn code(&self, digest: &[u8]) -> Option<&[u8]> {
         match self.codes.peek(digest, ANY_TIME)? {
             ValueRef::Str(StrRef::Bytes(bytes)) => Some(bytes),

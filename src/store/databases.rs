@@ -1,4 +1,4 @@
-//! All databases of one shard: the state that a snapshot contains and that entries are applied to.
+//! All databases of one group: the state that a snapshot contains and that entries are applied to.
 
 mod join;
 mod split;
@@ -27,7 +27,7 @@ pub(super) const WALL: u16 = u16::MAX - 2;
 /// The key of the group's slots, in the `wall` keyspace.
 pub(super) const SLOTS: &[u8] = b"slots";
 
-/// The databases of one shard, by number. `keyspaces` is the first field, because every command uses it.
+/// The databases of one group, by number. `keyspaces` is the first field, because every command uses it.
 #[repr(C)]
 pub struct Databases {
     keyspaces: Vec<Keyspace>,
@@ -48,7 +48,7 @@ pub struct Databases {
     /// Which changes and events are recorded.
     event_filter: EventFilter,
     pub sessions: Sessions,
-    /// The records of cross-shard transactions; see [`super::transactions`].
+    /// The records of cross-group transactions; see [`super::transactions`].
     pub(super) shares: Box<Keyspace>,
     pub(super) settled: Option<Vec<TransactionId>>,
     /// See [`super::codes`].
@@ -63,7 +63,7 @@ pub struct Databases {
     is_merging: bool,
 }
 
-/// A predicate for the keys that the data covers: those of a shard, or those gathered for a command.
+/// A predicate for the keys that the data covers: those of a group, or those gathered for a command.
 pub type KeyScope = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 impl Databases {

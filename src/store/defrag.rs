@@ -41,7 +41,7 @@ pub struct MoveCounts {
     pub moved_bytes: u64,
 }
 
-/// Where a pass over the databases of a shard continues. Writes between two steps can make it skip or repeat some data, which is harmless.
+/// Where a pass over the databases of a group continues. Writes between two steps can make it skip or repeat some data, which is harmless.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DefragCursor {
     database: usize,

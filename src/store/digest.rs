@@ -1,4 +1,4 @@
-//! The digest by which replicas are compared (invariant 4). It covers everything that two replicas of a shard share at
+//! The digest by which replicas are compared (invariant 4). It covers everything that two replicas of a group share at
 //! the same index, which is what a snapshot carries: keys, values in their exact encoding and element order, expiry
 //! times and limits. It does not depend on the table's layout. It excludes the access history, and the string forms
 //! that snapshots do not preserve.
@@ -18,7 +18,7 @@ use super::{KeyMarks, Keyspace, Limits, Timestamp, ValueRef};
 /// A record's buffer is reused for the next one if it is not larger than this.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
-/// The digest of a shard's state, or of a part of it. Parts can be joined in any order.
+/// The digest of a group's state, or of a part of it. Parts can be joined in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
     pub sum: u128,
@@ -33,7 +33,7 @@ impl fmt::Display for Digest {
 }
 
 impl Digest {
-    /// The digest of a shard without keys.
+    /// The digest of a group without keys.
     pub(super) fn of_limits(limits: &Limits) -> Self {
         // The other limits are stored as data, and covered that way.
         let numbers = limits.always_held();
@@ -52,14 +52,14 @@ impl Digest {
 
 impl Keyspace {
     /// A hash of a key's value and expiry time, which distinguishes its states. `None` if there is no such key. The
-    /// same on every replica of a shard.
+    /// same on every replica of a group.
     pub fn fingerprint(&self, key: &[u8], now: Timestamp) -> Option<u128> {
         let record = self.record(key, now)?;
         Some(sum_of(&record, b'f'))
     }
 
     /// The size of a key's snapshot record, with its value and expiry time. `None` if there is no such key. The same on
-    /// every replica of a shard.
+    /// every replica of a group.
     pub fn contents_bytes(&self, key: &[u8], now: Timestamp) -> Option<usize> {
         self.record(key, now).map(|record| record.len())
     }

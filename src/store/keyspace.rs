@@ -1,4 +1,4 @@
-//! One database of one shard: keys, values, expiry times and memory accounting. Every change of data goes through here.
+//! One database of one group: keys, values, expiry times and memory accounting. Every change of data goes through here.
 //! It knows nothing of commands or RESP, and uses no clock or randomness.
 //!
 //! An expired key reads as absent. It is removed only by a method that takes `&mut self`, which only `apply` can call
@@ -70,7 +70,7 @@ const _: () = {
     is_thread_safe::<crate::Databases>();
 };
 
-/// One database of one shard. Commands alternate between many of them, so the fields are ordered for
+/// One database of one group. Commands alternate between many of them, so the fields are ordered for
 /// a lookup to touch only the first two cache lines.
 ///
 /// It is `Sync`. Read handlers get `&Keyspace` and may run on several threads at once, so whatever a

@@ -1,4 +1,4 @@
-//! The data of a shard: keyspaces, value types, expiry and memory accounting. Knows nothing of RESP, and reads no clock
+//! The data of a group: keyspaces, value types, expiry and memory accounting. Knows nothing of RESP, and reads no clock
 //! or random source (invariant 2): time and randomness are passed in as arguments.
 
 mod access;

@@ -1,4 +1,4 @@
-//! The RDB object encoding of one value, as used by DUMP, RESTORE, snapshots and moves between shards. Knows nothing of
+//! The RDB object encoding of one value, as used by DUMP, RESTORE, snapshots and moves between groups. Knows nothing of
 //! files or commands.
 //!
 //! A value is a type byte followed by a body of lengths and strings (`wire`). Redis 8.2 writes RDB version 12. This

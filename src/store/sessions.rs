@@ -1,4 +1,4 @@
-//! A shard's sessions: the replies of the writes that other nodes have forwarded, until those nodes
+//! A group's sessions: the replies of the writes that other nodes have forwarded, until those nodes
 //! confirm that they have them (docs/design.md, "A write is applied exactly once"). Knows no
 //! commands.
 //!
@@ -48,7 +48,7 @@ pub struct WriteRun {
     pub first: WriteId,
 }
 
-/// The sessions of one shard.
+/// The sessions of one group.
 #[derive(Default)]
 #[repr(C)]
 pub struct Sessions {

@@ -10,7 +10,7 @@
 //! - A snapshot copies segment by segment, each just before its first change.
 //! - A segment's earliest deadline shows whether any of its keys can have expired.
 //!
-//! While a shard prepares to split, its tables have a second side; see `table/sides.rs`.
+//! While a group prepares to split, its tables have a second side; see `table/sides.rs`.
 //!
 //! `hashbrown` is not used because it rehashes all at once and keeps no such order.
 //!

@@ -1,4 +1,4 @@
-//! A shard's two-phase commit records: prepared effects that await a decision, and commits that
+//! A group's two-phase commit records: prepared effects that await a decision, and commits that
 //! participants may still query. They live in a keyspace of their own, so they are replicated like
 //! any key and count in snapshots, digests and memory. Knows no commands and no locks.
 
@@ -31,15 +31,15 @@ impl TransactionId {
     }
 }
 
-/// A shard's durable state in a transaction.
+/// A group's durable state in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnRecord {
-    /// The effects are applied if the shard `decider` commits. The commands define their encoding.
+    /// The effects are applied if the group `decider` commits. The commands define their encoding.
     Prepared { decider: u16, effects: Bytes },
     /// The commands are applied if all `participants` stage theirs. The commands define the
     /// encoding of `step`.
     Staged { participants: Vec<u16>, step: Bytes },
-    /// It was committed here. The other shards may not know yet.
+    /// It was committed here. The other groups may not know yet.
     Committed { others: Vec<u16> },
 }
 
@@ -116,7 +116,7 @@ impl Databases {
         match record {
             TxnRecord::Committed { others } => {
                 let mut bytes = vec![b'C'];
-                let others = others.iter().flat_map(|shard| shard.to_le_bytes());
+                let others = others.iter().flat_map(|group| group.to_le_bytes());
                 bytes.extend(others);
                 self.shares
                     .set_bytes(&id.0, bytes, true, Deadline::None, ANY_TIME);
@@ -143,7 +143,7 @@ impl Databases {
         let mut bytes = Vec::with_capacity(256);
         bytes.push(STAGED);
         bytes.extend((participants.len() as u32).to_le_bytes());
-        bytes.extend(participants.iter().flat_map(|shard| shard.to_le_bytes()));
+        bytes.extend(participants.iter().flat_map(|group| group.to_le_bytes()));
         bytes.extend((written.len() as u32).to_le_bytes());
         for &(database, key) in written {
             let keyspace = self.keyspace_mut(database);
@@ -279,7 +279,7 @@ impl PreparedRecord {
 }
 
 impl TxnRecord {
-    /// `P`, the decider and the effects, or `C` and the other shards. Numbers are little-endian.
+    /// `P`, the decider and the effects, or `C` and the other groups. Numbers are little-endian.
     fn decode(bytes: Bytes) -> Option<TxnRecord> {
         let (kind, rest) = bytes.split_first()?;
         if *kind == b'C' {

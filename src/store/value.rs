@@ -26,7 +26,7 @@ pub enum Value {
     VectorSet(VectorSet),
     Json(Json),
     Bloom(Bloom),
-    /// A value that a cross-shard command also references. It is copied on write ([`Value::own`]).
+    /// A value that a cross-group command also references. It is copied on write ([`Value::own`]).
     Shared(Arc<Value>),
     /// A large string that is a slice of the log entry that wrote it. Boxed, because every container pays for this
     /// enum's size.

@@ -1,4 +1,4 @@
-//! The version state of a whole shard (`keyspace/versions.rs`), and how snapshots carry it: as keys
+//! The version state of a whole group (`keyspace/versions.rs`), and how snapshots carry it: as keys
 //! of the `wall` keyspace, which exist only at the instant when a capture begins.
 
 use std::hash::Hasher;
@@ -13,7 +13,7 @@ use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
 /// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 
-/// Present once the shard has applied a write with a version.
+/// Present once the group has applied a write with a version.
 const MARKER: &[u8] = b"versions";
 
 const HISTORY: &str = "history ";

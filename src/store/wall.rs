@@ -1,4 +1,4 @@
-//! The offset of the wall clock from the shard's time, by which keys expire. It is stored in an internal keyspace, so
+//! The offset of the wall clock from the group's time, by which keys expire. It is stored in an internal keyspace, so
 //! it is replicated like any key, as transaction records are. Nothing is stored unless the wall clock has been
 //! corrected.
 
@@ -11,12 +11,12 @@ const ANY_TIME: Timestamp = Timestamp(0);
 const AHEAD: &[u8] = b"ahead";
 
 impl Databases {
-    /// How far the wall clock is ahead of the shard's time, in milliseconds.
+    /// How far the wall clock is ahead of the group's time, in milliseconds.
     pub fn wall_ahead_ms(&self) -> i64 {
         self.wall_ahead_ms
     }
 
-    /// Converts the shard's time to wall-clock time.
+    /// Converts the group's time to wall-clock time.
     pub fn wall_at(&self, at: Timestamp) -> Timestamp {
         Timestamp(at.0.saturating_add_signed(self.wall_ahead_ms))
     }
@@ -52,12 +52,12 @@ impl Databases {
 }
 
 impl Keyspace {
-    /// Converts the shard's time to wall-clock time, in milliseconds.
+    /// Converts the group's time to wall-clock time, in milliseconds.
     pub fn wall_ms(&self, at: Timestamp) -> u64 {
         at.0.saturating_add_signed(self.wall_ahead_ms)
     }
 
-    /// Converts wall-clock time to the shard's time, in milliseconds. The result may be negative.
+    /// Converts wall-clock time to the group's time, in milliseconds. The result may be negative.
     pub fn at_wall_ms(&self, ms: i64) -> i64 {
         ms.saturating_sub(self.wall_ahead_ms)
     }

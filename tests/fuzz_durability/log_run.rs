@@ -269,7 +269,7 @@ impl Run {
             assert_eq!(
                 actual[at].above(group.covered),
                 expected[at].above(group.covered),
-                "shard {at}"
+                "group {at}"
             );
             let state = found
                 .recovered
@@ -281,12 +281,12 @@ impl Run {
             assert_eq!(
                 (state.term, state.vote),
                 (known.term, known.vote),
-                "shard {at} forgot its vote"
+                "group {at} forgot its vote"
             );
             group.last = actual[at].last().max(group.covered);
             assert!(
                 state.commit.0 <= group.last,
-                "shard {at} knows a commit beyond its log"
+                "group {at} knows a commit beyond its log"
             );
             group.commit = state.commit.0.max(group.covered);
             let last_term = actual[at]

@@ -105,7 +105,7 @@ bugs! {
     /// It tells them that their commands were not applied.
     UnknownToldAsFailed,
     /// Some Raft messages reach the replica of another shard.
-    MessageOfAnotherShard,
+    MessageOfAnotherGroup,
 
     // Transactions, in two-phase commit.
     /// The coordinator takes any reply to its commit for a success.
@@ -523,7 +523,7 @@ impl Bug {
                 vec![PowerCut]
             }
             StampGoesBack => vec![ClockJump, Transfer, Crash],
-            MessageOfAnotherShard => {
+            MessageOfAnotherGroup => {
                 busy(plan);
                 plan.shards = 2;
                 vec![Crash, LeaderCutOff]

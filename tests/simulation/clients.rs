@@ -418,7 +418,7 @@ impl Clients {
             }
             (Role::Mixed, Some(_)) if rng.one_in(8) => match rng.one_in(2) {
                 true => expiry::rescue(tags, unique, rng),
-                false => unchecked::across_shards(tags, rng),
+                false => unchecked::across_groups(tags, rng),
             },
             (Role::Mixed | Role::Reader, Some(ledger)) if rng.one_in(2) => {
                 ledger.next(number, now, rng)

@@ -269,7 +269,7 @@ impl Simulation {
         else {
             return;
         };
-        let place = topology.place_or_parents(order.shard);
+        let place = topology.place_or_parents(order.group);
         let promoted = promote.iter().filter_map(|id| place?.node_of(*id));
         let machines = promoted.fold(1 << machine, |all, node| all | 1 << machine_of(node));
         let within_us = 1 << self.context.rng.between(9, 14);
@@ -287,7 +287,7 @@ impl Simulation {
                 let to = voters[rng.index(voters.len())];
                 let order = Order {
                     to: node.id(),
-                    shard: replica.group(),
+                    group: replica.group(),
                     term: replica.term(),
                     based_on: replica.epoch(),
                     task: Task::TransferLeader(to),

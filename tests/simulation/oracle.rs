@@ -62,7 +62,7 @@ impl Oracle {
         let known = *self.leaders.entry((group, term)).or_insert(replica);
         if known != replica {
             self.fail(format!(
-                "shard {group} has two leaders in term {term}: replicas {known} and {replica}"
+                "group {group} has two leaders in term {term}: replicas {known} and {replica}"
             ));
         }
     }
@@ -84,7 +84,7 @@ impl Oracle {
         let persisted = self.persisted_terms.get(&(id, replica));
         if let Some(persisted) = persisted.filter(|it| **it > term) {
             self.fail(format!(
-                "shard {id}: replica {replica} restarts in term {term} after term {persisted}"
+                "group {id}: replica {replica} restarts in term {term} after term {persisted}"
             ));
         }
     }
@@ -96,7 +96,7 @@ impl Oracle {
             .range((group, Term(term.0 + 1))..=(group, Term(u64::MAX)));
         if let Some((&(_, next), _)) = later.next() {
             self.fail(format!(
-                "shard {group} has a lease of term {term} and a leader of term {next}"
+                "group {group} has a lease of term {term} and a leader of term {next}"
             ));
         }
     }
@@ -131,7 +131,7 @@ impl Oracle {
             if let Some(difference) = known.difference(&applied) {
                 let (id, replica, index) = (group.id, group.replica.id(), entry.index);
                 self.fail(format!(
-                    "shard {id}, index {index}: replica {replica} {difference}"
+                    "group {id}, index {index}: replica {replica} {difference}"
                 ));
             }
             return;
@@ -168,7 +168,7 @@ impl Oracle {
         let committed = self.committed.get(&id).copied().unwrap_or_default();
         if applied < committed && self.checks_log_of(group) {
             self.fail(format!(
-                "shard {id}: entry {committed} was committed, but the log ends at {applied}"
+                "group {id}: entry {committed} was committed, but the log ends at {applied}"
             ));
         }
         self.restored(group);
@@ -205,7 +205,7 @@ impl Oracle {
         self.stamps.insert(group, (index, stamp));
         if stamp < last {
             self.fail(format!(
-                "invariant 2: shard {group} stamps entry {index} with {stamp} after {last}"
+                "invariant 2: group {group} stamps entry {index} with {stamp} after {last}"
             ));
         }
     }
@@ -235,7 +235,7 @@ impl Applied {
 
 fn restored_differently(group: &GroupReplica) -> String {
     let (id, index) = (group.id, group.applied().0);
-    format!("shard {id} was restored at index {index} with other data than its peers had there")
+    format!("group {id} was restored at index {index} with other data than its peers had there")
 }
 
 fn digest(group: &GroupReplica) -> u64 {

@@ -202,7 +202,7 @@ impl ReplicaState {
             return;
         }
         if let Some(id) = before.id.filter(|_| now.id != before.id) {
-            context.log(|| format!("machine {machine} drops replica {id} of shard {group}"));
+            context.log(|| format!("machine {machine} drops replica {id} of group {group}"));
             context.losses.dropped((group, id));
         }
         let Some(id) = now.id else {
@@ -213,7 +213,7 @@ impl ReplicaState {
             .leads_in
             .map_or("follows".into(), |term| format!("leads in term {term}"));
         context.log(|| {
-            format!("machine {machine}, shard {group}: replica {id} {role} at {applied}, {membership:?}")
+            format!("machine {machine}, group {group}: replica {id} {role} at {applied}, {membership:?}")
         });
         context.losses.started((group, id), machine);
         context.losses.note_membership(group, membership);

@@ -57,11 +57,11 @@ pub fn with_losses(
     is_lost: impl Fn(GroupId, ReplicaId, NodeId) -> bool,
 ) -> Topology {
     let mut marked = topology.clone();
-    for (shard, place) in topology.places() {
+    for (group, place) in topology.places() {
         for (&replica, placed) in &place.replicas {
-            if is_lost(shard, replica, placed.node) {
+            if is_lost(group, replica, placed.node) {
                 // It cannot fail: the replica is in this topology.
-                let _ = marked.apply(&MetaCommand::MarkLost { shard, replica });
+                let _ = marked.apply(&MetaCommand::MarkLost { group, replica });
             }
         }
     }

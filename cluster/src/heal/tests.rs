@@ -7,7 +7,7 @@ use crate::topology::tests::node;
 use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology, META_GROUP};
 use crate::types::{GroupId, Monotonic};
 
-const SHARD: GroupId = GroupId(0);
+const GROUP: GroupId = GroupId(0);
 const DISKLESS: ResetPolicy = ResetPolicy {
     grace_us: 0,
     is_diskless: true,
@@ -47,14 +47,14 @@ fn place(voters: &[u128], learners: &[u128]) -> GroupPlacement {
 }
 
 /// Five nodes and one shard. The first three vote in the meta group.
-fn cluster(shard: GroupPlacement) -> Topology {
+fn cluster(group: GroupPlacement) -> Topology {
     Topology {
         epoch: Epoch(100),
         cluster_id: ClusterId(9),
         replicas: 3,
         semantics: HEAL_SEMANTICS,
         nodes: (1..=5).map(|id| (NodeId(id), node(id))).collect(),
-        groups: vec![shard],
+        groups: vec![group],
         meta: place(&[1, 2, 3], &[4, 5]),
         users: [("app".into(), b"rules".to_vec())].into(),
         ..Topology::default()
@@ -64,7 +64,7 @@ fn cluster(shard: GroupPlacement) -> Topology {
 /// The leader of the meta group, with nodes that check in and follow its topology at once.
 struct Leader {
     topology: Topology,
-    resets: ShardResets,
+    resets: GroupResets,
     policy: ResetPolicy,
     up: Vec<u128>,
     is_led: bool,
@@ -72,10 +72,10 @@ struct Leader {
 }
 
 impl Leader {
-    fn new(shard: GroupPlacement, policy: ResetPolicy) -> Self {
+    fn new(group: GroupPlacement, policy: ResetPolicy) -> Self {
         Self {
-            topology: cluster(shard),
-            resets: ShardResets::new(at(0)),
+            topology: cluster(group),
+            resets: GroupResets::new(at(0)),
             policy,
             up: vec![1, 2, 3, 4, 5],
             is_led: true,
@@ -120,8 +120,8 @@ impl Leader {
     /// These nodes have restarted without their data.
     fn lose(&mut self, nodes: &[u64]) {
         for &id in nodes {
-            let (shard, replica) = (SHARD, ReplicaId(id));
-            let lost = MetaCommand::MarkLost { shard, replica };
+            let (group, replica) = (GROUP, ReplicaId(id));
+            let lost = MetaCommand::MarkLost { group, replica };
             self.topology.apply(&lost).unwrap();
         }
         self.is_led = false;
@@ -296,7 +296,7 @@ fn neither_a_short_grace_period_nor_a_new_leader_cuts_a_lease_short() {
     leader.silence(&[4]);
     leader.policy.grace_us = 1_000_000;
     assert_eq!(leader.run(7_000), None);
-    leader.resets = ShardResets::new(at(leader.now_ms));
+    leader.resets = GroupResets::new(at(leader.now_ms));
     assert_eq!(leader.run(60_000), Some(8_100));
 }
 
@@ -336,14 +336,14 @@ fn a_node_that_has_not_confirmed_leases_keeps_its_shards() {
 fn late_and_unsound_commands_change_nothing() {
     let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
     leader.lose(&[1]);
-    let reset = |next, nodes| HealCommand::Reset(vec![(SHARD, ReplicaId(next), ids(nodes))]);
+    let reset = |next, nodes| HealCommand::Reset(vec![(GROUP, ReplicaId(next), ids(nodes))]);
     for unsound in [&[][..], &[2, 2], &[77]] {
         let command = MetaCommand::Heal(reset(10, unsound));
         assert!(leader.topology.apply(&command).is_err());
     }
     leader.run(1_000).unwrap();
     let late = [
-        HealCommand::Abandon(vec![(SHARD, ReplicaId(10)), (GroupId(7), ReplicaId(1))]),
+        HealCommand::Abandon(vec![(GROUP, ReplicaId(10)), (GroupId(7), ReplicaId(1))]),
         reset(10, &[2]),
         reset(11, &[2]),
         HealCommand::ConfirmLeases {
@@ -375,7 +375,7 @@ fn the_topology_names_the_epoch_of_a_restart_once_all_nodes_use_it() {
 fn the_child_of_a_split_in_progress_restarts_with_its_parent() {
     let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
     leader.topology.semantics = 9;
-    let (parent, at) = (SHARD, crate::Slot(8192));
+    let (parent, at) = (GROUP, crate::Slot(8192));
     leader.topology.splitting = Some(crate::slot::Split {
         parent: crate::ShardId(parent.0),
         at,
@@ -424,7 +424,7 @@ fn a_forced_recovery_records_the_shards_that_it_empties_once_all_nodes_would() {
         topology.semantics = semantics;
         let recovery = MetaCommand::Recover(Recovery {
             lost: ids(&[4]),
-            restart_empty: vec![(SHARD, NodeId(1), ReplicaId(10))],
+            restart_empty: vec![(GROUP, NodeId(1), ReplicaId(10))],
             ..Recovery::default()
         });
         topology.apply(&recovery).unwrap();

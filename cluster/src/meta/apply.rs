@@ -50,19 +50,25 @@ impl Topology {
                 self.set_desired_placements(placements)?
             }
             MetaCommand::Allot {
-                shard,
+                group: group_id,
                 node,
                 replica,
-            } => self.allot(*shard, *node, *replica)?,
+            } => self.allot(*group_id, *node, *replica)?,
             MetaCommand::RecordMembership {
-                shard,
+                group: group_id,
                 members,
                 changed,
-            } => self.record_membership(*shard, members, *changed)?,
-            MetaCommand::MarkLost { shard, replica } => self.mark_lost(*shard, *replica)?,
+            } => self.record_membership(*group_id, members, *changed)?,
+            MetaCommand::MarkLost {
+                group: group_id,
+                replica,
+            } => self.mark_lost(*group_id, *replica)?,
             MetaCommand::Recover(recovery) => self.recover(recovery)?,
             MetaCommand::Heal(command) => self.heal(command)?,
-            &MetaCommand::BeginSplit { shard, at } => self.begin_split(shard, at)?,
+            &MetaCommand::BeginSplit {
+                shard: group_id,
+                at,
+            } => self.begin_split(group_id, at)?,
             MetaCommand::EndSplit { child } => self.end_split(*child)?,
             MetaCommand::ShareGroups => self.share_groups()?,
             MetaCommand::BeginRegroup {

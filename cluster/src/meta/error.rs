@@ -52,33 +52,33 @@ pub enum MetaError {
         "the request is based on epoch {asked}, but the topology is now at epoch {now}; retry"
     )]
     MovedOn { asked: Epoch, now: Epoch },
-    #[error("no shard {0}")]
-    NoSuchShard(GroupId),
+    #[error("no group {0}")]
+    NoSuchGroup(GroupId),
     #[error(
-        "{0} desired placements in one command; expected 1 to 1024, each for a different shard"
+        "{0} desired placements in one command; expected 1 to 1024, each for a different group"
     )]
     DesiredPlacementCount(usize),
     #[error("the desired placement of {} has no voter, too many nodes, or a duplicate node", .0.name())]
     InvalidDesiredPlacement(GroupId),
     #[error("the desired placement of {} does not include node {}", .0.name(), .1)]
     NotDesired(GroupId, NodeId),
-    #[error("node {node} has replica {replica} of {} already", .shard.name())]
+    #[error("node {node} has replica {replica} of {} already", .group.name())]
     AlreadyThere {
-        shard: GroupId,
+        group: GroupId,
         node: NodeId,
         replica: ReplicaId,
     },
-    #[error("the next replica of {} has id {next}, not {asked}: ids are assigned sequentially and never reused", .shard.name())]
+    #[error("the next replica of {} has id {next}, not {asked}: ids are assigned sequentially and never reused", .group.name())]
     NotNext {
-        shard: GroupId,
+        group: GroupId,
         next: ReplicaId,
         asked: ReplicaId,
     },
     #[error("{} has too many replicas at once", .0.name())]
     TooManyReplicas(GroupId),
-    #[error("stale membership of {}: reported as of {reported}, but already known as of {known}", .shard.name())]
+    #[error("stale membership of {}: reported as of {reported}, but already known as of {known}", .group.name())]
     StaleMembership {
-        shard: GroupId,
+        group: GroupId,
         reported: Epoch,
         known: Epoch,
     },

@@ -50,8 +50,8 @@ impl Topology {
         match command {
             HealCommand::SetLeases(on) => self.set_leases(*on),
             HealCommand::ConfirmLeases { since, nodes } => self.confirm_leases(*since, nodes),
-            HealCommand::Abandon(shards) => Ok(self.abandon(shards)),
-            HealCommand::Reset(shards) => self.reset(shards),
+            HealCommand::Abandon(groups) => Ok(self.abandon(groups)),
+            HealCommand::Reset(groups) => self.reset(groups),
             HealCommand::DateResets { unix_ms } => Ok(self.date_resets(*unix_ms)),
         }
     }
@@ -92,10 +92,10 @@ impl Topology {
         Ok(std::mem::replace(&mut self.settings, next) != self.settings)
     }
 
-    fn abandon(&mut self, shards: &[(GroupId, ReplicaId)]) -> bool {
+    fn abandon(&mut self, groups: &[(GroupId, ReplicaId)]) -> bool {
         let mut changed = false;
-        for (shard, next) in shards {
-            let place = self.groups.get_mut(shard.as_usize());
+        for (group, next) in groups {
+            let place = self.groups.get_mut(group.as_usize());
             let place = place.filter(|place| place.next_replica == *next);
             for replica in place.into_iter().flat_map(|it| it.replicas.values_mut()) {
                 changed |= !std::mem::replace(&mut replica.lost, true);
@@ -104,25 +104,25 @@ impl Topology {
         changed
     }
 
-    fn reset(&mut self, shards: &[(GroupId, ReplicaId, Vec<NodeId>)]) -> ApplyResult {
-        for (shard, _, nodes) in shards {
+    fn reset(&mut self, groups: &[(GroupId, ReplicaId, Vec<NodeId>)]) -> ApplyResult {
+        for (group, _, nodes) in groups {
             let is_sorted = nodes.windows(2).all(|pair| pair[0] < pair[1]);
             if !is_sorted || !(1..=2 * usize::from(REPLICAS_MAX)).contains(&nodes.len()) {
-                return Err(MetaError::UnsoundMembership(*shard));
+                return Err(MetaError::UnsoundMembership(*group));
             }
             nodes
                 .iter()
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
-        let is_due = |(shard, next, _): &&(GroupId, ReplicaId, _)| {
-            let place = self.groups.get(shard.as_usize());
+        let is_due = |(group, next, _): &&(GroupId, ReplicaId, _)| {
+            let place = self.groups.get(group.as_usize());
             place
                 .is_some_and(|it| it.next_replica == *next && it.is_abandoned() && !it.is_retired())
         };
-        let due: BTreeMap<_, _> = shards.iter().filter(is_due).map(|it| (it.0, it)).collect();
+        let due: BTreeMap<_, _> = groups.iter().filter(is_due).map(|it| (it.0, it)).collect();
         self.note_restarts(&due.keys().copied().collect::<Vec<_>>())?;
-        for (shard, next, nodes) in due.values() {
-            let place = &mut self.groups[shard.as_usize()];
+        for (group, next, nodes) in due.values() {
+            let place = &mut self.groups[group.as_usize()];
             place.restart(nodes, *next, place.changed.next());
         }
         self.count_reset(self.shards_in(due.keys().copied()));

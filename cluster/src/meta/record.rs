@@ -4,7 +4,7 @@ use super::apply::ApplyResult;
 use super::{MetaError, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, Topology, META_GROUP, NODES_MAX,
-    REPLICAS_MAX, REPLICAS_OF_SHARD_MAX,
+    REPLICAS_MAX, REPLICAS_OF_GROUP_MAX,
 };
 use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
@@ -15,32 +15,32 @@ impl Topology {
         &mut self,
         placements: &[(GroupId, DesiredPlacement)],
     ) -> ApplyResult {
-        let shards: BTreeSet<GroupId> = placements.iter().map(|(shard, _)| *shard).collect();
+        let groups: BTreeSet<GroupId> = placements.iter().map(|(group, _)| *group).collect();
         if placements.is_empty()
             || placements.len() > DESIRED_PLACEMENTS_MAX
-            || shards.len() < placements.len()
+            || groups.len() < placements.len()
         {
             return Err(MetaError::DesiredPlacementCount(placements.len()));
         }
-        for (shard, desired) in placements {
-            self.known_place(*shard)?;
-            let nodes_max = match *shard {
+        for (group, desired) in placements {
+            self.known_place(*group)?;
+            let nodes_max = match *group {
                 META_GROUP => NODES_MAX,
                 _ => usize::from(REPLICAS_MAX),
             };
             let voters_max = usize::from(REPLICAS_MAX);
             let count = desired.nodes().count();
             if !desired.is_sound() || count > nodes_max || desired.voters.len() > voters_max {
-                return Err(MetaError::InvalidDesiredPlacement(*shard));
+                return Err(MetaError::InvalidDesiredPlacement(*group));
             }
             for node in desired.nodes() {
                 self.node(node)?;
             }
         }
         let mut changed = false;
-        for (shard, desired) in placements {
+        for (group, desired) in placements {
             if let Some(place) = self
-                .place_mut(*shard)
+                .place_mut(*group)
                 .filter(|place| place.desired != *desired)
             {
                 place.desired = desired.clone();
@@ -52,18 +52,18 @@ impl Topology {
 
     pub(super) fn allot(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         node: NodeId,
         replica: ReplicaId,
     ) -> ApplyResult {
         self.node(node)?;
-        let place = self.known_place(shard)?;
+        let place = self.known_place(group)?;
         let next = place.next_replica;
         match place.replica_on(node) {
             Some(there) if there == replica => return Ok(false),
             Some(there) => {
                 return Err(MetaError::AlreadyThere {
-                    shard,
+                    group,
                     node,
                     replica: there,
                 })
@@ -71,24 +71,24 @@ impl Topology {
             None => {}
         }
         if !place.desired.nodes().any(|it| it == node) {
-            return Err(MetaError::NotDesired(shard, node));
+            return Err(MetaError::NotDesired(group, node));
         }
         if replica != next {
             return Err(MetaError::NotNext {
-                shard,
+                group,
                 next,
                 asked: replica,
             });
         }
-        if place.replicas.len() >= replicas_max(shard) {
-            return Err(MetaError::TooManyReplicas(shard));
+        if place.replicas.len() >= replicas_max(group) {
+            return Err(MetaError::TooManyReplicas(group));
         }
         let given = PlacedReplica {
             node,
             based_on: place.changed,
             lost: false,
         };
-        if let Some(place) = self.place_mut(shard) {
+        if let Some(place) = self.place_mut(group) {
             place.replicas.insert(replica, given);
             place.next_replica = next.next();
             assert!(place.next_replica > replica); // Invariant 7: an id is given out once.
@@ -98,29 +98,29 @@ impl Topology {
 
     pub(super) fn record_membership(
         &mut self,
-        shard: GroupId,
+        group: GroupId,
         members: &Members,
         changed: Epoch,
     ) -> ApplyResult {
-        let place = self.known_place(shard)?;
+        let place = self.known_place(group)?;
         if changed == place.changed && *members == place.members {
             return Ok(false);
         }
         if changed <= place.changed {
             return Err(MetaError::StaleMembership {
-                shard,
+                group,
                 reported: changed,
                 known: place.changed,
             });
         }
         let all = members.all();
         if let Some(&stranger) = all.iter().find(|id| !place.replicas.contains_key(id)) {
-            return Err(MetaError::NoSuchReplica(shard, stranger));
+            return Err(MetaError::NoSuchReplica(group, stranger));
         }
         if !members.is_sound() || members.voters.len() > 2 * usize::from(REPLICAS_MAX) {
-            return Err(MetaError::UnsoundMembership(shard));
+            return Err(MetaError::UnsoundMembership(group));
         }
-        if let Some(place) = self.place_mut(shard) {
+        if let Some(place) = self.place_mut(group) {
             place.members = members.clone();
             place.changed = changed;
             // Drop the ids that can no longer become members: the steps that would add them are based on an older
@@ -132,12 +132,12 @@ impl Topology {
         Ok(true)
     }
 
-    pub(super) fn mark_lost(&mut self, shard: GroupId, replica: ReplicaId) -> ApplyResult {
-        self.known_place(shard)?;
-        let held = (self.place_mut(shard)).and_then(|place| place.replicas.get_mut(&replica));
+    pub(super) fn mark_lost(&mut self, group: GroupId, replica: ReplicaId) -> ApplyResult {
+        self.known_place(group)?;
+        let held = (self.place_mut(group)).and_then(|place| place.replicas.get_mut(&replica));
         match held {
             Some(held) => Ok(!std::mem::replace(&mut held.lost, true)),
-            None => Err(MetaError::NoSuchReplica(shard, replica)),
+            None => Err(MetaError::NoSuchReplica(group, replica)),
         }
     }
 
@@ -149,23 +149,23 @@ impl Topology {
         needing.count()
     }
 
-    /// Whether a node has a replica of any shard, not counting the meta group.
+    /// Whether a node has a replica of any group, not counting the meta group.
     #[must_use]
     pub fn holds_data(&self, node: NodeId) -> bool {
         self.groups.iter().any(|place| place.has_member_on(node))
     }
 
-    fn known_place(&self, shard: GroupId) -> Result<&GroupPlacement, MetaError> {
-        self.place(shard)
+    fn known_place(&self, group: GroupId) -> Result<&GroupPlacement, MetaError> {
+        self.place(group)
             .filter(|it| !it.is_retired())
-            .ok_or(MetaError::NoSuchShard(shard))
+            .ok_or(MetaError::NoSuchGroup(group))
     }
 }
 
 /// How many replicas a group may have at one time.
-fn replicas_max(shard: GroupId) -> usize {
-    match shard {
+fn replicas_max(group: GroupId) -> usize {
+    match group {
         META_GROUP => 2 * NODES_MAX,
-        _ => REPLICAS_OF_SHARD_MAX,
+        _ => REPLICAS_OF_GROUP_MAX,
     }
 }

@@ -3,7 +3,7 @@
 
 use super::apply::ApplyResult;
 use super::MetaError;
-use crate::topology::{GroupPlacement, Members, PlacedReplica, Topology, REPLICAS_OF_SHARD_MAX};
+use crate::topology::{GroupPlacement, Members, PlacedReplica, Topology, REPLICAS_OF_GROUP_MAX};
 use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -39,19 +39,19 @@ impl Topology {
         if next.nodes.is_empty() {
             return Err(MetaError::LastNode);
         }
-        for &(shard, node, id) in &recovery.restart_empty {
+        for &(group, node, id) in &recovery.restart_empty {
             next.node(node)?;
-            let place = next.place_mut(shard).filter(|it| !it.is_retired());
-            let place = place.ok_or(MetaError::NoSuchShard(shard))?;
-            restart_group_empty(shard, place, node, id)?;
+            let place = next.place_mut(group).filter(|it| !it.is_retired());
+            let place = place.ok_or(MetaError::NoSuchGroup(group))?;
+            restart_group_empty(group, place, node, id)?;
             changed = true;
         }
         let restarted = recovery.restart_empty.iter().map(|it| it.0);
         next.count_reset(next.shards_in(restarted.clone()));
         next.note_restarts_in_join(restarted);
-        for &(shard, id) in &recovery.strangers {
-            let place = next.place_mut(shard);
-            let place = place.ok_or(MetaError::NoSuchShard(shard))?;
+        for &(group, id) in &recovery.strangers {
+            let place = next.place_mut(group);
+            let place = place.ok_or(MetaError::NoSuchGroup(group))?;
             let node = recovery.lost.first().copied().unwrap_or_default();
             changed |= !place.is_retired() && note_stranger(place, id, node);
         }
@@ -101,7 +101,7 @@ fn pass_ids_over(place: &mut GroupPlacement) {
 }
 
 fn restart_group_empty(
-    shard: GroupId,
+    group: GroupId,
     place: &mut GroupPlacement,
     node: NodeId,
     id: ReplicaId,
@@ -109,7 +109,7 @@ fn restart_group_empty(
     // A repeated proposal must not discard the replica that the first one created.
     if place.next_replica != id {
         let (next, asked) = (place.next_replica, id);
-        return Err(MetaError::NotNext { shard, next, asked });
+        return Err(MetaError::NotNext { group, next, asked });
     }
     let first = PlacedReplica {
         node,
@@ -124,7 +124,7 @@ fn restart_group_empty(
 }
 
 fn note_stranger(place: &mut GroupPlacement, id: ReplicaId, node: NodeId) -> bool {
-    if place.replicas.contains_key(&id) || place.replicas.len() >= REPLICAS_OF_SHARD_MAX {
+    if place.replicas.contains_key(&id) || place.replicas.len() >= REPLICAS_OF_GROUP_MAX {
         return false;
     }
     let stranger = PlacedReplica {

@@ -1,18 +1,18 @@
-//! When each shard last restarted empty. Such a shard knows nothing of earlier writes and
-//! transactions, so its answers about them prove nothing (docs/design.md, "A shard that restarts
+//! When each group last restarted empty. Such a group knows nothing of earlier writes and
+//! transactions, so its answers about them prove nothing (docs/design.md, "A group that restarts
 //! empty"). The epochs are stored among the cluster's settings.
 
 use super::MetaError;
 use crate::topology::{metadata_fits, Topology};
 use crate::types::{Epoch, GroupId};
 
-/// The value is one number per shard, up to the last one that has restarted.
+/// The value is one number per group, up to the last one that has restarted.
 const RESTARTS: &str = "ringfort.restart-epochs";
 /// The first semantics version whose nodes take these epochs into account.
 const RESTARTS_SINCE: u32 = 9;
 
 impl Topology {
-    /// For each shard, the epoch of its last empty restart. Zero or missing for a shard that has never restarted.
+    /// For each group, the epoch of its last empty restart. Zero or missing for a group that has never restarted.
     #[must_use]
     pub fn restart_epochs(&self) -> Vec<Epoch> {
         let text = self.settings.get(RESTARTS);
@@ -22,19 +22,19 @@ impl Topology {
         numbers.map(Epoch).collect()
     }
 
-    /// Records that the command being applied restarts these shards. Changes nothing on an error.
-    pub(super) fn note_restarts(&mut self, shards: &[GroupId]) -> Result<(), MetaError> {
-        if shards.is_empty() || self.semantics < RESTARTS_SINCE {
+    /// Records that the command being applied restarts these groups. Changes nothing on an error.
+    pub(super) fn note_restarts(&mut self, groups: &[GroupId]) -> Result<(), MetaError> {
+        if groups.is_empty() || self.semantics < RESTARTS_SINCE {
             return Ok(());
         }
         let mut epochs = self.restart_epochs();
         // The old replicas may have applied the split in progress. The new ones apply it again.
         let child = self
             .pending_child()
-            .filter(|(parent, _)| shards.contains(parent));
-        for shard in shards.iter().copied().chain(child.map(|it| it.1)) {
-            epochs.resize(epochs.len().max(shard.as_usize() + 1), Epoch::ZERO);
-            epochs[shard.as_usize()] = self.epoch.next();
+            .filter(|(parent, _)| groups.contains(parent));
+        for group in groups.iter().copied().chain(child.map(|it| it.1)) {
+            epochs.resize(epochs.len().max(group.as_usize() + 1), Epoch::ZERO);
+            epochs[group.as_usize()] = self.epoch.next();
         }
         let numbers: Vec<String> = epochs.iter().map(|it| it.0.to_string()).collect();
         let mut next = self.settings.clone();

@@ -35,7 +35,7 @@ impl Topology {
             return Ok(false);
         }
         let pending = self.pending_child().filter(|it| it.1 == child);
-        let (parent, _) = pending.ok_or(MetaError::NoSuchShard(child))?;
+        let (parent, _) = pending.ok_or(MetaError::NoSuchGroup(child))?;
         let mut place = self.groups[parent.as_usize()].clone();
         let members = place.members.all();
         place.replicas.retain(|id, _| members.contains(id));
@@ -112,7 +112,7 @@ mod tests {
         ));
         assert_eq!(
             end(&mut topology, 2),
-            Err(MetaError::NoSuchShard(GroupId(2)))
+            Err(MetaError::NoSuchGroup(GroupId(2)))
         );
         begin(&mut topology, 0, 100).unwrap();
         let under_way = MetaError::SplitUnderWay(ShardId(0));

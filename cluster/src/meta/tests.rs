@@ -41,16 +41,16 @@ fn leave(id: u128) -> MetaCommand {
     }
 }
 
-fn set_desired(shard: GroupId, voters: &[u128]) -> MetaCommand {
+fn set_desired(group: GroupId, voters: &[u128]) -> MetaCommand {
     let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
     MetaCommand::SetDesiredPlacements {
-        placements: vec![(shard, DesiredPlacement::new(&voters, &[]))],
+        placements: vec![(group, DesiredPlacement::new(&voters, &[]))],
     }
 }
 
 fn allot(node: u128, replica: u64) -> MetaCommand {
     MetaCommand::Allot {
-        shard: GroupId(0),
+        group: GroupId(0),
         node: NodeId(node),
         replica: ReplicaId(replica),
     }
@@ -59,7 +59,7 @@ fn allot(node: u128, replica: u64) -> MetaCommand {
 fn record(voters: &[u64], learners: &[u64], changed: u64) -> MetaCommand {
     let ids = |list: &[u64]| list.iter().copied().map(ReplicaId).collect::<Vec<_>>();
     MetaCommand::RecordMembership {
-        shard: GroupId(0),
+        group: GroupId(0),
         members: Members::new(&ids(voters), &ids(learners)),
         changed: Epoch(changed),
     }
@@ -325,7 +325,7 @@ fn a_lost_replica_makes_room_for_another_on_its_node() {
     accept(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: GroupId(0),
+            group: GroupId(0),
             replica: ReplicaId(1),
         },
     );
@@ -333,14 +333,14 @@ fn a_lost_replica_makes_room_for_another_on_its_node() {
     assert!(!accept(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: GroupId(0),
+            group: GroupId(0),
             replica: ReplicaId(1)
         }
     ));
     refuse(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: GroupId(0),
+            group: GroupId(0),
             replica: ReplicaId(7),
         },
     );
@@ -458,7 +458,7 @@ fn a_command_of_another_layout_or_too_many_bytes_is_not_read() {
 
 fn any_command() -> impl Strategy<Value = MetaCommand> {
     let id = || (1u128..7).prop_map(NodeId);
-    let shard = || prop::sample::select(vec![GroupId(0), GroupId(1), GroupId(2), META_GROUP]);
+    let group = || prop::sample::select(vec![GroupId(0), GroupId(1), GroupId(2), META_GROUP]);
     let some_node = || {
         (1u128..7, 1u128..7).prop_map(|(id, at)| Node {
             host: format!("node{at}"),
@@ -487,14 +487,14 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
         2 => id().prop_map(|node| MetaCommand::Remove { node }),
         1 => (0u8..9).prop_map(|replicas| MetaCommand::SetReplicas { replicas }),
         1 => (0u32..3).prop_map(|semantics| MetaCommand::RaiseSemantics { semantics }),
-        4 => prop::collection::vec((shard(), desired), 1..3).prop_map(|placements| MetaCommand::SetDesiredPlacements { placements }),
-        6 => (shard(), id(), 1u64..9).prop_map(|(shard, node, replica)| {
-            MetaCommand::Allot { shard, node, replica: ReplicaId(replica) }
+        4 => prop::collection::vec((group(), desired), 1..3).prop_map(|placements| MetaCommand::SetDesiredPlacements { placements }),
+        6 => (group(), id(), 1u64..9).prop_map(|(group, node, replica)| {
+            MetaCommand::Allot { group, node, replica: ReplicaId(replica) }
         }),
-        6 => (shard(), members, 0u64..40).prop_map(|(shard, members, changed)| {
-            MetaCommand::RecordMembership { shard, members, changed: Epoch(changed) }
+        6 => (group(), members, 0u64..40).prop_map(|(group, members, changed)| {
+            MetaCommand::RecordMembership { group, members, changed: Epoch(changed) }
         }),
-        1 => (shard(), 1u64..9).prop_map(|(shard, replica)| MetaCommand::MarkLost { shard, replica: ReplicaId(replica) }),
+        1 => (group(), 1u64..9).prop_map(|(group, replica)| MetaCommand::MarkLost { group, replica: ReplicaId(replica) }),
         1 => ("[a-c]", prop::option::of(prop::collection::vec(any::<u8>(), 0..5))).prop_map(|(name, value)| {
             MetaCommand::SetItem { map: MetadataKey::Functions, name, value }
         }),
@@ -521,9 +521,9 @@ proptest! {
                 }
                 Err(_) => prop_assert_eq!(&topology, &before),
             }
-            for (shard, place) in topology.places() {
+            for (group, place) in topology.places() {
                 for (&id, replica) in &place.replicas {
-                    prop_assert_eq!(*owners.entry((shard, id)).or_insert(replica.node), replica.node);
+                    prop_assert_eq!(*owners.entry((group, id)).or_insert(replica.node), replica.node);
                 }
             }
             let bytes = topology.encode().unwrap();

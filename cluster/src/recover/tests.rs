@@ -178,7 +178,7 @@ fn members_that_only_the_lost_knew_are_strangers() {
 fn questions_and_answers_come_back_as_they_were_and_no_others() {
     let place = place(&[1, 2, 3], &[]);
     let choose = Choose {
-        shard: GroupId(3),
+        group: GroupId(3),
         replica: ReplicaId(1),
         last: (Term(3), Index(10)),
         term: Term(1004),
@@ -250,7 +250,7 @@ fn topology() -> Topology {
         .unwrap();
     for id in [2, 3] {
         let allot = MetaCommand::Allot {
-            shard: GroupId(0),
+            group: GroupId(0),
             node: NodeId(u128::from(id)),
             replica: ReplicaId(id),
         };
@@ -274,9 +274,9 @@ fn lost_nodes_are_out_at_once_and_ids_and_epochs_go_on_beyond_what_they_may_have
     assert!(topology.apply(&recover).unwrap().changed);
     assert!(topology.epoch.0 > before.0 + EPOCHS_PASSED_OVER);
     assert_eq!(topology.nodes.len(), 1);
-    let shard = topology.place(GroupId(0)).unwrap();
-    assert_eq!(shard.next_replica.0, 4 + IDS_PASSED_OVER);
-    let is_lost = |id: &u64| shard.replicas[&ReplicaId(*id)].lost;
+    let group = topology.place(GroupId(0)).unwrap();
+    assert_eq!(group.next_replica.0, 4 + IDS_PASSED_OVER);
+    let is_lost = |id: &u64| group.replicas[&ReplicaId(*id)].lost;
     assert!(is_lost(&1) && is_lost(&3) && !is_lost(&2));
     assert_eq!(
         topology.replica_state(GroupId(0), ReplicaId(5)),

@@ -47,7 +47,7 @@ pub enum RecoverAnswer {
 /// Asks one replica to yield to the chosen one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Yield {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The replica that must yield.
     pub replica: ReplicaId,
     /// Its reported last entry. It refuses if that has changed.
@@ -60,7 +60,7 @@ pub struct Yield {
 /// Asks one replica to become the only voter.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Choose {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The chosen replica.
     pub replica: ReplicaId,
     /// Its reported last entry. It refuses if that has changed.

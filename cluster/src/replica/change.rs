@@ -23,7 +23,7 @@ pub(super) struct LeadershipTransfer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This replica is not the leader.
-    #[error("this replica does not lead the shard")]
+    #[error("this replica does not lead the group")]
     NotLeader,
     /// A write is in progress. Retry soon.
     #[error("the shard is busy")]
@@ -33,11 +33,11 @@ pub enum TransferError {
     Running(ReplicaId),
     /// Only another voter can lead.
     #[error(
-        "replica {0} cannot lead the shard: it must be another voter that is not being removed"
+        "replica {0} cannot lead the group: it must be another voter that is not being removed"
     )]
     NotAnotherVoter(ReplicaId),
     /// The target has not responded, is waiting for a snapshot, or has not seen the last membership change.
-    #[error("replica {0} has not caught up enough to lead the shard; try again soon")]
+    #[error("replica {0} has not caught up enough to lead the group; try again soon")]
     NotFollowing(ReplicaId),
 }
 

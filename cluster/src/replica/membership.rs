@@ -382,7 +382,7 @@ pub(super) struct Situation<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// This replica is not the leader.
-    #[error("this replica does not lead the shard")]
+    #[error("this replica does not lead the group")]
     NotLeader,
     /// A write or leadership transfer is in progress, or too much is uncommitted. Retry soon.
     #[error("the shard is busy")]

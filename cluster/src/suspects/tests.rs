@@ -214,7 +214,7 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
     let (_, heard) = three([(3, 10), (3, 12), (3, 14)], [true; 3]);
     let status = heard.into_values().next().unwrap();
     let ask = Agree {
-        shard: GroupId(3),
+        group: GroupId(3),
         replica: ReplicaId(1),
         suspect: true,
         last: (Term(3), Index(9)),

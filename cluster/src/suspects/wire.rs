@@ -21,7 +21,7 @@ pub enum SuspectsRequest {
 /// Asks one replica to agree to an election.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Agree {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The replica that must agree.
     pub replica: ReplicaId,
     /// Its reported state. It refuses if that has changed.

@@ -4,7 +4,7 @@
 use super::{
     DesiredPlacement, GroupPlacement, Members, MetadataMap, Node, Topology, ITEMS_MAX,
     METADATA_BYTES_MAX, NAME_BYTES_MAX, NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
-    REPLICAS_OF_SHARD_MAX,
+    REPLICAS_OF_GROUP_MAX,
 };
 use crate::codec::CodecError;
 use crate::slot::SLOTS;
@@ -91,15 +91,15 @@ impl Topology {
         if let Some((_, what)) = facts.into_iter().find(|(holds, _)| !holds) {
             return Err(TopologyError::Unsound(what));
         }
-        for (shard, place) in self.places() {
-            let max = if shard == super::META_GROUP {
+        for (group, place) in self.places() {
+            let max = if group == super::META_GROUP {
                 2 * NODES_MAX
             } else {
-                REPLICAS_OF_SHARD_MAX
+                REPLICAS_OF_GROUP_MAX
             };
             place
                 .check(max)
-                .map_err(|what| TopologyError::Shard(shard, what))?;
+                .map_err(|what| TopologyError::Shard(group, what))?;
         }
         Ok(())
     }

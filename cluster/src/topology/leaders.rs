@@ -1,11 +1,11 @@
-//! The last known leader of each shard. This is soft state: each node has its own view, without consensus, so it may be
+//! The last known leader of each group. This is soft state: each node has its own view, without consensus, so it may be
 //! used for redirects but never for decisions.
 
 use super::Topology;
 use crate::types::{GroupId, Term};
 use crate::NodeId;
 
-/// The last known leader of every shard.
+/// The last known leader of every group.
 #[derive(Debug, Clone, Default)]
 pub struct Leaders {
     heard: Vec<Option<(Term, NodeId)>>,
@@ -13,10 +13,10 @@ pub struct Leaders {
 
 impl Leaders {
     /// Records that `node` leads `shard` in `term`, unless that term or a later one is already known. Returns whether
-    /// the leader changed. Shards that are not in the topology are ignored, so peers cannot make the table grow.
-    pub fn heard(&mut self, topology: &Topology, shard: GroupId, term: Term, node: NodeId) -> bool {
+    /// the leader changed. Groups that are not in the topology are ignored, so peers cannot make the table grow.
+    pub fn heard(&mut self, topology: &Topology, group: GroupId, term: Term, node: NodeId) -> bool {
         self.heard.resize(topology.groups.len(), None);
-        let Some(known) = self.heard.get_mut(shard.as_usize()) else {
+        let Some(known) = self.heard.get_mut(group.as_usize()) else {
             return false;
         };
         if known.is_some_and(|(newest, _)| newest >= term) {
@@ -30,23 +30,23 @@ impl Leaders {
     /// The known leaders, for passing on to other nodes.
     pub fn known(&self) -> impl Iterator<Item = (GroupId, Term, NodeId)> + '_ {
         let known = (0..).map(GroupId).zip(&self.heard);
-        known.filter_map(|(shard, heard)| heard.map(|(term, node)| (shard, term, node)))
+        known.filter_map(|(group, heard)| heard.map(|(term, node)| (group, term, node)))
     }
 
     /// The last known leader, if it is still in the cluster. Otherwise the node of the first voter that is, so that the
-    /// slot map of cluster clients never has a gap. `None` only if the shard does not exist or has lost all its voters.
+    /// slot map of cluster clients never has a gap. `None` only if the group does not exist or has lost all its voters.
     #[must_use]
-    pub fn leader(&self, topology: &Topology, shard: GroupId) -> Option<NodeId> {
-        let heard = |shard: GroupId| self.heard.get(shard.as_usize()).copied().flatten();
+    pub fn leader(&self, topology: &Topology, group: GroupId) -> Option<NodeId> {
+        let heard = |group: GroupId| self.heard.get(group.as_usize()).copied().flatten();
         // A new group is first led by its parent's leader.
         let parent = || {
-            (shard.0 >= topology.founding_groups()).then(|| topology.group_map()?.parent(shard))?
+            (group.0 >= topology.founding_groups()).then(|| topology.group_map()?.parent(group))?
         };
-        let known = heard(shard).or_else(|| heard(parent()?));
+        let known = heard(group).or_else(|| heard(parent()?));
         if let Some((_, node)) = known.filter(|(_, node)| topology.nodes.contains_key(node)) {
             return Some(node);
         }
-        let place = topology.groups.get(shard.as_usize())?;
+        let place = topology.groups.get(group.as_usize())?;
         let voters = place.members.voters.iter();
         let mut nodes = voters.filter_map(|&voter| place.node_of(voter));
         nodes.find(|node| topology.nodes.contains_key(node))

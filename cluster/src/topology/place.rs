@@ -5,8 +5,8 @@ use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of replicas of a shard at one time, including those being added or removed.
-pub const REPLICAS_OF_SHARD_MAX: usize = 24;
+/// The maximum number of replicas of a group at one time, including those being added or removed.
+pub const REPLICAS_OF_GROUP_MAX: usize = 24;
 
 /// A node's replica of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

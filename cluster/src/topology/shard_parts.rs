@@ -1,7 +1,7 @@
 //! Views of a topology by shard, for shards that share groups.
 
 use super::Topology;
-use crate::{GroupId, Slot, SlotSet};
+use crate::{GroupId, ShardId, Slot, SlotSet};
 
 /// A shard's part of its group, by slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,33 @@ impl ShardPart {
     }
 }
 
+impl ShardId {
+    /// Its group in [`Topology::by_shard`].
+    #[must_use]
+    pub const fn own_group(self) -> GroupId {
+        GroupId(self.0)
+    }
+}
+
+impl GroupId {
+    /// The shard of a group of [`Topology::by_shard`].
+    #[must_use]
+    pub const fn only_shard(self) -> ShardId {
+        ShardId(self.0)
+    }
+}
+
 impl Topology {
+    /// The shards of these groups, in the order of their ids.
+    #[must_use]
+    pub fn shards_of(&self, groups: &[GroupId]) -> Vec<ShardId> {
+        let shards = (0..).map(ShardId).zip(self.groups_of_shards());
+        shards
+            .filter(|it| groups.contains(&it.1))
+            .map(|it| it.0)
+            .collect()
+    }
+
     /// The part of each shard, in the order of their ids.
     #[must_use]
     pub fn shard_parts(&self) -> Vec<ShardPart> {

@@ -77,13 +77,13 @@ fn a_topology_that_cannot_be_is_refused_with_the_reason() {
         ),
         (
             |t| t.groups[1].next_replica = ReplicaId(1),
-            "shard 1: unassigned replica id",
+            "group 1: unassigned replica id",
         ),
         (
             |t| t.meta.members.learners.push(ReplicaId(1)),
             "the meta group: membership",
         ),
-        (|t| t.groups[0].replicas.clear(), "shard 0: member without"),
+        (|t| t.groups[0].replicas.clear(), "group 0: member without"),
     ];
     for (damage, reason) in cases {
         let mut topology = one_node(2);

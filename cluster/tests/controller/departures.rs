@@ -14,9 +14,9 @@ fn not_the_leader(world: &ControllerWorld) -> NodeId {
 }
 
 fn terms(world: &ControllerWorld) -> Vec<(GroupId, NodeId, Term)> {
-    let led = |shard| {
-        let (node, replica) = world.leader_of(shard).expect("a leader");
-        (shard, node, replica.term())
+    let led = |group| {
+        let (node, replica) = world.leader_of(group).expect("a leader");
+        (group, node, replica.term())
     };
     world.shards().map(led).collect()
 }
@@ -41,18 +41,18 @@ fn a_node_that_is_removed_while_it_is_cut_off_disturbs_nobody_when_it_is_back() 
     let mut world = grown_to(4);
     wait_for_balance(&mut world);
     let node = not_the_leader(&world);
-    assert!(!world.nodes[&node].shards.is_empty());
+    assert!(!world.nodes[&node].groups.is_empty());
     removed_while_cut_off(&mut world, node);
     all_have(&world, (3, 0));
     assert!(
-        !world.nodes[&node].shards.is_empty(),
+        !world.nodes[&node].groups.is_empty(),
         "it knows nothing yet"
     );
     let before = terms(&world);
     world.cut.clear();
     world.run(20 * SECOND_US);
     assert!(
-        world.nodes[&node].shards.is_empty(),
+        world.nodes[&node].groups.is_empty(),
         "it drops what it held"
     );
     assert_eq!(terms(&world), before, "nobody had to be elected anew");

@@ -12,7 +12,7 @@ use ringfort_controller::bootstrap::initial_replicas;
 use ringfort_controller::{Controller, GroupReport, NodeLoad, NodeReport};
 use std::collections::BTreeMap;
 
-/// The state of a shard: what was written to it, in order.
+/// The state of a group: what was written to it, in order.
 pub type ModelState = Vec<u64>;
 
 /// What is kept of a replica when its process ends.
@@ -34,7 +34,7 @@ pub struct ModelNode {
     pub described: Described,
     pub up: bool,
     pub meta: Meta,
-    pub shards: BTreeMap<GroupId, (Replica, ModelState)>,
+    pub groups: BTreeMap<GroupId, (Replica, ModelState)>,
     pub disks: BTreeMap<GroupId, KeptReplica>,
     /// The topology on the disk, kept before anything is done for it.
     pub kept: Vec<u8>,
@@ -66,7 +66,7 @@ impl ModelNode {
             described,
             up: true,
             meta: Meta::default(),
-            shards: BTreeMap::new(),
+            groups: BTreeMap::new(),
             disks: BTreeMap::new(),
             kept: Vec::new(),
             since: Since::Running,
@@ -82,8 +82,8 @@ impl ModelNode {
     }
 
     /// Begins a replica with nothing but what `restored` says.
-    pub fn begin(&mut self, shard: GroupId, id: ReplicaId, restored: Restored) {
-        let snapshot = match shard {
+    pub fn begin(&mut self, group: GroupId, id: ReplicaId, restored: Restored) {
+        let snapshot = match group {
             META_GROUP => Topology::default().encode().expect("nothing"),
             _ => Vec::new(),
         };
@@ -92,8 +92,8 @@ impl ModelNode {
             restored,
             snapshot,
         };
-        self.disks.insert(shard, disk);
-        self.start(shard);
+        self.disks.insert(group, disk);
+        self.start(group);
     }
 
     /// A founder that has stored the initial topology and is not running yet.
@@ -101,39 +101,39 @@ impl ModelNode {
         let mut node = Self::new(initial.nodes[&id].clone());
         node.up = false;
         node.kept = initial.encode().expect("a topology");
-        for (shard, id) in initial_replicas(initial, id) {
-            let place = initial.place(shard).expect("a group");
+        for (group, id) in initial_replicas(initial, id) {
+            let place = initial.place(group).expect("a group");
             let disk = KeptReplica {
                 id,
                 restored: Restored {
                     membership: place.members.to_membership(place.changed),
                     ..Restored::default()
                 },
-                snapshot: match shard {
+                snapshot: match group {
                     META_GROUP => node.kept.clone(),
                     _ => Vec::new(),
                 },
             };
-            node.disks.insert(shard, disk);
+            node.disks.insert(group, disk);
         }
         node
     }
 
-    fn start(&mut self, shard: GroupId) {
-        let disk = &self.disks[&shard];
+    fn start(&mut self, group: GroupId) {
+        let disk = &self.disks[&group];
         let config = Config {
-            seed: u64::from(shard.get()) << 8 | disk.id.get(),
+            seed: u64::from(group.get()) << 8 | disk.id.get(),
             tail_bytes_max: 4_000,
             absence_us: 0,
-            ..Config::new(shard, disk.id)
+            ..Config::new(group, disk.id)
         };
         let mut replica = Replica::new(&config, disk.restored.clone()).expect("what was written");
         replica.begin_first_election();
-        if shard == META_GROUP {
+        if group == META_GROUP {
             self.meta.hold(replica, topology_of(&disk.snapshot));
         } else {
             let state = decode(&disk.snapshot);
-            self.shards.insert(shard, (replica, state));
+            self.groups.insert(group, (replica, state));
         }
     }
 
@@ -141,7 +141,7 @@ impl ModelNode {
     pub fn crash(&mut self) {
         self.up = false;
         self.meta = Meta::default();
-        self.shards.clear();
+        self.groups.clear();
         self.controller = None;
         self.outbox.clear();
         self.arrived.clear();
@@ -154,15 +154,15 @@ impl ModelNode {
         if !self.kept.is_empty() {
             self.meta.offer(&topology_of(&self.kept));
         }
-        for shard in self.disks.keys().copied().collect::<Vec<_>>() {
-            self.start(shard);
+        for group in self.disks.keys().copied().collect::<Vec<_>>() {
+            self.start(group);
         }
     }
 
-    pub fn replica(&mut self, shard: GroupId) -> Option<&mut Replica> {
-        match shard {
+    pub fn replica(&mut self, group: GroupId) -> Option<&mut Replica> {
+        match group {
             META_GROUP => self.meta.copy.as_mut().map(|(replica, _)| replica),
-            _ => self.shards.get_mut(&shard).map(|(replica, _)| replica),
+            _ => self.groups.get_mut(&group).map(|(replica, _)| replica),
         }
     }
 
@@ -182,31 +182,31 @@ impl ModelNode {
             return;
         }
         self.kept = topology.encode().expect("a topology");
-        let here = self.disks.iter().map(|(&shard, disk)| (shard, disk.id));
+        let here = self.disks.iter().map(|(&group, disk)| (group, disk.id));
         let here: BTreeMap<GroupId, ReplicaId> = here.collect();
         let due = replica_assignments(topology, self.id(), &here, self.since);
         self.since = Since::Running;
         if !due.lost.is_empty() {
             self.lost = due.lost;
         }
-        for (shard, _) in due.drop {
-            self.disks.remove(&shard);
-            self.shards.remove(&shard);
-            if shard == META_GROUP {
+        for (group, _) in due.drop {
+            self.disks.remove(&group);
+            self.groups.remove(&group);
+            if group == META_GROUP {
                 self.meta.copy = None;
             }
         }
-        for (shard, id) in due.start {
-            if !self.lost.contains(&(shard, id)) {
-                self.begin(shard, id, Restored::joining());
+        for (group, id) in due.start {
+            if !self.lost.contains(&(group, id)) {
+                self.begin(group, id, Restored::joining());
             }
         }
     }
 
     pub fn report(&mut self) -> NodeReport {
         let mut groups = Vec::new();
-        for shard in self.groups() {
-            if let Some(replica) = self.replica(shard) {
+        for group in self.groups() {
+            if let Some(replica) = self.replica(group) {
                 groups.push(GroupReport::of(replica, 0));
             }
         }
@@ -221,55 +221,55 @@ impl ModelNode {
     }
 
     /// One turn of the driver for one group.
-    pub fn turn(&mut self, shard: GroupId) {
+    pub fn turn(&mut self, group: GroupId) {
         let mut outputs = Outputs::default();
-        while self.replica(shard).is_some_and(|it| it.ready(&mut outputs)) {
-            self.post(shard, &mut outputs);
-            let taken_in = self.write(shard, &mut outputs);
-            let replica = self.replica(shard).expect("it gave something");
+        while self.replica(group).is_some_and(|it| it.ready(&mut outputs)) {
+            self.post(group, &mut outputs);
+            let taken_in = self.write(group, &mut outputs);
+            let replica = self.replica(group).expect("it gave something");
             replica.persisted(&mut outputs);
             if let Some(index) = taken_in {
                 replica.applied(index);
             }
-            self.post(shard, &mut outputs);
-            self.apply(shard, &mut outputs);
+            self.post(group, &mut outputs);
+            self.apply(group, &mut outputs);
         }
-        self.snapshot_if_wanted(shard);
+        self.snapshot_if_wanted(group);
     }
 
-    fn post(&mut self, shard: GroupId, outputs: &mut Outputs) {
+    fn post(&mut self, group: GroupId, outputs: &mut Outputs) {
         let messages = outputs.messages.drain(..);
         self.outbox
-            .extend(messages.map(|message| Sent::Message(shard, message)));
+            .extend(messages.map(|message| Sent::Message(group, message)));
         for request in outputs.snapshot_requests.drain(..) {
-            let disk = &self.disks[&shard];
+            let disk = &self.disks[&group];
             let place = SnapshotPlace {
                 index: disk.restored.snapshot_index,
                 term: disk.restored.snapshot_term,
                 membership: disk.restored.membership.clone(),
             };
             let (from, bytes) = (disk.id, disk.snapshot.clone());
-            let snapshot = Sent::Snapshot(from, shard, request, place, bytes);
+            let snapshot = Sent::Snapshot(from, group, request, place, bytes);
             self.outbox.push(snapshot);
         }
     }
 
     /// Writes what `ready` gave; gives the place of a snapshot that was taken in.
-    fn write(&mut self, shard: GroupId, outputs: &mut Outputs) -> Option<Index> {
-        let commit = self.replica(shard)?.known_commit_if_persisted();
+    fn write(&mut self, group: GroupId, outputs: &mut Outputs) -> Option<Index> {
+        let commit = self.replica(group)?.known_commit_if_persisted();
         let taken_in = outputs.snapshot.take();
         if let Some(snapshot) = &taken_in {
-            let bytes = self.arrived.remove(&shard).expect("its data came first");
-            match shard {
+            let bytes = self.arrived.remove(&group).expect("its data came first");
+            match group {
                 META_GROUP => self.meta.install(topology_of(&bytes)),
-                _ => self.shards.get_mut(&shard)?.1 = decode(&bytes),
+                _ => self.groups.get_mut(&group)?.1 = decode(&bytes),
             }
-            let disk = self.disks.get_mut(&shard)?;
+            let disk = self.disks.get_mut(&group)?;
             disk.snapshot = bytes;
             disk.restored.entries.clear();
             disk.cover(snapshot.index, snapshot.term, snapshot.membership.clone());
         }
-        let restored = &mut self.disks.get_mut(&shard)?.restored;
+        let restored = &mut self.disks.get_mut(&group)?.restored;
         if let Some(state) = outputs.hard_state {
             (restored.hard_state.term, restored.hard_state.vote) = (state.term, state.vote);
         }
@@ -281,11 +281,11 @@ impl ModelNode {
         taken_in.map(|snapshot| snapshot.index)
     }
 
-    fn apply(&mut self, shard: GroupId, outputs: &mut Outputs) {
+    fn apply(&mut self, group: GroupId, outputs: &mut Outputs) {
         for entry in outputs.committed.drain(..) {
-            if shard == META_GROUP {
+            if group == META_GROUP {
                 self.meta.apply(&entry);
-            } else if let Some((replica, state)) = self.shards.get_mut(&shard) {
+            } else if let Some((replica, state)) = self.groups.get_mut(&group) {
                 match entry.kind {
                     EntryKind::Empty => {}
                     EntryKind::Commands => state.extend(decode(&entry.data)),
@@ -294,65 +294,65 @@ impl ModelNode {
                     }
                 }
             }
-            let replica = self.replica(shard).expect("it gave something");
+            let replica = self.replica(group).expect("it gave something");
             replica.applied(entry.index);
         }
     }
 
-    fn snapshot_if_wanted(&mut self, shard: GroupId) {
-        let wanted = self.replica(shard).is_some_and(|it| it.wants_snapshot());
+    fn snapshot_if_wanted(&mut self, group: GroupId) {
+        let wanted = self.replica(group).is_some_and(|it| it.wants_snapshot());
         if !wanted {
             return;
         }
-        let bytes = match shard {
+        let bytes = match group {
             META_GROUP => {
                 let copy = self.meta.copy.as_ref().expect("it wants one");
                 copy.1.encode().expect("a topology")
             }
-            _ => encode(&self.shards[&shard].1),
+            _ => encode(&self.groups[&group].1),
         };
-        let replica = self.replica(shard).expect("it wants one");
+        let replica = self.replica(group).expect("it wants one");
         let (index, membership) = (replica.applied_index(), replica.membership());
-        let entries = &self.disks[&shard].restored.entries;
+        let entries = &self.disks[&group].restored.entries;
         let entry = entries.iter().find(|entry| entry.index == index);
         let place = SnapshotPlace {
             index,
             term: entry.expect("it is in the log").term,
             membership,
         };
-        let disk = self.disks.get_mut(&shard).expect("it runs");
+        let disk = self.disks.get_mut(&group).expect("it runs");
         disk.snapshot = bytes;
         disk.cover(place.index, place.term, place.membership.clone());
-        let replica = self.replica(shard).expect("it wanted one");
+        let replica = self.replica(group).expect("it wanted one");
         replica.snapshot_is_durable(place);
     }
 
     /// A message has come for a group.
-    pub fn take_in(&mut self, shard: GroupId, message: Message, now: Monotonic) {
+    pub fn take_in(&mut self, group: GroupId, message: Message, now: Monotonic) {
         let to = message.to;
-        if let Some(replica) = self.replica(shard).filter(|it| it.id().get() == to) {
+        if let Some(replica) = self.replica(group).filter(|it| it.id().get() == to) {
             replica.step(message, now);
-            self.turn(shard);
+            self.turn(group);
         }
     }
 
     /// A snapshot has come for a group; false when nobody here wants it.
     pub fn take_snapshot(
         &mut self,
-        (shard, from): (GroupId, ReplicaId),
+        (group, from): (GroupId, ReplicaId),
         request: &SnapshotRequest,
         place: &SnapshotPlace,
         bytes: Vec<u8>,
         now: Monotonic,
     ) -> bool {
         let to = request.to;
-        if self.replica(shard).is_none_or(|it| it.id() != to) {
+        if self.replica(group).is_none_or(|it| it.id() != to) {
             return false;
         }
-        self.arrived.insert(shard, bytes);
-        let replica = self.replica(shard).expect("it is here");
+        self.arrived.insert(group, bytes);
+        let replica = self.replica(group).expect("it is here");
         replica.install(from, request.term, place, b"token", now);
-        self.turn(shard);
+        self.turn(group);
         true
     }
 }

@@ -76,11 +76,11 @@ impl ControllerWorld {
         };
         first.meta.propose(&init).expect("it leads");
         first.turn(META_GROUP);
-        for (shard, _) in first.meta.topology().clone().places() {
-            if shard != META_GROUP {
-                first.begin(shard, ReplicaId(1), Restored::fresh([ReplicaId(1)]));
-                first.replica(shard).expect("begun").campaign();
-                first.turn(shard);
+        for (group, _) in first.meta.topology().clone().places() {
+            if group != META_GROUP {
+                first.begin(group, ReplicaId(1), Restored::fresh([ReplicaId(1)]));
+                first.replica(group).expect("begun").campaign();
+                first.turn(group);
             }
         }
         world.nodes.insert(NodeId(1), first);
@@ -105,9 +105,9 @@ impl ControllerWorld {
     pub fn deliver_late(&mut self) -> usize {
         let late = std::mem::take(&mut self.late);
         let (count, now) = (late.len(), Monotonic(self.time));
-        for (node, shard, message) in late {
+        for (node, group, message) in late {
             if let Some(node) = self.nodes.get_mut(&node).filter(|node| node.up) {
-                node.take_in(shard, message, now);
+                node.take_in(group, message, now);
             }
         }
         self.deliver();
@@ -155,13 +155,13 @@ impl ControllerWorld {
         self.time += STEP_US;
         let now = Monotonic(self.time);
         for node in self.nodes.values_mut().filter(|node| node.up) {
-            for shard in node.groups() {
+            for group in node.groups() {
                 if self.time.is_multiple_of(TICK_US) {
-                    if let Some(replica) = node.replica(shard) {
+                    if let Some(replica) = node.replica(group) {
                         replica.tick(now);
                     }
                 }
-                node.turn(shard);
+                node.turn(group);
             }
         }
         self.deliver();
@@ -196,16 +196,16 @@ impl ControllerWorld {
     fn bring(&mut self, from: NodeId, sent: Sent) {
         let now = Monotonic(self.time);
         let sender = &self.nodes[&from];
-        let (shard, to) = match &sent {
-            Sent::Message(shard, message) => (*shard, ReplicaId(message.to)),
-            Sent::Snapshot(_, shard, request, ..) => (*shard, request.to),
+        let (group, to) = match &sent {
+            Sent::Message(group, message) => (*group, ReplicaId(message.to)),
+            Sent::Snapshot(_, group, request, ..) => (*group, request.to),
         };
-        let place = sender.meta.topology().place(shard);
+        let place = sender.meta.topology().place(group);
         let node = place.and_then(|place| place.node_of(to));
         let is_cut = |node: NodeId| self.cut.contains(&node);
         let cut = node.filter(|&node| is_cut(from) || is_cut(node));
         if let (Some(node), Sent::Message(_, message)) = (cut, &sent) {
-            self.late.push_back((node, shard, message.clone()));
+            self.late.push_back((node, group, message.clone()));
             if self.late.len() > LATE_MAX {
                 self.late.pop_front();
             }
@@ -214,21 +214,21 @@ impl ControllerWorld {
         let receiver = receiver.and_then(|node| self.nodes.get_mut(&node));
         let receiver = receiver.filter(|node| node.up);
         match sent {
-            Sent::Message(shard, message) => match receiver {
-                Some(node) => node.take_in(shard, message, now),
+            Sent::Message(group, message) => match receiver {
+                Some(node) => node.take_in(group, message, now),
                 None => {
                     if let Some(replica) =
-                        self.nodes.get_mut(&from).and_then(|it| it.replica(shard))
+                        self.nodes.get_mut(&from).and_then(|it| it.replica(group))
                     {
                         replica.unreachable(to);
                     }
                 }
             },
-            Sent::Snapshot(sender, shard, request, place, bytes) => {
+            Sent::Snapshot(sender, group, request, place, bytes) => {
                 let ok = receiver.is_some_and(|node| {
-                    node.take_snapshot((shard, sender), &request, &place, bytes, now)
+                    node.take_snapshot((group, sender), &request, &place, bytes, now)
                 });
-                if let Some(replica) = self.nodes.get_mut(&from).and_then(|it| it.replica(shard)) {
+                if let Some(replica) = self.nodes.get_mut(&from).and_then(|it| it.replica(group)) {
                     replica.report_snapshot(request.to, ok);
                 }
             }
@@ -295,7 +295,7 @@ impl ControllerWorld {
         let there = !self.cut.contains(&order.to);
         let node = self.nodes.get_mut(&order.to);
         let node = node.filter(|node| node.up && there);
-        if let Some(replica) = node.and_then(|node| node.replica(order.shard)) {
+        if let Some(replica) = node.and_then(|node| node.replica(order.group)) {
             if let Err(refused) = carry_out(&order, replica, now) {
                 self.refused.push(format!("{:?}: {refused}", order.task));
             }
@@ -307,11 +307,11 @@ impl ControllerWorld {
     }
 
     /// Who leads a shard now.
-    pub fn leader_of(&self, shard: GroupId) -> Option<(NodeId, &Replica)> {
+    pub fn leader_of(&self, group: GroupId) -> Option<(NodeId, &Replica)> {
         let up = self.nodes.values().filter(|node| self.reaches(node));
-        let copies = up.filter_map(|node| match shard {
+        let copies = up.filter_map(|node| match group {
             META_GROUP => Some((node.id(), &node.meta.copy.as_ref()?.0)),
-            _ => Some((node.id(), &node.shards.get(&shard)?.0)),
+            _ => Some((node.id(), &node.groups.get(&group)?.0)),
         });
         copies
             .filter(|(_, replica)| replica.is_leader())
@@ -320,16 +320,16 @@ impl ControllerWorld {
 
     /// Writes to every shard that is led.
     fn write(&mut self) {
-        for shard in self.shards() {
-            let Some(leader) = self.leader_of(shard).map(|(node, _)| node) else {
+        for group in self.shards() {
+            let Some(leader) = self.leader_of(group).map(|(node, _)| node) else {
                 continue;
             };
             self.writes += 1;
             let write = self.writes;
             let node = self.nodes.get_mut(&leader).expect("a node");
-            let replica = node.replica(shard).expect("it leads");
+            let replica = node.replica(group).expect("it leads");
             if replica.propose(write.to_le_bytes().to_vec()).is_ok() {
-                self.waiting.push((leader, shard, write));
+                self.waiting.push((leader, group, write));
             }
         }
     }
@@ -338,13 +338,13 @@ impl ControllerWorld {
     fn acknowledge(&mut self) {
         let nodes = &self.nodes;
         let acknowledged = &mut self.acknowledged;
-        self.waiting.retain(|(node, shard, write)| {
-            let Some((_, state)) = nodes[node].shards.get(shard) else {
+        self.waiting.retain(|(node, group, write)| {
+            let Some((_, state)) = nodes[node].groups.get(group) else {
                 return false;
             };
             let done = state.contains(write);
             if done {
-                acknowledged.entry(*shard).or_default().insert(*write);
+                acknowledged.entry(*group).or_default().insert(*write);
             }
             !done
         });
@@ -360,7 +360,7 @@ impl ControllerWorld {
                 self.refused.iter().rev().take(5).collect::<Vec<_>>(),
                 self.topology()
                     .places()
-                    .map(|(shard, place)| (shard, place.members.clone(), place.desired.clone()))
+                    .map(|(group, place)| (group, place.members.clone(), place.desired.clone()))
                     .collect::<Vec<_>>()
             );
             self.step();
@@ -376,28 +376,28 @@ impl ControllerWorld {
     fn is_settled(&self) -> bool {
         let topology = self.topology();
         let mut places = topology.places();
-        places.all(|(shard, place)| {
+        places.all(|(group, place)| {
             let on = |ids: &[ReplicaId]| {
                 let mut nodes: Vec<NodeId> =
                     ids.iter().filter_map(|&id| place.node_of(id)).collect();
                 nodes.sort_unstable();
                 nodes
             };
-            let Some((_, leader)) = self.leader_of(shard) else {
+            let Some((_, leader)) = self.leader_of(group) else {
                 return false;
             };
             let recorded = Members::from(&leader.membership()) == place.members;
             recorded
                 && on(&place.members.voters) == place.desired.voters
                 && on(&place.members.learners) == place.desired.learners
-                && place.desired.nodes().count() == self.copies(shard)
+                && place.desired.nodes().count() == self.copies(group)
         })
     }
 
     /// How many copies there should be, with the nodes that the topology has.
-    fn copies(&self, shard: GroupId) -> usize {
+    fn copies(&self, group: GroupId) -> usize {
         let nodes = self.topology().nodes.len();
-        if shard == META_GROUP {
+        if group == META_GROUP {
             nodes
         } else {
             nodes.min(3)
@@ -407,24 +407,24 @@ impl ControllerWorld {
     /// What is recorded is so, and nothing that was acknowledged is missing anywhere.
     pub fn check(&self, what: &str) {
         let topology = self.topology();
-        for (shard, place) in topology.places() {
-            let (_, leader) = self.leader_of(shard).expect("a leader");
+        for (group, place) in topology.places() {
+            let (_, leader) = self.leader_of(group).expect("a leader");
             let membership = leader.membership();
             assert_eq!(
                 place.members.to_membership(place.changed),
                 Members::from(&membership).to_membership(membership.epoch),
-                "{what}: shard {shard}"
+                "{what}: group {group}"
             );
             for node in self.nodes.values().filter(|node| self.reaches(node)) {
-                let Some((_, state)) = node.shards.get(&shard) else {
+                let Some((_, state)) = node.groups.get(&group) else {
                     continue;
                 };
                 let has: BTreeSet<u64> = state.iter().copied().collect();
                 assert_eq!(has.len(), state.len(), "{what}: applied twice");
-                let acknowledged = self.acknowledged.get(&shard);
+                let acknowledged = self.acknowledged.get(&group);
                 assert!(
                     acknowledged.is_none_or(|writes| writes.is_subset(&has)),
-                    "{what}: node {} lacks writes of shard {shard}",
+                    "{what}: node {} lacks writes of group {group}",
                     node.id().0
                 );
             }
@@ -434,8 +434,8 @@ impl ControllerWorld {
     /// How many shards each node leads.
     pub fn led(&self) -> BTreeMap<NodeId, usize> {
         let mut led: BTreeMap<NodeId, usize> = self.nodes.keys().map(|&id| (id, 0)).collect();
-        for shard in self.shards() {
-            if let Some((node, _)) = self.leader_of(shard) {
+        for group in self.shards() {
+            if let Some((node, _)) = self.leader_of(group) {
                 *led.entry(node).or_default() += 1;
             }
         }

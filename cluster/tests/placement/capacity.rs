@@ -19,8 +19,8 @@ const LIMIT: u64 = 100 * MB;
 fn filled(nodes: u128, percent: u64, resource: Resource) -> PlacementWorld {
     let mut world = grown_to(nodes, 60);
     world.set_sizes(&[percent * MB * nodes as u64 / 180; 60]);
-    for shard in &mut world.usage().shards {
-        shard.databases = vec![(1, shard.data)];
+    for group in &mut world.usage().groups {
+        group.databases = vec![(1, group.data)];
     }
     (1..=nodes).for_each(|id| limit(&mut world, id, resource, LIMIT));
     world
@@ -124,15 +124,15 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
             .replica_on(node)
             .is_none()
     };
-    let shard = (0..60).map(GroupId).find(is_missing).unwrap();
-    let replica = world.topology.place(shard).unwrap().next_replica;
+    let group = (0..60).map(GroupId).find(is_missing).unwrap();
+    let replica = world.topology.place(group).unwrap().next_replica;
     let allot = MetaCommand::Allot {
-        shard,
+        group,
         node,
         replica,
     };
     world.apply(&allot).unwrap();
-    world.usage().shards[shard.as_usize()].data = Footprint {
+    world.usage().groups[group.as_usize()].data = Footprint {
         bytes: 2 * LIMIT,
         pinned_bytes: 0,
     };
@@ -140,7 +140,7 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
     world.settle(ROUNDS_MAX);
     let (topology, observed, limits) = (&world.topology, world.observe(), &world.limits);
     let shortage = plan_desired_with_shortage(topology, observed, limits, false).1;
-    assert_eq!(shortage.shards, [shard].into());
+    assert_eq!(shortage.shards, [group.only_shard()].into());
     let (steps, reservations) = plan_with_reservations(topology, observed, limits);
     assert!(steps.is_empty() && reservations.is_empty());
 }
@@ -211,7 +211,7 @@ fn a_cache_evicts_before_a_replica_is_copied() {
     let mut world = filled(5, 99, Resource::Memory);
     world
         .usage()
-        .shards
+        .groups
         .iter_mut()
         .for_each(|it| it.data.pinned_bytes = 0);
     assert!(plan_remove(&world, 5, false).memory_after[&NodeId(1)].evicted_bytes > 20 * MB);
@@ -225,8 +225,8 @@ fn a_cache_evicts_before_a_replica_is_copied() {
         if reserved.is_empty() {
             break;
         }
-        for shard in &mut world.usage().shards {
-            shard.data.bytes -= shard.data.bytes / 50;
+        for group in &mut world.usage().groups {
+            group.data.bytes -= group.data.bytes / 50;
         }
         settle(&mut world);
     }
@@ -294,8 +294,8 @@ fn a_node_that_cannot_evict_is_relieved_although_all_are_full() {
     };
     for at in 0..60 {
         if !on_first(&world, at) {
-            let bytes = world.usage().shards[at].data.bytes;
-            world.usage().shards[at].data = Footprint {
+            let bytes = world.usage().groups[at].data.bytes;
+            world.usage().groups[at].data = Footprint {
                 bytes,
                 pinned_bytes: 0,
             };

@@ -111,10 +111,10 @@ fn check(world: &mut PlacementWorld, change: &PlannedChange) {
     let after = copies(world);
     let mut expected = before.clone();
     for to_do in &forecast.moves {
-        let nodes = expected.get_mut(&to_do.shard).expect("a shard");
+        let nodes = expected.get_mut(&to_do.group).expect("a shard");
         assert!(to_do.from.is_none_or(|from| nodes.remove(&from)));
         assert!(to_do.to.is_none_or(|to| nodes.insert(to)));
-        let bytes = to_do.to.map_or(0, |_| sizes[&to_do.shard]);
+        let bytes = to_do.to.map_or(0, |_| sizes[&to_do.group]);
         assert_eq!(to_do.bytes, bytes);
     }
     assert_eq!(expected, after, "told otherwise");

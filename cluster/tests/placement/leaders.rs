@@ -9,15 +9,15 @@ use ringfort_cluster::{GroupId, MetaCommand, NodeId, Regroup};
 use ringfort_controller::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn leader(world: &PlacementWorld, shard: GroupId) -> Option<NodeId> {
-    let place = world.topology.place(shard)?;
-    world.groups[&shard].leader.and_then(|id| place.node_of(id))
+fn leader(world: &PlacementWorld, group: GroupId) -> Option<NodeId> {
+    let place = world.topology.place(group)?;
+    world.groups[&group].leader.and_then(|id| place.node_of(id))
 }
 
 fn leaders(world: &PlacementWorld) -> BTreeMap<GroupId, NodeId> {
-    let shards = world.groups.keys().filter(|&&shard| shard != META_GROUP);
+    let shards = world.groups.keys().filter(|&&group| group != META_GROUP);
     shards
-        .filter_map(|&shard| Some((shard, leader(world, shard)?)))
+        .filter_map(|&group| Some((group, leader(world, group)?)))
         .collect()
 }
 
@@ -29,10 +29,10 @@ fn settle_without_return(world: &mut PlacementWorld) {
         if world.round() == (0, Vec::new()) {
             return;
         }
-        for (shard, now) in leaders(world) {
-            let was = before.get(&shard).copied().filter(|was| *was != now);
-            let left = left.entry(shard).or_default();
-            assert!(!left.contains(&now), "shard {shard} is back on {now}");
+        for (group, now) in leaders(world) {
+            let was = before.get(&group).copied().filter(|was| *was != now);
+            let left = left.entry(group).or_default();
+            assert!(!left.contains(&now), "group {group} is back on {now}");
             left.extend(was);
         }
     }
@@ -40,10 +40,10 @@ fn settle_without_return(world: &mut PlacementWorld) {
 }
 
 /// Hands a shard to another of its nodes, as an operator does.
-fn transfer(world: &mut PlacementWorld, shard: GroupId, to: NodeId) {
-    let place = world.topology.place(shard).expect("a shard");
+fn transfer(world: &mut PlacementWorld, group: GroupId, to: NodeId) {
+    let place = world.topology.place(group).expect("a group");
     let to = place.replica_on(to).expect("a copy");
-    assert!(world.carry_out(&PlacementStep::TransferLeader { shard, to }));
+    assert!(world.carry_out(&PlacementStep::TransferLeader { group, to }));
 }
 
 /// As the steward does by the operator's word.
@@ -88,16 +88,16 @@ fn a_leader_moved_by_hand_stays_within_the_slack_and_while_it_is_held() {
     assert_eq!(led(&world), [21, 21, 22]);
     let before = leaders(&world);
     let mut of_first = before.iter().filter(|(_, node)| **node == NodeId(1));
-    let (&shard, _) = of_first.next().expect("it leads some");
-    transfer(&mut world, shard, NodeId(2));
+    let (&group, _) = of_first.next().expect("it leads some");
+    transfer(&mut world, group, NodeId(2));
     assert_eq!(world.round(), (0, Vec::new()), "the slack is two");
-    let more: Vec<GroupId> = of_first.take(6).map(|(&shard, _)| shard).collect();
+    let more: Vec<GroupId> = of_first.take(6).map(|(&group, _)| group).collect();
     more.iter()
-        .for_each(|&shard| transfer(&mut world, shard, NodeId(2)));
+        .for_each(|&group| transfer(&mut world, group, NodeId(2)));
     let mut observed = world.observe().clone();
-    observed.held_leaders = more.iter().copied().chain([shard]).collect();
+    observed.held_leaders = more.iter().copied().chain([group]).collect();
     let steps = plan(&world.topology, &observed, &world.limits);
-    let moved: BTreeSet<GroupId> = steps.iter().map(PlacementStep::shard).collect();
+    let moved: BTreeSet<GroupId> = steps.iter().map(PlacementStep::group).collect();
     assert!(!moved.is_empty(), "others make up for it");
     assert!(moved.is_disjoint(&observed.held_leaders));
     settle_without_return(&mut world);
@@ -108,16 +108,16 @@ fn a_leader_moved_by_hand_stays_within_the_slack_and_while_it_is_held() {
 fn a_node_that_is_to_lead_nothing_is_given_nothing() {
     let mut world = grown_to(3, 64);
     rebalanced(&mut world);
-    for (shard, node) in leaders(&world) {
+    for (group, node) in leaders(&world) {
         if node == NodeId(1) {
-            transfer(&mut world, shard, NodeId(2));
+            transfer(&mut world, group, NodeId(2));
         }
     }
     let mut observed = world.observe().clone();
     let given_to = |observed: &Observed| -> BTreeSet<NodeId> {
         let steps = plan(&world.topology, observed, &world.limits).into_iter();
         let node = |step| match step {
-            PlacementStep::TransferLeader { shard, to } => world.topology.place(shard)?.node_of(to),
+            PlacementStep::TransferLeader { group, to } => world.topology.place(group)?.node_of(to),
             _ => None,
         };
         steps.filter_map(node).collect()
@@ -130,11 +130,11 @@ fn a_node_that_is_to_lead_nothing_is_given_nothing() {
 /// It handed the leadership back at once. The controller offered it again, and the move never began.
 #[test]
 fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
-    let (mut world, shard) = (grown_to(4, 1), GroupId(0));
-    let from = leader(&world, shard).unwrap();
+    let (mut world, group) = (grown_to(4, 1), GroupId(0));
+    let from = leader(&world, group).unwrap();
     let others = (1..=4).map(NodeId).filter(|it| *it != from);
     world.topology.groups[0].desired.voters = others.collect();
-    let is_transfer = |it: &PlacementStep| matches!(it, PlacementStep::TransferLeader { shard: of, .. } if *of == shard);
+    let is_transfer = |it: &PlacementStep| matches!(it, PlacementStep::TransferLeader { group: of, .. } if *of == group);
     let mut observed = world.observe().clone();
     let steps = plan(&world.topology, &observed, &world.limits);
     assert!(steps.iter().any(is_transfer), "{steps:?}");
@@ -155,8 +155,8 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
 /// The leadership went back and forth twenty times a second, until a change of voters won the race.
 #[test]
 fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
-    let (mut world, shard) = (grown_to(4, 1), GroupId(0));
-    let from = leader(&world, shard).unwrap();
+    let (mut world, group) = (grown_to(4, 1), GroupId(0));
+    let from = leader(&world, group).unwrap();
     let voters = &mut world.topology.groups[0].desired.voters;
     let impaired = BTreeSet::from_iter(voters.iter().copied().filter(|it| *it != from));
     *voters = (1..=4).map(NodeId).filter(|it| *it != from).collect();
@@ -165,10 +165,10 @@ fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
         let mut observed = world.observe().clone();
         observed.followers_only.clone_from(&impaired);
         let steps = plan(&world.topology, &observed, &world.limits);
-        for step in steps.iter().filter(|step| step.shard() == shard) {
+        for step in steps.iter().filter(|step| step.group() == group) {
             assert!(world.carry_out(step), "{step:?}");
         }
-        assert!(!impaired.contains(&leader(&world, shard).unwrap()));
+        assert!(!impaired.contains(&leader(&world, group).unwrap()));
     }
     let place = &world.topology.groups[0];
     assert_eq!(
@@ -227,10 +227,10 @@ proptest! {
     ) {
         let shards = count as u32 * per_node;
         let mut world = grown_to(count, shards);
-        for (shard, to) in by_hand {
-            let shard = GroupId(shard % shards as u16);
-            let nodes: Vec<NodeId> = world.topology.place(shard).expect("a shard").desired.nodes().collect();
-            transfer(&mut world, shard, nodes[to % nodes.len()]);
+        for (group, to) in by_hand {
+            let group = GroupId(group % shards as u16);
+            let nodes: Vec<NodeId> = world.topology.place(group).expect("a group").desired.nodes().collect();
+            transfer(&mut world, group, nodes[to % nodes.len()]);
         }
         rebalanced(&mut world);
         let led = led(&world);
@@ -267,12 +267,12 @@ proptest! {
 fn the_leader_of_a_joining_source_is_not_moved_for_balance() {
     let mut world = grown_to(3, 8);
     world.apply(&MetaCommand::ShareGroups).expect("sharing");
-    for (shard, _) in leaders(&world).into_iter().filter(|it| it.1 != NodeId(1)) {
-        transfer(&mut world, shard, NodeId(1));
+    for (group, _) in leaders(&world).into_iter().filter(|it| it.1 != NodeId(1)) {
+        transfer(&mut world, group, NodeId(1));
     }
     let moved = |world: &PlacementWorld| -> Vec<GroupId> {
         let steps = plan(&world.topology, world.observe(), &world.limits);
-        steps.iter().map(PlacementStep::shard).collect()
+        steps.iter().map(PlacementStep::group).collect()
     };
     let (source, target) = (moved(&world)[0], GroupId(7));
     let begin = MetaCommand::BeginRegroup {

@@ -8,8 +8,8 @@ use ringfort_cluster::topology::{
 };
 use ringfort_cluster::{Epoch, GroupId, MetaCommand, NodeId, ReplicaId, Slot, Topology};
 use ringfort_controller::placement::{
-    plan, plan_desired, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
-    ShardStats, Usage,
+    plan, plan_desired, Capacity, Footprint, GroupSeen, GroupStats, Observed, PlacementLimits,
+    PlacementStep, Usage,
 };
 use rustix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,14 +120,14 @@ impl PlacementWorld {
         };
         topology.apply(&init).expect("a sound beginning");
         let groups: Vec<(GroupId, ModelGroup)> = (topology.places())
-            .map(|(shard, place)| {
+            .map(|(group_id, place)| {
                 let group = ModelGroup {
                     members: place.members.clone(),
                     changed: place.changed,
                     leader: Some(ReplicaId(1)),
                     copied: [ReplicaId(1)].into(),
                 };
-                (shard, group)
+                (group_id, group)
             })
             .collect();
         let mut world = Self {
@@ -145,8 +145,8 @@ impl PlacementWorld {
             tally: PlacementTally::default(),
         };
         world.observed.silent_ticks.insert(id, 0);
-        for (shard, group) in groups {
-            world.set_group(shard, group);
+        for (group_id, group) in groups {
+            world.set_group(group_id, group);
         }
         world
     }
@@ -169,14 +169,14 @@ impl PlacementWorld {
 
     /// Gives the shards these sizes. The nodes have no limits.
     pub fn set_sizes(&mut self, sizes: &[u64]) {
-        let stats = |&bytes: &u64| ShardStats {
+        let stats = |&bytes: &u64| GroupStats {
             data: Footprint::pinned(bytes),
             peak_bytes: bytes,
-            ..ShardStats::default()
+            ..GroupStats::default()
         };
         let unlimited = |id: &NodeId| (*id, Capacity::default());
         self.observed.usage = Some(Usage {
-            shards: sizes.iter().map(stats).collect(),
+            groups: sizes.iter().map(stats).collect(),
             nodes: self.topology.nodes.keys().map(unlimited).collect(),
             is_skewed: sizes.iter().any(|bytes| *bytes != sizes[0]),
             ..Usage::default()
@@ -185,12 +185,12 @@ impl PlacementWorld {
 
     #[allow(dead_code, reason = "not every user of the model sets limits or loads")]
     pub fn usage(&mut self) -> &mut Usage {
-        self.observed.usage.as_mut().expect("the shards have sizes")
+        self.observed.usage.as_mut().expect("the groups have sizes")
     }
 
-    fn bytes_of(&self, shard: GroupId) -> u64 {
+    fn bytes_of(&self, group: GroupId) -> u64 {
         let usage = self.observed.usage.as_ref();
-        let stats = usage.and_then(|usage| usage.shards.get(shard.as_usize()));
+        let stats = usage.and_then(|usage| usage.groups.get(group.as_usize()));
         stats.map_or(0, |it| it.data.bytes)
     }
 
@@ -198,9 +198,9 @@ impl PlacementWorld {
     pub fn bytes_held(&self) -> BTreeMap<NodeId, u64> {
         let mut held: BTreeMap<NodeId, u64> =
             self.topology.nodes.keys().map(|id| (*id, 0)).collect();
-        for (shard, place) in (0..).map(GroupId).zip(&self.topology.groups) {
+        for (group, place) in (0..).map(GroupId).zip(&self.topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
-                *held.entry(replica.node).or_default() += self.bytes_of(shard);
+                *held.entry(replica.node).or_default() += self.bytes_of(group);
             }
         }
         held
@@ -215,8 +215,8 @@ impl PlacementWorld {
     }
 
     /// The one place where a group changes: what is seen of it changes too.
-    fn set_group(&mut self, shard: GroupId, group: ModelGroup) {
-        self.restless.insert(shard);
+    fn set_group(&mut self, group_id: GroupId, group: ModelGroup) {
+        self.restless.insert(group_id);
         let seen = group.leader.map(|leader| GroupSeen {
             leader,
             members: group.members.clone(),
@@ -226,10 +226,10 @@ impl PlacementWorld {
             is_small: self.is_small,
         });
         match seen {
-            Some(seen) => _ = self.observed.groups.insert(shard, seen),
-            None => _ = self.observed.groups.remove(&shard),
+            Some(seen) => _ = self.observed.groups.insert(group_id, seen),
+            None => _ = self.observed.groups.remove(&group_id),
         }
-        self.groups.insert(shard, group);
+        self.groups.insert(group_id, group);
     }
 
     pub fn apply(&mut self, command: &MetaCommand) -> Result<bool, String> {
@@ -245,33 +245,33 @@ impl PlacementWorld {
             .map_err(|error| error.to_string())
     }
 
-    pub fn is_up(&self, shard: GroupId, replica: ReplicaId) -> bool {
-        let place = self.topology.place(shard).expect("a group of the topology");
+    pub fn is_up(&self, group: GroupId, replica: ReplicaId) -> bool {
+        let place = self.topology.place(group).expect("a group of the topology");
         let held = place.replicas.get(&replica);
         held.is_some_and(|held| !held.lost && !self.down.contains(&held.node))
     }
 
     /// Whether a majority of some voters are up and have the data.
-    pub fn has_quorum(&self, shard: GroupId, voters: &[ReplicaId]) -> bool {
-        let copied = &self.groups[&shard].copied;
+    pub fn has_quorum(&self, group: GroupId, voters: &[ReplicaId]) -> bool {
+        let copied = &self.groups[&group].copied;
         let up = voters
             .iter()
-            .filter(|&&id| self.is_up(shard, id) && copied.contains(&id));
+            .filter(|&&id| self.is_up(group, id) && copied.contains(&id));
         up.count() > voters.len() / 2
     }
 
     pub fn all_have_quorum(&self) -> bool {
         let mut groups = self.groups.iter();
-        groups.all(|(&shard, group)| self.can_commit(shard, group))
+        groups.all(|(&group_id, group)| self.can_commit(group_id, group))
     }
 
     /// Whether it can commit something: in a joint change with both majorities.
-    fn can_commit(&self, shard: GroupId, group: &ModelGroup) -> bool {
+    fn can_commit(&self, group_id: GroupId, group: &ModelGroup) -> bool {
         let Members {
             voters, outgoing, ..
         } = &group.members;
-        let ends = outgoing.is_empty() || self.has_quorum(shard, outgoing);
-        ends && self.has_quorum(shard, voters)
+        let ends = outgoing.is_empty() || self.has_quorum(group_id, outgoing);
+        ends && self.has_quorum(group_id, voters)
     }
 
     /// Takes a node down unless a group would be lost with it.
@@ -294,13 +294,16 @@ impl PlacementWorld {
         let held: Vec<_> = self
             .topology
             .held_by(node)
-            .map(|(shard, id, _)| (shard, id))
+            .map(|(group_id, id, _)| (group_id, id))
             .collect();
-        for (shard, replica) in held {
-            let _ = self.apply(&MetaCommand::MarkLost { shard, replica });
-            let mut group = self.groups[&shard].clone();
+        for (group_id, replica) in held {
+            let _ = self.apply(&MetaCommand::MarkLost {
+                group: group_id,
+                replica,
+            });
+            let mut group = self.groups[&group_id].clone();
             group.copied.remove(&replica);
-            self.set_group(shard, group);
+            self.set_group(group_id, group);
         }
         true
     }
@@ -318,20 +321,20 @@ impl PlacementWorld {
             self.known_down = self.down.clone();
             self.restless = self.groups.keys().copied().collect();
         }
-        for shard in std::mem::take(&mut self.restless) {
-            if !self.is_as_it_was(shard, &self.groups[&shard]) {
-                let group = self.caught_up(shard, self.groups[&shard].clone());
-                self.set_group(shard, group);
+        for group_id in std::mem::take(&mut self.restless) {
+            if !self.is_as_it_was(group_id, &self.groups[&group_id]) {
+                let group = self.caught_up(group_id, self.groups[&group_id].clone());
+                self.set_group(group_id, group);
             }
         }
     }
 
     /// Whether everybody is there and has everything.
-    fn is_as_it_was(&self, shard: GroupId, group: &ModelGroup) -> bool {
+    fn is_as_it_was(&self, group_id: GroupId, group: &ModelGroup) -> bool {
         let Members {
             voters, learners, ..
         } = &group.members;
-        let well = |id: &ReplicaId| group.copied.contains(id) && self.is_up(shard, *id);
+        let well = |id: &ReplicaId| group.copied.contains(id) && self.is_up(group_id, *id);
         let leads = group.leader.is_some_and(|leader| voters.contains(&leader));
         leads
             && !group.members.is_joint()
@@ -339,11 +342,13 @@ impl PlacementWorld {
             && voters.iter().chain(learners).all(well)
     }
 
-    fn caught_up(&self, shard: GroupId, mut group: ModelGroup) -> ModelGroup {
+    fn caught_up(&self, group_id: GroupId, mut group: ModelGroup) -> ModelGroup {
         let leads = |id: &ReplicaId| {
-            group.members.voters.contains(id) && self.is_up(shard, *id) && group.copied.contains(id)
+            group.members.voters.contains(id)
+                && self.is_up(group_id, *id)
+                && group.copied.contains(id)
         };
-        let has_quorum = self.can_commit(shard, &group);
+        let has_quorum = self.can_commit(group_id, &group);
         if !group.leader.is_some_and(|id| leads(&id)) {
             let mut voters = group.members.voters.iter().copied();
             group.leader = voters.find(|id| has_quorum && leads(id));
@@ -351,7 +356,7 @@ impl PlacementWorld {
         if group.leader.is_some() && has_quorum {
             let all = group.members.all().into_iter();
             let (up, behind): (BTreeSet<_>, BTreeSet<_>) =
-                all.partition(|&id| self.is_up(shard, id));
+                all.partition(|&id| self.is_up(group_id, id));
             group.copied.extend(up);
             // What is written now, those that are down do not have.
             group.copied.retain(|id| !behind.contains(id));
@@ -390,7 +395,7 @@ impl PlacementWorld {
         let (topology, observed, limits) = (&self.topology, &self.observed, &self.limits);
         let spent = &mut self.tally.plans;
         let steps = spent.on(|| plan(topology, observed, limits));
-        let groups: BTreeSet<GroupId> = steps.iter().map(PlacementStep::shard).collect();
+        let groups: BTreeSet<GroupId> = steps.iter().map(PlacementStep::group).collect();
         assert_eq!(groups.len(), steps.len(), "one step for a group at a time");
         for step in &steps {
             assert!(self.carry_out(step), "{step:?} is out of date at once");
@@ -400,8 +405,8 @@ impl PlacementWorld {
     }
 
     /// How many nodes are to hold a shard that were not before.
-    fn new_places(&self, (shard, desired): &(GroupId, DesiredPlacement)) -> usize {
-        let place = self.topology.groups.get(shard.as_usize());
+    fn new_places(&self, (group, desired): &(GroupId, DesiredPlacement)) -> usize {
+        let place = self.topology.groups.get(group.as_usize());
         let is_new = |node: &NodeId| {
             place.is_some_and(|place| !place.desired.nodes().any(|old| old == *node))
         };
@@ -420,8 +425,8 @@ impl PlacementWorld {
 
     /// Does what a step says. False when it comes too late, as a group's leader would say.
     pub fn carry_out(&mut self, step: &PlacementStep) -> bool {
-        let shard = step.shard();
-        let Some(mut group) = self.groups.get(&shard).cloned() else {
+        let group_id = step.group();
+        let Some(mut group) = self.groups.get(&group_id).cloned() else {
             return false;
         };
         match step {
@@ -429,7 +434,7 @@ impl PlacementWorld {
                 members, changed, ..
             } => {
                 let record = MetaCommand::RecordMembership {
-                    shard,
+                    group: group_id,
                     members: members.clone(),
                     changed: *changed,
                 };
@@ -443,7 +448,7 @@ impl PlacementWorld {
             } => {
                 let (node, replica) = (*node, *replica);
                 let allot = MetaCommand::Allot {
-                    shard,
+                    group: group_id,
                     node,
                     replica,
                 };
@@ -453,8 +458,8 @@ impl PlacementWorld {
                 assert!(!group.members.all().contains(&replica), "added twice");
                 group.members.learners.push(replica);
                 group.members.learners.sort_unstable();
-                self.tally.copies += usize::from(shard != META_GROUP);
-                self.tally.copied_bytes += self.bytes_of(shard);
+                self.tally.copies += usize::from(group_id != META_GROUP);
+                self.tally.copied_bytes += self.bytes_of(group_id);
             }
             PlacementStep::ChangeVoters {
                 promote,
@@ -465,7 +470,7 @@ impl PlacementWorld {
                 if *based_on != group.changed {
                     return false;
                 }
-                self.change_voters(shard, &mut group, promote, demote);
+                self.change_voters(group_id, &mut group, promote, demote);
             }
             PlacementStep::Remove {
                 replica, based_on, ..
@@ -482,23 +487,23 @@ impl PlacementWorld {
             }
             PlacementStep::TransferLeader { to, .. } => {
                 let can = group.members.voters.contains(to) && group.copied.contains(to);
-                if can && self.is_up(shard, *to) {
+                if can && self.is_up(group_id, *to) {
                     group.leader = Some(*to);
                     self.tally.transfers += 1;
                 }
-                self.set_group(shard, group);
+                self.set_group(group_id, group);
                 return can;
             }
         }
         group.changed = group.changed.next();
-        self.check_distinct(shard, &group);
-        self.set_group(shard, group);
+        self.check_distinct(group_id, &group);
+        self.set_group(group_id, group);
         true
     }
 
     fn change_voters(
         &self,
-        shard: GroupId,
+        group_id: GroupId,
         group: &mut ModelGroup,
         promote: &[ReplicaId],
         demote: &[ReplicaId],
@@ -514,7 +519,7 @@ impl PlacementWorld {
         );
         assert!(demote.iter().all(|id| group.members.voters.contains(id)));
         assert!(
-            self.has_quorum(shard, &group.members.voters),
+            self.has_quorum(group_id, &group.members.voters),
             "the old voters must agree"
         );
         let kept = |list: &[ReplicaId], gone: &[ReplicaId], come: &[ReplicaId]| {
@@ -524,7 +529,7 @@ impl PlacementWorld {
         let voters = kept(&group.members.voters, demote, promote);
         let learners = kept(&group.members.learners, promote, demote);
         assert!(
-            self.has_quorum(shard, &voters),
+            self.has_quorum(group_id, &voters),
             "the new voters must be able to go on"
         );
         group.members = match promote.len() + demote.len() {
@@ -538,8 +543,11 @@ impl PlacementWorld {
         };
     }
 
-    fn check_distinct(&self, shard: GroupId, group: &ModelGroup) {
-        let place = self.topology.place(shard).expect("a group of the topology");
+    fn check_distinct(&self, group_id: GroupId, group: &ModelGroup) {
+        let place = self
+            .topology
+            .place(group_id)
+            .expect("a group of the topology");
         let held = group
             .members
             .all()
@@ -555,7 +563,7 @@ impl PlacementWorld {
         assert_eq!(
             nodes.len(),
             count,
-            "two replicas of shard {shard} on a node"
+            "two replicas of group {group_id} on a node"
         );
     }
 
@@ -565,8 +573,15 @@ impl PlacementWorld {
         for &node in self.topology.nodes.keys() {
             loads.insert(node, (0, 0));
         }
-        for (&shard, group) in self.groups.iter().filter(|(&shard, _)| shard != META_GROUP) {
-            let place = self.topology.place(shard).expect("a group of the topology");
+        for (&group_id, group) in self
+            .groups
+            .iter()
+            .filter(|(&group_id, _)| group_id != META_GROUP)
+        {
+            let place = self
+                .topology
+                .place(group_id)
+                .expect("a group of the topology");
             for id in group.members.all() {
                 loads.entry(place.replicas[&id].node).or_default().0 += 1;
             }

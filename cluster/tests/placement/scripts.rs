@@ -126,7 +126,7 @@ impl Player {
     }
 
     fn describe(&mut self, step: &PlacementStep) -> String {
-        let shard = step.shard();
+        let shard = step.group();
         let name = if shard == META_GROUP {
             "meta".into()
         } else {
@@ -158,9 +158,14 @@ impl Player {
         }
     }
 
-    fn show(&mut self, shard: GroupId) {
-        let group = self.world().groups[&shard].clone();
-        let place = self.world().topology.place(shard).expect("a group").clone();
+    fn show(&mut self, group_id: GroupId) {
+        let group = self.world().groups[&group_id].clone();
+        let place = self
+            .world()
+            .topology
+            .place(group_id)
+            .expect("a group")
+            .clone();
         let list = |ids: &[ReplicaId]| {
             let name = |id: &ReplicaId| {
                 let held = &place.replicas[id];

@@ -124,7 +124,7 @@ fn leader_of(world: &PlacementWorld, shard: usize) -> NodeId {
 }
 
 fn set_loads(world: &mut PlacementWorld, mut load: impl FnMut(usize) -> u64) {
-    for (at, shard) in world.usage().shards.iter_mut().enumerate() {
+    for (at, shard) in world.usage().groups.iter_mut().enumerate() {
         let load = load(at);
         shard.load = LoadRange {
             low: load,

@@ -24,7 +24,7 @@ const SPLIT: SplitRecord = SplitRecord {
     term: Term(1),
 };
 
-/// Shard 0 is at index 5 until its snapshot is requested. It then splits, and the child applies one
+/// Group 0 is at index 5 until its snapshot is requested. It then splits, and the child applies one
 /// entry.
 #[derive(Default)]
 struct SplittingNodes {
@@ -37,9 +37,10 @@ struct SplittingNodes {
 
 impl SplittingNodes {
     fn start(&self, node: &str, run: u64, groups: &[(u32, u64)]) -> BackupStart {
-        let reached = groups
-            .iter()
-            .map(|&(shard, index)| ReachedView { shard, index });
+        let reached = groups.iter().map(|&(group, index)| ReachedView {
+            shard: group,
+            index,
+        });
         BackupStart {
             cluster: "c".into(),
             node: node.into(),
@@ -89,9 +90,9 @@ impl Nodes for SplittingNodes {
         Ok(LogRead::Entries(vec![bytes.into()]))
     }
 
-    fn snapshot(&self, _: &str, shard: u32, _: u64) -> Result<Box<dyn Read + Send>, BackupError> {
-        self.has_split.fetch_or(shard == 0, Relaxed);
-        let index = match shard {
+    fn snapshot(&self, _: &str, group: u32, _: u64) -> Result<Box<dyn Read + Send>, BackupError> {
+        self.has_split.fetch_or(group == 0, Relaxed);
+        let index = match group {
             0 => self.snapshot_index,
             META => 0,
             _ => 7,
@@ -140,7 +141,7 @@ fn a_child_has_a_snapshot_only_if_that_of_its_parent_lacks_its_keys() {
     }
 }
 
-/// Shard 0 leaves node `b` when its snapshot is requested there.
+/// Group 0 leaves node `b` when its snapshot is requested there.
 #[derive(Default)]
 struct LeavingNodes {
     has_left: AtomicBool,
@@ -172,16 +173,16 @@ impl Nodes for LeavingNodes {
     fn snapshot(
         &self,
         node: &str,
-        shard: u32,
+        group: u32,
         from: u64,
     ) -> Result<Box<dyn Read + Send>, BackupError> {
-        if (node, shard) == ("b", 0) {
+        if (node, group) == ("b", 0) {
             self.has_left.store(true, Relaxed);
             return Err(BackupError::Nodes(
                 "this node has no replica of the shard".into(),
             ));
         }
-        self.inner.snapshot(node, shard, from)
+        self.inner.snapshot(node, group, from)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Backups of a fake node with one shard, whose entries arrive under the test's control.
+//! Backups of a fake node with one group, whose entries arrive under the test's control.
 
 use std::io::{self, Cursor, Read};
 use std::sync::atomic::AtomicU64;
@@ -30,7 +30,7 @@ struct FakeNode {
     is_slow: AtomicBool,
     /// What was asked for of the log.
     read_from: AtomicU64,
-    /// Its entries are those of a shard that has restarted empty.
+    /// Its entries are those of a group that has restarted empty.
     has_restarted: AtomicBool,
 }
 
@@ -39,9 +39,9 @@ impl Nodes for FakeNode {
         let clock_ms = self.clock_ms.fetch_add(1000, Relaxed) + 1000;
         let slow = u64::from(self.is_slow.load(Relaxed));
         let applied = self.applied.fetch_add(slow, Relaxed) + slow;
-        let reached = |shard| ReachedView {
-            shard,
-            index: if shard == 0 { applied } else { 0 },
+        let reached = |group| ReachedView {
+            shard: group,
+            index: if group == 0 { applied } else { 0 },
         };
         let feed = FeedView {
             worker: 0,
@@ -79,9 +79,9 @@ impl Nodes for FakeNode {
         Ok(LogRead::Entries(vec![bytes.into()]))
     }
 
-    fn snapshot(&self, _: &str, shard: u32, _: u64) -> Result<Box<dyn Read + Send>, BackupError> {
+    fn snapshot(&self, _: &str, group: u32, _: u64) -> Result<Box<dyn Read + Send>, BackupError> {
         self.asked_ms.store(self.clock_ms.load(Relaxed), Relaxed);
-        let index = self.applied.load(Relaxed) * u64::from(shard == 0);
+        let index = self.applied.load(Relaxed) * u64::from(group == 0);
         let meta = SnapshotMeta {
             group: ringfort_cluster::GroupNumber(0),
             index: Index(index),
@@ -181,7 +181,7 @@ fn whoever_comes_next_goes_on_where_the_last_one_has_stopped_unless_something_is
     run(1).unwrap();
     assert_eq!(node.snapshots.load(Relaxed), 4);
     assert_eq!(LogSpan::starts(&store).unwrap().len(), 2);
-    // The shard has restarted empty, and its new log is longer than the old one was.
+    // The group has restarted empty, and its new log is longer than the old one was.
     node.has_restarted.store(true, Relaxed);
     apply(1);
     let error = run(1).unwrap_err().to_string();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::image::GroupImage;
 
-use super::{ancestor_with_snapshot, PointInTime, ShardImages};
+use super::{ancestor_with_snapshot, GroupImages, PointInTime};
 use crate::continuity::LogCursor;
 use crate::log_files::LOG;
 use crate::snapshots::load;
@@ -17,7 +17,7 @@ impl PointInTime<'_> {
         &self,
         wanted: &BTreeSet<GroupId>,
         buffer: &mut Vec<u8>,
-    ) -> Result<ShardImages, BackupError> {
+    ) -> Result<GroupImages, BackupError> {
         let (store, backup) = (self.store, &self.backup);
         let (mut images, mut cursors) = (BTreeMap::new(), BTreeMap::new());
         for group in &backup.groups {
@@ -54,7 +54,7 @@ impl PointInTime<'_> {
     /// Applies the log up to the cut. Returns whether a group has stopped at a join whose source had not frozen.
     fn replay(
         &self,
-        images: &mut ShardImages,
+        images: &mut GroupImages,
         cursors: &mut BTreeMap<GroupId, LogCursor>,
     ) -> Result<bool, BackupError> {
         let (store, mut is_stalled) = (self.store, false);
@@ -113,7 +113,7 @@ impl PointInTime<'_> {
         &self,
         wanted: &BTreeSet<GroupId>,
         buffer: &mut Vec<u8>,
-    ) -> Result<ShardImages, BackupError> {
+    ) -> Result<GroupImages, BackupError> {
         let mut needed = wanted.clone();
         let mut images = loop {
             let images = self.unsettled_images(&needed, buffer)?;
@@ -147,7 +147,7 @@ impl PointInTime<'_> {
 
 /// Drops the frozen keys that the snapshot of their target has too. A target that is not in the backup has joined another
 /// group since.
-fn drop_joined_keys(images: &mut ShardImages) {
+fn drop_joined_keys(images: &mut GroupImages) {
     let frozen = images
         .iter()
         .filter_map(|(id, it)| Some((*id, it.ownership().frozen_for?, it.ownership().version)));
@@ -164,7 +164,7 @@ fn drop_joined_keys(images: &mut ShardImages) {
 }
 
 /// Ends the transactions that were under way, as their deciders have decided.
-fn settle(store: &dyn BackupStore, images: &mut ShardImages) -> Result<(), BackupError> {
+fn settle(store: &dyn BackupStore, images: &mut GroupImages) -> Result<(), BackupError> {
     let undecided = images.iter().flat_map(|(group, image)| {
         let of_group = image.undecided().into_iter();
         of_group.map(|(id, deciders)| (*group, id, deciders))

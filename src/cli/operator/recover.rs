@@ -59,7 +59,12 @@ fn render(view: &RecoverView, paint: Paint) -> String {
         true => format!("Recovered the cluster without {}.\n", names(&view.lost)),
         false => format!("Plan for recovery without {}:\n", names(&view.lost)),
     };
-    let without_majority = view.groups.len() + view.empty_shards.len();
+    // Older nodes list groups in `empty_shards`.
+    let without_majority = view.groups.len()
+        + match view.empty_groups {
+            0 => view.empty_shards.len(),
+            groups => groups as usize,
+        };
     text.push_str(&format!(
         "{} lost quorum; {} a quorum without these nodes.\n",
         counted(without_majority as u64, "group", "groups"),
@@ -113,10 +118,12 @@ fn table(view: &RecoverView, digits: usize, paint: Paint) -> String {
             .map(|node| short(node, digits))
             .collect();
         table.row(vec![
-            group
-                .shard
-                .map_or("meta".into(), |shard| shard.to_string())
-                .into(),
+            match (group.shard, group.shards.len()) {
+                (None, _) => "meta".to_string(),
+                (Some(shard), 0 | 1) => shard.to_string(),
+                (Some(first), all) => format!("{first} and {} more", all - 1),
+            }
+            .into(),
             short(&group.node, digits).into(),
             group.term.to_string().into(),
             count(group.index).into(),
@@ -140,6 +147,7 @@ mod tests {
     #[test]
     fn what_would_be_done_names_groups_and_what_is_lost() {
         let group = |shard, others: &[&str], suspect| RecoveredGroup {
+            shards: Vec::from_iter(shard),
             shard,
             node: id("a1"),
             term: 4,
@@ -153,6 +161,7 @@ mod tests {
             lost: vec![id("b2"), id("c3")],
             groups: vec![group(None, &[], false), group(Some(3), &["d4"], true)],
             empty_shards: vec![7],
+            empty_groups: 1,
             left_alone: 1,
             notes: vec!["Nothing was\x1b changed.".into()],
         };

@@ -401,7 +401,7 @@ impl Selector {
                 return denied(at);
             }
         }
-        match call.command.runs_on_shards && !allowed.contains(&call.database) {
+        match call.command.runs_on_groups && !allowed.contains(&call.database) {
             true => denied(0),
             false => Ok(()),
         }

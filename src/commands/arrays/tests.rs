@@ -4,23 +4,23 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 
 use super::regex;
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 
 #[test]
 fn restore_refuses_an_array_until_all_nodes_know_the_type() {
-    let mut shard = TestShard::new();
-    shard.run("ARINSERT a x");
-    let dumped = shard.raw(&OwnedArgs::new(["DUMP", "a"]).as_args());
+    let mut group = TestGroup::new();
+    group.run("ARINSERT a x");
+    let dumped = group.raw(&OwnedArgs::new(["DUMP", "a"]).as_args());
     let payload = &dumped[b"$19\r\n".len()..dumped.len() - 2];
     assert_eq!(payload[payload.len() - 10..][..2], [14, 0]);
     for (semantics, reply) in [(7, "-ERR Bad data format"), (8, "+OK")] {
-        shard.semantics = semantics;
+        group.semantics = semantics;
         assert_eq!(
-            shard.run_args([b"RESTORE", &b"b"[..], b"0", payload]),
+            group.run_args([b"RESTORE", &b"b"[..], b"0", payload]),
             reply
         );
     }
-    assert_eq!(shard.run("ARNEXT b"), ":1");
+    assert_eq!(group.run("ARNEXT b"), ":1");
 }
 
 #[test]

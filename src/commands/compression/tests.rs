@@ -4,7 +4,7 @@ use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{CompressedTotals, KeyMarks};
 
 use super::*;
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 
 fn page(rows: usize) -> String {
     (0..rows).map(|row| format!("<li>row-{row}</li>")).collect()
@@ -21,14 +21,14 @@ fn args_of(line: &str) -> OwnedArgs {
 }
 
 /// Runs a command as a node with compression does.
-fn run_compressing(shard: &mut TestShard, args: &OwnedArgs) -> Vec<u8> {
+fn run_compressing(group: &mut TestGroup, args: &OwnedArgs) -> Vec<u8> {
     let args = args.as_args();
     let form = compressed(registry().resolve(&args).unwrap(), &args, 64);
-    shard.raw(&form.as_ref().map_or(args, OwnedArgs::as_args))
+    group.raw(&form.as_ref().map_or(args, OwnedArgs::as_args))
 }
 
-fn totals(shard: &TestShard) -> CompressedTotals {
-    shard.databases.keyspace(0).compressed_totals()
+fn totals(group: &TestGroup) -> CompressedTotals {
+    group.databases.keyspace(0).compressed_totals()
 }
 
 const SETTERS: &str = "SET n $Q,SET k $Q EX 9 GET,SET n $Q NX,SETEX n 9 $Q,PSETEX n 9 $Q,\
@@ -53,7 +53,7 @@ fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {
         BITPOS k 1 524287 -1 BIT|BITPOS k 0 65535|SET m $P|BITOP AND n k m|GET n|BITOP ONE n m k|\
         GET n|BITOP DIFF n m k|GET n|BITOP XOR n m k";
     for lines in SETTERS.split(',').chain(OTHERS.split(',')).chain([long]) {
-        let (mut plain, mut packed) = (TestShard::new(), TestShard::new());
+        let (mut plain, mut packed) = (TestGroup::new(), TestGroup::new());
         let check = ["MGET k n m", "PTTL k", "PTTL n", "RF.ITEM n"];
         let all = ["SET k $P", "RPUSH l k x"].into_iter();
         for line in all.chain(lines.split('|')).chain(check) {
@@ -70,44 +70,44 @@ fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {
 #[test]
 fn every_setter_stores_its_value_compressed_and_is_shown_as_it_was_sent() {
     for line in SETTERS.split(',') {
-        let (mut shard, args) = (TestShard::new(), args_of(line));
-        shard.raw(&args_of("SET k $P").as_args());
+        let (mut group, args) = (TestGroup::new(), args_of(line));
+        group.raw(&args_of("SET k $P").as_args());
         let command = registry().resolve(&args.as_args()).unwrap();
         let encoded = compressed(command, &args.as_args(), 64).expect(line);
         let form = registry().resolve(&encoded.as_args()).unwrap();
         let flags = form.command.flags;
         assert!(flags.has(Flags::INTERNAL) && !flags.has(Flags::RESTORES));
-        shard.raw(&encoded.as_args());
-        assert_eq!(totals(&shard).original_bytes, page(20).len() as u64);
+        group.raw(&encoded.as_args());
+        assert_eq!(totals(&group).original_bytes, page(20).len() as u64);
         assert_eq!(original(&encoded.as_args()).unwrap().1, args);
     }
 }
 
 #[test]
 fn a_damaged_value_is_an_error_and_changes_nothing() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let damaged = b"\x01\x00\x01\x00\x00\x01\x00\x00\x00\xff";
-    let reply = shard.run_args([&b"RF.LZMSET"[..], b"a", b"\0v", b"b", damaged]);
+    let reply = group.run_args([&b"RF.LZMSET"[..], b"a", b"\0v", b"b", damaged]);
     assert_eq!(reply, "-ERR damaged compressed value");
-    assert_eq!(shard.run("EXISTS a b"), ":0");
+    assert_eq!(group.run("EXISTS a b"), ":0");
 }
 
 #[test]
 fn snapshots_keep_the_compressed_form_and_restore_refuses_it() {
-    let mut shard = TestShard::new();
-    run_compressing(&mut shard, &args_of("SET k $P"));
-    let (now, mut record) = (shard.now, Vec::new());
-    let value = shard.databases.keyspace(0).peek(b"k", now).unwrap();
+    let mut group = TestGroup::new();
+    run_compressing(&mut group, &args_of("SET k $P"));
+    let (now, mut record) = (group.now, Vec::new());
+    let value = group.databases.keyspace(0).peek(b"k", now).unwrap();
     put_record(0, b"k", KeyMarks::default(), value, &mut record);
     assert!(record.len() < page(30).len() / 2);
-    let mut loaded = TestShard::new();
+    let mut loaded = TestGroup::new();
     let read = KeyRecords::new(&record).next().unwrap().unwrap();
     loaded.databases.keyspace_mut(0).set_recorded(read, now);
-    let sum = |shard: &TestShard| shard.databases.keyspace(0).fingerprint(b"k", now);
-    assert_eq!(sum(&loaded), sum(&shard));
+    let sum = |group: &TestGroup| group.databases.keyspace(0).fingerprint(b"k", now);
+    assert_eq!(sum(&loaded), sum(&group));
     // The value follows the database, the parts and the key.
     let mut payload = record[4..].to_vec();
     ringfort_store::rdb::seal_value(&mut payload);
-    let reply = shard.run_args([&b"RESTORE"[..], b"n", b"0", &payload]);
+    let reply = group.run_args([&b"RESTORE"[..], b"n", b"0", &payload]);
     assert_eq!(reply, "-ERR Bad data format");
 }

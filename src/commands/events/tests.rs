@@ -1,6 +1,6 @@
 //! What commands say of the keys that they change: command by command what redis-server 7.0 publishes for it, in its order.
 
-use super::super::testing::TestShard;
+use super::super::testing::TestGroup;
 use super::*;
 use ringfort_store::EventFilter;
 
@@ -257,20 +257,20 @@ const EVENTS: &[(&str, &str)] = &[
     ("DUMP nope", "nope=keymiss"),
 ];
 
-fn listening() -> TestShard {
-    let mut shard = TestShard::new();
-    shard.databases.set_event_filter(EventFilter {
+fn listening() -> TestGroup {
+    let mut group = TestGroup::new();
+    group.databases.set_event_filter(EventFilter {
         events: true,
         misses: true,
         ..EventFilter::default()
     });
-    shard
+    group
 }
 
 /// A line in the manner of redis-cli, whose only quotes stand for an empty argument.
-fn events(shard: &mut TestShard, line: &str) -> String {
-    shard.run_args(line.split(' ').map(|word| word.trim_matches('"')));
-    let key_events = shard.databases.take_key_events(None).events.into_iter();
+fn events(group: &mut TestGroup, line: &str) -> String {
+    group.run_args(line.split(' ').map(|word| word.trim_matches('"')));
+    let key_events = group.databases.take_key_events(None).events.into_iter();
     let shown = key_events.map(|(database, key, event)| {
         let place = match database {
             0 => String::new(),
@@ -287,11 +287,11 @@ fn events(shard: &mut TestShard, line: &str) -> String {
 
 #[test]
 fn commands_say_what_they_have_changed_and_nothing_else() {
-    let mut shard = listening();
+    let mut group = listening();
     let differences: Vec<String> = EVENTS
         .iter()
         .filter_map(|(line, expected)| {
-            let said = events(&mut shard, line);
+            let said = events(&mut group, line);
             (said != *expected).then(|| format!("{line}: {said}, not {expected}"))
         })
         .collect();
@@ -300,19 +300,19 @@ fn commands_say_what_they_have_changed_and_nothing_else() {
 
 #[test]
 fn a_key_past_its_deadline_says_so_when_it_is_removed() {
-    let mut shard = listening();
-    assert_eq!(events(&mut shard, "SET a 1 PX 5"), "a=new a=set a=expire");
-    shard.advance(10);
-    assert_eq!(events(&mut shard, "SET a 2"), "a=expired a=new a=set");
-    events(&mut shard, "PEXPIRE a 5");
-    shard.advance(10);
-    assert_eq!(events(&mut shard, "RF.SWEEP 0 -1"), "a=expired");
+    let mut group = listening();
+    assert_eq!(events(&mut group, "SET a 1 PX 5"), "a=new a=set a=expire");
+    group.advance(10);
+    assert_eq!(events(&mut group, "SET a 2"), "a=expired a=new a=set");
+    events(&mut group, "PEXPIRE a 5");
+    group.advance(10);
+    assert_eq!(events(&mut group, "RF.SWEEP 0 -1"), "a=expired");
 }
 
 #[test]
 fn what_another_shard_has_told_is_not_told_again() {
-    let mut shard = listening();
-    assert_eq!(events(&mut shard, "SET a 1"), "a=new a=set");
+    let mut group = listening();
+    assert_eq!(events(&mut group, "SET a 1"), "a=new a=set");
     let record = ringfort_store::rdb::put_record;
     let mut bytes = Vec::new();
     let value = ringfort_store::ValueRef::Str(ringfort_store::StrRef::Bytes(b"v"));
@@ -323,7 +323,7 @@ fn what_another_shard_has_told_is_not_told_again() {
         value,
         &mut bytes,
     );
-    assert_eq!(shard.run_args([&b"RF.PUT"[..], b"b", &bytes]), "+OK");
-    shard.run("RF.REMOVE a");
-    assert!(shard.databases.take_key_events(None).is_empty());
+    assert_eq!(group.run_args([&b"RF.PUT"[..], b"b", &bytes]), "+OK");
+    group.run("RF.REMOVE a");
+    assert!(group.databases.take_key_events(None).is_empty());
 }

@@ -10,7 +10,7 @@ use crate::CommandError;
 pub struct Call<'a> {
     /// The whole argument vector; `args[0]` is the command's name, for a subcommand `args[1]` too.
     pub args: Args<'a>,
-    /// The log entry's timestamp, or the node's clock for a read. Never older than the shard's last timestamp.
+    /// The log entry's timestamp, or the node's clock for a read. Never older than the group's last timestamp.
     pub now: Timestamp,
     /// Seed of this command's random choices; the same on every replica.
     pub seed: u64,
@@ -113,19 +113,19 @@ impl<'a> Call<'a> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::TestShard;
+    use crate::testing::TestGroup;
 
     /// Scripts and transactions can depend on any reply, and nodes of the previous release run them too.
     #[test]
     fn answers_stay_while_nodes_of_the_last_release_are_left() {
-        let mut old = TestShard::new();
+        let mut old = TestGroup::new();
         old.semantics = 1;
-        let mut new = TestShard::new();
+        let mut new = TestGroup::new();
         new.semantics = 3;
-        for shard in [&mut old, &mut new] {
-            shard.run("ZADD z 1 a 20 b");
-            shard.run("HSET h f v");
-            shard.run("RPUSH l 0x10 3");
+        for group in [&mut old, &mut new] {
+            group.run("ZADD z 1 a 20 b");
+            group.run("HSET h f v");
+            group.run("RPUSH l 0x10 3");
         }
         for (line, before, now) in [
             ("BITCOUNT none 1", ":0", "-ERR syntax error"),
@@ -161,10 +161,10 @@ mod tests {
             ),
         ] {
             for (semantics, reply) in [(3, before), (6, now)] {
-                let mut shard = TestShard::new();
-                shard.semantics = semantics;
-                shard.run("XGROUP CREATE s g 0 MKSTREAM");
-                assert_eq!(shard.run(line), reply, "{line} in version {semantics}");
+                let mut group = TestGroup::new();
+                group.semantics = semantics;
+                group.run("XGROUP CREATE s g 0 MKSTREAM");
+                assert_eq!(group.run(line), reply, "{line} in version {semantics}");
             }
         }
     }

@@ -141,7 +141,7 @@ fn turns_to_data(command: &Registered) -> bool {
     let flags = command.command.flags;
     flags.has(Flags::READONLY)
         || flags.has(Flags::WRITE)
-        || command.command.is_scripting() && command.runs_on_shards
+        || command.command.is_scripting() && command.runs_on_groups
         || ["publish", "spublish"].contains(&&*command.full_name)
 }
 

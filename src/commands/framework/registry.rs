@@ -25,15 +25,15 @@ pub struct Registered {
     access: Option<u8>,
     /// The argument index of the first key, if it is fixed. Allows the lookup to start early.
     pub first_key: Option<usize>,
-    /// Cached because every call needs them: [`Command::is_write`], [`Command::runs_on_shards`].
+    /// Cached because every call needs them: [`Command::is_write`], [`Command::runs_on_groups`].
     pub is_write: bool,
-    pub runs_on_shards: bool,
+    pub runs_on_groups: bool,
     /// Whether it may block on its keys.
     pub may_wait: bool,
-    /// Whether the shard's leader handles it specially: it may block, is answered from the node's own state, refers to
+    /// Whether the group's leader handles it specially: it may block, is answered from the node's own state, refers to
     /// script code, or wraps another command.
     pub is_special: bool,
-    /// Whether it works on a single key and can be routed to that key's shard with no further checks.
+    /// Whether it works on a single key and can be routed to that key's group with no further checks.
     pub is_simple: bool,
     /// Whether it only reads the keys that it names, in one database.
     pub reads_named_keys: bool,
@@ -60,7 +60,7 @@ pub struct Registered {
     letters: u64,
 }
 
-/// Internal commands that wrap another one, which the shard's leader runs instead.
+/// Internal commands that wrap another one, which the group's leader runs instead.
 const UNWRAPPED_BY_LEADER: [&str; 2] = ["RF.AFTER", "RF.DELEGATE"];
 
 /// Writes that hand work to other clients or release a lock. In a pipeline they wait for the
@@ -240,7 +240,7 @@ impl Registry {
             || UNWRAPPED_BY_LEADER.contains(&command.name);
         let is_internal = command.flags.has(Flags::INTERNAL);
         let single_key = single_key(command);
-        let is_simple = single_key.is_some() && command.runs_on_shards() && !is_special;
+        let is_simple = single_key.is_some() && command.runs_on_groups() && !is_special;
         let known = command
             .stands_for
             .and_then(|name| self.find(name.as_bytes()));
@@ -261,7 +261,7 @@ impl Registry {
             }),
             first_key: first_key(command),
             is_write: command.is_write(),
-            runs_on_shards: command.runs_on_shards(),
+            runs_on_groups: command.runs_on_groups(),
             may_wait: command.waits.is_some(),
             is_special,
             is_simple: is_simple && !is_internal,

@@ -1,4 +1,4 @@
-//! Runs any kind of command on data supplied by the caller: a scratch keyspace, or a shard on behalf of a command that
+//! Runs any kind of command on data supplied by the caller: a scratch keyspace, or a group on behalf of a command that
 //! runs other commands.
 
 use ringfort_protocol::Reply;
@@ -8,7 +8,7 @@ use crate::events::run_write;
 use crate::internal::recording;
 use crate::{Call, CommandError, CommandResult, Registered, Run};
 
-/// Runs `command` on the databases of a shard, or on a scratch copy of keys.
+/// Runs `command` on the databases of a group, or on a scratch copy of keys.
 ///
 /// # Errors
 /// The handler's error, in which case the caller must discard what was written to `reply`. Also fails if the command

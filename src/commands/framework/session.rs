@@ -79,7 +79,7 @@ pub struct Session {
     pub tracking: Option<Box<Tracking>>,
     /// The options that it sent with REPLCONF.
     pub replconf: Option<Box<ReplconfOptions>>,
-    /// The shards that it may have written to since it was opened: bit `s % 64` stands for shard `s`. For WAIT.
+    /// The groups that it may have written to since it was opened: bit `s % 64` stands for group `s`. For WAIT.
     pub wrote: u64,
     /// Id of the last command, `usize::MAX` before the first.
     pub last_command: usize,

@@ -13,7 +13,7 @@ use crate::blocking::BlockingWait;
 use crate::compression::is_compressed_form;
 use crate::events::KeyEvent;
 use crate::internal::propagation::Propagation;
-use crate::internal::split::PerShardPlan;
+use crate::internal::split::PerGroupPlan;
 use crate::{Call, CommandError, CommandResult};
 pub use arg::{Arg, ArgKind};
 
@@ -55,7 +55,7 @@ pub struct Command {
     /// What a client blocks on when the command finds no data.
     pub waits: Option<BlockingWait>,
     /// How to split it into one command per shard. For commands that change a small part of values on several shards.
-    pub per_shard: Option<PerShardPlan>,
+    pub per_group: Option<PerGroupPlan>,
     /// For [`Run::Databases`]: whether these arguments refer only to the selected database.
     pub stays_in_database: Option<fn(&Args) -> bool>,
     /// No-op detection for a single-key write.
@@ -101,7 +101,7 @@ impl Command {
         more_keys: None,
         keys_within: None,
         waits: None,
-        per_shard: None,
+        per_group: None,
         stays_in_database: None,
         leaves: None,
         subcommands: &[],
@@ -166,7 +166,7 @@ impl Command {
     }
 
     /// Whether it runs against a shard's data, be it to read or to write.
-    pub fn runs_on_shards(&self) -> bool {
+    pub fn runs_on_groups(&self) -> bool {
         self.is_write()
             || matches!(
                 self.run,

@@ -1,4 +1,4 @@
-//! DBSIZE, FLUSHDB, FLUSHALL and SWAPDB: every shard runs them.
+//! DBSIZE, FLUSHDB, FLUSHALL and SWAPDB: every group runs them.
 
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;

@@ -137,7 +137,7 @@ impl DeadlineUnit {
         Some(*unit)
     }
 
-    /// The expiry time in milliseconds of the shard's clock, possibly in the past. `None` on overflow.
+    /// The expiry time in milliseconds of the group's clock, possibly in the past. `None` on overflow.
     fn deadline(self, given: i64, keyspace: &Keyspace, now: Timestamp) -> Option<i64> {
         let ms = given.checked_mul(self.ms_per_unit)?;
         match self.relative {

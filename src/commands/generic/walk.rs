@@ -1,4 +1,4 @@
-//! SCAN, KEYS and RANDOMKEY on one shard. The node combines the shards.
+//! SCAN, KEYS and RANDOMKEY on one group. The node combines the groups.
 
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::{Call, CommandError, CommandResult};
@@ -6,8 +6,8 @@ use ringfort_protocol::Reply;
 use ringfort_settings::glob;
 use ringfort_store::{Keyspace, Timestamp, ValueRef};
 
-/// One scan step on this shard. The cursor is the hash to resume from, in the order of [`Keyspace::scan`]; it is 0 at
-/// the start and at the end. Clients see a different cursor, which also encodes the shard.
+/// One scan step on this group. The cursor is the hash to resume from, in the order of [`Keyspace::scan`]; it is 0 at
+/// the start and at the end. Clients see a different cursor, which also encodes the group.
 pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let from = parse_cursor(call.arg(1))?;
     answer_scan(call, reply, |count, visit| {

@@ -1,6 +1,6 @@
 //! Bytes, estimates and errors of HyperLogLogs. The right bytes are those of redis-server 7.0.
 
-use super::super::testing::TestShard;
+use super::super::testing::TestGroup;
 use super::super::CommandError;
 use super::registers::{self, REGISTERS};
 use super::sparse::RunPlace;
@@ -17,19 +17,19 @@ fn raise(bytes: &mut Vec<u8>, register: usize, value: u8) -> Result<bool, Comman
     )
 }
 
-fn bytes_of(shard: &mut TestShard, key: &str) -> Vec<u8> {
+fn bytes_of(group: &mut TestGroup, key: &str) -> Vec<u8> {
     use ringfort_store::{StrRef, ValueRef};
-    let now = shard.now;
-    match shard.databases.keyspace(0).peek(key.as_bytes(), now) {
+    let now = group.now;
+    match group.databases.keyspace(0).peek(key.as_bytes(), now) {
         Some(ValueRef::Str(StrRef::Bytes(bytes))) => bytes.to_vec(),
         _ => panic!("{key} holds no bytes"),
     }
 }
 
-fn add(shard: &mut TestShard, key: &str, elements: std::ops::Range<u32>) -> String {
+fn add(group: &mut TestGroup, key: &str, elements: std::ops::Range<u32>) -> String {
     let elements = elements.map(|element| element.to_string());
     let words = ["PFADD".to_string(), key.to_string()];
-    shard.run_args(words.into_iter().chain(elements))
+    group.run_args(words.into_iter().chain(elements))
 }
 
 /// FNV-1a, to tell thousands of bytes by one number.
@@ -41,39 +41,39 @@ fn sum(bytes: &[u8]) -> u64 {
 
 #[test]
 fn a_new_one_has_seen_nothing() {
-    let mut shard = TestShard::new();
-    assert_eq!(shard.run("PFADD h"), ":1");
-    assert_eq!(shard.run("PFADD h"), ":0");
+    let mut group = TestGroup::new();
+    assert_eq!(group.run("PFADD h"), ":1");
+    assert_eq!(group.run("PFADD h"), ":0");
     assert_eq!(
-        bytes_of(&mut shard, "h"),
+        bytes_of(&mut group, "h"),
         b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff"
     );
-    assert_eq!(shard.run("PFCOUNT h"), ":0");
-    assert_eq!(shard.run("OBJECT ENCODING h"), "$3 raw");
+    assert_eq!(group.run("PFCOUNT h"), ":0");
+    assert_eq!(group.run("OBJECT ENCODING h"), "$3 raw");
 }
 
 #[test]
 fn the_bytes_are_those_of_redis() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     for (upto, length, wanted, estimate) in GROWTH {
         let from = GROWTH.iter().map(|row| row.0).rfind(|of| of < upto);
-        add(&mut shard, "h", from.unwrap_or(0)..*upto);
-        let bytes = bytes_of(&mut shard, "h");
+        add(&mut group, "h", from.unwrap_or(0)..*upto);
+        let bytes = bytes_of(&mut group, "h");
         assert_eq!((bytes.len(), sum(&bytes)), (*length, *wanted), "{upto}");
-        assert_eq!(shard.run("PFCOUNT h"), format!(":{estimate}"), "{upto}");
+        assert_eq!(group.run("PFCOUNT h"), format!(":{estimate}"), "{upto}");
     }
 }
 
 #[test]
 fn the_bytes_are_the_same_whether_elements_come_together_or_one_by_one() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     for element in 0..4_000 {
-        add(&mut shard, "one by one", element..element + 1);
+        add(&mut group, "one by one", element..element + 1);
         if element % 97 == 0 {
-            shard.run("DEL together");
-            add(&mut shard, "together", 0..element + 1);
+            group.run("DEL together");
+            add(&mut group, "together", 0..element + 1);
             let [one, other] =
-                ["one by one", "together"].map(|key| bytes_of(&mut shard, key)[16..].to_vec());
+                ["one by one", "together"].map(|key| bytes_of(&mut group, key)[16..].to_vec());
             assert!(one == other, "{element}");
         }
     }
@@ -81,32 +81,32 @@ fn the_bytes_are_the_same_whether_elements_come_together_or_one_by_one() {
 
 #[test]
 fn an_estimate_that_came_with_the_value_is_believed_until_the_value_changes() {
-    let mut shard = TestShard::new();
-    add(&mut shard, "h", 0..10);
-    let mut bytes = bytes_of(&mut shard, "h");
+    let mut group = TestGroup::new();
+    add(&mut group, "h", 0..10);
+    let mut bytes = bytes_of(&mut group, "h");
     bytes[8..16].copy_from_slice(&77u64.to_le_bytes());
-    shard.run_args([b"SET", &b"h"[..], &bytes]);
-    assert_eq!(shard.run("PFCOUNT h"), ":77");
-    assert_eq!(add(&mut shard, "h", 0..10), ":0");
-    assert_eq!(shard.run("PFCOUNT h"), ":77");
-    assert_eq!(add(&mut shard, "h", 10..11), ":1");
-    assert_eq!(shard.run("PFCOUNT h"), ":11");
+    group.run_args([b"SET", &b"h"[..], &bytes]);
+    assert_eq!(group.run("PFCOUNT h"), ":77");
+    assert_eq!(add(&mut group, "h", 0..10), ":0");
+    assert_eq!(group.run("PFCOUNT h"), ":77");
+    assert_eq!(add(&mut group, "h", 10..11), ":1");
+    assert_eq!(group.run("PFCOUNT h"), ":11");
 }
 
 #[test]
 fn a_merge_is_dense_where_one_of_its_keys_is() {
-    let mut shard = TestShard::new();
-    add(&mut shard, "few", 0..100);
-    add(&mut shard, "many", 50..20_000);
-    shard.run("PFMERGE small few");
+    let mut group = TestGroup::new();
+    add(&mut group, "few", 0..100);
+    add(&mut group, "many", 50..20_000);
+    group.run("PFMERGE small few");
     assert_eq!(
-        bytes_of(&mut shard, "small").len(),
-        bytes_of(&mut shard, "few").len()
+        bytes_of(&mut group, "small").len(),
+        bytes_of(&mut group, "few").len()
     );
-    shard.run("PFMERGE all few many none");
-    add(&mut shard, "same", 0..20_000);
-    assert_eq!(bytes_of(&mut shard, "all"), bytes_of(&mut shard, "same"));
-    assert_eq!(shard.run("PFCOUNT few many"), shard.run("PFCOUNT all"));
+    group.run("PFMERGE all few many none");
+    add(&mut group, "same", 0..20_000);
+    assert_eq!(bytes_of(&mut group, "all"), bytes_of(&mut group, "same"));
+    assert_eq!(group.run("PFCOUNT few many"), group.run("PFCOUNT all"));
 }
 
 #[test]
@@ -166,42 +166,42 @@ fn registers_raised_in_order_come_to_the_same_bytes() {
 
 #[test]
 fn damage_is_told_and_changes_nothing() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let sparse = |runs: &[u8]| [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", runs].concat();
     let ends_early = sparse(b"\x00\x84");
     let is_too_long = sparse(b"\x7f\xff\x7f\xff");
     let is_cut = sparse(b"\x7f");
     let is_endless = sparse(&[0x80; 40_000]);
     for damaged in [ends_early, is_too_long, is_cut, is_endless, sparse(b"")] {
-        shard.run_args([b"SET", &b"h"[..], &damaged]);
+        group.run_args([b"SET", &b"h"[..], &damaged]);
         for command in ["PFCOUNT h", "PFCOUNT h h", "PFMERGE d h", "PFMERGE h h"] {
-            let reply = shard.run(command);
+            let reply = group.run(command);
             assert_eq!(
                 reply, "-INVALIDOBJ Corrupted HLL object detected",
                 "{command}"
             );
         }
-        add(&mut shard, "h", 0..100);
-        assert_eq!(shard.run("EXISTS d"), ":0");
+        add(&mut group, "h", 0..100);
+        assert_eq!(group.run("EXISTS d"), ":0");
     }
-    shard.run_args([b"SET", &b"h"[..], &sparse(b"\x00\x84")]);
-    assert!(add(&mut shard, "h", 0..100).starts_with("-INVALIDOBJ"));
-    assert_eq!(bytes_of(&mut shard, "h"), sparse(b"\x00\x84"));
+    group.run_args([b"SET", &b"h"[..], &sparse(b"\x00\x84")]);
+    assert!(add(&mut group, "h", 0..100).starts_with("-INVALIDOBJ"));
+    assert_eq!(bytes_of(&mut group, "h"), sparse(b"\x00\x84"));
 }
 
 #[test]
 fn the_longest_sparse_one_is_as_the_limit_says() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let limits = Limits {
         hll_sparse_max_bytes: 40,
         ..Limits::default()
     };
-    shard.databases.set_limits(limits);
-    add(&mut shard, "h", 0..5);
-    assert!(bytes_of(&mut shard, "h").len() <= 40);
-    add(&mut shard, "h", 5..10);
-    assert_eq!(bytes_of(&mut shard, "h").len(), 12_304);
-    assert_eq!(shard.run("PFCOUNT h"), ":10");
+    group.databases.set_limits(limits);
+    add(&mut group, "h", 0..5);
+    assert!(bytes_of(&mut group, "h").len() <= 40);
+    add(&mut group, "h", 5..10);
+    assert_eq!(bytes_of(&mut group, "h").len(), 12_304);
+    assert_eq!(group.run("PFCOUNT h"), ":10");
 }
 
 /// Elements from 0 on; length, [`sum`] and estimate of what redis-server 7.0 makes of them.

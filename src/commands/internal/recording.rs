@@ -1,4 +1,4 @@
-//! Records what a command changes in copies of its keys, as commands on single keys. The shards
+//! Records what a command changes in copies of its keys, as commands on single keys. The groups
 //! log these instead of the new values, so one push does not send a whole queue through the log.
 
 use std::cell::{Cell, RefCell};
@@ -50,7 +50,7 @@ impl RecordedCommand {
 }
 
 /// An effect that moves the value of `source` to `key`, as of the wall-clock time `now`. Both must
-/// be in one shard, and another effect must name `source`, so that it is locked.
+/// be in one group, and another effect must name `source`, so that it is locked.
 pub fn rename_effect(source: &[u8], key: &[u8], now: Timestamp) -> OwnedArgs {
     let time = now.0.to_string();
     OwnedArgs::new([
@@ -105,7 +105,7 @@ thread_local! {
 }
 
 /// Runs `call` with `run`, which must use copies whose versions are 0, and returns its writes in
-/// order. Guards with versions are left out: they are checked on the shards.
+/// order. Guards with versions are left out: they are checked on the groups.
 pub fn record<R>(call: &Call, run: impl FnOnce(&Call) -> R) -> (R, Vec<RecordedWrite>) {
     let ((bytes, all), first) = (call.args.parts(), after_versioned_guards(&call.args));
     let spans: Vec<Span>;
@@ -186,7 +186,7 @@ pub(crate) fn run_recorded(
             });
         };
         let (spec, database) = (command.command, call.database);
-        match (&touched[..], spec.per_shard, spec.spread) {
+        match (&touched[..], spec.per_group, spec.spread) {
             ([], ..) => {}
             ([only, ..], ..) if has_one_key && spec.more_keys.is_none() => {
                 let key = call.arg(only.at);

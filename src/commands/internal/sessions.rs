@@ -1,4 +1,4 @@
-//! The commands that maintain a shard's sessions, with which a forwarded write is applied exactly
+//! The commands that maintain a group's sessions, with which a forwarded write is applied exactly
 //! once. The protocol is in `node/forward`.
 //!
 //! ```text

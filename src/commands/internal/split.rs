@@ -1,5 +1,5 @@
 //! Splits a command that moves or pops elements across keys (BLPOP, LMOVE, SMOVE ...) into one
-//! command per changed key, so that no whole value has to be logged. Knows no shards.
+//! command per changed key, so that no whole value has to be logged. Knows no groups.
 
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::list::{List, Side};
@@ -9,7 +9,7 @@ use crate::{for_each_key, Command};
 
 /// The kind of command, which determines how it is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PerShardPlan {
+pub enum PerGroupPlan {
     /// Pops from the first non-empty key (BLPOP, ZMPOP ...). It becomes the same command with only that key.
     TakesFromFirst,
     /// Moves an element between lists. The keywords for the ends follow the keys; the default is tail to head.
@@ -23,7 +23,7 @@ pub enum PerShardPlan {
 /// A key, and the command that applies the change to it.
 pub type Piece<'a> = (&'a [u8], OwnedArgs);
 
-impl PerShardPlan {
+impl PerGroupPlan {
     /// The per-key commands. `has_changed` says which keys the full command changed, and `after` holds its result.
     pub fn pieces<'a>(
         self,
@@ -32,10 +32,10 @@ impl PerShardPlan {
         has_changed: impl Fn(&[u8]) -> bool,
         (after, now): (&Keyspace, Timestamp),
     ) -> Vec<Piece<'a>> {
-        if self == PerShardPlan::TakesFromFirst {
+        if self == PerGroupPlan::TakesFromFirst {
             return taken(command, args, has_changed).into_iter().collect();
         }
-        if self == PerShardPlan::SetsPaths {
+        if self == PerGroupPlan::SetsPaths {
             let mut pieces = std::collections::BTreeMap::new();
             for at in (1..args.len())
                 .step_by(3)
@@ -53,7 +53,7 @@ impl PerShardPlan {
             return Vec::new();
         }
         let [leaves, comes] = match self {
-            PerShardPlan::MovesMember => {
+            PerGroupPlan::MovesMember => {
                 let member = args.at(3);
                 [
                     ["SREM".as_bytes(), source, member],

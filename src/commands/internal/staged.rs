@@ -1,4 +1,4 @@
-//! The shard's side of parallel commit. A transaction is committed as soon as every participant has
+//! The group's side of parallel commit. A transaction is committed as soon as every participant has
 //! logged its RF.STAGE. The commands then run with RF.FINISH, at the time of that RF.STAGE. The
 //! protocol is in `node/txn`.
 //!
@@ -8,7 +8,7 @@
 //! RF.SEAL id receipts          see `sessions::Receipts`
 //! ```
 //!
-//! A transaction that runs forwarded writes must record their replies when it commits. One shard therefore stages it
+//! A transaction that runs forwarded writes must record their replies when it commits. One group therefore stages it
 //! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
@@ -49,12 +49,12 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-// The replies of these commands. RF.STAGE may also reply with the shard's fence, as an integer.
-/// The shard has voted for the transaction. The replies of its commands may be sent instead of this one.
+// The replies of these commands. RF.STAGE may also reply with the group's fence, as an integer.
+/// The group has voted for the transaction. The replies of its commands may be sent instead of this one.
 pub const STAGED: &[u8] = b"+STAGED\r\n";
-/// The shard has applied the transaction.
+/// The group has applied the transaction.
 pub const COMMITTED: &[u8] = b"+COMMITTED\r\n";
-/// The shard has not voted and never will, or has finished the transaction long ago.
+/// The group has not voted and never will, or has finished the transaction long ago.
 pub const ABORTED: &[u8] = b"+ABORTED\r\n";
 /// A key differs from the copy that the commands ran on.
 pub const CHANGED: &[u8] = b"+CHANGED\r\n";
@@ -63,7 +63,7 @@ pub const WATCHED: &[u8] = b"+WATCHED\r\n";
 /// The sender of a forwarded write has given up on it, so the transaction has aborted.
 pub const SETTLED: &[u8] = b"+SETTLED\r\n";
 
-/// The error of a shard that cannot know its vote: it has restarted empty since the transaction
+/// The error of a group that cannot know its vote: it has restarted empty since the transaction
 /// began, or has [voided](super::two_phase::void_args) it. Coordinators compare the whole text.
 pub const FORGOTTEN: &str = "RF.FORGOTTEN a shard of the transaction has restarted empty";
 
@@ -82,7 +82,7 @@ const RUN_AHEAD_MS_MAX: u64 = 20;
 /// The options of an RF.STAGE.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StageHead {
-    /// The shard's fence, as far as the coordinator knows it.
+    /// The group's fence, as far as the coordinator knows it.
     pub fence: u64,
     /// The wall-clock time at which the commands ran on unlocked copies, or 0. It comes from the
     /// coordinator's replicas, whose clocks may be wrong.
@@ -179,7 +179,7 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
-/// Whether `ran_at` is close enough to this shard's time for TTLs to have been evaluated about the same way.
+/// Whether `ran_at` is close enough to this group's time for TTLs to have been evaluated about the same way.
 fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
     let range = now.0.saturating_sub(RUN_AGE_MS_MAX)..=now.0 + RUN_AHEAD_MS_MAX;
     ran_at == Timestamp(0) || range.contains(&ran_at.0)
@@ -385,11 +385,11 @@ pub fn is_stageable(command: &Registered) -> bool {
 mod tests {
     use super::*;
     use crate::internal::two_phase::{finish_args, void_args};
-    use crate::testing::TestShard;
+    use crate::testing::TestGroup;
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
 
-    fn stage(shard: &mut TestShard, fence: u64, participants: &[u16], items: &str) -> Vec<u8> {
+    fn stage(group: &mut TestGroup, fence: u64, participants: &[u16], items: &str) -> Vec<u8> {
         let head = StageHead {
             fence,
             ran_at: Timestamp(0),
@@ -400,103 +400,103 @@ mod tests {
         let mut args = OwnedArgs::new([&b"RF.STAGE"[..], &ID.0, &head.encode()]);
         args.extend(items.split(' '));
         assert_eq!(StageHead::of(&args.as_args()), Some(head));
-        shard.raw(&args.as_args())
+        group.raw(&args.as_args())
     }
 
-    fn replies(shard: &mut TestShard) -> String {
+    fn replies(group: &mut TestGroup) -> String {
         let (args, mut out) = (resolve_args(ID, true), Vec::new());
         let call = Call {
             args: args.as_args(),
-            now: shard.now,
+            now: group.now,
             seed: 0,
             database: 0,
             proto: Proto::Resp2,
             semantics: Call::SEMANTICS_NEWEST,
         };
         let reply = &mut Reply::new(&mut out, call.proto);
-        write_replies(&mut shard.databases, &call, reply);
+        write_replies(&mut group.databases, &call, reply);
         String::from_utf8_lossy(&out).replace("\r\n", " ")
     }
 
     #[test]
     fn mset_overwrites_a_key_that_expired_after_it_was_staged() {
-        let mut shard = TestShard::new();
-        shard.run("SET k old PX 100");
-        assert_eq!(stage(&mut shard, 0, &[0, 1], "0 3 MSET k new"), STAGED);
-        shard.advance(200);
-        assert_eq!(shard.run("RF.SWEEP 0 -1"), ":1", "the key is not pinned");
-        shard.raw(&finish_args(ID, true).as_args());
-        assert_eq!(shard.run("GET k"), "$3 new");
+        let mut group = TestGroup::new();
+        group.run("SET k old PX 100");
+        assert_eq!(stage(&mut group, 0, &[0, 1], "0 3 MSET k new"), STAGED);
+        group.advance(200);
+        assert_eq!(group.run("RF.SWEEP 0 -1"), ":1", "the key is not pinned");
+        group.raw(&finish_args(ID, true).as_args());
+        assert_eq!(group.run("GET k"), "$3 new");
     }
 
     #[test]
     fn a_voided_transaction_deletes_what_it_writes_and_is_not_reported_as_aborted() {
-        let mut shard = TestShard::new();
-        shard.run("MSET written 1 source 2 read 3 copy 4");
+        let mut group = TestGroup::new();
+        group.run("MSET written 1 source 2 read 3 copy 4");
         let items = "0 2 INCR written 0 2 GET read 0 5 BITOP OR copy source source";
-        assert_eq!(stage(&mut shard, 0, &[0, 1, 2], items), STAGED);
-        shard.raw(&void_args(ID).as_args());
-        let values = shard.run("MGET written source read copy");
+        assert_eq!(stage(&mut group, 0, &[0, 1, 2], items), STAGED);
+        group.raw(&void_args(ID).as_args());
+        let values = group.run("MGET written source read copy");
         assert_eq!(values, "*4 $-1 $1 2 $1 3 $-1");
-        let vote = shard.raw(&resolve_args(ID, false).as_args());
+        let vote = group.raw(&resolve_args(ID, false).as_args());
         assert_eq!(vote, format!("-{FORGOTTEN}\r\n").as_bytes());
         let later = TransactionId::new(1, ID.epoch() + 1);
-        assert_eq!(shard.raw(&resolve_args(later, false).as_args()), ABORTED);
+        assert_eq!(group.raw(&resolve_args(later, false).as_args()), ABORTED);
     }
 
     #[test]
     fn commands_run_later_as_they_did_when_they_were_staged() {
-        let mut shard = TestShard::new();
-        shard.run("SET n 1 PX 100");
-        shard.run("SADD s a b c d e f g h i j");
+        let mut group = TestGroup::new();
+        group.run("SET n 1 PX 100");
+        group.run("SADD s a b c d e f g h i j");
         let items = "0 2 INCR n 0 2 SPOP s 0 2 SCARD s 0 3 LPUSH n x 0 2 GET other";
-        assert_eq!(stage(&mut shard, 0, &[0, 1], items), STAGED);
-        let expected = replies(&mut shard);
+        assert_eq!(stage(&mut group, 0, &[0, 1], items), STAGED);
+        let expected = replies(&mut group);
         let popped = expected.strip_prefix("*5 :2 $1 ").expect("five replies");
         assert!(popped[1..].starts_with(" :9 -WRONGTYPE") && popped.ends_with("$-1 "));
-        assert_eq!(shard.run("GET n"), "$1 1", "nothing has changed yet");
-        shard.advance(200);
-        assert_eq!(shard.run("RF.SWEEP 0 -1"), ":0", "the key is pinned");
-        assert_eq!(replies(&mut shard), expected);
-        shard.raw(&finish_args(ID, true).as_args());
-        assert_eq!(shard.run(&format!("SISMEMBER s {}", &popped[..1])), ":0");
-        assert_eq!(shard.run("EXISTS n"), ":0", "it has kept its TTL");
-        assert_eq!(shard.raw(&resolve_args(ID, false).as_args()), COMMITTED);
+        assert_eq!(group.run("GET n"), "$1 1", "nothing has changed yet");
+        group.advance(200);
+        assert_eq!(group.run("RF.SWEEP 0 -1"), ":0", "the key is pinned");
+        assert_eq!(replies(&mut group), expected);
+        group.raw(&finish_args(ID, true).as_args());
+        assert_eq!(group.run(&format!("SISMEMBER s {}", &popped[..1])), ":0");
+        assert_eq!(group.run("EXISTS n"), ":0", "it has kept its TTL");
+        assert_eq!(group.raw(&resolve_args(ID, false).as_args()), COMMITTED);
     }
 
     #[test]
     fn a_shard_that_has_denied_its_vote_refuses_a_late_step() {
-        let mut shard = TestShard::new();
-        assert_eq!(shard.raw(&resolve_args(ID, false).as_args()), ABORTED);
-        assert_eq!(stage(&mut shard, 0, &[0, 1], "0 2 INCR n"), b":1\r\n");
-        assert!(!shard.databases.has_txn_records());
-        assert_eq!(stage(&mut shard, 1, &[0], "0 2 INCR n"), COMMITTED);
-        assert_eq!(shard.run("GET n"), "$1 1");
+        let mut group = TestGroup::new();
+        assert_eq!(group.raw(&resolve_args(ID, false).as_args()), ABORTED);
+        assert_eq!(stage(&mut group, 0, &[0, 1], "0 2 INCR n"), b":1\r\n");
+        assert!(!group.databases.has_txn_records());
+        assert_eq!(stage(&mut group, 1, &[0], "0 2 INCR n"), COMMITTED);
+        assert_eq!(group.run("GET n"), "$1 1");
     }
 
     /// Regression: a node whose clock was an hour fast treated a key as expired.
     #[test]
     fn commands_that_ran_by_a_wrong_clock_are_refused() {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         for (ahead_ms, expected) in [(3_600_000, CHANGED), (-3_600_000, CHANGED), (-5, COMMITTED)] {
             let head = StageHead {
                 fence: 0,
-                ran_at: Timestamp(shard.now.0.saturating_add_signed(ahead_ms)),
+                ran_at: Timestamp(group.now.0.saturating_add_signed(ahead_ms)),
                 is_locked: false,
                 wants_replies: false,
                 participants: [0][..].into(),
             };
             let args = OwnedArgs::new([&b"RF.STAGE"[..], &ID.0, &head.encode()]);
-            assert_eq!(shard.raw(&args.as_args()), expected);
+            assert_eq!(group.raw(&args.as_args()), expected);
         }
     }
 
     #[test]
     fn failed_guards_and_invalid_items_stage_nothing() {
-        let mut shard = TestShard::new();
-        assert_eq!(stage(&mut shard, 0, &[0, 1], "? 0 k S12345678"), CHANGED);
+        let mut group = TestGroup::new();
+        assert_eq!(stage(&mut group, 0, &[0, 1], "? 0 k S12345678"), CHANGED);
         assert_eq!(
-            stage(&mut shard, 0, &[0, 1], "? 0 k V123412345678"),
+            stage(&mut group, 0, &[0, 1], "? 0 k V123412345678"),
             WATCHED
         );
         for items in [
@@ -506,8 +506,8 @@ mod tests {
             "0 3 EVAL x 0",
             "x",
         ] {
-            assert!(stage(&mut shard, 0, &[0, 1], items).starts_with(b"-ERR"));
+            assert!(stage(&mut group, 0, &[0, 1], items).starts_with(b"-ERR"));
         }
-        assert!(!shard.databases.has_txn_records());
+        assert!(!group.databases.has_txn_records());
     }
 }

@@ -1,4 +1,4 @@
-//! The internal commands of two-phase commit: those that a shard logs (prepare, commit, finish) and
+//! The internal commands of two-phase commit: those that a group logs (prepare, commit, finish) and
 //! those that query its lock table. Clients cannot call them. The protocol is in `node/txn`.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
@@ -85,7 +85,7 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// A command that runs on one database of a shard once its transaction commits.
+/// A command that runs on one database of a group once its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     pub database: u16,
@@ -101,7 +101,7 @@ impl Effect {
     }
 }
 
-/// A transaction's effects on one shard. Each is encoded as its database, its argument count and its arguments.
+/// A transaction's effects on one group. Each is encoded as its database, its argument count and its arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects(OwnedArgs);
 
@@ -189,7 +189,7 @@ pub fn take_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs
     effects.into_step("RF.TAKE", id, decider.to_string())
 }
 
-/// The arguments of RF.COMMIT; `others` are the shards that have prepared. Any receipts follow them
+/// The arguments of RF.COMMIT; `others` are the groups that have prepared. Any receipts follow them
 /// after a semicolon.
 pub fn commit_args(
     id: TransactionId,
@@ -227,9 +227,9 @@ pub fn finish_args(id: TransactionId, commits: bool) -> OwnedArgs {
     OwnedArgs::new([b"RF.FINISH", &id.0[..], word])
 }
 
-/// The arguments of an RF.FINISH for a transaction whose outcome was lost with one of its shards.
+/// The arguments of an RF.FINISH for a transaction whose outcome was lost with one of its groups.
 /// Applying it could show a write that was refused, and discarding it a value that was overwritten.
-/// So the keys that it changes are deleted, as they are in the shard that has restarted.
+/// So the keys that it changes are deleted, as they are in the group that has restarted.
 pub fn void_args(id: TransactionId) -> OwnedArgs {
     OwnedArgs::new([b"RF.FINISH", &id.0[..], VOID])
 }
@@ -333,7 +333,7 @@ fn carry_out(databases: &mut Databases, call: &Call, args: &Args) -> CommandResu
         nobody_reads.clear();
         let mut reply = Reply::new(&mut nobody_reads, Proto::Resp2);
         if matches!(command.command.spread, Spread::ByKey(_)) {
-            // One shard's part of a command that has not run anywhere else (MSET).
+            // One group's part of a command that has not run anywhere else (MSET).
             return run_on(databases, command, &call, &mut reply);
         }
         // The keyspace events are published where the full command ran.
@@ -402,7 +402,7 @@ fn prepare(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
     Ok(())
 }
 
-/// Builds the record that an RF.PREPARE or RF.TAKE stores in its shard, for use when the step is large. `None` for
+/// Builds the record that an RF.PREPARE or RF.TAKE stores in its group, for use when the step is large. `None` for
 /// other steps.
 pub fn prepared_in(args: &Args) -> Option<PreparedRecord> {
     let is_prepare = [&b"RF.PREPARE"[..], b"RF.TAKE"].contains(&args.at(0));
@@ -479,7 +479,7 @@ fn forget(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::TestShard;
+    use crate::testing::TestGroup;
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
 
@@ -490,27 +490,27 @@ mod tests {
         }
     }
 
-    fn run(shard: &mut TestShard, args: &OwnedArgs) -> String {
-        String::from_utf8_lossy(&shard.raw(&args.as_args())).into_owned()
+    fn run(group: &mut TestGroup, args: &OwnedArgs) -> String {
+        String::from_utf8_lossy(&group.raw(&args.as_args())).into_owned()
     }
 
     #[test]
     fn prepared_effects_apply_when_it_is_finished_and_not_before() {
         for commits in [true, false] {
-            let mut shard = TestShard::new();
+            let mut group = TestGroup::new();
             let effects = [set("a", "1"), set("b", "")];
             assert_eq!(
                 run(
-                    &mut shard,
+                    &mut group,
                     &prepare_args(ID, 9, Effects::new(effects.into()))
                 ),
                 "+OK\r\n"
             );
-            assert!(shard.databases.keyspace(1).is_empty());
+            assert!(group.databases.keyspace(1).is_empty());
             let Some(TxnRecord::Prepared {
                 decider: 9,
                 effects,
-            }) = shard.databases.txn_record(ID)
+            }) = group.databases.txn_record(ID)
             else {
                 panic!("nothing is promised");
             };
@@ -520,21 +520,21 @@ mod tests {
             });
             assert_eq!(keys, [b"a", b"b"]);
             for _ in 0..2 {
-                assert_eq!(run(&mut shard, &finish_args(ID, commits)), "+OK\r\n");
-                let keys = shard.databases.keyspace(1).len();
+                assert_eq!(run(&mut group, &finish_args(ID, commits)), "+OK\r\n");
+                let keys = group.databases.keyspace(1).len();
                 assert_eq!(keys, if commits { 2 } else { 0 });
-                assert!(!shard.databases.has_txn_records());
+                assert!(!group.databases.has_txn_records());
             }
         }
     }
 
     #[test]
     fn a_decision_is_kept_for_those_who_may_ask() {
-        let mut shard = TestShard::new();
-        // If no other shard has prepared, only the coordinator needs the record.
+        let mut group = TestGroup::new();
+        // If no other group has prepared, only the coordinator needs the record.
         for others in [vec![3, 60], Vec::new()] {
             run(
-                &mut shard,
+                &mut group,
                 &commit_args(
                     ID,
                     &others,
@@ -542,17 +542,17 @@ mod tests {
                     Effects::new(vec![set("a", "1")]),
                 ),
             );
-            assert_eq!(shard.databases.keyspace(1).len(), 1);
+            assert_eq!(group.databases.keyspace(1).len(), 1);
             let decided = TxnRecord::Committed { others };
-            assert_eq!(shard.databases.txn_record(ID), Some(decided));
-            run(&mut shard, &OwnedArgs::new([b"RF.FORGET", &ID.0[..]]));
-            assert!(!shard.databases.has_txn_records());
+            assert_eq!(group.databases.txn_record(ID), Some(decided));
+            run(&mut group, &OwnedArgs::new([b"RF.FORGET", &ID.0[..]]));
+            assert!(!group.databases.has_txn_records());
         }
     }
 
     #[test]
     fn effects_that_make_no_sense_are_refused() {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         for args in [
             &["RF.PREPARE", "short", "1"][..],
             &["RF.PREPARE", "transaction 0001", "1", "0"],
@@ -561,9 +561,9 @@ mod tests {
             &["RF.PREPARE", "transaction 0001", "-1"],
             &["RF.COMMIT", "transaction 0001", "1,x"],
         ] {
-            let reply = run(&mut shard, &OwnedArgs::new(args));
+            let reply = run(&mut group, &OwnedArgs::new(args));
             assert!(reply.starts_with("-ERR"), "{args:?}: {reply}");
         }
-        assert!(!shard.databases.has_txn_records());
+        assert!(!group.databases.has_txn_records());
     }
 }

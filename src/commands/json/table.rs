@@ -9,7 +9,7 @@ use crate::framework::spec::{
 };
 use crate::help::HELP;
 use crate::internal::propagation::{Propagation, SAME};
-use crate::internal::split::PerShardPlan;
+use crate::internal::split::PerGroupPlan;
 
 const KEY: Arg = Arg::key("key");
 const PATH: Arg = Arg::string("path");
@@ -159,7 +159,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(4),
         keys: &[KeySpec::range(1, -1, 3, KeyFlags::RW_UPDATE)],
         args: &[Arg::block("triplet", &[KEY, PATH, VALUE]).multiple()],
-        per_shard: Some(PerShardPlan::SetsPaths),
+        per_group: Some(PerGroupPlan::SetsPaths),
         run: Run::Write(write::mset),
         ..GROWS
     },

@@ -2,7 +2,7 @@
 
 use ringfort_store::Rng;
 
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 
 #[test]
 fn random_paths_are_answered_and_errors_change_nothing() {
@@ -18,26 +18,26 @@ fn random_paths_are_answered_and_errors_change_nothing() {
         "ARRTRIM 1 1",
         "STRAPPEND \"y\"",
     ];
-    let (mut shard, mut accepted) = (TestShard::new(), 0);
+    let (mut group, mut accepted) = (TestGroup::new(), 0);
     for seed in 0..5000 {
         let mut rng = Rng::new(seed);
         let pad = "x".repeat(rng.below(2) * 1100);
-        shard.run(&format!(
+        group.run(&format!(
             r#"JSON.SET k $ {{"a":[{{"a":1,"b":[[1],"{pad}"]}},[2,3]],"b":{{"a":"x"}}}}"#
         ));
-        let before = shard.run("JSON.GET k");
+        let before = group.run("JSON.GET k");
         let path: String = (0..1 + rng.below(4))
             .map(|_| tokens[rng.below(tokens.len())])
             .collect();
         let path = format!("{}{path}", ["$", "$.", ""][rng.below(3)]);
         let mut words = writes[rng.below(writes.len())].split(' ');
         let name = format!("JSON.{}", words.next().unwrap());
-        if shard
+        if group
             .run_args([&name, "k", &path].into_iter().chain(words))
             .starts_with('-')
         {
             assert_eq!(
-                shard.run("JSON.GET k"),
+                group.run("JSON.GET k"),
                 before,
                 "seed {seed}: {name} {path}"
             );
@@ -50,12 +50,12 @@ fn random_paths_are_answered_and_errors_change_nothing() {
 
 #[test]
 fn limits_are_enforced() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let deepest = format!("{}1{}", "[".repeat(128), "]".repeat(128));
-    assert_eq!(shard.run_args(["JSON.SET", "k", "$", &deepest]), "+OK");
+    assert_eq!(group.run_args(["JSON.SET", "k", "$", &deepest]), "+OK");
     let innermost = format!("${}", "[0]".repeat(128));
     assert_eq!(
-        shard.run_args(["JSON.SET", "k", &innermost, "[]"]),
+        group.run_args(["JSON.SET", "k", &innermost, "[]"]),
         "-ERR recursion limit exceeded"
     );
     for (path, error) in [
@@ -63,19 +63,19 @@ fn limits_are_enforced() {
         (format!("$[?{}", "(".repeat(50_000)), "too complex"),
         (format!("${}", ".a".repeat(300)), "too complex"),
     ] {
-        assert!(shard.run_args(["JSON.GET", "k", &path]).contains(error));
+        assert!(group.run_args(["JSON.GET", "k", &path]).contains(error));
     }
 }
 
 /// Runs a command on `document` under one semantics version. Returns the reply without the lengths of
 /// its strings, and the document afterwards.
 fn outcome(semantics: u16, document: &str, args: &[&str]) -> [String; 2] {
-    let mut shard = TestShard::new();
-    shard.semantics = semantics;
-    assert_eq!(shard.run_args(["JSON.SET", "k", "$", document]), "+OK");
+    let mut group = TestGroup::new();
+    group.semantics = semantics;
+    assert_eq!(group.run_args(["JSON.SET", "k", "$", document]), "+OK");
     let name = format!("JSON.{}", args[0]);
-    let reply = shard.run_args([&name, "k"].iter().chain(&args[1..]));
-    [reply, shard.run("JSON.GET k")].map(|reply| {
+    let reply = group.run_args([&name, "k"].iter().chain(&args[1..]));
+    [reply, group.run("JSON.GET k")].map(|reply| {
         let is_length = |word: &&str| {
             word.strip_prefix('$')
                 .is_some_and(|it| it.parse::<u32>().is_ok())

@@ -1,5 +1,5 @@
 //! FCALL and its variants. The node appends the library's code to the function name, so that the log entry is
-//! self-contained even if the library changes later. The shard's leader omits the code if an earlier entry has stored
+//! self-contained even if the library changes later. The group's leader omits the code if an earlier entry has stored
 //! it (RF.CODE).
 
 use crate::{Call, CommandError, CommandResult, Registered};
@@ -15,7 +15,7 @@ use super::texts;
 const NOT_FOUND: CommandError = CommandError::Fixed(&"ERR Function not found");
 
 /// A function as a log entry names it: its name, a newline, the digest of its library's code, and the code itself if
-/// the shard may not have it.
+/// the group may not have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Callee<'a> {
     pub name: &'a str,
@@ -87,7 +87,7 @@ pub fn as_asked(args: &Args) -> Option<OwnedArgs> {
     ))
 }
 
-/// The arguments of a call with the library's code restored after the name, if the shard has the code.
+/// The arguments of a call with the library's code restored after the name, if the group has the code.
 pub fn with_code(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
     let callee = Callee::read(args.get(1).filter(|_| is_function(args.at(0)))?)?;
     let code = databases
@@ -180,7 +180,7 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
     })
 }
 
-/// RF.CODE: stores code in the shard under its digest. With ANEW, drops all other stored code first.
+/// RF.CODE: stores code in the group under its digest. With ANEW, drops all other stored code first.
 pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     if call.is_word(3, ANEW) {
         databases.drop_codes();

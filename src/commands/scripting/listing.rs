@@ -1,5 +1,5 @@
 //! KEYS, SCAN, DBSIZE and RANDOMKEY in scripts that work on copies. These commands see only the keys that the script
-//! has, so the matching names are first collected from all shards, and the script is run again with those keys. The
+//! has, so the matching names are first collected from all groups, and the script is run again with those keys. The
 //! request for a listing is a placeholder among the discovered keys, with a name that no client would choose.
 //!
 //! SCAN lists only a *block*: an aligned range of cursors that probably has COUNT keys. If the script scans beyond it, the

@@ -1,5 +1,5 @@
 //! Static analysis of whether a script uses only the keys that its caller declares. If its text shows that, it runs in
-//! the shard of those keys. For any other script, including text that is not valid Lua, the keys are unknown until it
+//! the group of those keys. For any other script, including text that is not valid Lua, the keys are unknown until it
 //! runs.
 
 use std::collections::HashSet;

@@ -1,5 +1,5 @@
 //! Speculative execution of a script that runs long before its first write. It runs on its own thread and borrows the
-//! shard's data, so that other clients are served and the script can be killed. If it needs to do more than read, it is
+//! group's data, so that other clients are served and the script can be killed. If it needs to do more than read, it is
 //! run again from the start through the log.
 
 use std::time::Instant;
@@ -41,7 +41,7 @@ pub enum SpeculationOutcome {
 
 /// The data that a speculative run works on.
 pub enum SpeculationData<'a> {
-    /// Data borrowed from its shard.
+    /// Data borrowed from its group.
     Borrowed(&'a Borrower),
     /// Its own data: it declares no keys, or works on copies.
     Nowhere(&'a mut Databases),

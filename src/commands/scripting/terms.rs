@@ -80,7 +80,7 @@ impl<'a> ScriptCaller<'a> {
 pub struct Terms<'a> {
     pub instructions_max: i64,
     /// An encoded [`ScriptCaller`]. Present if the script has `rights`, or can flush because the
-    /// cluster has one shard.
+    /// cluster has one group.
     pub caller: Option<&'a [u8]>,
     /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
     pub is_full: bool,

@@ -22,7 +22,7 @@ const CONTAINER: Command = Command {
     ..Command::CONTAINER
 };
 
-/// Command tips for cluster clients: each shard or node has its own reply.
+/// Command tips for cluster clients: each group or node has its own reply.
 const ALL_SHARDS_DIFFER: &[&str] = &[
     "nondeterministic_output",
     "request_policy:all_shards",

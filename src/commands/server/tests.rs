@@ -3,7 +3,7 @@
 use super::super::histogram::{bucket_of, Histogram, BUCKETS};
 use super::super::latency::Sample;
 use super::super::report::{CommandUse, DatabaseSize, ServingState, WorkerReport};
-use super::super::testing::TestShard;
+use super::super::testing::TestGroup;
 use super::super::testing_host::FakeConnection;
 use crate::framework::host::{Pending, Shutdown};
 use ringfort_protocol::OwnedArgs;
@@ -385,18 +385,18 @@ fn memory_is_told_in_figures() {
 
 #[test]
 fn a_key_has_a_size() {
-    let mut shard = TestShard::new();
-    shard.run("SET a 1");
-    let bytes: i64 = shard.run("MEMORY USAGE a")[1..].parse().unwrap();
+    let mut group = TestGroup::new();
+    group.run("SET a 1");
+    let bytes: i64 = group.run("MEMORY USAGE a")[1..].parse().unwrap();
     assert!(bytes > 0);
-    assert_eq!(shard.run("MEMORY USAGE a SAMPLES 0"), format!(":{bytes}"));
-    assert_eq!(shard.run("MEMORY USAGE nothing"), "$-1");
+    assert_eq!(group.run("MEMORY USAGE a SAMPLES 0"), format!(":{bytes}"));
+    assert_eq!(group.run("MEMORY USAGE nothing"), "$-1");
     for line in [
         "MEMORY USAGE a foo",
         "MEMORY USAGE a SAMPLES",
         "MEMORY USAGE a SAMPLES -1",
     ] {
-        assert_eq!(shard.run(line), "-ERR syntax error");
+        assert_eq!(group.run(line), "-ERR syntax error");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the node needs to know about an XREAD or XREADGROUP that blocks, or whose streams are on several shards.
+//! What the node needs to know about an XREAD or XREADGROUP that blocks, or whose streams are on several groups.
 
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamId, Timestamp};
@@ -222,7 +222,7 @@ impl AwaitedStreams {
     }
 }
 
-/// Validates a call before it blocks or is split by shard. With `is_split` the ids are checked too, so that one shard
+/// Validates a call before it blocks or is split by group. With `is_split` the ids are checked too, so that one group
 /// cannot deliver entries while another rejects its id.
 ///
 /// # Errors

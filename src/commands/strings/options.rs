@@ -90,7 +90,7 @@ impl Options {
     }
 }
 
-/// Parses argument `index` in `unit` as an expiry time on the shard's clock. `command` is the name used in errors.
+/// Parses argument `index` in `unit` as an expiry time on the group's clock. `command` is the name used in errors.
 pub fn parse_expiry(
     keyspace: &Keyspace,
     call: &Call,

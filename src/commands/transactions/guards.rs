@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! (nothing) or 16 bytes       the fingerprint of the value; before semantics version 6
-//! V version:u32 expiry:u64    WATCH saw the key. A fingerprint follows if the shard had no versions yet
+//! V version:u32 expiry:u64    WATCH saw the key. A fingerprint follows if the group had no versions yet
 //! M creations:u32 removals:u32   WATCH did not find the key
 //! S stamp:u64                 a coordinator has run commands on a copy of the key. The stamp covers all databases
 //! D stamp:u64                 the same for the guard's database only; since semantics version 9
@@ -24,7 +24,7 @@ pub(super) fn has_fingerprint(state: &[u8]) -> bool {
     state.len() >= FINGERPRINT_BYTES
 }
 
-/// Whether a state can be checked only on the key's shard, and not on a copy of its value.
+/// Whether a state can be checked only on the key's group, and not on a copy of its value.
 pub fn is_versioned(state: &[u8]) -> bool {
     !state.is_empty() && state.len() != FINGERPRINT_BYTES
 }
@@ -39,7 +39,7 @@ pub fn stamp_state(database: Option<u16>, stamp: &[u8]) -> Vec<u8> {
     [&[database.map_or(STAMP, |_| DATABASE_STAMP)], stamp].concat()
 }
 
-/// Whether WATCH needs fingerprints. Until a shard has applied a write with a version, entries
+/// Whether WATCH needs fingerprints. Until a group has applied a write with a version, entries
 /// without versions may still follow, and only a fingerprint shows their changes.
 pub(super) fn needs_fingerprints(keyspace: &Keyspace, call: &Call) -> bool {
     call.semantics < VERSIONS_SINCE || !keyspace.has_versions()
@@ -113,7 +113,7 @@ pub struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// `databases` are those of the key's shard, and `now` is its time.
+    /// `databases` are those of the key's group, and `now` is its time.
     pub fn holds(&self, databases: &Databases, now: Timestamp) -> bool {
         match is_stamp(self.state) {
             true => {

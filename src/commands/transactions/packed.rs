@@ -11,7 +11,7 @@
 //!                                  that earlier runs were missing
 //!        = reply                   a reply that is known already (SELECT, PING)
 //!        database count arg ...    a command with `count` arguments
-//!        & database count arg ...  another shard's share of a command such as DEL, which does not count as a call
+//!        & database count arg ...  another group's share of a command such as DEL, which does not count as a call
 //! ```
 //!
 //! The reply is an array of all their replies.
@@ -214,7 +214,7 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// Whether a shard with this many databases can run all nested commands of a call. The call may come from a node of
+/// Whether a group with this many databases can run all nested commands of a call. The call may come from a node of
 /// another version.
 pub fn can_run(command: &Command, args: &Args, databases: usize) -> bool {
     if command.keys_within.is_none() {
@@ -225,7 +225,7 @@ pub fn can_run(command: &Command, args: &Args, databases: usize) -> bool {
         // Unbounded nesting would overflow the stack.
         _ if within.command.keys_within.is_some() => false,
         Run::Read(_) => true,
-        _ => within.runs_on_shards && !only_reads,
+        _ => within.runs_on_groups && !only_reads,
     };
     let mut items = Items::new(*args);
     let all_fit = items.by_ref().all(|item| match item {
@@ -274,7 +274,7 @@ pub fn needs_one_database(command: &Command, selected: u16, args: &Args) -> bool
     })
 }
 
-/// Whether a shard with this many databases can stage these items.
+/// Whether a group with this many databases can stage these items.
 pub(crate) fn are_stageable(mut items: Items, databases: usize) -> bool {
     let all_fit = items.by_ref().all(|item| match item {
         Item::Guard { .. } => true,
@@ -286,7 +286,7 @@ pub(crate) fn are_stageable(mut items: Items, databases: usize) -> bool {
     all_fit && items.is_at_end()
 }
 
-/// The guards of a call that are checked on their shards. Guards precede all other items.
+/// The guards of a call that are checked on their groups. Guards precede all other items.
 pub fn versioned_guards<'a>(args: &Args<'a>) -> impl Iterator<Item = Guard<'a>> + 'a {
     let (args, is_packed) = (*args, args.at(0).starts_with(b"RF.EXEC"));
     let items = Items::new(args).take_while(move |_| is_packed);

@@ -1,9 +1,9 @@
-//! Commands packed into one, on a shard in memory; and what the connection remembers.
+//! Commands packed into one, on a group in memory; and what the connection remembers.
 
 use super::guards::VERSIONS_SINCE;
 use super::packed::{can_run, Packing};
 use super::{Queue, QueuedCommand, WatchedKeys};
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 use crate::testing_host::FakeConnection;
 use crate::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
@@ -34,8 +34,8 @@ fn name(step: &QueuedCommand) -> String {
     String::from_utf8_lossy(step.args.as_args().at(0)).into_owned()
 }
 
-fn run(shard: &mut TestShard, step: &QueuedCommand) -> String {
-    let reply = shard.raw(&step.args.as_args());
+fn run(group: &mut TestGroup, step: &QueuedCommand) -> String {
+    let reply = group.raw(&step.args.as_args());
     let text = String::from_utf8_lossy(&reply).replace("\r\n", " ");
     text.trim_end().to_string()
 }
@@ -50,22 +50,22 @@ fn the_command_says_whether_it_writes_and_takes_memory() {
 
 #[test]
 fn commands_run_in_order_each_in_its_database_and_errors_stop_nothing() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let lines = ["0 SET a 1", "2 SET a x", "2 INCR a", "0 INCR a", "2 GET a"];
     let step = pack(&[], &lines);
     assert_eq!(step.packed, Some(5));
     assert_eq!(
-        run(&mut shard, &step),
+        run(&mut group, &step),
         "*5 +OK +OK -ERR value is not an integer or out of range :2 $1 x"
     );
 }
 
 #[test]
 fn random_choices_differ_from_command_to_command() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let members: Vec<String> = (0..100).map(|n| n.to_string()).collect();
-    shard.run(&format!("SADD s {}", members.join(" ")));
-    let reply = run(&mut shard, &pack(&[], &["0 SRANDMEMBER s"; 20]));
+    group.run(&format!("SADD s {}", members.join(" ")));
+    let reply = run(&mut group, &pack(&[], &["0 SRANDMEMBER s"; 20]));
     let mut drawn: Vec<&str> = reply.split(' ').skip(2).step_by(2).collect();
     drawn.sort_unstable();
     drawn.dedup();
@@ -74,10 +74,10 @@ fn random_choices_differ_from_command_to_command() {
 
 #[test]
 fn without_versions_a_state_is_that_of_value_and_deadline() {
-    let mut shard = TestShard::new();
-    shard.semantics = VERSIONS_SINCE - 1;
-    let state = |shard: &mut TestShard| shard.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
-    let absent = state(&mut shard);
+    let mut group = TestGroup::new();
+    group.semantics = VERSIONS_SINCE - 1;
+    let state = |group: &mut TestGroup| group.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
+    let absent = state(&mut group);
     assert_eq!(absent, b"*1\r\n$0\r\n\r\n");
     let mut seen = vec![absent];
     for line in [
@@ -88,8 +88,8 @@ fn without_versions_a_state_is_that_of_value_and_deadline() {
         "LPUSH l 1",
         "COPY l k REPLACE",
     ] {
-        shard.run(line);
-        let now = state(&mut shard);
+        group.run(line);
+        let now = state(&mut group);
         assert_eq!(line == "LPUSH l 1", seen.contains(&now), "{line}");
         seen.push(now);
     }
@@ -97,18 +97,18 @@ fn without_versions_a_state_is_that_of_value_and_deadline() {
 
 #[test]
 fn a_watched_key_with_another_fingerprint_lets_nothing_run() {
-    let mut shard = TestShard::new();
-    shard.semantics = VERSIONS_SINCE - 1;
-    shard.run("SET k 1");
-    let reply = shard.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
+    let mut group = TestGroup::new();
+    group.semantics = VERSIONS_SINCE - 1;
+    group.run("SET k 1");
+    let reply = group.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
     let state = &reply[9..25];
     let step = pack(&[(0, "k", state), (1, "k", b"")], &["0 INCR k"]);
-    assert_eq!(run(&mut shard, &step), "*1 :2");
-    assert_eq!(run(&mut shard, &step), "*-1");
-    assert_eq!(shard.run("GET k"), "$1 2");
+    assert_eq!(run(&mut group, &step), "*1 :2");
+    assert_eq!(run(&mut group, &step), "*-1");
+    assert_eq!(group.run("GET k"), "$1 2");
     let reads = pack(&[(0, "k", state)], &["0 GET k"]);
     assert_eq!(
-        (name(&reads), run(&mut shard, &reads)),
+        (name(&reads), run(&mut group, &reads)),
         ("RF.EXECREAD".into(), "*-1".into())
     );
 }
@@ -238,34 +238,34 @@ fn every_write_that_changes_a_key_changes_its_version() {
     let suite = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/conformance");
     conformance_files(suite.as_ref(), &mut files);
     for lines in files {
-        let mut shard = TestShard::new();
+        let mut group = TestGroup::new();
         for (line, version) in lines.iter().zip(1..) {
             let args = OwnedArgs::new(line.split(' ').map(|word| word.trim_matches('"')));
             let args = args.as_args();
             let is_write = |it: &&crate::Registered| {
-                it.is_write && it.runs_on_shards && !it.command.is_scripting()
+                it.is_write && it.runs_on_groups && !it.command.is_scripting()
             };
             let Some(command) = registry().called(&args, None).filter(is_write) else {
                 continue;
             };
             let mut keys = Vec::new();
             for_each_key(command.command, &args, |at, _| keys.push(args.at(at)));
-            let look = |shard: &TestShard, key: &[u8]| {
-                let keyspace = shard.databases.keyspace(0);
+            let look = |group: &TestGroup, key: &[u8]| {
+                let keyspace = group.databases.keyspace(0);
                 (
-                    keyspace.fingerprint(key, shard.now),
-                    keyspace.key_state(key, shard.now),
+                    keyspace.fingerprint(key, group.now),
+                    keyspace.key_state(key, group.now),
                 )
             };
-            let before: Vec<_> = keys.iter().map(|key| look(&shard, key)).collect();
-            shard.databases.use_version(version);
-            shard.raw(&args);
+            let before: Vec<_> = keys.iter().map(|key| look(&group, key)).collect();
+            group.databases.use_version(version);
+            group.raw(&args);
             for (key, (fingerprint, state)) in keys.iter().zip(before) {
-                let has_changed = look(&shard, key).0 != fingerprint;
-                let is_unchanged = shard
+                let has_changed = look(&group, key).0 != fingerprint;
+                let is_unchanged = group
                     .databases
                     .keyspace(0)
-                    .is_unchanged(key, state, shard.now);
+                    .is_unchanged(key, state, group.now);
                 assert!(!(has_changed && is_unchanged), "{line}");
                 changes += usize::from(has_changed);
             }
@@ -276,15 +276,15 @@ fn every_write_that_changes_a_key_changes_its_version() {
 
 #[test]
 fn a_swap_of_databases_changes_keys_with_equal_versions() {
-    let mut shard = TestShard::new();
-    shard.databases.use_version(7);
-    run(&mut shard, &pack(&[], &["0 SET k a", "1 SET k b"]));
-    let state = shard.databases.keyspace(0).key_state(b"k", shard.now);
+    let mut group = TestGroup::new();
+    group.databases.use_version(7);
+    run(&mut group, &pack(&[], &["0 SET k a", "1 SET k b"]));
+    let state = group.databases.keyspace(0).key_state(b"k", group.now);
     for _ in 0..2 {
-        shard.run("SWAPDB 0 1");
-        assert!(!shard
+        group.run("SWAPDB 0 1");
+        assert!(!group
             .databases
             .keyspace(0)
-            .is_unchanged(b"k", state, shard.now));
+            .is_unchanged(b"k", state, group.now));
     }
 }

@@ -12,7 +12,7 @@ use crate::internal::propagation::lists::SEVERAL;
 use crate::internal::propagation::parts::INCREMENTED;
 use crate::internal::propagation::parts::SCORED;
 use crate::internal::propagation::SAME;
-use crate::internal::split::PerShardPlan;
+use crate::internal::split::PerGroupPlan;
 
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -35,7 +35,7 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Write(blocking::bzmpop),
         propagation: SEVERAL,
         waits: Some(BlockingWait::ZSET.timeout_first()),
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -53,7 +53,7 @@ pub static COMMANDS: &[Command] = &[
         propagation: HIGHEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -71,7 +71,7 @@ pub static COMMANDS: &[Command] = &[
         propagation: LOWEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -191,7 +191,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(remove::zmpop),
         propagation: SEVERAL,
-        per_shard: Some(PerShardPlan::TakesFromFirst),
+        per_group: Some(PerGroupPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_cluster::heal::ShardResets;
+use ringfort_cluster::heal::GroupResets;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId, ObservedClock, Term};
@@ -45,7 +45,7 @@ pub(super) struct Leadership {
     /// When each node's last report arrived, on the monotonic clock: `status` needs its true age.
     pub reported_at: BTreeMap<NodeId, Monotonic>,
     pub controller: Controller,
-    pub resets: ShardResets,
+    pub resets: GroupResets,
     pub auto_split: AutoSplit,
     /// The number of nodes with confirmed leases at the last check.
     pub leased_nodes: usize,
@@ -119,7 +119,7 @@ impl ControlPlane {
                 since: now,
                 reported_at: BTreeMap::new(),
                 controller: Controller::new(self.limits()),
-                resets: ShardResets::with_clock(clock, now),
+                resets: GroupResets::with_clock(clock, now),
                 auto_split: AutoSplit::default(),
                 leased_nodes: 0,
                 sent: BTreeMap::new(),
@@ -141,7 +141,7 @@ impl ControlPlane {
     ) {
         let node = report.node.id;
         let led = report.groups.iter().filter(|group| group.leads.is_some());
-        if self.learn_leaders(led.map(|group| (group.shard, group.term, node))) {
+        if self.learn_leaders(led.map(|group| (group.group, group.term, node))) {
             self.publish_view();
         }
         self.as_leader(|state, now| {
@@ -268,7 +268,7 @@ impl ControlPlane {
     }
 
     async fn issue(self: Rc<Self>, order: Order) {
-        let (node, group) = (order.to, order.shard.name());
+        let (node, group) = (order.to, order.group.name());
         tracing::debug!(%node, %group, task = ?order.task, "sending an order");
         if let Err(error) = self.execute(order).await {
             tracing::debug!(%node, %group, error, "order failed");
@@ -291,7 +291,7 @@ impl ControlPlane {
 
     /// Has an order carried out by the node that it is addressed to, which may be this one.
     pub(super) async fn execute(&self, order: Order) -> Result<(), String> {
-        let (node, group) = (order.to, order.shard);
+        let (node, group) = (order.to, order.group);
         if node == self.me() {
             let started = self.query_group(group, move |there| {
                 let started = raft::meta::execute_order(there, &order);

@@ -90,8 +90,8 @@ impl ControlPlane {
     pub(super) fn learn_leaders(&self, led: impl Iterator<Item = (GroupId, Term, NodeId)>) -> bool {
         let (topology, mut leaders) = (self.topology(), self.leaders.borrow_mut());
         let mut changed = false;
-        for (shard, term, node) in led {
-            changed |= leaders.heard(&topology, shard, term, node);
+        for (group, term, node) in led {
+            changed |= leaders.heard(&topology, group, term, node);
         }
         (self.leaders_version).set(self.leaders_version.get() + u64::from(changed));
         changed
@@ -120,14 +120,14 @@ impl ControlPlane {
         let (account, leaders) = (self.account.borrow(), self.leaders.borrow());
         // A replica that no leader has contacted yet, for example for lack of room, knows nothing.
         let started = account.groups.iter().filter(|group| group.term > Term(0));
-        let hosted: BTreeSet<GroupId> = started.map(|group| group.shard).collect();
+        let hosted: BTreeSet<GroupId> = started.map(|group| group.group).collect();
         let led = account.leaders.iter();
-        let led: BTreeMap<GroupId, _> = led.map(|(shard, _, node)| (*shard, *node)).collect();
+        let led: BTreeMap<GroupId, _> = led.map(|(group_id, _, node)| (*group_id, *node)).collect();
         let is_fenced = self.local.worker.lock().raft.healing.is_fenced();
-        let is_served = |shard: &GroupId| {
-            let leader = match hosted.contains(shard) {
-                true => led.get(shard).copied(),
-                false => leaders.leader(&topology, *shard),
+        let is_served = |group_id: &GroupId| {
+            let leader = match hosted.contains(group_id) {
+                true => led.get(group_id).copied(),
+                false => leaders.leader(&topology, *group_id),
             };
             leader.is_some_and(|node| {
                 (node == self.me() && !is_fenced)

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 use ringfort_cluster::{MetaCommand, ReplicaId};
 use ringfort_controller::bootstrap::JoinAnswer;
-use ringfort_controller::{NodeLoad, ShardUsage, Task};
+use ringfort_controller::{GroupUsage, NodeLoad, Task};
 use ringfort_node::api::Done;
 use ringfort_node::snapshot::digests::DigestAsk;
 
@@ -44,13 +44,13 @@ fn requests() -> Vec<ControlRequest> {
     };
     let usage = NodeUsage {
         memory_limit_bytes: Some(1 << 30),
-        shards: vec![ShardUsage::default()],
+        groups: vec![GroupUsage::default()],
         ..NodeUsage::default()
     };
     vec![
         ControlRequest::Bootstrap(again),
         ControlRequest::Reserve(vec![Reservation {
-            shard: GroupId(1),
+            group: GroupId(1),
             bytes: vec![(ringfort_controller::placement::Resource::Quota(3), 9)],
         }]),
         ControlRequest::Report(report.clone(), None, None),
@@ -58,7 +58,7 @@ fn requests() -> Vec<ControlRequest> {
         ControlRequest::Report(report, Some(traffic), Some(Box::new(usage))),
         ControlRequest::Order(Order {
             to: NodeId(1),
-            shard: GroupId(1),
+            group: GroupId(1),
             term: Term(2),
             based_on: Epoch(3),
             task: Task::AddLearner(ReplicaId(4)),

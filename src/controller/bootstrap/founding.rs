@@ -310,9 +310,9 @@ mod tests {
         let mut topology = founded(3, 3, &nodes(3));
         let me = NodeId(3);
         assert_eq!(initial_replicas(&topology, me).len(), 4);
-        let shard = GroupId(0);
+        let group = GroupId(0);
         let replica = topology.groups[0].replica_on(me).unwrap();
-        let lost = MetaCommand::MarkLost { shard, replica };
+        let lost = MetaCommand::MarkLost { group, replica };
         topology.apply(&lost).unwrap();
         topology.groups[1].changed = Epoch(1);
         let started = initial_replicas(&topology, me);

@@ -46,8 +46,8 @@ impl Cluster {
     }
 
     fn report(&mut self, id: u128) {
-        let group = |(shard, bytes)| GroupReport {
-            shard: GroupId(shard),
+        let group = |(group_id, bytes)| GroupReport {
+            group: GroupId(group_id),
             replica: ReplicaId(1),
             term: Term(1),
             bytes,
@@ -62,16 +62,16 @@ impl Cluster {
             suspect: Vec::new(),
             load: NodeLoad::default(),
         };
-        let load = ShardLoad {
+        let load = GroupLoad {
             reads_per_sec: self.reads_per_sec,
             writes_per_sec: 7,
         };
         let usage = NodeUsage {
             memory_limit_bytes: self.limits[id as usize - 1],
             has_default_weight: true,
-            shards: vec![ShardUsage {
+            groups: vec![GroupUsage {
                 load,
-                ..ShardUsage::default()
+                ..GroupUsage::default()
             }],
             ..NodeUsage::default()
         };
@@ -94,8 +94,8 @@ fn sizes_are_remembered_for_a_minute_and_skew_has_hysteresis() {
         assert_eq!(cluster.run(61).is_skewed, is_skewed, "{bytes}");
     }
     cluster.sizes[0] = 0;
-    let shard = &cluster.run(30).shards[0];
-    assert_eq!((shard.data.bytes, shard.peak_bytes), (0, 10 * MB));
+    let group = &cluster.run(30).groups[0];
+    assert_eq!((group.data.bytes, group.peak_bytes), (0, 10 * MB));
 }
 
 #[test]
@@ -104,11 +104,11 @@ fn load_counts_the_reads_of_all_replicas_and_is_sustained_after_a_minute() {
     cluster.run(2);
     cluster.reads_per_sec = 1000;
     assert_eq!(
-        cluster.run(5).shards[0].load,
+        cluster.run(5).groups[0].load,
         LoadRange { low: 7, high: 3007 }
     );
     let usage = cluster.run(30);
-    assert!(usage.shards[0].load.low == 3007 && !usage.is_load_sustained);
+    assert!(usage.groups[0].load.low == 3007 && !usage.is_load_sustained);
     assert!(cluster.run(60).is_load_sustained);
 }
 

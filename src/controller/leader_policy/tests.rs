@@ -112,8 +112,8 @@ impl World {
                 continue;
             };
             if let Task::TransferLeader(to) = order.task {
-                let place = self.topology.place(order.shard).unwrap();
-                self.elect(order.shard, place.node_of(to).unwrap());
+                let place = self.topology.place(order.group).unwrap();
+                self.elect(order.group, place.node_of(to).unwrap());
                 transfers += 1;
             }
         }
@@ -121,12 +121,12 @@ impl World {
     }
 
     fn report(&self, id: NodeId) -> NodeReport {
-        let group = |(&shard, &(_, term)): (&GroupId, &(NodeId, Term))| {
-            let place = self.topology.place(shard).unwrap();
+        let group = |(&group_id, &(_, term)): (&GroupId, &(NodeId, Term))| {
+            let place = self.topology.place(group_id).unwrap();
             let mut caught_up = place.members.voters.clone();
             caught_up.retain(|it| !self.down.contains(&place.node_of(*it).unwrap()));
             GroupReport {
-                shard,
+                group: group_id,
                 replica: place.replica_on(id).unwrap(),
                 term,
                 bytes: 0,
@@ -153,16 +153,16 @@ impl World {
         }
     }
 
-    fn elect(&mut self, shard: GroupId, node: NodeId) {
-        let (leader, term) = self.leaders.get_mut(&shard).unwrap();
+    fn elect(&mut self, group: GroupId, node: NodeId) {
+        let (leader, term) = self.leaders.get_mut(&group).unwrap();
         (*leader, *term) = (node, Term(term.0 + 1));
     }
 
     /// Elects `to` in every group that `from` leads.
     fn fail_over(&mut self, from: NodeId, to: NodeId) {
-        for (shard, (leader, _)) in self.leaders.clone() {
+        for (group, (leader, _)) in self.leaders.clone() {
             if leader == from {
-                self.elect(shard, to);
+                self.elect(group, to);
             }
         }
     }
@@ -196,15 +196,15 @@ fn place_groups(topology: &mut Topology) -> BTreeMap<GroupId, (NodeId, Term)> {
         topology.apply(&command).unwrap();
     }
     let mut leaders = BTreeMap::new();
-    for (shard, place) in topology.clone().places() {
+    for (group, place) in topology.clone().places() {
         let mut voters = Vec::new();
         for &node in &place.desired.voters {
-            let place = topology.place(shard).unwrap();
+            let place = topology.place(group).unwrap();
             let (known, replica) = (place.replica_on(node), place.next_replica);
             voters.push(known.unwrap_or(replica));
             if known.is_none() {
                 let allot = MetaCommand::Allot {
-                    shard,
+                    group,
                     node,
                     replica,
                 };
@@ -212,12 +212,12 @@ fn place_groups(topology: &mut Topology) -> BTreeMap<GroupId, (NodeId, Term)> {
             }
         }
         let record = MetaCommand::RecordMembership {
-            shard,
+            group,
             members: Members::new(&voters, &[]),
             changed: Epoch(1),
         };
         topology.apply(&record).unwrap();
-        leaders.insert(shard, (place.desired.voters[0], Term(1)));
+        leaders.insert(group, (place.desired.voters[0], Term(1)));
     }
     leaders
 }
@@ -376,7 +376,7 @@ fn the_writer_leads_where_it_votes_and_the_other_nodes_share_the_rest() {
     world.traffic.insert(A, writes(5_000));
     world.run(6);
     let held = world.topology.held_by(A);
-    let votes = held.filter(|(shard, ..)| *shard != META_GROUP).count();
+    let votes = held.filter(|(group, ..)| *group != META_GROUP).count();
     assert!(votes < SHARDS);
     assert_eq!(world.led_by(A), votes);
     assert!(world.is_even((2..=5).map(NodeId)));
@@ -477,7 +477,7 @@ fn within_the_zone_leaders_are_balanced_or_follow_the_writes() {
     world.traffic.insert(A, writes(5_000));
     world.run(6);
     let held = world.topology.held_by(A);
-    let votes = held.filter(|(shard, ..)| *shard != META_GROUP).count();
+    let votes = held.filter(|(group, ..)| *group != META_GROUP).count();
     assert_eq!((world.led_by(A), world.led_by(outside)), (votes, 0));
     assert_eq!(world.run(30), 0);
 }

@@ -4,8 +4,8 @@ use crate::bootstrap::{initial_topology, share_groups};
 use crate::tests::node;
 use crate::{group_bytes_max, DiskUsage};
 use crate::{
-    Controller, ControllerAction, ControllerLimits, GroupReport, LedGroup, NodeLoad, NodeReport,
-    NodeUsage, RegroupProgress, ShardLoad, ShardUsage, Task, Traffic,
+    Controller, ControllerAction, ControllerLimits, GroupLoad, GroupReport, GroupUsage, LedGroup,
+    NodeLoad, NodeReport, NodeUsage, RegroupProgress, Task, Traffic,
 };
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{ClusterId, Node, Topology, META_GROUP, SHARING_SINCE};
@@ -88,7 +88,7 @@ impl World {
             ControllerAction::Propose(command) => return drop(self.topology.apply(&command)),
             ControllerAction::Order(order) => order,
         };
-        let (leader, term) = self.leader(order.shard);
+        let (leader, term) = self.leader(order.group);
         match order.task {
             Task::Split(child) => {
                 self.topology
@@ -104,11 +104,11 @@ impl World {
             Task::TransferLeader(to) => {
                 let node = self
                     .topology
-                    .place(order.shard)
+                    .place(order.group)
                     .unwrap()
                     .node_of(to)
                     .unwrap();
-                self.leaders.insert(order.shard, (node, term.next()));
+                self.leaders.insert(order.group, (node, term.next()));
             }
             task => panic!("{task:?} is not needed"),
         }
@@ -118,8 +118,8 @@ impl World {
         let (leading, serving) = (self.leading_nodes(), self.serving());
         let commands = self.commands[usize::from(leading.len() > 1)];
         let groups = self.topology.groups_of_shards();
-        let group = |(shard, place): (GroupId, &ringfort_cluster::topology::GroupPlacement)| {
-            let (leader, term) = self.leader(shard);
+        let group = |(group_id, place): (GroupId, &ringfort_cluster::topology::GroupPlacement)| {
+            let (leader, term) = self.leader(group_id);
             let led = LedGroup {
                 members: place.members.clone(),
                 changed: place.changed,
@@ -127,10 +127,10 @@ impl World {
                 caught_up: place.members.voters.clone(),
             };
             Some(GroupReport {
-                shard,
+                group: group_id,
                 replica: place.replica_on(id)?,
                 term,
-                bytes: self.bytes / 64 * groups.iter().filter(|it| **it == shard).count() as u64,
+                bytes: self.bytes / 64 * groups.iter().filter(|it| **it == group_id).count() as u64,
                 applied: Index(1),
                 leads: (leader == id).then_some(led),
             })
@@ -143,17 +143,17 @@ impl World {
             suspect: Vec::new(),
             load: NodeLoad::default(),
         };
-        let load = ShardLoad {
+        let load = GroupLoad {
             reads_per_sec: 0,
             writes_per_sec: commands / serving.len() as u32,
         };
         let shards = serving
             .iter()
             .filter(|it| **it != META_GROUP)
-            .map(|&shard| ShardUsage {
-                shard,
+            .map(|&group_id| GroupUsage {
+                group: group_id,
                 load,
-                ..ShardUsage::default()
+                ..GroupUsage::default()
             });
         let split = match self.topology.pending_child() {
             Some(_) if self.draining == Some(id) => Some(RegroupProgress::Draining),
@@ -163,7 +163,7 @@ impl World {
             }),
         };
         let usage = NodeUsage {
-            shards: shards.collect(),
+            groups: shards.collect(),
             split: split.or(self
                 .disk_bytes
                 .map(|it| RegroupProgress::Room(group_bytes_max(it, self.bytes)))),

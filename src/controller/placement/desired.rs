@@ -118,14 +118,14 @@ fn division_for_room(
 /// Builds commands for the desired placements that differ from the stored ones.
 fn commands(
     topology: &Topology,
-    shards: Vec<(GroupId, DesiredPlacement)>,
+    groups: Vec<(GroupId, DesiredPlacement)>,
     meta: DesiredPlacement,
 ) -> Vec<MetaCommand> {
-    let mut changed = shards;
+    let mut changed = groups;
     changed.push((META_GROUP, meta));
-    changed.retain(|(shard, desired)| {
+    changed.retain(|(group, desired)| {
         topology
-            .place(*shard)
+            .place(*group)
             .is_some_and(|place| place.desired != *desired)
     });
     (changed.chunks(DESIRED_PLACEMENTS_MAX))
@@ -162,7 +162,7 @@ fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlac
         Some(usage) => propose_bounded(topology, usage, &candidates, replicas, search),
         None => {
             let held: Vec<(GroupId, Vec<NodeId>)> = shards()
-                .map(|(shard, place)| (shard, place.desired.nodes().collect()))
+                .map(|(group, place)| (group, place.desired.nodes().collect()))
                 .collect();
             (
                 propose_with(&held, &candidates, replicas, search),
@@ -173,7 +173,7 @@ fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlac
     let desired = (shards().zip(sets))
         // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
         .filter(|(_, nodes)| !nodes.is_empty())
-        .map(|((shard, place), nodes)| (shard, with_roles(place, nodes, replicas)));
+        .map(|((group, place), nodes)| (group, with_roles(place, nodes, replicas)));
     (desired.collect(), shortage)
 }
 
@@ -201,19 +201,19 @@ fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -
 
 /// Swaps a shard's voter and learner if one node has more than its share of voters and the other less. This also
 /// balances leaders, because a sole voter is always the leader.
-fn spread_votes(health: &Health, shards: &mut [(GroupId, DesiredPlacement)]) {
+fn spread_votes(health: &Health, groups: &mut [(GroupId, DesiredPlacement)]) {
     let weight = |node: &NodeId| {
         let node = health.topology.nodes.get(node);
         node.map_or(1, |node| u64::from(health.topology.weight_of(node)))
     };
     let mut votes: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for node in shards.iter().flat_map(|(_, desired)| &desired.voters) {
+    for node in groups.iter().flat_map(|(_, desired)| &desired.voters) {
         *votes.entry(*node).or_default() += 1;
     }
     // Each swap improves the balance, so this terminates. A few rounds are nearly always enough.
     for _ in 0..VOTE_ROUNDS_MAX {
         let mut changed = false;
-        for (_, desired) in shards
+        for (_, desired) in groups
             .iter_mut()
             .filter(|(_, desired)| !desired.learners.is_empty())
         {

@@ -34,7 +34,7 @@ pub enum PlannedChange {
 /// A replica that would be created, dropped or moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    pub shard: GroupId,
+    pub group: GroupId,
     /// The node that drops its replica once the target has one.
     pub from: Option<NodeId>,
     /// The node that receives a replica.
@@ -110,9 +110,9 @@ impl Forecast {
 
 /// Predicts the moves that a change causes, in addition to those already planned.
 ///
-/// `bytes` is the size of each shard and `leaders` the node that leads it, where known. `given_up` are the nodes that
+/// `bytes` is the size of each group and `leaders` the node that leads it, where known. `given_up` are the nodes that
 /// have been silent long enough to be replaced ([`Controller::given_up`](crate::Controller::given_up));
-/// they receive nothing. Without `usage`, all shards count the same and nodes have no limits.
+/// they receive nothing. Without `usage`, all groups count the same and nodes have no limits.
 #[must_use]
 pub fn forecast(
     topology: &Topology,
@@ -144,7 +144,7 @@ pub fn forecast(
         Some(ForecastRefused::NoRoom) => after.decide_without_limits(),
         Some(_) => after = before.clone(),
     }
-    let size = |shard: GroupId| bytes.get(&shard).copied().unwrap_or(0);
+    let size = |group: GroupId| bytes.get(&group).copied().unwrap_or(0);
     Forecast {
         moves: moves(&before.topology, &after.topology, size),
         leaders: leaders_that_go(&after.topology, leaders),
@@ -175,7 +175,7 @@ impl Sandbox<'_> {
             &PlannedChange::Remove { node, force } => {
                 self.topology.apply(&MetaCommand::Leave { node, force })?;
                 self.decide();
-                if shards(&self.topology).any(|(_, nodes)| nodes.contains(&node)) {
+                if groups(&self.topology).any(|(_, nodes)| nodes.contains(&node)) {
                     return Err(ForecastRefused::NoRoom);
                 }
             }
@@ -250,8 +250,8 @@ impl Sandbox<'_> {
             return BTreeMap::new();
         };
         let mut ledger = Ledger::empty(usage);
-        for (shard, nodes) in shards(&self.topology) {
-            nodes.into_iter().for_each(|node| ledger.add(node, shard));
+        for (group, nodes) in groups(&self.topology) {
+            nodes.into_iter().for_each(|node| ledger.add(node, group));
         }
         let of_node = |&node: &NodeId| {
             let mut accounts = ledger.accounts(node).iter();
@@ -311,26 +311,26 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
     }
 }
 
-fn shards(topology: &Topology) -> impl Iterator<Item = (GroupId, BTreeSet<NodeId>)> + '_ {
-    let shards = (0..).map(GroupId).zip(&topology.groups);
-    shards.map(|(shard, place)| (shard, place.desired.nodes().collect()))
+fn groups(topology: &Topology) -> impl Iterator<Item = (GroupId, BTreeSet<NodeId>)> + '_ {
+    let groups = (0..).map(GroupId).zip(&topology.groups);
+    groups.map(|(group, place)| (group, place.desired.nodes().collect()))
 }
 
 fn moves(before: &Topology, after: &Topology, size: impl Fn(GroupId) -> u64) -> Vec<Move> {
     let mut moves = Vec::new();
-    for ((shard, old), (_, new)) in shards(before).zip(shards(after)) {
+    for ((group, old), (_, new)) in groups(before).zip(groups(after)) {
         let mut gone = old.difference(&new).copied();
         for to in new.difference(&old).copied() {
-            let (from, to, bytes) = (gone.next(), Some(to), size(shard));
+            let (from, to, bytes) = (gone.next(), Some(to), size(group));
             moves.push(Move {
-                shard,
+                group,
                 from,
                 to,
                 bytes,
             });
         }
         moves.extend(gone.map(|from| Move {
-            shard,
+            group,
             from: Some(from),
             to: None,
             bytes: 0,
@@ -340,22 +340,22 @@ fn moves(before: &Topology, after: &Topology, size: impl Fn(GroupId) -> u64) -> 
 }
 
 fn leaders_that_go(after: &Topology, leaders: &BTreeMap<GroupId, NodeId>) -> Vec<GroupId> {
-    let goes = |&(shard, node): &(&GroupId, &NodeId)| {
-        let place = after.groups.get(shard.as_usize());
+    let goes = |&(group, node): &(&GroupId, &NodeId)| {
+        let place = after.groups.get(group.as_usize());
         place.is_some_and(|place| !place.desired.voters.contains(node))
     };
     let leaders = leaders.iter().filter(goes);
-    leaders.map(|(&shard, _)| shard).collect()
+    leaders.map(|(&group, _)| group).collect()
 }
 
 fn holds(topology: &Topology, size: impl Fn(GroupId) -> u64) -> BTreeMap<NodeId, Holds> {
     let nothing = |&id: &NodeId| (id, Holds::default());
     let mut holds: BTreeMap<NodeId, Holds> = topology.nodes.keys().map(nothing).collect();
-    for (shard, nodes) in shards(topology) {
+    for (group, nodes) in groups(topology) {
         for node in nodes {
             let of_node = holds.entry(node).or_default();
             of_node.replicas += 1;
-            of_node.bytes = of_node.bytes.saturating_add(size(shard));
+            of_node.bytes = of_node.bytes.saturating_add(size(group));
         }
     }
     holds

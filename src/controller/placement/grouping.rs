@@ -1,7 +1,7 @@
 //! Placement of shards that share groups. Shards are placed as if each had its own group. A group whose shards belong on
 //! different nodes is then divided, and groups with the same nodes and worker are joined.
 
-use super::{Footprint, GroupSeen, LoadRange, ShardStats, Usage};
+use super::{Footprint, GroupSeen, GroupStats, LoadRange, Usage};
 use ringfort_cluster::group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::slot_set::SlotSet;
@@ -17,7 +17,7 @@ impl Usage {
     pub fn by_shard(&self, parts: &[ShardPart]) -> Self {
         let stats = |part: &ShardPart| {
             let whole = self
-                .shards
+                .groups
                 .get(part.group.as_usize())
                 .cloned()
                 .unwrap_or_default();
@@ -25,7 +25,7 @@ impl Usage {
                 bytes: part.of(it.bytes),
                 pinned_bytes: part.of(it.pinned_bytes).min(part.of(it.bytes)),
             };
-            ShardStats {
+            GroupStats {
                 data: data(whole.data),
                 databases: whole
                     .databases
@@ -40,7 +40,7 @@ impl Usage {
             }
         };
         let mut usage = Self {
-            shards: parts.iter().map(stats).collect(),
+            groups: parts.iter().map(stats).collect(),
             ..self.clone()
         };
         for node in usage.nodes.values_mut() {

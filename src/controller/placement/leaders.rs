@@ -3,14 +3,14 @@
 
 use super::leader_load::spread_load;
 use super::steps::ObservedGroup;
-use super::{Health, LoadRange, PlacementLimits, PlacementStep, ShardStats};
+use super::{GroupStats, Health, LoadRange, PlacementLimits, PlacementStep};
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::types::{GroupId, ReplicaId};
 use ringfort_cluster::NodeId;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The search for a chain of transfers starts from at most this many of the nodes that lead too many shards.
+/// The search for a chain of transfers starts from at most this many of the nodes that lead too many groups.
 const CHAIN_BEGINNINGS_MAX: usize = 8;
 
 /// Leaders move off a node whose load exceeds this percentage of its share.
@@ -19,21 +19,21 @@ const OVERLOADED_PERCENT: u64 = 120;
 const BEARABLE_PERCENT: u64 = 105;
 /// An excess over a node's share of up to this many commands per second is ignored.
 const EXCESS_LOAD_MIN: u64 = 100;
-/// A shard with less than the mean load divided by this may be led anywhere. One with more than twice that is worth a
+/// A group with less than the mean load divided by this may be led anywhere. One with more than twice that is worth a
 /// transfer.
 const QUIET_PART: u64 = 8;
 
-/// How many shards each node leads, and their load. The meta group is not counted, because its load is negligible.
+/// How many groups each node leads, and their load. The meta group is not counted, because its load is negligible.
 pub(super) struct LeaderCounts<'a> {
-    /// By shard. Empty if the load is unknown.
-    stats: &'a [ShardStats],
+    /// By group. Empty if the load is unknown.
+    stats: &'a [GroupStats],
     /// The total load of the counted leaders.
     load: u64,
-    /// Every shard has a leader that is not about to move, so all load is accounted for.
+    /// Every group has a leader that is not about to move, so all load is accounted for.
     is_steady: bool,
     nodes: BTreeMap<NodeId, Leads>,
-    /// The number of shards that have a leader.
-    shards: u64,
+    /// The number of groups that have a leader.
+    groups: u64,
     /// The total weight of the nodes that may keep leading, and of the live ones among them.
     weight: u64,
     live_weight: u64,
@@ -41,7 +41,7 @@ pub(super) struct LeaderCounts<'a> {
 
 #[derive(Clone)]
 struct Leads {
-    shards: u64,
+    groups: u64,
     /// Those of them that it may be handing over just now.
     changing: u64,
     load: LoadRange,
@@ -53,12 +53,12 @@ struct Leads {
 
 impl<'a> LeaderCounts<'a> {
     pub fn count(groups: &[ObservedGroup], health: &Health<'a>) -> Self {
-        let stats = health.usage.map_or(&[][..], |usage| &usage.shards);
-        let load_of = |shard: GroupId| stats.get(shard.as_usize()).map(|it| it.load);
+        let stats = health.usage.map_or(&[][..], |usage| &usage.groups);
+        let load_of = |group_id: GroupId| stats.get(group_id.as_usize()).map(|it| it.load);
         let mut nodes: BTreeMap<NodeId, Leads> = (health.topology.nodes.values())
             .map(|node| {
                 let leads = Leads {
-                    shards: 0,
+                    groups: 0,
                     changing: 0,
                     load: LoadRange::default(),
                     weight: u64::from(health.topology.weight_of(node)),
@@ -68,22 +68,22 @@ impl<'a> LeaderCounts<'a> {
                 (node.id, leads)
             })
             .collect();
-        let mut shards = 0;
-        for group in groups.iter().filter(|group| group.shard != META_GROUP) {
-            shards += 1;
+        let mut group_ids = 0;
+        for group in groups.iter().filter(|group| group.group != META_GROUP) {
+            group_ids += 1;
             // A leader that is about to be demoted is not counted. It transfers its leadership soon, so its node should
             // not shed other leaders because of it.
             let stays = |node: &NodeId| group.place.desired.voters.contains(node);
             if let Some(leads) =
                 (group.sender().filter(stays)).and_then(|node| nodes.get_mut(&node))
             {
-                leads.shards += 1;
+                leads.groups += 1;
                 leads.changing += u64::from(group.seen.changing);
-                leads.load = leads.load.plus(load_of(group.shard).unwrap_or_default());
+                leads.load = leads.load.plus(load_of(group.group).unwrap_or_default());
             }
         }
         let staying = nodes.values().filter(|leads| leads.staying);
-        let counted: u64 = nodes.values().map(|leads| leads.shards).sum();
+        let counted: u64 = nodes.values().map(|leads| leads.groups).sum();
         Self {
             stats,
             load: nodes.values().map(|leads| leads.load.mean()).sum(),
@@ -94,12 +94,12 @@ impl<'a> LeaderCounts<'a> {
                 .map(|it| it.weight)
                 .sum(),
             weight: staying.map(|leads| leads.weight).sum(),
-            shards,
+            groups: group_ids,
             nodes,
         }
     }
 
-    /// The counts of some nodes, as if the others and the shards that they lead did not exist.
+    /// The counts of some nodes, as if the others and the groups that they lead did not exist.
     /// `None` if there is no such node.
     pub fn among(&self, includes: impl Fn(NodeId) -> bool) -> Option<Self> {
         let mut part = Self {
@@ -110,7 +110,7 @@ impl<'a> LeaderCounts<'a> {
             if includes(node) {
                 part.nodes.insert(node, leads.clone());
             } else {
-                part.shards = part.shards.saturating_sub(leads.shards);
+                part.groups = part.groups.saturating_sub(leads.groups);
                 part.load = part.load.saturating_sub(leads.load.mean());
                 part.weight -= leads.weight * u64::from(leads.staying);
                 part.live_weight -= leads.weight * u64::from(leads.staying && leads.alive);
@@ -119,31 +119,31 @@ impl<'a> LeaderCounts<'a> {
         (!part.nodes.is_empty()).then_some(part)
     }
 
-    /// The number of shards that a node leads per unit of weight, for comparisons.
+    /// The number of groups that a node leads per unit of weight, for comparisons.
     pub fn fullness(&self, node: NodeId) -> u64 {
         self.nodes
             .get(&node)
-            .map_or(u64::MAX, |leads| leads.shards * 1_000_000 / leads.weight)
+            .map_or(u64::MAX, |leads| leads.groups * 1_000_000 / leads.weight)
     }
 
-    /// Accounts for a leadership transfer. `from` is the old leader's node, if the shard was counted there.
-    pub fn moved(&mut self, shard: GroupId, from: Option<NodeId>, to: Option<NodeId>) {
-        if shard == META_GROUP {
+    /// Accounts for a leadership transfer. `from` is the old leader's node, if the group was counted there.
+    pub fn moved(&mut self, group: GroupId, from: Option<NodeId>, to: Option<NodeId>) {
+        if group == META_GROUP {
             return;
         }
-        let load = self.load_of(shard);
+        let load = self.load_of(group);
         if let Some(leads) = from.and_then(|node| self.nodes.get_mut(&node)) {
-            leads.shards = leads.shards.saturating_sub(1);
+            leads.groups = leads.groups.saturating_sub(1);
             leads.load = leads.load.minus(load);
         }
         if let Some(leads) = to.and_then(|node| self.nodes.get_mut(&node)) {
-            leads.shards += 1;
+            leads.groups += 1;
             leads.load = leads.load.plus(load);
         }
     }
 
-    pub fn load_of(&self, shard: GroupId) -> LoadRange {
-        let stats = self.stats.get(shard.as_usize());
+    pub fn load_of(&self, group: GroupId) -> LoadRange {
+        let stats = self.stats.get(group.as_usize());
         stats.map(|it| it.load).unwrap_or_default()
     }
 
@@ -167,23 +167,23 @@ impl<'a> LeaderCounts<'a> {
     }
 
     fn quiet_load(&self) -> u64 {
-        self.load / self.shards.max(1) / QUIET_PART
+        self.load / self.groups.max(1) / QUIET_PART
     }
 
-    pub fn is_worth_moving(&self, shard: GroupId) -> bool {
-        self.load_of(shard).mean() > 2 * self.quiet_load()
+    pub fn is_worth_moving(&self, group: GroupId) -> bool {
+        self.load_of(group).mean() > 2 * self.quiet_load()
     }
 
-    /// Whether the transfer of a shard clearly evens out the load of two nodes.
-    pub fn evens_out_load(&self, shard: GroupId, from: NodeId, to: NodeId) -> bool {
+    /// Whether the transfer of a group clearly evens out the load of two nodes.
+    pub fn evens_out_load(&self, group: GroupId, from: NodeId, to: NodeId) -> bool {
         let both = self.nodes.get(&from).zip(self.nodes.get(&to));
         both.is_some_and(|(from, to)| {
-            let load = self.load_of(shard);
+            let load = self.load_of(group);
             to.staying && load.evens_out((from.load, from.weight), (to.load, to.weight))
         })
     }
 
-    /// Whether a node can take over a shard, and optionally pass on another, to relieve `giver` of a leadership. If
+    /// Whether a node can take over a group, and optionally pass on another, to relieve `giver` of a leadership. If
     /// not, load balancing would undo the transfer.
     fn can_bear(
         &self,
@@ -192,7 +192,7 @@ impl<'a> LeaderCounts<'a> {
         given: Option<GroupId>,
         giver: NodeId,
     ) -> bool {
-        let given = given.map_or(0, |shard| self.load_of(shard).mean());
+        let given = given.map_or(0, |group| self.load_of(group).mean());
         let gained = self.load_of(taken).mean().saturating_sub(given);
         self.nodes.get(&node).is_some_and(|leads| {
             let (load, fair) = (leads.load.mean() + gained, self.fair_load(leads));
@@ -207,17 +207,17 @@ impl<'a> LeaderCounts<'a> {
         self.nodes.get(&node).is_some_and(|leads| leads.staying)
     }
 
-    /// The number of shards per node if all nodes led equally many.
+    /// The number of groups per node if all nodes led equally many.
     fn even_split(&self) -> u64 {
         let staying = self.nodes.values().filter(|leads| leads.staying).count() as u64;
-        self.shards / staying.max(1)
+        self.groups / staying.max(1)
     }
 
-    /// The nodes that lead enough shards that another node should take some over, if it has a replica. Usually empty.
+    /// The nodes that lead enough groups that another node should take some over, if it has a replica. Usually empty.
     /// Nodes that are down are ignored: they lead nothing and can take nothing, so all others would look overloaded
     /// until they return.
     fn givers(&self, slack: u64) -> BTreeSet<NodeId> {
-        let would_lead = |leads: &Leads| leads.shards + 1 + slack;
+        let would_lead = |leads: &Leads| leads.groups + 1 + slack;
         let nodes = self.nodes.values();
         let takes = nodes.filter(|leads| leads.staying && leads.alive);
         let emptiest = takes.min_by(|one, other| {
@@ -226,7 +226,7 @@ impl<'a> LeaderCounts<'a> {
         });
         let gives = |from: &Leads| {
             // Otherwise a slow transfer is followed by one too many, and so is the transfer that undoes it.
-            let kept = from.shards.saturating_sub(from.changing);
+            let kept = from.groups.saturating_sub(from.changing);
             emptiest.is_some_and(|to| kept * to.weight > would_lead(to) * from.weight)
         };
         let givers = self.nodes.iter().filter(|(_, leads)| gives(leads));
@@ -237,7 +237,7 @@ impl<'a> LeaderCounts<'a> {
     fn evens_out(&self, from: NodeId, to: NodeId, slack: u64) -> bool {
         match (self.nodes.get(&from), self.nodes.get(&to)) {
             (Some(from), Some(to)) => {
-                to.staying && from.shards * to.weight > (to.shards + 1 + slack) * from.weight
+                to.staying && from.groups * to.weight > (to.groups + 1 + slack) * from.weight
             }
             _ => false,
         }
@@ -248,7 +248,7 @@ impl<'a> LeaderCounts<'a> {
     fn is_better(&self, from: NodeId, to: NodeId, slack: u64) -> bool {
         let compared = |node: NodeId| {
             let leads = self.nodes.get(&node);
-            leads.map(|leads| (leads.shards * self.weight).cmp(&(self.shards * leads.weight)))
+            leads.map(|leads| (leads.groups * self.weight).cmp(&(self.groups * leads.weight)))
         };
         self.evens_out(from, to, slack)
             && compared(from) == Some(Ordering::Greater)
@@ -270,7 +270,7 @@ pub(super) fn balance(
     limits: &PlacementLimits,
 ) -> Vec<PlacementStep> {
     let movable =
-        |group: &&&ObservedGroup| group.shard != META_GROUP && !held.contains(&group.shard);
+        |group: &&&ObservedGroup| group.group != META_GROUP && !held.contains(&group.group);
     let mut steps = Vec::new();
     if led.is_steady && led.nodes.keys().any(|node| led.is_overloaded(*node)) {
         steps = spread_load(
@@ -293,13 +293,16 @@ pub(super) fn balance(
         };
         let best = (takers(group).into_iter())
             .filter(|&(node, _)| led.is_better(from, node, slack))
-            .filter(|&(node, _)| led.can_bear(node, group.shard, None, from))
+            .filter(|&(node, _)| led.can_bear(node, group.group, None, from))
             .min_by_key(|&(node, id)| (led.fullness(node), id));
         if let Some((node, to)) = best {
-            led.moved(group.shard, Some(from), Some(node));
+            led.moved(group.group, Some(from), Some(node));
             givers = led.givers(slack);
-            let shard = group.shard;
-            steps.push(PlacementStep::TransferLeader { shard, to });
+            let group_id = group.group;
+            steps.push(PlacementStep::TransferLeader {
+                group: group_id,
+                to,
+            });
         }
     }
     if is_at_rest && steps.is_empty() {
@@ -335,7 +338,7 @@ pub(super) fn takers(group: &ObservedGroup) -> Vec<(NodeId, ReplicaId)> {
         .collect()
 }
 
-/// Finds the shortest chain of transfers from a node that leads too many shards to one that leads too few. Each node in
+/// Finds the shortest chain of transfers from a node that leads too many groups to one that leads too few. Each node in
 /// between passes on one leadership for the one that it takes. The steps are returned last first, so that each node has
 /// passed one on before it takes one. Nodes in `seen` are skipped.
 fn chain(
@@ -349,20 +352,29 @@ fn chain(
     let mut queue = VecDeque::from([from]);
     while let Some(node) = queue.pop_front() {
         for group in by_leader.get(&node).into_iter().flatten() {
-            let shard = group.shard;
-            let taken = came.get(&node).map(|(_, step)| step.shard());
-            if taken.is_some_and(|taken| !led.can_bear(node, taken, Some(shard), from)) {
+            let group_id = group.group;
+            let taken = came.get(&node).map(|(_, step)| step.group());
+            if taken.is_some_and(|taken| !led.can_bear(node, taken, Some(group_id), from)) {
                 continue;
             }
             for (next, to) in takers(group) {
                 let is_end = led.evens_out(from, next, slack);
-                if is_end && !led.can_bear(next, shard, None, from) {
+                if is_end && !led.can_bear(next, group_id, None, from) {
                     continue;
                 }
                 if next == from || !led.is_staying(next) || !seen.insert(next) {
                     continue;
                 }
-                came.insert(next, (node, PlacementStep::TransferLeader { shard, to }));
+                came.insert(
+                    next,
+                    (
+                        node,
+                        PlacementStep::TransferLeader {
+                            group: group_id,
+                            to,
+                        },
+                    ),
+                );
                 if is_end {
                     let mut steps = Vec::new();
                     let mut at = next;

@@ -57,7 +57,7 @@ pub(super) fn place_leaders(
     let mut steps = Vec::new();
     if writer.is_some() || !preference.zone.is_empty() {
         let movable =
-            (idle.iter()).filter(|it| it.shard != META_GROUP && !held.contains(&it.shard));
+            (idle.iter()).filter(|it| it.group != META_GROUP && !held.contains(&it.group));
         let attracted = movable.filter_map(|group| attract(group, preference, led));
         steps.extend(attracted.take(limits.transfers_max));
     }
@@ -80,7 +80,10 @@ fn attract(
     let (node, to) = (takers(group).into_iter())
         .filter(|&(node, _)| preference.rank(node) < preference.rank(from))
         .min_by_key(|&(node, id)| (preference.rank(node), led.fullness(node), id))?;
-    let shard = group.shard;
-    led.moved(shard, Some(from), Some(node));
-    Some(PlacementStep::TransferLeader { shard, to })
+    let group_id = group.group;
+    led.moved(group_id, Some(from), Some(node));
+    Some(PlacementStep::TransferLeader {
+        group: group_id,
+        to,
+    })
 }

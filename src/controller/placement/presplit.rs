@@ -39,7 +39,7 @@ pub fn assume_split(
         return;
     };
     let mut stats = usage
-        .shards
+        .groups
         .get(shard.as_usize())
         .cloned()
         .unwrap_or_default();
@@ -58,6 +58,6 @@ pub fn assume_split(
     ] {
         *amount /= 2;
     }
-    usage.shards.resize(child.as_usize() + 1, stats.clone());
-    usage.shards[shard.as_usize()] = stats;
+    usage.groups.resize(child.as_usize() + 1, stats.clone());
+    usage.groups[shard.as_usize()] = stats;
 }

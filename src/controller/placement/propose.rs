@@ -24,7 +24,7 @@ use super::room::{Ledger, Purpose};
 use super::shares::{share_out, UNIT};
 use super::usage::Resource;
 use crate::ring::Ring;
-use ringfort_cluster::types::GroupId;
+use ringfort_cluster::types::{GroupId, ShardId};
 use ringfort_cluster::NodeId;
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -96,7 +96,7 @@ fn zone_quota(sizes: &[usize], replicas: usize) -> usize {
 }
 
 struct Board<'a> {
-    shards: Vec<GroupId>,
+    shards: Vec<ShardId>,
     /// The candidates, sorted.
     ids: Vec<NodeId>,
     weights: Vec<u64>,
@@ -166,7 +166,7 @@ impl Board<'_> {
             .map(|node| (node.id, node.weight))
             .collect();
         let mut board = Self {
-            shards: held.iter().map(|(shard, _)| *shard).collect(),
+            shards: held.iter().map(|it| it.0.only_shard()).collect(),
             ids: candidates.iter().map(|node| node.id).collect(),
             weights,
             replicas,
@@ -255,7 +255,7 @@ impl Board<'_> {
     }
 
     fn obstacle(&self, shard: usize, node: usize, purpose: Purpose) -> Option<Resource> {
-        (self.ledger.as_ref()?).obstacle(self.ids[node], self.shards[shard], purpose)
+        (self.ledger.as_ref()?).obstacle(self.ids[node], self.shards[shard].own_group(), purpose)
     }
 
     fn take(&mut self, shard: usize, node: usize) {
@@ -269,7 +269,7 @@ impl Board<'_> {
         }
         self.loads[node] += self.costs[shard];
         if let Some(ledger) = &mut self.ledger {
-            ledger.add(self.ids[node], self.shards[shard]);
+            ledger.add(self.ids[node], self.shards[shard].own_group());
         }
     }
 
@@ -284,7 +284,7 @@ impl Board<'_> {
         }
         self.loads[node] -= self.costs[shard];
         if let Some(ledger) = &mut self.ledger {
-            ledger.remove(self.ids[node], self.shards[shard]);
+            ledger.remove(self.ids[node], self.shards[shard].own_group());
         }
     }
 

@@ -5,7 +5,7 @@ use super::usage::{Footprint, Limit, Resource, Usage};
 use bincode::{Decode, Encode};
 use ringfort_cluster::topology::{Members, Topology};
 use ringfort_cluster::types::GroupId;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Placement fills a memory limit or quota up to this percentage. The rest is left for new writes.
@@ -17,7 +17,7 @@ const PIECE_PART: u64 = 4;
 /// Replicas for which no node has room.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shortage {
-    pub shards: BTreeSet<GroupId>,
+    pub shards: BTreeSet<ShardId>,
     /// The total size of these replicas.
     pub bytes: u64,
     /// The resources that the otherwise eligible nodes lack.
@@ -27,7 +27,7 @@ pub struct Shortage {
 /// The room that a node must keep free, by eviction, for an incoming replica.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Reservation {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub bytes: Vec<(Resource, u64)>,
 }
 
@@ -90,9 +90,9 @@ impl<'a> Ledger<'a> {
     /// Counts the replicas that exist or are being copied.
     pub fn new(topology: &Topology, usage: &'a Usage) -> Self {
         let mut ledger = Self::empty(usage);
-        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
-                ledger.add(replica.node, shard);
+                ledger.add(replica.node, group);
             }
         }
         ledger.waive_headroom(topology);
@@ -131,17 +131,17 @@ impl<'a> Ledger<'a> {
         self.nodes.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    pub fn add(&mut self, node: NodeId, shard: GroupId) {
-        self.book(node, shard, u64::saturating_add);
+    pub fn add(&mut self, node: NodeId, group: GroupId) {
+        self.book(node, group, u64::saturating_add);
     }
 
-    pub fn remove(&mut self, node: NodeId, shard: GroupId) {
-        self.book(node, shard, u64::saturating_sub);
+    pub fn remove(&mut self, node: NodeId, group: GroupId) {
+        self.book(node, group, u64::saturating_sub);
     }
 
-    fn book(&mut self, node: NodeId, shard: GroupId, apply: fn(u64, u64) -> u64) {
+    fn book(&mut self, node: NodeId, group: GroupId, apply: fn(u64, u64) -> u64) {
         for Account { limit, total, .. } in self.nodes.get_mut(&node).into_iter().flatten() {
-            let demand = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            let demand = self.usage.groups[group.as_usize()].demand(limit.resource);
             total.bytes = apply(total.bytes, demand.bytes);
             total.pinned_bytes = apply(total.pinned_bytes, demand.pinned_bytes);
         }
@@ -149,9 +149,9 @@ impl<'a> Ledger<'a> {
 
     /// The limit that a replica no longer fits into, if it has grown between its allocation, from which on it is
     /// counted, and its copy.
-    fn outgrown(&self, node: NodeId, shard: GroupId) -> Option<Resource> {
+    fn outgrown(&self, node: NodeId, group: GroupId) -> Option<Resource> {
         let is_outgrown = |Account { limit, total, .. }: &&Account| {
-            let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            let own = self.usage.groups[group.as_usize()].demand(limit.resource);
             let others = total.pinned_bytes.saturating_sub(own.pinned_bytes);
             own.bytes > 0 && others + own.bytes > limit.bytes
         };
@@ -162,16 +162,16 @@ impl<'a> Ledger<'a> {
     /// The allocated replicas whose copies cannot start, because they no longer fit.
     pub fn stalled(&self, topology: &Topology) -> Shortage {
         let mut shortage = Shortage::default();
-        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
             let Members {
                 voters, learners, ..
             } = &place.members;
             let replicas = place.replicas.iter().filter(|(_, it)| !it.lost);
             let allotted =
                 replicas.filter(|(id, _)| !voters.contains(id) && !learners.contains(id));
-            for resource in allotted.filter_map(|(_, it)| self.outgrown(it.node, shard)) {
-                shortage.shards.insert(shard);
-                shortage.bytes += self.usage.shards[shard.as_usize()].data.bytes;
+            for resource in allotted.filter_map(|(_, it)| self.outgrown(it.node, group)) {
+                shortage.shards.insert(group.only_shard());
+                shortage.bytes += self.usage.groups[group.as_usize()].data.bytes;
                 shortage.resources.insert(resource);
             }
         }
@@ -180,12 +180,12 @@ impl<'a> Ledger<'a> {
 
     /// Whether a group that the node is to get had better arrive in smaller pieces: it does not fit, or it would leave the
     /// node too little to evict for the writes that arrive meanwhile.
-    pub fn is_too_large(&self, node: NodeId, shard: GroupId, is_allotted: bool) -> bool {
-        let stats = &self.usage.shards[shard.as_usize()];
+    pub fn is_too_large(&self, node: NodeId, group: GroupId, is_allotted: bool) -> bool {
+        let stats = &self.usage.groups[group.as_usize()];
         let mut limits = self.accounts(node).iter().map(|it| it.limit);
         let lacking = match is_allotted {
-            true => self.outgrown(node, shard),
-            false => self.obstacle(node, shard, Purpose::Repair),
+            true => self.outgrown(node, group),
+            false => self.obstacle(node, group, Purpose::Repair),
         };
         lacking.is_some()
             || limits.any(|it| {
@@ -195,8 +195,8 @@ impl<'a> Ledger<'a> {
     }
 
     /// What the node lacks for another replica, if anything.
-    pub fn obstacle(&self, node: NodeId, shard: GroupId, purpose: Purpose) -> Option<Resource> {
-        let stats = &self.usage.shards[shard.as_usize()];
+    pub fn obstacle(&self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<Resource> {
+        let stats = &self.usage.groups[group.as_usize()];
         let fits = |account: &&Account| {
             let (resource, total) = (account.limit.resource, account.total);
             let demand = stats.demand(resource);
@@ -236,8 +236,8 @@ impl<'a> Admissions<'a> {
     ) -> Self {
         let mut incoming: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for (&node, capacity) in &usage.nodes {
-            for &shard in capacity.awaited.iter().filter(|it| has_begun(node, **it)) {
-                incoming.entry(node).or_default().push(shard);
+            for &group in capacity.awaited.iter().filter(|it| has_begun(node, **it)) {
+                incoming.entry(node).or_default().push(group);
             }
         }
         Self {
@@ -255,12 +255,12 @@ impl<'a> Admissions<'a> {
 
     fn incoming(&self, node: NodeId, resource: Resource) -> impl Iterator<Item = Footprint> + '_ {
         let shards = self.incoming.get(&node).into_iter().flatten();
-        shards.map(move |shard| self.usage.shards[shard.as_usize()].demand(resource))
+        shards.map(move |group| self.usage.groups[group.as_usize()].demand(resource))
     }
 
     /// Whether the node has room for a new replica, or can make it by eviction.
-    pub fn could_fit(&mut self, node: NodeId, shard: GroupId) -> bool {
-        if (self.ledger().obstacle(node, shard, Purpose::Repair)).is_some() {
+    pub fn could_fit(&mut self, node: NodeId, group: GroupId) -> bool {
+        if (self.ledger().obstacle(node, group, Purpose::Repair)).is_some() {
             return false;
         }
         // The other incoming replicas arrive whole too.
@@ -268,22 +268,22 @@ impl<'a> Admissions<'a> {
         accounts.all(|Account { limit, total, .. }| {
             let others = self.incoming(node, limit.resource);
             let evictable: u64 = others.map(|it| it.bytes - it.pinned_bytes).sum();
-            let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            let own = self.usage.groups[group.as_usize()].demand(limit.resource);
             own.bytes == 0 || total.pinned_bytes + evictable + own.bytes <= limit.bytes
         })
     }
 
     /// Reserves room for a replica, and returns whether that room is free already.
-    pub fn reserve(&mut self, node: NodeId, shard: GroupId) -> bool {
-        let place = &self.topology.groups[shard.as_usize()];
+    pub fn reserve(&mut self, node: NodeId, group: GroupId) -> bool {
+        let place = &self.topology.groups[group.as_usize()];
         if place.replica_on(node).is_none() {
-            self.ledger().add(node, shard);
-        } else if self.ledger().outgrown(node, shard).is_some() {
+            self.ledger().add(node, group);
+        } else if self.ledger().outgrown(node, group).is_some() {
             // The node would evict all that it can, and the replica still would not fit.
             return false;
         }
-        self.incoming.entry(node).or_default().push(shard);
-        let stats = &self.usage.shards[shard.as_usize()];
+        self.incoming.entry(node).or_default().push(group);
+        let stats = &self.usage.groups[group.as_usize()];
         let limits = self.usage.nodes.get(&node).into_iter();
         limits.flat_map(|it| &it.limits).all(|limit| {
             let incoming: u64 = self.incoming(node, limit.resource).map(|it| it.bytes).sum();
@@ -298,13 +298,13 @@ impl<'a> Admissions<'a> {
             let limits = self.usage.nodes.get(&node).into_iter();
             let resources = limits.flat_map(|it| &it.limits).map(|it| it.resource);
             let resources = resources.filter(|it| *it != Resource::Disk);
-            for shard in shards.into_iter().filter(|it| is_missing(node, *it)) {
-                let stats = &self.usage.shards[shard.as_usize()];
+            for group in shards.into_iter().filter(|it| is_missing(node, *it)) {
+                let stats = &self.usage.groups[group.as_usize()];
                 // A sixteenth more, for the writes that the shard takes meanwhile.
                 let room = |it| (it, stats.demand(it).bytes / 16 * 17);
                 let bytes: Vec<_> = resources.clone().map(room).collect();
                 if !bytes.is_empty() {
-                    (all.entry(node).or_default()).push(Reservation { shard, bytes });
+                    (all.entry(node).or_default()).push(Reservation { group, bytes });
                 }
             }
         }

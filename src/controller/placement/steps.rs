@@ -34,11 +34,11 @@ pub fn plan_with_reservations(
 ) -> (Vec<PlacementStep>, Reservations) {
     let health = Health::new(topology, observed, limits);
     let mut groups: Vec<ObservedGroup> = (topology.places())
-        .filter_map(|(shard, place)| {
-            let seen = observed.groups.get(&shard)?;
+        .filter_map(|(group_id, place)| {
+            let seen = observed.groups.get(&group_id)?;
             let health = &health;
             Some(ObservedGroup {
-                shard,
+                group: group_id,
                 place,
                 seen,
                 health,
@@ -46,20 +46,20 @@ pub fn plan_with_reservations(
         })
         .collect();
     // Everything else depends on the meta group.
-    groups.sort_by_key(|group| group.shard != META_GROUP);
+    groups.sort_by_key(|group| group.group != META_GROUP);
     // Who leads a group without slots does not matter.
     let map = topology.sharing.as_ref().and_then(|_| topology.group_map());
     let has_joined =
-        |group: &ObservedGroup| map.as_ref().is_some_and(|it| it.has_joined(group.shard));
+        |group: &ObservedGroup| map.as_ref().is_some_and(|it| it.has_joined(group.group));
     groups.sort_by_key(has_joined);
     let serving = groups.partition_point(|it| !has_joined(it));
     let mut led = LeaderCounts::count(&groups[..serving], &health);
-    let replica_on = |node, shard| {
-        let (place, seen) = (topology.place(shard)?, observed.groups.get(&shard)?);
+    let replica_on = |node, group_id| {
+        let (place, seen) = (topology.place(group_id)?, observed.groups.get(&group_id)?);
         Some((place, seen, place.replica_on(node)))
     };
-    let has_begun = |node, shard| {
-        replica_on(node, shard).is_none_or(|(_, seen, replica)| {
+    let has_begun = |node, group_id| {
+        replica_on(node, group_id).is_none_or(|(_, seen, replica)| {
             seen.changing || replica.is_some_and(|id| seen.members.all().contains(&id))
         })
     };
@@ -73,7 +73,7 @@ pub fn plan_with_reservations(
             Next::Wait => {}
             Next::Nothing if has_joined(group) => {}
             // A frozen source answers nothing until its node's target has taken the keys, and that replica may lag.
-            Next::Nothing if joining == Some(group.shard) => {}
+            Next::Nothing if joining == Some(group.group) => {}
             // The pieces of a shared group are sent in order, by one leader.
             Next::Nothing if map.is_some() && group.is_catching_up() => {}
             Next::Nothing => idle.push(group),
@@ -82,8 +82,8 @@ pub fn plan_with_reservations(
     let is_at_rest = idle.len() == serving;
     steps.extend(place_leaders(&idle, observed, &mut led, is_at_rest, limits));
     steps.truncate(limits.steps_max);
-    let is_missing = |node, shard| {
-        replica_on(node, shard).is_some_and(|(place, seen, replica)| {
+    let is_missing = |node, group_id| {
+        replica_on(node, group_id).is_some_and(|(place, seen, replica)| {
             let has_data = |id| seen.caught_up.contains(&id) || place.members.voters.contains(&id);
             health.is_alive(node) && !replica.is_some_and(has_data)
         })
@@ -110,7 +110,7 @@ impl<'a> Copies<'a> {
             to: BTreeMap::new(),
             from: BTreeMap::new(),
         };
-        for group in groups.iter().filter(|group| group.shard != META_GROUP) {
+        for group in groups.iter().filter(|group| group.group != META_GROUP) {
             let learners = group.seen.members.learners.iter();
             for &learner in learners.filter(|id| !group.seen.caught_up.contains(id)) {
                 // A copy to a node that is down makes no progress, and must not block the others.
@@ -134,7 +134,7 @@ impl<'a> Copies<'a> {
     /// Reserves capacity for another copy. Returns false if there is none, or if the node has to evict first.
     fn begin(&mut self, group: &ObservedGroup, to: NodeId, limits: &PlacementLimits) -> bool {
         // The meta group is small and needed everywhere, so it is exempt from the limits.
-        if group.shard == META_GROUP {
+        if group.group == META_GROUP {
             return true;
         }
         let has_room = |taken: usize, copies_max: usize| {
@@ -148,7 +148,7 @@ impl<'a> Copies<'a> {
             && group.sender().is_none_or(sends);
         // A replica whose id is allocated has already been admitted, and cannot be withdrawn.
         let is_new = group.place.replica_on(to).is_none();
-        let could_fit = |it: &mut Admissions| !is_new || it.could_fit(to, group.shard);
+        let could_fit = |it: &mut Admissions| !is_new || it.could_fit(to, group.group);
         if !room || !self.admissions.as_mut().is_none_or(could_fit) {
             return false;
         }
@@ -161,8 +161,8 @@ impl<'a> Copies<'a> {
         let admissions = self
             .admissions
             .as_mut()
-            .filter(|_| group.shard != META_GROUP);
-        admissions.is_none_or(|it| it.reserve(to, group.shard))
+            .filter(|_| group.group != META_GROUP);
+        admissions.is_none_or(|it| it.reserve(to, group.group))
     }
 }
 
@@ -176,7 +176,7 @@ enum Next {
 
 /// A group's placement together with its observed state.
 pub(super) struct ObservedGroup<'a> {
-    pub shard: GroupId,
+    pub group: GroupId,
     pub place: &'a GroupPlacement,
     pub seen: &'a GroupSeen,
     pub health: &'a Health<'a>,
@@ -219,7 +219,7 @@ impl ObservedGroup<'_> {
         }
         if seen.changed > self.place.changed {
             return Next::Do(PlacementStep::Record {
-                shard: self.shard,
+                group: self.group,
                 members: seen.members.clone(),
                 changed: seen.changed,
             });
@@ -315,7 +315,7 @@ impl ObservedGroup<'_> {
             let fit = exchange || (between && (then.len() % 2 == 1 || then.len() == desired));
             if fit && self.has_quorum(then.iter().copied()) {
                 return Some(PlacementStep::ChangeVoters {
-                    shard: self.shard,
+                    group: self.group,
                     promote: promote.to_vec(),
                     demote: demote.to_vec(),
                     based_on: self.place.changed,
@@ -357,9 +357,9 @@ impl ObservedGroup<'_> {
         if must_not(to) && !must_not(from) && ready.count() < self.place.desired.voters.len() {
             return None;
         }
-        led.moved(self.shard, None, self.place.node_of(to));
+        led.moved(self.group, None, self.place.node_of(to));
         Some(PlacementStep::TransferLeader {
-            shard: self.shard,
+            group: self.group,
             to,
         })
     }
@@ -386,7 +386,7 @@ impl ObservedGroup<'_> {
         let learners = &self.seen.members.learners;
         let replica = *learners.iter().find(|id| !desired.contains(id))?;
         Some(PlacementStep::Remove {
-            shard: self.shard,
+            group: self.group,
             replica,
             based_on: place.changed,
         })
@@ -400,7 +400,7 @@ impl ObservedGroup<'_> {
         let mut others = place.replicas.keys().filter(|id| !is_member(id));
         let (replica, node) = others.find_map(|&id| Some((id, self.usable_node(id)?)))?;
         (self.can_commit() && copies.reserve(self, node)).then_some(PlacementStep::AddLearner {
-            shard: self.shard,
+            group: self.group,
             node,
             replica,
             based_on: place.changed,
@@ -411,13 +411,13 @@ impl ObservedGroup<'_> {
     fn add(&self, copies: &mut Copies, limits: &PlacementLimits) -> Option<PlacementStep> {
         let (place, members) = (self.place, self.seen.members.all());
         let is_splitting =
-            (self.health.topology.pending_child()).is_some_and(|(parent, _)| parent == self.shard);
+            (self.health.topology.pending_child()).is_some_and(|(parent, _)| parent == self.group);
         for node in place.desired.nodes() {
             let there = place.replica_on(node);
             let lacks = there.map_or(!is_splitting, |id| !members.contains(&id));
             if lacks && self.health.is_alive(node) && copies.begin(self, node, limits) {
                 return Some(PlacementStep::AddLearner {
-                    shard: self.shard,
+                    group: self.group,
                     node,
                     replica: there.unwrap_or(place.next_replica),
                     based_on: place.changed,

@@ -6,14 +6,14 @@ use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
 use std::collections::BTreeMap;
 
-/// What the shards use and what the nodes have room for.
+/// What the groups use and what the nodes have room for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// One for each shard of the topology, in order.
-    pub shards: Vec<ShardStats>,
+    /// One for each group of the topology, in order.
+    pub groups: Vec<GroupStats>,
     /// Nodes that have not reported are missing.
     pub nodes: BTreeMap<NodeId, Capacity>,
-    /// The sizes are not in proportion to the shards' slots, so replicas are balanced by bytes.
+    /// The sizes are not in proportion to the groups' slots, so replicas are balanced by bytes.
     pub is_skewed: bool,
     /// The load has lasted long enough to move replicas for it.
     pub is_load_sustained: bool,
@@ -21,13 +21,13 @@ pub struct Usage {
     pub is_provisional: bool,
 }
 
-/// The size and load of one shard.
+/// The size and load of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ShardStats {
+pub struct GroupStats {
     pub data: Footprint,
     /// Its data in the databases that have a quota, in ascending order.
     pub databases: Vec<(u16, Footprint)>,
-    /// Its largest recent size. Balancing by this keeps a shard in place whose size fluctuates.
+    /// Its largest recent size. Balancing by this keeps a group in place whose size fluctuates.
     pub peak_bytes: u64,
     pub load: LoadRange,
 }
@@ -77,7 +77,7 @@ pub enum Resource {
     Quota(u16),
 }
 
-impl ShardStats {
+impl GroupStats {
     /// What a replica needs of a resource.
     #[must_use]
     pub fn demand(&self, resource: Resource) -> Footprint {

@@ -68,7 +68,7 @@ impl Controller {
         let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
         for (node, heard) in &self.reports {
             for group in &heard.report.groups {
-                let at = group.shard.as_usize();
+                let at = group.group.as_usize();
                 let place = topology.groups.get(at);
                 let Some(place) = place.filter(|it| it.node_of(group.replica) == Some(*node))
                 else {
@@ -84,7 +84,7 @@ impl Controller {
                 }
             }
         }
-        for (shard, load) in self.shard_loads(now) {
+        for (shard, load) in self.group_loads(now) {
             if let Some(stats) = shards.get_mut(shard.as_usize()) {
                 stats.commands_per_sec = load.commands_per_sec();
             }

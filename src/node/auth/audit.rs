@@ -157,15 +157,12 @@ fn order_of(request: &OperatorRequest) -> String {
         OperatorRequest::Undrain { node } => format!("undrain {node}"),
         OperatorRequest::Remove { node } => format!("remove {node}"),
         OperatorRequest::Rebalance => "rebalance".into(),
-        OperatorRequest::Transfer { shard: group, to } => format!("transfer shard {group} to {to}"),
+        OperatorRequest::Transfer { shard, to } => format!("transfer shard {shard} to {to}"),
+        OperatorRequest::Split { shard, at: None } => format!("split shard {shard}"),
         OperatorRequest::Split {
-            shard: group,
-            at: None,
-        } => format!("split shard {group}"),
-        OperatorRequest::Split {
-            shard: group,
+            shard,
             at: Some(at),
-        } => format!("split shard {group} at slot {at}"),
+        } => format!("split shard {shard} at slot {at}"),
         OperatorRequest::Recover { lost, .. } => format!("recover without {}", lost.join(", ")),
         OperatorRequest::Configure { set, unset } => config_change(set, unset),
         // Client commands are logged by the node that received them.

@@ -92,7 +92,7 @@ pub(crate) fn plan(
 ) -> Plan {
     let command = call.invocation.command;
     match prepared.group() {
-        _ if !command.runs_on_shards => Plan::Node,
+        _ if !command.runs_on_groups => Plan::Node,
         Some(group) if command.reads_named_keys => plan_read(host, call, prepared, group, paths),
         Some(group) if !prepared.is_here => Plan::Group(group),
         Some(group) => {

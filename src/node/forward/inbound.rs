@@ -45,7 +45,7 @@ pub fn accept(
         let (command, args) = (line.command, &line.args);
         head.group.0 < cx.reader.map.ids().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
-            && command.runs_on_shards
+            && command.runs_on_groups
             && command.command.name != ONCE
             && can_run(command.command, &args.as_args(), cx.databases())
     };

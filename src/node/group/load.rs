@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use ringfort_controller::ShardLoad;
+use ringfort_controller::GroupLoad;
 use ringfort_store::Timestamp;
 
 /// The time constant of the moving average.
@@ -50,9 +50,9 @@ impl LoadMeter {
     }
 
     /// `now` is the steady clock.
-    pub fn load(&self, now: Timestamp) -> ShardLoad {
+    pub fn load(&self, now: Timestamp) -> GroupLoad {
         let [reads_per_sec, writes_per_sec] = self.rates_at(now).map(|rate| rate as u32);
-        ShardLoad {
+        GroupLoad {
             reads_per_sec,
             writes_per_sec,
         }
@@ -74,7 +74,7 @@ mod tests {
         let mut meter = LoadMeter::default();
         meter.count_writes(1_000_000);
         meter.update(0, Timestamp(0));
-        assert_eq!(meter.load(Timestamp(0)), ShardLoad::default(), "a replay");
+        assert_eq!(meter.load(Timestamp(0)), GroupLoad::default(), "a replay");
         for cycle in 1..=600 {
             meter.count_writes(50);
             (0..128).for_each(|random| meter.count_shared_read(random));
@@ -83,6 +83,6 @@ mod tests {
         let load = meter.load(Timestamp(60_000));
         assert!(load.reads_per_sec.abs_diff(2000) < 20, "{load:?}");
         assert!(load.writes_per_sec.abs_diff(500) < 5, "{load:?}");
-        assert_eq!(meter.load(Timestamp(150_000)), ShardLoad::default());
+        assert_eq!(meter.load(Timestamp(150_000)), GroupLoad::default());
     }
 }

@@ -24,7 +24,7 @@ pub fn visits_whole_values(invocation: &Invocation) -> bool {
     let visits = |command: &Registered| {
         let spec = command.command;
         let is_by_key =
-            spec.per_shard.is_some() || spec.is_scripting() || spec.spread != Spread::Together;
+            spec.per_group.is_some() || spec.is_scripting() || spec.spread != Spread::Together;
         command.single_key.is_none() && !is_by_key || command.command.name == "MGET"
     };
     match invocation.command.command.keys_within {

@@ -324,7 +324,7 @@ mod tests {
     fn ordered(has_begun: bool) -> Ordered {
         let order = Order {
             to: NodeId(1),
-            shard: GroupId(0),
+            group: GroupId(0),
             term: Term(3),
             based_on: Epoch(1),
             task: Task::TransferLeader(ReplicaId(2)),

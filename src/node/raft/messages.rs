@@ -99,7 +99,7 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
         // It may have been split off a moment ago.
         return tracing::debug!(node = %from, %group, "Raft message for an unknown group; dropped");
     }
-    let is_swapped = planted!(MessageOfAnotherShard) && group.0 < 2 && cx.rng.below(20) == 0;
+    let is_swapped = planted!(MessageOfAnotherGroup) && group.0 < 2 && cx.rng.below(20) == 0;
     let group = GroupId(group.0 ^ u16::from(is_swapped));
     if let Some(place) = cx.place_here(group) {
         return deliver(host, place, from, packet, now);
@@ -140,7 +140,7 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
         Some(_) => None,
         None => parts.cx.shared.tombstone(envelope.group),
     };
-    let verdict = match planted!(MessageOfAnotherShard) && mine.is_some() {
+    let verdict = match planted!(MessageOfAnotherGroup) && mine.is_some() {
         true => {
             message.to = local.replica.id().0;
             MessageVerdict::Deliver

@@ -134,8 +134,8 @@ impl ReplicaReports {
 /// [`OrderRefused`]; nothing has changed.
 pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrder, OrderRefused> {
     let cx = host.cx_mut();
-    let place = cx.held_place(order.shard);
-    let place = place.ok_or(OrderRefused::OtherShard(order.shard))?;
+    let place = cx.held_place(order.group);
+    let place = place.ok_or(OrderRefused::OtherGroup(order.group))?;
     let (group, pending) = (&cx.groups[place], children::pending_split(cx));
     let pending = pending.filter(|it| it.0 == place).map(|it| it.1);
     // The topology gives a child its parent's membership, which must not change until it has.

@@ -16,10 +16,10 @@ use crate::context::Context;
 /// The disk is full or failing. No replica counts as having yielded.
 pub fn yield_to(host: &mut impl RaftHost, all: &[Yield]) -> Result<Vec<GroupId>, DirectoryError> {
     let cx = host.cx();
-    let with_place = |it: &Yield| Some((it.clone(), unchanged(cx, it.shard, it.replica, it.last)?));
+    let with_place = |it: &Yield| Some((it.clone(), unchanged(cx, it.group, it.replica, it.last)?));
     let valid: Vec<(Yield, usize)> = all.iter().filter_map(with_place).collect();
     let state = cx.shared.cluster_state().clone();
-    let mut marked: Vec<GroupId> = valid.iter().map(|(it, _)| it.shard).collect();
+    let mut marked: Vec<GroupId> = valid.iter().map(|(it, _)| it.group).collect();
     marked.retain(|group| !state.is_suspect(*group));
     if !marked.is_empty() {
         state.change(|state| state.suspects.extend(&marked))?;
@@ -27,7 +27,7 @@ pub fn yield_to(host: &mut impl RaftHost, all: &[Yield]) -> Result<Vec<GroupId>,
     let mut yielded = Vec::new();
     for (request, place) in valid {
         if suspects::restrict_vote(host, place, request.to, request.term) {
-            yielded.push(request.shard);
+            yielded.push(request.group);
         }
     }
     marked.retain(|group| !yielded.contains(group));
@@ -44,12 +44,12 @@ pub fn force_leadership(host: &mut impl RaftHost, all: &[Choose]) -> Vec<GroupId
     host.await_log();
     for request in all {
         let (cx, replica) = (host.cx_mut(), request.replica);
-        let place = unchanged(cx, request.shard, replica, request.last);
+        let place = unchanged(cx, request.group, replica, request.last);
         if let Some(place) = place.filter(|&at| cx.groups[at].replica.force(&request.force())) {
-            let group = request.shard.name();
+            let group = request.group.name();
             tracing::warn!(%group, %replica, "forced recovery: this replica is now the only voter");
             suspects::trust(host, place);
-            forced.push(request.shard);
+            forced.push(request.group);
         }
     }
     forced

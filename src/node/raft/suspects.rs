@@ -36,7 +36,7 @@ pub(super) fn status(cx: &Context, place: usize) -> Option<ReplicaStatus> {
 /// Agrees to an election, if the local replica is still as the request describes it. A suspect
 /// replica and the candidate become active. The suspect mark stays on disk until [`clear_marks`].
 pub fn agree(host: &mut impl RaftHost, request: &Agree) -> bool {
-    let Some(place) = host.cx().place_of_group(request.shard) else {
+    let Some(place) = host.cx().place_of_group(request.group) else {
         return false;
     };
     let is_unchanged = status(host.cx(), place).is_some_and(|it| {

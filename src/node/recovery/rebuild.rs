@@ -152,28 +152,35 @@ impl<'a> Rebuild<'a> {
     }
 }
 
-/// Lists groups for a message, as in "shards 1, 2 and the meta group".
+/// Lists groups for a message, as in "groups 1, 2 and the meta group".
 pub fn named(groups: &[GroupId]) -> String {
     named_few(groups, groups.len())
 }
 
 /// Like [`named`], but of more than `max` groups only the count and the first ones are given.
 pub fn named_few(groups: &[GroupId], max: usize) -> String {
-    let replicas = groups.iter().filter(|group| **group != META_GROUP);
-    let replicas: Vec<String> = replicas.map(GroupId::to_string).collect();
-    let text = match &replicas[..] {
-        [] => return "the meta group".into(),
-        [one] => format!("shard {one}"),
-        few if few.len() <= max => format!("shards {}", few.join(", ")),
-        many => format!("{} shards: {}, ...", many.len(), many[..max].join(", ")),
-    };
+    let data_groups = groups.iter().filter(|group| **group != META_GROUP);
+    let ids: Vec<String> = data_groups.map(GroupId::to_string).collect();
     match groups.contains(&META_GROUP) {
-        true => format!("{text} and the meta group"),
-        false => text,
+        _ if ids.is_empty() => "the meta group".into(),
+        true => format!("{} and the meta group", list("group", &ids, max)),
+        false => list("group", &ids, max),
     }
 }
 
-/// Like [`named_few`], for groups.
-pub fn named_shards(groups: &[ShardId], max: usize) -> String {
-    named_few(&Vec::from_iter(groups.iter().map(|it| GroupId(it.0))), max)
+/// Like [`named_few`], for shards.
+pub fn named_shards(shards: &[ShardId], max: usize) -> String {
+    list(
+        "shard",
+        &Vec::from_iter(shards.iter().map(ShardId::to_string)),
+        max,
+    )
+}
+
+fn list(noun: &str, ids: &[String], max: usize) -> String {
+    match ids {
+        [one] => format!("{noun} {one}"),
+        few if few.len() <= max => format!("{noun}s {}", few.join(", ")),
+        many => format!("{} {noun}s: {}, ...", many.len(), many[..max].join(", ")),
+    }
 }

@@ -189,7 +189,7 @@ impl<'a> GroupReplay<'a> {
     fn entries(&mut self, run: &EntryRun) -> Result<(), StartError> {
         let Some(&at) = self.positions.get(&run.group) else {
             return Err(StartError(format!(
-                "the log contains entries of shard {}, which does not exist: check that wal/ \
+                "the log contains entries of group {}, which does not exist: check that wal/ \
                  belongs to this node, or restore the data directory from a backup",
                 run.group
             )));

@@ -35,7 +35,7 @@ impl RecoveredSnapshots {
             let (number, path) = (file.group, &file.path);
             let Some(group) = groups.get_mut(inputs.position(number)) else {
                 return Err(StartError(format!(
-                    "{} is a snapshot of shard {number}, which does not exist: move the file out \
+                    "{} is a snapshot of group {number}, which does not exist: move the file out \
                      of the data directory",
                     path.display()
                 )));

@@ -139,7 +139,7 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         let it = line.command;
         let names_keys = !it.command.keys.is_empty() || it.command.keys_within.is_some();
         (names_keys || it.command.is_scripting())
-            && it.runs_on_shards
+            && it.runs_on_groups
             && it.command.name != "RF.AFTER"
             && can_run(it.command, &args, cx.databases())
     };

@@ -295,7 +295,7 @@ pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: ConnKey)
 
 /// Whether a command runs a script or a function.
 pub(crate) fn is_script(command: &Registered) -> bool {
-    command.command.is_scripting() && command.runs_on_shards
+    command.command.is_scripting() && command.runs_on_groups
 }
 
 /// The digest in an EVALSHA whose script this node does not have, but another may.
@@ -321,7 +321,7 @@ fn can_be_packed(command: &'static Registered, args: &Args) -> bool {
         Spread::Together | Spread::ByKey(_) | Spread::EachStream
     );
     let is_special = matches!(spec.run, Run::Meta) || spec.is_scripting();
-    command.runs_on_shards && by_key && !is_special && !may_read_more(command, args)
+    command.runs_on_groups && by_key && !is_special && !may_read_more(command, args)
 }
 
 /// Whether a command is packed with its arguments unchanged.

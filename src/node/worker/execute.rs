@@ -49,7 +49,7 @@ impl Worker {
         }
         let mut keys = LocalKeys::new();
         let plan = plan(self, call, prepared, self.paths(), &mut keys);
-        match prepared.group().filter(|_| command.runs_on_shards) {
+        match prepared.group().filter(|_| command.runs_on_groups) {
             Some(group) => {
                 session.wrote |= u64::from(command.is_write) * group.bit();
                 let is_kept = pipeline::is_kept(&self.cx, session);

@@ -38,7 +38,7 @@ impl Worker {
             .iter()
             .filter_map(|it| it.prepared.command)
         {
-            commands += usize::from(command.runs_on_shards);
+            commands += usize::from(command.runs_on_groups);
             writes += usize::from(command.is_write);
         }
         (self.cx.io.stats).count_traffic(session.is_cluster, commands, writes);

@@ -181,7 +181,7 @@ impl Sampler {
                 weight,
             );
             // Inside MULTI, the reply only says that the command is queued.
-            if command.runs_on_shards && session.queue.is_none() {
+            if command.runs_on_groups && session.queue.is_none() {
                 self.timed.starting.push((at, request, cx.io.nanos()));
             }
         }

@@ -5,7 +5,7 @@ use ringfort_cluster::{GroupId, Index};
 use ringfort_commands::report::DiskReport;
 use ringfort_controller::placement::Reservation;
 use ringfort_controller::{
-    group_bytes_max, DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
+    group_bytes_max, DatabaseBytes, DiskUsage, GroupUsage, NodeUsage, RegroupProgress,
 };
 use ringfort_settings::Id;
 
@@ -20,14 +20,14 @@ use crate::shared::Shared;
 pub struct WorkerUsage {
     bytes: u64,
     has_log: bool,
-    groups: Vec<ShardUsage>,
+    groups: Vec<GroupUsage>,
     split: Option<RegroupProgress>,
 }
 
 /// The sizes of each group, by place. Adding them up visits every database, so they are kept while
 /// the group is unchanged.
 #[derive(Default)]
-pub(super) struct KnownSizes(Vec<Option<(SizesBasis, ShardUsage)>>);
+pub(super) struct KnownSizes(Vec<Option<(SizesBasis, GroupUsage)>>);
 
 /// A group's id, applied index and bytes, and [`Evictor::estimates_version`].
 type SizesBasis = (GroupId, Index, usize, u64);
@@ -56,16 +56,13 @@ impl WorkerUsage {
             let basis = (group, local.applied().0, bytes, estimates);
             known.take_if(|(known, _)| *known != basis);
             let (_, sizes) = known.get_or_insert_with(|| (basis, sizes_of(cx, evictor, local)));
-            let of_group = ShardUsage {
+            let of_group = GroupUsage {
                 load: local.load.load(cx.now()),
                 ..sizes.clone()
             };
             usage.bytes += bytes as u64;
-            if of_group != ShardUsage::default() {
-                usage.groups.push(ShardUsage {
-                    shard: group,
-                    ..of_group
-                });
+            if of_group != GroupUsage::default() {
+                usage.groups.push(GroupUsage { group, ..of_group });
             }
         }
         usage
@@ -73,8 +70,8 @@ impl WorkerUsage {
 }
 
 /// Sets neither the group nor its load.
-fn sizes_of(cx: &Context, evictor: &Evictor, group: &GroupReplica) -> ShardUsage {
-    let mut usage = ShardUsage::default();
+fn sizes_of(cx: &Context, evictor: &Evictor, group: &GroupReplica) -> GroupUsage {
+    let mut usage = GroupUsage::default();
     let keyspaces = (0..=u16::MAX).zip(group.databases.in_use());
     for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
         let evictable_bytes = evictor.evictable_bytes_in(database, keyspace);
@@ -112,7 +109,7 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
         split: (parts.iter().filter_map(|part| part.split))
             .max_by_key(|it| it.precedence())
             .or(room),
-        shards: parts.into_iter().flat_map(|part| part.groups).collect(),
+        groups: parts.into_iter().flat_map(|part| part.groups).collect(),
     }
 }
 

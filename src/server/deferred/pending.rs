@@ -132,17 +132,17 @@ async fn save(local: &Local) -> Vec<u8> {
 async fn walk(local: &Local, mut request: impl SlotQuery) -> Vec<u8> {
     loop {
         let reader = local.worker.lock().cx.reader.clone();
-        let Some(shard) = request.next_group(&reader.map) else {
+        let Some(group) = request.next_group(&reader.map) else {
             return request.reply();
         };
         let (done, walked) = oneshot::channel();
-        let home = reader.worker_of(shard);
+        let home = reader.worker_of(group);
         local.worker.lock().task(home, move |there| {
             // The scan must see earlier writes.
             there.flush();
             let now = there.cx.refresh_clock();
             request.step(
-                &there.cx.groups[there.cx.place(shard)],
+                &there.cx.groups[there.cx.place(group)],
                 &there.cx.reader.map,
                 now,
             );

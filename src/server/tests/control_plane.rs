@@ -28,36 +28,36 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 const SHARDS: u16 = 4;
 const CLUSTER: ClusterId = ClusterId(5);
 
-fn meta_shard(voters: &[u64]) -> GroupReplica {
+fn meta_group(voters: &[u64]) -> GroupReplica {
     let voters = || voters.iter().copied().map(ReplicaId);
     let config = Config::new(META_GROUP, ReplicaId(1));
     let replica = Replica::new(&config, Restored::fresh(voters())).unwrap();
     let databases = Databases::new(1, (1, 2), Limits::default());
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
-    let mut shard = GroupReplica::new(META_GROUP, databases, replica, nowhere, time);
-    shard.file_id = ringfort_cluster::GroupNumber(SHARDS);
-    shard.membership = Membership::of_voters(voters());
-    shard.meta = Some(Box::default());
-    shard.standing.is_held = true;
-    shard
+    let mut group = GroupReplica::new(META_GROUP, databases, replica, nowhere, time);
+    group.file_id = ringfort_cluster::GroupNumber(SHARDS);
+    group.membership = Membership::of_voters(voters());
+    group.meta = Some(Box::default());
+    group.standing.is_held = true;
+    group
 }
 
 /// The first node holds everything, the others hold nothing.
 fn give_replicas(parts: &mut [WorkerParts], is_first: bool) {
-    for shard in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
-        shard.standing.is_held = is_first;
+    for group in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
+        group.standing.is_held = is_first;
         // A shard without replicas has no leader.
-        shard.standing.nodes = vec![(ReplicaId(1), NodeId(1))];
+        group.standing.nodes = vec![(ReplicaId(1), NodeId(1))];
     }
     // The node may already have an entry for the meta group.
     for parts in parts.iter_mut() {
-        parts.groups.retain(|shard| shard.id != META_GROUP);
+        parts.groups.retain(|group| group.id != META_GROUP);
     }
     let home = usize::from(SHARDS) % parts.len();
-    let mut shard = meta_shard(&[1]);
-    shard.standing.is_held = is_first;
-    parts[home].groups.push(shard);
+    let mut group = meta_group(&[1]);
+    group.standing.is_held = is_first;
+    parts[home].groups.push(group);
 }
 
 fn view_of(node: &TestNode) -> Arc<RedisClusterView> {

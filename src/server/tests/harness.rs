@@ -212,7 +212,7 @@ impl TestNode {
     /// The shards that it leads.
     pub fn led(&self) -> Vec<u16> {
         (0..SHARDS)
-            .filter(|&shard| self.shared().leadership.leads(GroupId(shard)))
+            .filter(|&group| self.shared().leadership.leads(GroupId(group)))
             .collect()
     }
 
@@ -314,28 +314,28 @@ fn has_all_links(node: &TestNode) -> bool {
 /// Every shard has a voter on every node.
 fn place_replicas(parts: &mut [WorkerParts], me: u64) {
     let voters = || (1..=NODES).map(ReplicaId);
-    for shard in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
+    for group in parts.iter_mut().flat_map(|parts| &mut parts.groups) {
         // Drop the meta group: its single-node topology would override this placement.
-        if shard.meta.take().is_some() {
-            shard.standing.is_held = false;
+        if group.meta.take().is_some() {
+            group.standing.is_held = false;
             continue;
         }
         let restored = Restored::fresh(voters());
-        let config = Config::new(shard.replica.group(), ReplicaId(me));
-        shard.replica = Replica::new(&config, restored).expect("a fresh replica");
-        shard.membership = Membership::of_voters(voters());
-        shard.meta = None;
+        let config = Config::new(group.replica.group(), ReplicaId(me));
+        group.replica = Replica::new(&config, restored).expect("a fresh replica");
+        group.membership = Membership::of_voters(voters());
+        group.meta = None;
         let nodes = voters().map(|id| (id, NodeId(id.get().into())));
-        shard.standing.nodes = nodes.collect();
+        group.standing.nodes = nodes.collect();
     }
 }
 
 /// Publishes the current leaders to cluster clients, as the control plane would.
 pub(crate) fn show_leaders(nodes: &[TestNode]) {
-    let per_shard = 16_384 / SHARDS;
-    let range = |shard: u16| SlotRange {
-        first: shard * per_shard,
-        last: (shard + 1) * per_shard - 1,
+    let per_group = 16_384 / SHARDS;
+    let range = |group: u16| SlotRange {
+        first: group * per_group,
+        last: (group + 1) * per_group - 1,
     };
     let shown = |node: &TestNode| ViewNode {
         id: node.shared().node_id().to_string(),

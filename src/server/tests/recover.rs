@@ -13,7 +13,7 @@ use ringfort_node::api::{
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::NodeHandle;
 
-use super::harness::formed::{all_whole, check_keys, three_with_separate_groups, KEYS, SHARDS};
+use super::harness::formed::{all_whole, both_ways, check_keys, KEYS, SHARDS};
 use super::harness::{until, TestNode};
 
 fn recover(at: &TestNode, lost: &[NodeId], accept: bool) -> Result<RecoverView, OperatorError> {
@@ -34,10 +34,16 @@ fn ids(members: &[TestNode]) -> Vec<NodeId> {
 }
 
 fn is_led(member: &TestNode) -> bool {
-    (0..SHARDS as u16)
-        .map(ringfort_cluster::GroupId)
-        .chain([ringfort_cluster::topology::META_GROUP])
-        .all(|shard| member.shared().leadership.leads(shard))
+    let leads = |(group, _)| member.shared().leadership.leads(group);
+    member.topology().places().all(leads)
+}
+
+/// Regression: a group's id was reported as a shard, so one group of 64 shards was "shard 0".
+fn check_all_shards_are_listed(view: &RecoverView) {
+    let shards = view.groups.iter().flat_map(|it| it.shards.clone());
+    assert_eq!(Vec::from_iter(shards), Vec::from_iter(0..SHARDS as u32));
+    let meta_groups = view.groups.iter().filter(|it| it.shard.is_none()).count();
+    assert_eq!((meta_groups, view.left_alone), (1, 0));
 }
 
 /// Waits for the writes to reach every node, not only a majority.
@@ -48,7 +54,10 @@ fn settle() {
 #[test]
 #[ignore = "slow"]
 fn one_of_three_recovers_all_data_and_grows_again() {
-    let mut members = three_with_separate_groups();
+    both_ways(recover_one_of_three);
+}
+
+fn recover_one_of_three(mut members: Vec<TestNode>) {
     settle();
     let all = ids(&members);
     let error = recover(&members[2], &all[..2], true).unwrap_err();
@@ -72,7 +81,7 @@ fn one_of_three_recovers_all_data_and_grows_again() {
     );
     let plan = recover(&survivor, &all[..2], false).unwrap();
     assert!(!plan.done && plan.notes[0].starts_with("Nothing was changed"));
-    assert_eq!((plan.groups.len(), plan.left_alone), (SHARDS + 1, 0));
+    check_all_shards_are_listed(&plan);
     assert!(plan
         .groups
         .iter()
@@ -101,17 +110,13 @@ fn one_of_three_recovers_all_data_and_grows_again() {
     assert!((0..SHARDS as u16)
         .map(ringfort_cluster::GroupId)
         .chain([ringfort_cluster::topology::META_GROUP])
-        .all(|shard| !members[0].shared().leadership.leads(shard)));
+        .all(|group_id| !members[0].shared().leadership.leads(group_id)));
     drop(members);
     check_keys(&survivors);
 
     let [survivor] = survivors;
-    let join = Some(survivor.peer_port);
-    let members = [
-        survivor,
-        TestNode::with_separate_groups(join),
-        TestNode::with_separate_groups(join),
-    ];
+    let (second, third) = (survivor.add_node(), survivor.add_node());
+    let members = [survivor, second, third];
     all_whole(&members);
     check_keys(&members);
     // A restart finds all of it again, in the log and in snapshots.
@@ -124,7 +129,10 @@ fn one_of_three_recovers_all_data_and_grows_again() {
 #[test]
 #[ignore = "slow"]
 fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
-    let mut members = three_with_separate_groups();
+    both_ways(recover_suspects);
+}
+
+fn recover_suspects(mut members: Vec<TestNode>) {
     settle();
     let all = ids(&members);
     members.iter_mut().for_each(TestNode::lose_power);
@@ -133,7 +141,7 @@ fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
     let error = recover(&members[0], &all[1..2], true).unwrap_err();
     assert!(error.reason.contains("still responds"), "{error}");
     let done = recover(&members[0], &all[2..], true).unwrap();
-    assert_eq!((done.groups.len(), done.left_alone), (SHARDS + 1, 0));
+    check_all_shards_are_listed(&done);
     assert!(done.groups.iter().all(|group| group.suspect));
     check_keys(&members);
     until("nobody is doubted any more", || {
@@ -143,30 +151,29 @@ fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
                 && shared.cluster_state().suspects().is_empty()
         })
     });
-    members.push(TestNode::with_separate_groups(Some(members[0].peer_port)));
+    members.push(members[0].add_node());
     all_whole(&members);
     check_keys(&members);
 }
 
-fn on_nodes(topology: &Topology, shard: GroupId) -> BTreeSet<NodeId> {
-    let place = topology.place(shard).unwrap();
+fn on_nodes(topology: &Topology, group: GroupId) -> BTreeSet<NodeId> {
+    let place = topology.place(group).unwrap();
     let voters = place.members.voters.iter();
     voters.filter_map(|id| place.node_of(*id)).collect()
-}
-
-fn shard_of(topology: &Topology, key: &str) -> GroupId {
-    let map = topology.shard_map().unwrap();
-    GroupId(map.shard_of_key(key.as_bytes()).0)
 }
 
 #[test]
 #[ignore = "slow"]
 fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
-    let first = TestNode::with_separate_groups(None);
+    recover_two_of_five(TestNode::new);
+    recover_two_of_five(TestNode::with_separate_groups);
+}
+
+fn recover_two_of_five(new: fn(Option<u16>) -> TestNode) {
+    let first = new(None);
     let join = Some(first.peer_port);
     let mut members = vec![first];
-    members.extend((0..4).map(|_| TestNode::with_separate_groups(join)));
-    let shards = || (0..SHARDS as u16).map(GroupId);
+    members.extend((0..4).map(|_| new(join)));
     until(
         "every shard has three voters and nothing is under way",
         || {
@@ -177,11 +184,16 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
             is_balanced
                 && members.iter().all(|member| {
                     let topology = member.topology();
-                    let is_whole = |shard| {
-                        let members = &topology.place(shard).unwrap().members;
-                        members.learners.is_empty() && on_nodes(&topology, shard).len() == 3
+                    let is_whole = |group| {
+                        let members = &topology.place(group).unwrap().members;
+                        members.learners.is_empty() && on_nodes(&topology, group).len() == 3
                     };
-                    topology.nodes.len() == 5 && shards().all(is_whole)
+                    topology.nodes.len() == 5
+                        && topology.groups_of_shards().into_iter().all(is_whole)
+                        && topology
+                            .nodes
+                            .keys()
+                            .all(|node| topology.held_by(*node).count() > 1)
                 })
         },
     );
@@ -193,10 +205,10 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     }
     settle();
     let topology = members[0].topology();
-    let lost = on_nodes(&topology, GroupId(0));
-    let empty: Vec<u32> = shards()
-        .filter(|shard| on_nodes(&topology, *shard) == lost)
-        .map(|shard| shard.0.into())
+    let (groups, map) = (topology.groups_of_shards(), topology.shard_map().unwrap());
+    let lost = on_nodes(&topology, groups[0]);
+    let empty: Vec<u32> = (0..SHARDS as u32)
+        .filter(|shard| on_nodes(&topology, groups[*shard as usize]) == lost)
         .collect();
     members.retain(|member| !lost.contains(&member.shared().node_id()));
     assert_eq!(members.len(), 2);
@@ -209,7 +221,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
             let mut client = members[0].client();
             (0..KEYS).all(|key| {
                 let name = format!("key:{key}");
-                let shard = u32::from(shard_of(&topology, &name).0);
+                let shard = u32::from(map.shard_of_key(name.as_bytes()).0);
                 let expected = match empty.contains(&shard) {
                     true => "(nil)".to_owned(),
                     false => key.to_string(),
@@ -219,7 +231,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
         },
     );
     let join = Some(members[0].peer_port);
-    members.push(TestNode::with_separate_groups(join));
+    members.push(new(join));
     all_whole(&members);
     let started = Instant::now();
     check_keys_written(&members);
@@ -237,8 +249,11 @@ fn order(at: &TestNode, request: &OperatorRequest) -> Result<(), OperatorError> 
 #[test]
 #[ignore = "slow"]
 fn a_node_that_was_removed_says_so_while_it_runs_and_stays_out_when_it_comes_back() {
-    let mut members = three_with_separate_groups();
-    let mut removed = TestNode::with_separate_groups(Some(members[0].peer_port));
+    both_ways(remove_a_node);
+}
+
+fn remove_a_node(mut members: Vec<TestNode>) {
+    let mut removed = members[0].add_node();
     let id = removed.shared().node_id();
     until("all know it", || {
         let mut all = members.iter();

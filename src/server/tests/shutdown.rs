@@ -236,7 +236,7 @@ fn order_all(from: &TestNode, to: u64) {
             let Some(led) = report.leads else { continue };
             let order = Order {
                 to: node,
-                shard: report.shard,
+                group: report.group,
                 term: report.term,
                 based_on: led.changed,
                 task: Task::TransferLeader(ReplicaId(to)),
@@ -260,7 +260,7 @@ fn clients_see_no_error_while_the_controller_moves_leaders() {
             order_all(&nodes[at], id((at + 1 + round % 2) % nodes.len()));
             std::thread::sleep(Duration::from_millis(60));
             let after = nodes[at].led();
-            moved += before.iter().filter(|shard| !after.contains(shard)).count();
+            moved += before.iter().filter(|group| !after.contains(group)).count();
         }
     }
     stop.store(true, Relaxed);

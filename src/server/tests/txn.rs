@@ -1,4 +1,4 @@
-//! Commands across shards on several nodes are atomic: tokens that move between sets are never
+//! Commands across groups on several nodes are atomic: tokens that move between sets are never
 //! lost, duplicated or seen in transit, even while leaders move and a node fails.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

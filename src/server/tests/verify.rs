@@ -30,10 +30,10 @@ impl TestNode {
     }
 
     /// Changes a key without going through the log.
-    fn corrupt(&self, shard: GroupId) {
+    fn corrupt(&self, group: GroupId) {
         let (tell, told) = channel();
         self.shared().task(0, move |worker| {
-            let place = worker.cx.place(shard);
+            let place = worker.cx.place(group);
             let keyspace = worker.cx.groups[place].databases.keyspace_mut(0);
             keyspace.set_str(b"odd", b"one", Deadline::None, Timestamp(0));
             tell.send(()).unwrap();

@@ -1,4 +1,4 @@
-//! Splits the data of a shard in two. The keys are sorted beforehand, incrementally. That is a local, physical change,
+//! Splits the data of a group in two. The keys are sorted beforehand, incrementally. That is a local, physical change,
 //! which no command, digest or snapshot can observe, so replicas need not agree on its progress.
 
 use super::{Databases, KeyScope, Touched, SLOTS};
@@ -93,7 +93,7 @@ impl Databases {
         let mut child = Databases::new(0, self.seed, self.limits);
         child.keyspaces = self.keyspaces.iter_mut().map(Keyspace::split_off).collect();
         (child.reach, child.version) = (self.reach, self.version);
-        // The child's segments carry the marks of this shard's captures.
+        // The child's segments carry the marks of this group's captures.
         child.generation = self.generation;
         child.wall_ahead_ms = self.wall_ahead_ms;
         copy_keys(&self.codes, &mut child.codes);

@@ -83,7 +83,7 @@ impl Databases {
     }
 
     /// The databases that were accessed since this observer last asked. `None` means that it must
-    /// check all of them, for example because the shard's data was replaced.
+    /// check all of them, for example because the group's data was replaced.
     pub fn take_touched(&self, observer: Observer) -> Option<DatabaseNumbers> {
         let mut lists = self
             .touched

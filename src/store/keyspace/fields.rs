@@ -111,7 +111,7 @@ fn deadline_bound(entry: &KeyEntry) -> Option<Timestamp> {
 }
 
 impl Keyspace {
-    /// Converts the shard's time to wall-clock time, in which fields' expiry times are stored.
+    /// Converts the group's time to wall-clock time, in which fields' expiry times are stored.
     #[inline]
     pub fn wall_now(&self, now: Timestamp) -> Timestamp {
         Timestamp(self.wall_ms(now))

@@ -1,4 +1,4 @@
-//! The record of one key in a snapshot or in a move between shards: its database, expiry time, key, and value in its
+//! The record of one key in a snapshot or in a move between groups: its database, expiry time, key, and value in its
 //! exact encoding.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The two sides of a table whose shard prepares to split: the keys that stay, and those that go to
+//! The two sides of a table whose group prepares to split: the keys that stay, and those that go to
 //! the child. Knows neither slots nor captures.
 //!
 //! The child's side is the upper half of the directory, with segments of its own. A lookup consults

@@ -1,4 +1,4 @@
-//! A transaction across shards increments a key or a hash field that is about to expire, and makes
+//! A transaction across groups increments a key or a hash field that is about to expire, and makes
 //! it persistent. Either of the two may come first, but the reply must agree with what is stored.
 
 use ringfort_cluster::sim::SimRng;

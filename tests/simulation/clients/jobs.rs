@@ -104,7 +104,7 @@ impl Jobs {
         Request { commands, call }
     }
 
-    /// By a plain command, or by a transaction across shards.
+    /// By a plain command, or by a transaction across groups.
     fn write_data(&self, job: Job, rng: &mut SimRng) -> Vec<Vec<String>> {
         let write = format!("HSET {} {job} data", self.data);
         match rng.one_in(3) {

@@ -1,4 +1,4 @@
-//! Transactions across shards: transfers between accounts, whose sum must stay zero, and MULTI
+//! Transactions across groups: transfers between accounts, whose sum must stay zero, and MULTI
 //! blocks and scripts that append to lists and read others. Together with plain commands on the
 //! same lists they must be strictly serializable. Every other list is a stream.
 

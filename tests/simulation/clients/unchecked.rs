@@ -41,7 +41,7 @@ pub fn on_any_type(rng: &mut SimRng) -> Request {
 }
 
 /// A transaction on keys of two shards that expire, or lose fields, while it runs.
-pub fn across_shards(tags: &[String], rng: &mut SimRng) -> Request {
+pub fn across_groups(tags: &[String], rng: &mut SimRng) -> Request {
     let first = rng.index(tags.len());
     let lines = [0, 1, 0].map(|at| {
         let (tag, ms) = (&tags[(first + at) % tags.len()], rng.between(1, 200));

@@ -123,7 +123,7 @@ fn count_in([_, other]: &Keys, rng: &mut SimRng) -> Vec<Vec<String>> {
     exec(&[format!("INCR {other}")], rng)
 }
 
-/// By plain commands, or within a script across shards. EXEC would end the WATCH.
+/// By plain commands, or within a script across groups. EXEC would end the WATCH.
 fn set_and_delete([key, other]: &Keys, rng: &mut SimRng) -> Vec<Vec<String>> {
     let [set, delete] = [format!("SET {key} 1"), format!("DEL {key}")];
     match rng.one_in(2) {

@@ -1,4 +1,4 @@
-//! JSON documents on three nodes: commands across shards, transactions, and a restart.
+//! JSON documents on three nodes: commands across groups, transactions, and a restart.
 
 use super::support::{ask, both_ways, connect_to, next_reply, until, TestCluster};
 

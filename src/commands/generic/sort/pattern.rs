@@ -68,7 +68,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The keys that BY and GET refer to, which depend on the elements. If they are on other shards, they must be fetched
+/// The keys that BY and GET refer to, which depend on the elements. If they are on other groups, they must be fetched
 /// before the command runs. Fails if the command would fail anyway.
 pub fn pattern_keys(keyspace: &Keyspace, call: &Call) -> Result<Further, CommandError> {
     let options = SortOptions::parse(call, true)?;

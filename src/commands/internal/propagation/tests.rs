@@ -1,10 +1,10 @@
-//! A shard and a mirror that hears nothing but its echoes: both must hold the same behind every command, also while keys and fields fall due.
+//! A group and a mirror that hears nothing but its echoes: both must hold the same behind every command, also while keys and fields fall due.
 
 use ringfort_protocol::{OwnedArgs, Parsed, RequestParser};
 use ringfort_store::{EventFilter, Hash, Rng, Timestamp, ValueRef};
 
 use crate::internal::REPLAY;
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 
 const PROPAGATION: EventFilter = EventFilter {
     changes: false,
@@ -77,20 +77,20 @@ fn command(rng: &mut Rng, now: Timestamp) -> String {
     line
 }
 
-fn shard() -> TestShard {
-    TestShard::new()
+fn group() -> TestGroup {
+    TestGroup::new()
 }
 
 /// The contents of all keys that have not expired, with the TTLs of fields and the pending entries
 /// of consumer groups. The digest covers neither.
-fn contents(shard: &mut TestShard, at: Timestamp) -> (String, Vec<String>) {
-    let now = std::mem::replace(&mut shard.now, at);
-    let digest = shard.run("DEBUG DIGEST");
+fn contents(replica: &mut TestGroup, at: Timestamp) -> (String, Vec<String>) {
+    let now = std::mem::replace(&mut replica.now, at);
+    let digest = replica.run("DEBUG DIGEST");
     let mut keys = Vec::new();
-    let database = std::mem::replace(&mut shard.database, 0);
+    let database = std::mem::replace(&mut replica.database, 0);
     for key in ["x0", "x1", "x2"] {
         for group in ["g", "h"] {
-            let pending = shard.run(&format!("XPENDING {key} {group} - + 1000"));
+            let pending = replica.run(&format!("XPENDING {key} {group} - + 1000"));
             // Without the idle time, which depends on the replica's clock.
             for entry in pending.split("*4 $").skip(1) {
                 let words: Vec<&str> = entry.split(' ').collect();
@@ -99,8 +99,8 @@ fn contents(shard: &mut TestShard, at: Timestamp) -> (String, Vec<String>) {
             }
         }
     }
-    (shard.now, shard.database) = (now, database);
-    for (number, keyspace) in shard.databases.iter().enumerate() {
+    (replica.now, replica.database) = (now, database);
+    for (number, keyspace) in replica.databases.iter().enumerate() {
         keyspace.for_each(at, |key, value, deadline| {
             let timed = match value {
                 ValueRef::Hash(hash) => Hash::deadlines(hash),
@@ -118,8 +118,8 @@ fn contents(shard: &mut TestShard, at: Timestamp) -> (String, Vec<String>) {
     (digest, keys)
 }
 
-/// Has the mirror carry out what the shard has told.
-fn replicate(from: &mut TestShard, to: &mut TestShard) -> Vec<String> {
+/// Has the mirror carry out what the group has told.
+fn replicate(from: &mut TestGroup, to: &mut TestGroup) -> Vec<String> {
     (from.databases.iter_mut()).for_each(|keyspace| super::propagate_rest(keyspace, from.now));
     let mut propagated = Vec::new();
     for number in 0..from.databases.count() as u16 {
@@ -159,7 +159,7 @@ fn a_mirror_that_hears_the_echoes_holds_the_same() {
     let seeds = std::env::var("ECHO_SEED").map(|seed| vec![seed.parse().unwrap()]);
     for seed in seeds.unwrap_or_else(|_| (1..=8u64).collect()) {
         let mut rng = Rng::new(seed);
-        let (mut from, mut to) = (shard(), shard());
+        let (mut from, mut to) = (group(), group());
         from.databases.set_event_filter(PROPAGATION);
         for _ in 0..1_500 {
             // So that ids are met again.
@@ -180,7 +180,7 @@ fn a_mirror_that_hears_the_echoes_holds_the_same() {
 /// A replica kept a delivery count of 1 after a consumer had read its history with NOACK.
 #[test]
 fn reading_the_history_with_noack_reaches_the_replica() {
-    let (mut from, mut to) = (shard(), shard());
+    let (mut from, mut to) = (group(), group());
     from.databases.set_event_filter(PROPAGATION);
     for line in [
         "XADD x0 1-1 f v",

@@ -1,4 +1,4 @@
-//! Lends a shard's data to a script on a background thread, in short time slices during which the worker waits. The
+//! Lends a group's data to a script on a background thread, in short time slices during which the worker waits. The
 //! data may change between slices, so the lender validates the script's result.
 
 use std::cell::Cell;
@@ -104,7 +104,7 @@ pub struct Borrower {
 }
 
 impl Borrower {
-    /// `databases`: how many the shard has.
+    /// `databases`: how many the group has.
     pub fn new(loan: Arc<Loan>, ask: Box<dyn Fn()>, databases: usize) -> Self {
         Self {
             loan,

@@ -314,7 +314,7 @@ fn may_run(
             "OOM command not allowed when used memory > 'maxmemory'.",
         ));
     }
-    if command.runs_on_shards {
+    if command.runs_on_groups {
         check_keys(running, command, call)?;
         if command.command.may_leave_database(&call.args) && running.data.databases().is_subset() {
             return Err(running.want_other_databases());
@@ -361,7 +361,7 @@ fn run_allowed(
     call: &Call,
     reply: &mut Reply,
 ) -> Result<(), CommandError> {
-    if !command.runs_on_shards {
+    if !command.runs_on_groups {
         return super::session::run(running, command, call, reply);
     }
     if super::own::is_walk(running.data.databases(), command, call) {

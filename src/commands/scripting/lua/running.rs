@@ -24,7 +24,7 @@ use super::redis::not_allowed;
 pub enum Data<'a> {
     Write(&'a mut Databases),
     Read(&'a Databases),
-    /// A shard's databases, lent read-only to a speculative run.
+    /// A group's databases, lent read-only to a speculative run.
     Lent(&'a Borrower),
 }
 

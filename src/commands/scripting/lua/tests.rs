@@ -1,16 +1,16 @@
 //! Scripts end, whatever they do; and end alike on all replicas.
 
 use super::*;
-use crate::testing::TestShard;
+use crate::testing::TestGroup;
 use crate::Call;
 use ringfort_protocol::{OwnedArgs, Proto};
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{Databases, Deadline, Limits};
 
-fn eval(shard: &mut TestShard, script: &str, keys: &[&str]) -> String {
+fn eval(group: &mut TestGroup, script: &str, keys: &[&str]) -> String {
     let count = keys.len().to_string();
     let words = ["EVAL", script, &count];
-    shard.run_args(words.iter().chain(keys))
+    group.run_args(words.iter().chain(keys))
 }
 
 /// Runs a script that may run so many instructions.
@@ -19,18 +19,18 @@ fn run_within(instructions_max: i64, script: &str) -> String {
         instructions_max,
         ..Terms::of(Call::SEMANTICS_NEWEST)
     };
-    run_on_terms(&mut TestShard::new(), terms, script)
+    run_on_terms(&mut TestGroup::new(), terms, script)
 }
 
-fn run_on_terms(shard: &mut TestShard, terms: Terms, script: &str) -> String {
-    run_under(Call::SEMANTICS_NEWEST, shard, terms, script)
+fn run_on_terms(group: &mut TestGroup, terms: Terms, script: &str) -> String {
+    run_under(Call::SEMANTICS_NEWEST, group, terms, script)
 }
 
-fn run_under(semantics: u16, shard: &mut TestShard, terms: Terms, script: &str) -> String {
+fn run_under(semantics: u16, group: &mut TestGroup, terms: Terms, script: &str) -> String {
     let args = OwnedArgs::new(["EVAL", script, "1", "k"]);
     let call = Call {
         args: args.as_args(),
-        now: shard.now,
+        now: group.now,
         seed: 1,
         database: 0,
         proto: Proto::Resp2,
@@ -39,7 +39,7 @@ fn run_under(semantics: u16, shard: &mut TestShard, terms: Terms, script: &str) 
     let mut out = Vec::new();
     with(|lua| {
         let compiled = lua.compile(script.as_bytes()).unwrap();
-        let running = RunningScript::new(Data::Write(&mut shard.databases), &call, terms);
+        let running = RunningScript::new(Data::Write(&mut group.databases), &call, terms);
         lua.run(&compiled, running, &mut Reply::new(&mut out, Proto::Resp2));
     });
     String::from_utf8_lossy(&out).into_owned()
@@ -68,8 +68,8 @@ fn a_script_that_does_not_end_is_ended() {
 fn a_script_knows_the_commands_that_all_replicas_know() {
     let run = |semantics| {
         let script = "return redis.call('PFADD', KEYS[1], 'a')";
-        let mut shard = TestShard::new();
-        run_under(semantics, &mut shard, Terms::of(semantics), script)
+        let mut group = TestGroup::new();
+        run_under(semantics, &mut group, Terms::of(semantics), script)
     };
     assert_eq!(run(Call::SEMANTICS_NEWEST), ":1\r\n");
     let reply = run(Call::SEMANTICS_FIRST);
@@ -84,8 +84,8 @@ fn a_script_knows_the_commands_that_all_replicas_know() {
 fn a_script_is_told_the_version_that_all_replicas_tell() {
     let run = |semantics| {
         let script = "return redis.REDIS_VERSION .. ' ' .. redis.REDIS_VERSION_NUM";
-        let mut shard = TestShard::new();
-        run_under(semantics, &mut shard, Terms::of(semantics), script)
+        let mut group = TestGroup::new();
+        run_under(semantics, &mut group, Terms::of(semantics), script)
     };
     for _ in 0..2 {
         assert_eq!(run(1), "$12\r\n7.2.5 459269\r\n");
@@ -120,7 +120,7 @@ fn garbage_is_collected_while_a_script_runs() {
     let script = "local n = 0 for i = 100000, 250000 do n = n + #string.rep(i, 800) end return 1";
     assert_eq!(run_within(1_000_000_000, script), ":1\r\n");
     let once = Terms::of(1);
-    let reply = run_on_terms(&mut TestShard::new(), once, script);
+    let reply = run_on_terms(&mut TestGroup::new(), once, script);
     assert!(reply.contains("MB of memory"), "as ever: {reply}");
 }
 
@@ -131,21 +131,21 @@ fn a_script_is_put_off_only_before_it_has_written() {
         may_be_put_off: true,
         ..Terms::of(Call::SEMANTICS_NEWEST)
     };
-    let mut shard = TestShard::new();
-    let run = |shard: &mut TestShard, script| run_on_terms(shard, terms, script);
+    let mut group = TestGroup::new();
+    let run = |group: &mut TestGroup, script| run_on_terms(group, terms, script);
     let reply = run(
-        &mut shard,
+        &mut group,
         "pcall(function() while true do end end) redis.call('set', KEYS[1], 1)",
     );
     assert_eq!(reply.as_bytes(), PUT_OFF);
-    assert_eq!(shard.run("EXISTS k"), ":0");
+    assert_eq!(group.run("EXISTS k"), ":0");
     let reply = run(
-        &mut shard,
+        &mut group,
         "redis.call('set', KEYS[1], 1) for i = 1, 6000000 do end return 1",
     );
     assert_eq!(reply, ":1\r\n");
     let reply = run(
-        &mut shard,
+        &mut group,
         "redis.call('set', KEYS[1], 1) while true do end",
     );
     assert!(
@@ -157,7 +157,7 @@ fn a_script_is_put_off_only_before_it_has_written() {
 /// Each of these took all memory, or the thread for hours, on every replica.
 #[test]
 fn what_costs_much_is_paid_for() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     for script in [
         "local t = {1} for i = 1, 60 do t = {t, t} end return t",
         "local t = {1} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
@@ -173,7 +173,7 @@ fn what_costs_much_is_paid_for() {
     }
     assert_eq!(
         eval(
-            &mut shard,
+            &mut group,
             "return string.format('%d %.0f', 1700000000, 1700000000000)",
             &[]
         ),
@@ -181,7 +181,7 @@ fn what_costs_much_is_paid_for() {
     );
     assert_eq!(
         eval(
-            &mut shard,
+            &mut group,
             "local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 9) return table.concat(t, ',')",
             &[]
         ),
@@ -189,7 +189,7 @@ fn what_costs_much_is_paid_for() {
     );
     assert_eq!(
         eval(
-            &mut shard,
+            &mut group,
             "return select(2, xpcall(function() error('a', 0) end, function(e) return e..'b' end))",
             &[]
         ),
@@ -199,17 +199,17 @@ fn what_costs_much_is_paid_for() {
 
 #[test]
 fn an_error_leaves_nothing_behind_in_the_tables_of_all_scripts() {
-    let mut shard = TestShard::new();
-    assert!(eval(&mut shard, "error(redis)", &[]).starts_with('-'));
+    let mut group = TestGroup::new();
+    assert!(eval(&mut group, "error(redis)", &[]).starts_with('-'));
     assert_eq!(
-        eval(&mut shard, "return tostring(rawget(redis, 'line'))", &[]),
+        eval(&mut group, "return tostring(rawget(redis, 'line'))", &[]),
         "$3 nil"
     );
 }
 
 #[test]
 fn scripts_made_to_break_the_state_do_not() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let mut failed = Vec::new();
     for script in [
         "return loadstring(string.dump(function() return 1 end)) == nil and 1",
@@ -229,7 +229,7 @@ fn scripts_made_to_break_the_state_do_not() {
         "cjson.encode_max_depth(2^31-1) local t = {} t[1] = t return pcall(cjson.encode, t) and 2 or 1",
         "cjson.decode_max_depth(2^31-1) return pcall(cjson.decode, string.rep('[', 5000)) and 2 or 1",
     ] {
-        let reply = eval(&mut shard, script, &[]);
+        let reply = eval(&mut group, script, &[]);
         if reply != ":1" {
             failed.push((script, reply));
         }
@@ -239,7 +239,7 @@ fn scripts_made_to_break_the_state_do_not() {
 
 #[test]
 fn a_reply_that_holds_itself_ends() {
-    let reply = eval(&mut TestShard::new(), "local t = {} t[1] = t return t", &[]);
+    let reply = eval(&mut TestGroup::new(), "local t = {} t[1] = t return t", &[]);
     assert!(reply.ends_with("-ERR reached lua stack limit"), "{reply}");
 }
 
@@ -263,17 +263,17 @@ fn replicas_that_run_the_same_scripts_have_the_same_data() {
     const TERMS: &str = "12000000";
     let replica = |past: usize| {
         std::thread::spawn(move || {
-            let mut shard = TestShard::new();
+            let mut group = TestGroup::new();
             // Each thread has a state of its own, and this one a past.
-            let mut other = TestShard::new();
+            let mut other = TestGroup::new();
             for number in 0..past {
                 let script = format!("local t = {{}} for i = 1, 100 do t[i] = 'x{number}'..i end return math.random()");
                 eval(&mut other, &script, &[]);
             }
             let run =
-                |script: &&str| shard.run_args(["RF.EVAL", script, "3", "list", "set", "n", TERMS]);
+                |script: &&str| group.run_args(["RF.EVAL", script, "3", "list", "set", "n", TERMS]);
             let replies: Vec<String> = SCRIPTS.iter().map(run).collect();
-            (replies, shard.databases.digest())
+            (replies, group.databases.digest())
         })
     };
     let [one, other] = [0, 300].map(replica).map(|thread| thread.join().unwrap());
@@ -286,7 +286,7 @@ fn replicas_that_run_the_same_scripts_have_the_same_data() {
 /// not depend on it.
 #[test]
 fn a_replica_that_began_with_a_snapshot_goes_on_alike() {
-    let mut one = TestShard::new();
+    let mut one = TestGroup::new();
     (0..300).for_each(|number| drop(one.run(&format!("SET key:{number} {number}"))));
     let list = (0..40).map(|number| format!(" element:{number}"));
     one.run(&format!("RPUSH list{}", list.collect::<String>()));
@@ -296,7 +296,7 @@ fn a_replica_that_began_with_a_snapshot_goes_on_alike() {
     one.run("INCRBYFLOAT float 7");
     one.run("SETBIT long 30000 1");
     one.run("SETBIT long 33000 1");
-    let mut other = TestShard::new();
+    let mut other = TestGroup::new();
     other.databases = Databases::new(16, (7, 9), Limits::default());
     let keyspace = one.databases.keyspace(0);
     keyspace.for_each(one.now, |key, value, deadline| {
@@ -320,13 +320,13 @@ fn a_replica_that_began_with_a_snapshot_goes_on_alike() {
         "'object', 'refcount'",
     ] {
         let script = tell(what);
-        let replies = [&mut one, &mut other].map(|shard| eval(shard, &script, &["told"]));
+        let replies = [&mut one, &mut other].map(|group| eval(group, &script, &["told"]));
         assert!(replies[0].starts_with(':'), "{what}: {}", replies[0]);
         assert_eq!(replies[0], replies[1], "{what}");
-        let digests = [&one, &other].map(|shard| shard.databases.digest());
+        let digests = [&one, &other].map(|group| group.databases.digest());
         assert_eq!(digests[0], digests[1], "{what}");
-        for shard in [&mut one, &mut other] {
-            shard.run("DEL told");
+        for group in [&mut one, &mut other] {
+            group.run("DEL told");
         }
     }
     for mark in ["idletime", "freq"] {
@@ -338,12 +338,12 @@ fn a_replica_that_began_with_a_snapshot_goes_on_alike() {
 
 #[test]
 fn a_key_that_may_not_be_here_is_an_error_and_not_absent() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let scope = |key: &[u8]| key.starts_with(b"here");
-    shard.databases.set_scope(Some(Arc::new(scope)));
+    group.databases.set_scope(Some(Arc::new(scope)));
     let mut get = |key: &str| {
         eval(
-            &mut shard,
+            &mut group,
             &format!("return redis.call('get','{key}')"),
             &[],
         )
@@ -352,7 +352,7 @@ fn a_key_that_may_not_be_here_is_an_error_and_not_absent() {
     assert!(get("there").starts_with(
         "-ERR the script uses the key 'there', which lives in another shard: declare it in KEYS"
     ));
-    let mut run = |script: &str| eval(&mut shard, script, &[]);
+    let mut run = |script: &str| eval(&mut group, script, &[]);
     assert!(run("return redis.call('mget','here','there')").contains("'there'"));
     assert!(
         run("redis.call('lpush','here','x') return redis.call('sort','here','by','w*')")
@@ -363,9 +363,9 @@ fn a_key_that_may_not_be_here_is_an_error_and_not_absent() {
 }
 
 /// Calls the function `f` of a library whose code, behind the first line, is this.
-fn call(shard: &mut TestShard, code: &str) -> String {
+fn call(group: &mut TestGroup, code: &str) -> String {
     let callee = format!("f\n{}#!lua name=l\n{code}", "0".repeat(40));
-    shard.run_args(["RF.FCALL", &callee, "1", "k", "3000000"])
+    group.run_args(["RF.FCALL", &callee, "1", "k", "3000000"])
 }
 
 fn learn(code: &str) -> Result<Vec<Function>, String> {
@@ -377,10 +377,10 @@ fn learn(code: &str) -> Result<Vec<Function>, String> {
 
 #[test]
 fn a_call_finds_a_library_as_its_code_has_left_it() {
-    let mut shard = TestShard::new();
+    let mut group = TestGroup::new();
     let code = "local n, t = 0, {} redis.register_function('f', function() n = n + 1 t[#t + 1] = n return {n, #t} end)";
     for _ in 0..3 {
-        assert_eq!(call(&mut shard, code), "*2 :1 :1");
+        assert_eq!(call(&mut group, code), "*2 :1 :1");
     }
 }
 
@@ -399,10 +399,10 @@ fn a_library_that_does_not_end_is_ended_and_leaves_nothing_behind() {
             error.starts_with("ERR Error registering functions: ERR "),
             "{error}"
         );
-        let mut shard = TestShard::new();
-        assert!(call(&mut shard, &code).starts_with("-ERR "));
+        let mut group = TestGroup::new();
+        assert!(call(&mut group, &code).starts_with("-ERR "));
         let script = "return {KEYS[1], type(redis.call), math.max(1, 2)}";
-        assert_eq!(eval(&mut shard, script, &["k"]), "*3 $1 k $8 function :2");
+        assert_eq!(eval(&mut group, script, &["k"]), "*3 $1 k $8 function :2");
     }
     assert_eq!(learn(register).unwrap().len(), 1);
 }
@@ -412,8 +412,8 @@ fn the_clock_of_a_script_that_may_write_is_the_same_on_every_replica() {
     let elapsed = |semantics| {
         let script =
             "local start = os.clock() for i = 1, 1e5 do end return (os.clock() - start) * 1e6";
-        let mut shard = TestShard::new();
-        run_under(semantics, &mut shard, Terms::of(semantics), script)
+        let mut group = TestGroup::new();
+        run_under(semantics, &mut group, Terms::of(semantics), script)
     };
     assert_eq!(elapsed(3), ":0\r\n");
     assert_ne!(elapsed(8), ":0\r\n");

@@ -167,14 +167,14 @@ impl Hash {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::super::testing::TestShard;
+    use super::super::super::super::testing::TestGroup;
 
     const NOTHING: &str = "+0000000000000000000000000000000000000000";
 
     #[test]
     fn the_digest_follows_the_data_and_not_its_history() {
-        let mut a = TestShard::new();
-        let mut b = TestShard::new();
+        let mut a = TestGroup::new();
+        let mut b = TestGroup::new();
         assert_eq!(a.run("DEBUG DIGEST"), NOTHING);
         for line in ["SET x 1", "SET y 2", "SET z 3"] {
             a.run(line);
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn the_database_of_a_key_counts() {
-        let mut a = TestShard::new();
-        let mut b = TestShard::new();
+        let mut a = TestGroup::new();
+        let mut b = TestGroup::new();
         b.database = 1;
         a.run("SET x 1");
         b.run("SET x 1");
@@ -199,10 +199,10 @@ mod tests {
 
     #[test]
     fn values_have_digests_of_their_own() {
-        let mut shard = TestShard::new();
-        shard.run("SET a 1");
-        shard.run("SET b 1");
-        let reply = shard.run("DEBUG DIGEST-VALUE a b nothing");
+        let mut group = TestGroup::new();
+        group.run("SET a 1");
+        group.run("SET b 1");
+        let reply = group.run("DEBUG DIGEST-VALUE a b nothing");
         let parts: Vec<&str> = reply.split(' ').collect();
         assert_eq!((parts[0], parts[1]), ("*3", parts[2]));
         assert_eq!(parts[3], NOTHING);

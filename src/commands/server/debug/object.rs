@@ -51,30 +51,30 @@ pub fn object(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::super::testing::TestShard;
+    use super::super::super::super::testing::TestGroup;
 
     #[test]
     fn a_value_tells_its_encoding_and_length() {
-        let mut shard = TestShard::new();
-        shard.run("SET a b");
-        shard.run("SET n 12");
-        shard.advance(3_000);
-        let reply = shard.run("DEBUG OBJECT a");
+        let mut group = TestGroup::new();
+        group.run("SET a b");
+        group.run("SET n 12");
+        group.advance(3_000);
+        let reply = group.run("DEBUG OBJECT a");
         assert!(
             reply.starts_with("+Value at:0x0 refcount:1 encoding:embstr serializedlength:2 lru:")
         );
         assert!(reply.ends_with("lru_seconds_idle:3"), "{reply}");
-        assert!(shard
+        assert!(group
             .run("DEBUG OBJECT n FAST")
             .contains("encoding:int lru:"));
     }
 
     #[test]
     fn what_is_not_there_is_an_error() {
-        let mut shard = TestShard::new();
-        assert_eq!(shard.run("DEBUG OBJECT a"), "-ERR no such key");
+        let mut group = TestGroup::new();
+        assert_eq!(group.run("DEBUG OBJECT a"), "-ERR no such key");
         assert_eq!(
-            shard.run("DEBUG OBJECT a b"),
+            group.run("DEBUG OBJECT a b"),
             "-ERR unknown subcommand or wrong number of arguments for 'OBJECT'. Try DEBUG HELP."
         );
     }

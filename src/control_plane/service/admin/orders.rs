@@ -86,7 +86,7 @@ impl ControlPlane {
         // A dry run yields a typed error; the meta group returns only text.
         if let Err(error) = Topology::clone(&self.topology()).apply(command) {
             let kind = match error {
-                MetaError::NoSuchNode(_) | MetaError::NoSuchShard(_) => Refusal::NotFound,
+                MetaError::NoSuchNode(_) | MetaError::NoSuchGroup(_) => Refusal::NotFound,
                 _ => Refusal::Conflict,
             };
             return Err(OperatorError::new(kind, error.to_string()));
@@ -150,13 +150,13 @@ impl ControlPlane {
 fn transfer_order(
     all: &Overview,
     leader: &LeaderReport,
-    shard: GroupId,
+    group: GroupId,
     to: &Node,
 ) -> OperatorResult<Option<Order>> {
     if leader.node == to.id {
         return Ok(None);
     }
-    let place = all.topology.place(shard);
+    let place = all.topology.place(group);
     let obstacle = match place.and_then(|place| place.replica_on(to.id)) {
         None => "it has no replica of the shard; see `ringfort shards`",
         Some(id) if !leader.group.members.voters.contains(&id) => "its replica is not a voter yet",
@@ -166,7 +166,7 @@ fn transfer_order(
         Some(replica) => {
             return Ok(Some(Order {
                 to: leader.node,
-                shard,
+                group,
                 term: leader.report.term,
                 based_on: leader.group.changed,
                 task: Task::TransferLeader(replica),
@@ -175,6 +175,6 @@ fn transfer_order(
     };
     let name = display_name(to);
     Err(conflict(format!(
-        "node {name} cannot lead shard {shard}: {obstacle}"
+        "node {name} cannot lead group {group}: {obstacle}"
     )))
 }

@@ -110,7 +110,7 @@ impl ControlPlane {
         let observed = self.with_overview(|all| {
             // The forecast is for a cluster in which every shard has its own group.
             let led = (all.shards()).filter_map(|(id, part, _)| {
-                Some((GroupId(id.0), part, all.leader_of(part.group)?))
+                Some((id.own_group(), part, all.leader_of(part.group)?))
             });
             Ok(led
                 .map(|(id, part, it)| ((id, part.of(it.report.bytes)), (id, it.node)))
@@ -176,7 +176,7 @@ fn seconds(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> u
     let mut sent: BTreeMap<Option<&NodeId>, u64> = BTreeMap::new();
     let mut received: BTreeMap<NodeId, usize> = BTreeMap::new();
     for step in &forecast.moves {
-        let bytes = sent.entry(leaders.get(&step.shard)).or_default();
+        let bytes = sent.entry(leaders.get(&step.group)).or_default();
         *bytes = bytes.saturating_add(step.bytes);
         if let Some(to) = step.to {
             *received.entry(to).or_default() += copy_weight(step.bytes < SMALL_BYTES);
@@ -195,7 +195,7 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
         None => id.to_string(),
     };
     let planned = |step: &Move| PlannedMove {
-        shard: u32::from(step.shard.0),
+        shard: step.group.only_shard().0.into(),
         from: step.from.as_ref().map(name),
         to: step.to.as_ref().map(name),
         bytes: step.bytes,
@@ -244,7 +244,7 @@ mod tests {
     fn a_plan_numbers_new_nodes_and_estimates_its_duration() {
         let (old, new) = (NodeId(7), NodeId(99));
         let to_do = |to, bytes| Move {
-            shard: GroupId(3),
+            group: GroupId(3),
             from: Some(old),
             to,
             bytes,

@@ -24,7 +24,7 @@ use crate::service::rpc::CallError;
 use crate::service::{ControlPlane, GroupQueryError};
 use crate::wire::{ControlRequest, Response};
 
-const SHARDS_IN_FLIGHT_MAX: usize = 8;
+const GROUPS_IN_FLIGHT_MAX: usize = 8;
 /// The limit for all shards together. After it, the partial result is returned.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(50 * 60);
 /// How long a replica may take to get ready: it may be writing a snapshot.
@@ -86,8 +86,8 @@ impl ControlPlane {
                     shards.into_iter().map(result).collect(),
                 )));
             }
-            let checks = groups.iter().map(|it| self.verify_shard(*it, deadline));
-            let checked = join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await;
+            let checks = groups.iter().map(|it| self.verify_group(*it, deadline));
+            let checked = join_bounded(checks, GROUPS_IN_FLIGHT_MAX).await;
             results.extend(
                 checked
                     .into_iter()
@@ -96,34 +96,34 @@ impl ControlPlane {
         }
     }
 
-    async fn verify_shard(&self, shard: GroupId, deadline: Instant) -> VerifiedShard {
+    async fn verify_group(&self, group: GroupId, deadline: Instant) -> VerifiedShard {
         let mut attempts = 0;
         loop {
             let version = self.topology().map_version();
             let comparison = Comparison {
                 plane: self,
-                shard,
+                group,
                 token: RandomState::new().build_hasher().finish(),
-                replicas: self.replicas_to_check(shard),
+                replicas: self.replicas_to_check(group),
                 deadline,
             };
             let replicas = comparison.run().await;
-            let result = verified(shard, &replicas);
-            let current = self.replicas_to_check(shard);
+            let result = verified(group, &replicas);
+            let current = self.replicas_to_check(group);
             let current = current.iter().map(|check| check.replica).collect();
             attempts += 1;
             let is_last = attempts == ATTEMPTS_MAX || Instant::now() + RETRY_DELAY >= deadline;
             // A division or a join cancels the digests of the replicas that have not finished.
             let topology = self.topology();
             let map = topology.next_group_map();
-            if topology.group_map().is_some_and(|it| it.has_joined(shard)) {
+            if topology.group_map().is_some_and(|it| it.has_joined(group)) {
                 return result;
             }
-            let is_cut_short = map.is_some_and(|it| !it.is_unchanged_since(shard, version))
+            let is_cut_short = map.is_some_and(|it| !it.is_unchanged_since(group, version))
                 && is_incomplete(&result);
             // The replicas of a source give up their keys at different times.
             let is_cut_short =
-                is_cut_short || topology.pending_join().is_some_and(|it| it.0 == shard);
+                is_cut_short || topology.pending_join().is_some_and(|it| it.0 == group);
             if is_last || !(is_cut_short || should_retry(&replicas, &result, &current)) {
                 return result;
             }
@@ -131,9 +131,9 @@ impl ControlPlane {
         }
     }
 
-    fn replicas_to_check(&self, shard: GroupId) -> Vec<ReplicaCheck> {
+    fn replicas_to_check(&self, group: GroupId) -> Vec<ReplicaCheck> {
         let (topology, down) = (self.topology(), self.down.borrow());
-        let Some(place) = topology.groups.get(shard.as_usize()) else {
+        let Some(place) = topology.groups.get(group.as_usize()) else {
             return Vec::new();
         };
         let check = |(id, placed): (&ReplicaId, &PlacedReplica)| ReplicaCheck {
@@ -164,7 +164,7 @@ impl ControlPlane {
 /// One attempt to compare the replicas of a shard.
 struct Comparison<'a> {
     plane: &'a ControlPlane,
-    shard: GroupId,
+    group: GroupId,
     token: u64,
     replicas: Vec<ReplicaCheck>,
     deadline: Instant,
@@ -225,7 +225,7 @@ impl Comparison<'_> {
         let mut why = "the verification timed out".to_owned();
         for attempt in (0..).take_while(|_| Instant::now() < deadline) {
             let topology = self.plane.topology();
-            let leader = self.plane.leaders.borrow().leader(&topology, self.shard);
+            let leader = self.plane.leaders.borrow().leader(&topology, self.group);
             // The known leader may be out of date, so try the other replicas as well.
             let others = self.replicas.iter().map(|check| check.node);
             let Some(node) = leader.into_iter().chain(others).cycle().nth(attempt) else {
@@ -286,7 +286,7 @@ impl Comparison<'_> {
     }
 
     async fn ask(&self, node: NodeId, ask: DigestAsk) -> Result<DigestAnswer, String> {
-        let (shard, token) = (self.shard, self.token);
+        let (shard, token) = (self.group, self.token);
         let request = DigestRequest {
             group: shard,
             token,

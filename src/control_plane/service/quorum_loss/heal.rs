@@ -172,7 +172,7 @@ impl ControlPlane {
                     "reset-lost-shards-after: {leased} of {all} nodes serve under a lease"
                 );
             }
-            let is_led = |shard| state.controller.is_led(shard);
+            let is_led = |group| state.controller.is_led(group);
             state.resets.tick(now, topology, policy, is_led)
         });
         let date = (topology.resets().shards_undated > 0).then(|| HealCommand::DateResets {

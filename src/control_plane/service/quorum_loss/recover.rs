@@ -32,8 +32,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const FAILURE_DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an election may take on a busy machine.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long recovering the shards may take.
-const SHARDS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long recovering the data groups may take.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 /// How often a survey starts over because it has found a newer topology.
 const SURVEY_ATTEMPTS_MAX: usize = 5;
@@ -80,8 +80,13 @@ impl Survey {
     }
 
     fn view(&self, lost: &BTreeSet<NodeId>, done: bool) -> RecoverView {
+        let shards_of = |groups: &[GroupId]| -> Vec<u32> {
+            let shards = self.topology.shards_of(groups);
+            shards.iter().map(|it| it.0.into()).collect()
+        };
         let group = |(group, chosen): (GroupId, &Chosen)| RecoveredGroup {
-            shard: (group != META_GROUP).then_some(group.0.into()),
+            shard: shards_of(&[group]).first().copied(),
+            shards: shards_of(&[group]),
             node: chosen.node.to_string(),
             term: chosen.status.last.0 .0,
             index: chosen.status.last.1 .0,
@@ -89,15 +94,19 @@ impl Survey {
             suspect: chosen.status.suspect,
             others: chosen.others.keys().map(NodeId::to_string).collect(),
         };
-        let empty_shards: Vec<u32> = self.emptied().map(|group| group.0.into()).collect();
-        let groups: Vec<RecoveredGroup> = self.forced().map(group).collect();
+        let emptied: Vec<GroupId> = self.emptied().collect();
+        let empty_shards = shards_of(&emptied);
+        // The source of a recent join has no shards left.
+        let is_listed = |it: &(GroupId, _)| it.0 == META_GROUP || !shards_of(&[it.0]).is_empty();
+        let groups: Vec<RecoveredGroup> = self.forced().filter(is_listed).map(group).collect();
         let dry_run = (!done).then_some(DRY_RUN_NOTE);
         let empty = (!empty_shards.is_empty()).then_some(EMPTY_NOTE);
         let notes = [dry_run, Some(DATA_NOTE), empty, Some(RESTART_NOTE)];
         RecoverView {
             done,
             lost: lost.iter().map(NodeId::to_string).collect(),
-            left_alone: (self.plans.len() - groups.len() - empty_shards.len()) as u32,
+            left_alone: (self.plans.len() - self.forced().count() - emptied.len()) as u32,
+            empty_groups: emptied.len() as u32,
             notes: notes.into_iter().flatten().map(String::from).collect(),
             groups,
             empty_shards,
@@ -148,7 +157,7 @@ impl ControlPlane {
                 "starting forced recovery at the operator's request"
             );
             self.recover_meta_group(lost, &survey).await?;
-            self.recover_shards(lost, survey.emptied().collect())
+            self.recover_groups(lost, survey.emptied().collect())
                 .await?;
         }
         Ok(OperatorAnswer::Recover(Box::new(view)))
@@ -323,12 +332,12 @@ impl ControlPlane {
     }
 
     /// Forces the groups that lack a quorum, and waits until the `emptied` ones have restarted.
-    async fn recover_shards(
+    async fn recover_groups(
         &self,
         lost: &BTreeSet<NodeId>,
         emptied: BTreeSet<GroupId>,
     ) -> OperatorResult<()> {
-        let deadline = Instant::now() + SHARDS_TIMEOUT;
+        let deadline = Instant::now() + GROUPS_TIMEOUT;
         loop {
             let why = match self.survey(lost).await {
                 Ok(survey) => {
@@ -354,10 +363,10 @@ impl ControlPlane {
     /// The next survey finds the groups for which this fails.
     async fn force(&self, groups: &[(GroupId, &Chosen)]) {
         let mut yields = BTreeMap::<NodeId, Vec<Yield>>::new();
-        for &(shard, chosen) in groups {
+        for &(group_id, chosen) in groups {
             for (node, status) in &chosen.others {
                 yields.entry(*node).or_default().push(Yield {
-                    shard,
+                    group: group_id,
                     replica: status.replica,
                     last: status.last,
                     to: chosen.status.replica,
@@ -372,10 +381,10 @@ impl ControlPlane {
             }
         }
         let mut choices = BTreeMap::<NodeId, Vec<Choose>>::new();
-        for &(shard, chosen) in groups {
-            if (chosen.others.keys()).all(|node| yielded.contains(&(shard, *node))) {
+        for &(group_id, chosen) in groups {
+            if (chosen.others.keys()).all(|node| yielded.contains(&(group_id, *node))) {
                 choices.entry(chosen.node).or_default().push(Choose {
-                    shard,
+                    group: group_id,
                     replica: chosen.status.replica,
                     last: chosen.status.last,
                     term: chosen.force.term,

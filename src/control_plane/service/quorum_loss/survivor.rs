@@ -64,7 +64,7 @@ impl ControlPlane {
     /// Returns the groups whose forced membership is written and applied, and so survives a
     /// restart.
     async fn take_over(&self, all: Vec<Choose>) -> Vec<GroupId> {
-        if all.iter().any(|choice| choice.shard == META_GROUP) {
+        if all.iter().any(|choice| choice.group == META_GROUP) {
             let until = Instant::now() + CONTROL_PAUSE_MAX;
             self.control_paused_until.set(Some(until));
         }
@@ -79,7 +79,7 @@ impl ControlPlane {
             sleep(POLL).await;
             let groups = waiting.iter().copied().collect();
             for (group, status) in self.replica_statuses(groups).await {
-                let choice = all.iter().find(|choice| choice.shard == group);
+                let choice = all.iter().find(|choice| choice.group == group);
                 let is_done = status.zip(choice).is_some_and(|(status, choice)| {
                     status.last.0 >= choice.term && status.committed > choice.last.1
                 });

@@ -145,8 +145,8 @@ impl ControlPlane {
 
     /// Asks all other replicas to agree, and campaigns in the groups where they all do.
     async fn run_elections(&self, elections: &[(GroupId, ReplicaStatus, Election)]) {
-        let request = |shard, status: &ReplicaStatus, election: &Election| Agree {
-            shard,
+        let request = |group_id, status: &ReplicaStatus, election: &Election| Agree {
+            group: group_id,
             replica: status.replica,
             suspect: status.suspect,
             last: status.last,
@@ -215,7 +215,7 @@ impl ControlPlane {
             let agreed = requests
                 .iter()
                 .filter(|ask| raft::suspects::agree(there, ask));
-            agreed.map(|request| request.shard).collect::<Vec<_>>()
+            agreed.map(|request| request.group).collect::<Vec<_>>()
         });
         agreed.await.concat()
     }

@@ -15,16 +15,16 @@ use crate::service::ControlPlane;
 impl ControlPlane {
     pub(crate) fn local_view(&self, request: &OperatorRequest) -> OperatorResult {
         let (topology, own, account) = (self.topology(), self.own_report(), self.account.borrow());
-        let hosted: BTreeMap<_, _> = own.groups.iter().map(|it| (it.shard, it)).collect();
+        let hosted: BTreeMap<_, _> = own.groups.iter().map(|it| (it.group, it)).collect();
         let is_reachable =
             |node: Option<NodeId>| node.is_some_and(|it| it == self.me() || self.has_link(it));
-        let group = |&(shard, term, leader): &(GroupId, Term, NodeId)| {
-            let own = hosted.get(&shard)?;
+        let group = |&(group_id, term, leader): &(GroupId, Term, NodeId)| {
+            let own = hosted.get(&group_id)?;
             Some(GroupReport {
                 term,
                 bytes: own.bytes,
                 applied: own.applied,
-                ..inferred_leader(&topology, shard, leader, is_reachable)?
+                ..inferred_leader(&topology, group_id, leader, is_reachable)?
             })
         };
         let report = |node: &Node| {
@@ -40,14 +40,14 @@ impl ControlPlane {
 /// What `leader` would report about `shard`. `is_in_sync` is given the node of each member.
 pub(super) fn inferred_leader(
     topology: &Topology,
-    shard: GroupId,
+    group: GroupId,
     leader: NodeId,
     is_in_sync: impl Fn(Option<NodeId>) -> bool,
 ) -> Option<GroupReport> {
-    let place = topology.place(shard)?;
+    let place = topology.place(group)?;
     let members = place.members.all().into_iter();
     Some(GroupReport {
-        shard,
+        group,
         replica: place.replica_on(leader)?,
         term: Term(0),
         bytes: 0,

@@ -98,16 +98,16 @@ impl<'a> Overview<'a> {
         let (mut leaders, mut replicas) = (BTreeMap::<_, LeaderReport>::new(), BTreeMap::new());
         for (&node, &(node_report, age_us)) in &reports {
             for report in &node_report.groups {
-                let place = topology.place(report.shard);
+                let place = topology.place(report.group);
                 if place.and_then(|place| place.node_of(report.replica)) != Some(node) {
                     continue;
                 }
-                replicas.insert((report.shard, node), report);
-                let known = leaders.get(&report.shard);
+                replicas.insert((report.group, node), report);
+                let known = leaders.get(&report.group);
                 let is_newest = known.is_none_or(|known| known.report.term < report.term);
                 if let (Some(group), true) = (&report.leads, is_newest && age_us < down_after_us) {
                     leaders.insert(
-                        report.shard,
+                        report.group,
                         LeaderReport {
                             node,
                             report,
@@ -184,8 +184,8 @@ impl<'a> Overview<'a> {
         self.reports.get(&node).map(|&(_, age_us)| age_us / 1000)
     }
 
-    pub fn leader_of(&self, shard: GroupId) -> Option<&LeaderReport<'a>> {
-        self.leaders.get(&shard)
+    pub fn leader_of(&self, group: GroupId) -> Option<&LeaderReport<'a>> {
+        self.leaders.get(&group)
     }
 
     /// Every shard, with its part of its group and that group's placement.
@@ -206,8 +206,8 @@ impl<'a> Overview<'a> {
     }
 
     /// The newest known membership of a group.
-    fn members(&self, shard: GroupId, place: &'a GroupPlacement) -> &'a Members {
-        match self.leader_of(shard) {
+    fn members(&self, group: GroupId, place: &'a GroupPlacement) -> &'a Members {
+        match self.leader_of(group) {
             Some(leader) if leader.group.changed > place.changed => &leader.group.members,
             _ => &place.members,
         }

@@ -1,11 +1,11 @@
 //! Explains which replicas have no room, and what to add. Pure.
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::ShardId;
 use ringfort_controller::placement::{Resource, Shortage, FILL_PERCENT_MAX};
 use ringfort_node::health::size_text;
 use ringfort_node::memory::eviction::BASE_BYTES;
-use ringfort_node::recovery::named_few;
+use ringfort_node::recovery::named_shards;
 
 /// Shards that a line lists; beyond that it gives their number.
 const NAMED_MAX: usize = 8;
@@ -29,10 +29,10 @@ pub(crate) fn explain(topology: &Topology, shortage: &Shortage) -> Option<(Strin
     };
     let limits: Vec<String> = shortage.resources.iter().map(limit).collect();
     let remedies: Vec<String> = shortage.resources.iter().map(remedy).collect();
-    let shards: Vec<GroupId> = shortage.shards.iter().copied().collect();
+    let shards: Vec<ShardId> = shortage.shards.iter().copied().collect();
     let problem = format!(
         "no node has room for a replica of {} ({}): the nodes that could take it would exceed {}",
-        named_few(&shards, NAMED_MAX),
+        named_shards(&shards, NAMED_MAX),
         size_text(shortage.bytes),
         limits.join(" or "),
     );
@@ -57,7 +57,7 @@ mod tests {
         let topology = Topology::default();
         assert_eq!(explain(&topology, &Shortage::default()), None);
         let shortage = Shortage {
-            shards: [GroupId(3)].into(),
+            shards: [ShardId(3)].into(),
             bytes: 900 << 20,
             resources: [Resource::Memory, Resource::Quota(2)].into(),
         };

@@ -95,32 +95,32 @@ fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
 /// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
 fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(GroupId, Vec<NodeId>)> {
     let places = || (0..).map(GroupId).zip(&topology.groups);
-    let fits = |ledger: &Ledger, node, shard| {
-        let obstacle = ledger.obstacle(node, shard, Purpose::Repair);
+    let fits = |ledger: &Ledger, node, group| {
+        let obstacle = ledger.obstacle(node, group, Purpose::Repair);
         obstacle.is_none()
     };
-    let can_progress = places().any(|(shard, place)| match pending(place).next() {
-        Some(_) => pending(place).any(|node| fits(ledger, node, shard)),
+    let can_progress = places().any(|(group, place)| match pending(place).next() {
+        Some(_) => pending(place).any(|node| fits(ledger, node, group)),
         None => leaving(place).next().is_some(),
     });
-    for (shard, place) in places() {
-        leaving(place).for_each(|node| ledger.remove(node, shard));
+    for (group, place) in places() {
+        leaving(place).for_each(|node| ledger.remove(node, group));
     }
-    let feasible = |(shard, place): (GroupId, &GroupPlacement)| {
+    let feasible = |(group, place): (GroupId, &GroupPlacement)| {
         let mut nodes: Vec<NodeId> = place.desired.nodes().collect();
         let mut sources = leaving(place);
         for node in pending(place) {
-            if can_progress && fits(ledger, node, shard) {
-                ledger.add(node, shard);
+            if can_progress && fits(ledger, node, group) {
+                ledger.add(node, group);
                 continue;
             }
             nodes.retain(|it| *it != node);
             if let Some(source) = sources.next() {
-                ledger.add(source, shard);
+                ledger.add(source, group);
                 nodes.push(source);
             }
         }
-        (shard, nodes)
+        (group, nodes)
     };
     places().map(feasible).collect()
 }
@@ -149,8 +149,8 @@ fn fallbacks(
 fn costs(topology: &Topology, usage: &Usage) -> Option<Vec<u64>> {
     let slots = topology.slot_counts();
     if usage.is_skewed {
-        let floor = |slots: u64| COST_KIB_MIN * slots * usage.shards.len() as u64;
-        let shards = usage.shards.iter().zip(slots);
+        let floor = |slots: u64| COST_KIB_MIN * slots * usage.groups.len() as u64;
+        let shards = usage.groups.iter().zip(slots);
         let costs =
             shards.map(|(it, slots)| (it.peak_bytes >> 10, floor(slots) / u64::from(SLOTS)));
         return Some(costs.map(|(kib, floor)| kib.max(floor).max(1)).collect());
@@ -171,7 +171,7 @@ impl Board<'_> {
         let costs = costs(topology, usage);
         let is_alike = costs.is_none();
         let costs = costs.unwrap_or_else(|| vec![COST_OF_EQUALS; self.shards.len()]);
-        let bytes: u64 = usage.shards.iter().map(|it| it.data.bytes).sum();
+        let bytes: u64 = usage.groups.iter().map(|it| it.data.bytes).sum();
         let cost_of_byte = costs.iter().sum::<u64>() as f64 / bytes.max(1) as f64;
         let cap = |node: usize| {
             let load: u64 = self.holds[node].iter().map(|&shard| costs[shard]).sum();
@@ -212,7 +212,7 @@ impl Board<'_> {
                 if displacements <= DISPLACEMENTS_MAX && self.place_by_displacing(shard) {
                     continue;
                 }
-                let bytes = usage.shards[shard].data.bytes;
+                let bytes = usage.groups[shard].data.bytes;
                 shortage.shards.insert(self.shards[shard]);
                 shortage.bytes += bytes * (self.replicas - self.sets[shard].len()) as u64;
                 shortage.resources.extend(resources);
@@ -238,7 +238,7 @@ impl Board<'_> {
             let Some(resource) = critical(self, from) else {
                 continue;
             };
-            let pinned = |shard: usize| usage.shards[shard].demand(resource).pinned_bytes;
+            let pinned = |shard: usize| usage.groups[shard].demand(resource).pinned_bytes;
             let mut shards = self.holds[from].clone();
             shards.retain(|&shard| pinned(shard) > 0);
             // Moving the largest shard that fits takes the fewest moves.
@@ -249,7 +249,7 @@ impl Board<'_> {
                 }
                 let stays_safe = |node: usize| {
                     self.accounts(node).iter().all(|it| {
-                        let demand = usage.shards[shard].demand(it.limit.resource);
+                        let demand = usage.groups[shard].demand(it.limit.resource);
                         it.total.pinned_bytes + demand.pinned_bytes <= it.fill_bytes_max()
                     })
                 };

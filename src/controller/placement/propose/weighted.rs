@@ -239,7 +239,7 @@ impl Board<'_> {
     /// without that. Balancing by size or count therefore never undoes the move.
     pub(super) fn balance_load(&mut self, usage: &Usage, is_weighted: bool) {
         self.begin_search();
-        let load = |shard: usize| usage.shards[shard].load;
+        let load = |shard: usize| usage.groups[shard].load;
         let sum = |held: &Vec<usize>| {
             let loads = held.iter().map(|&shard| load(shard));
             loads.fold(LoadRange::default(), LoadRange::plus)

@@ -35,7 +35,7 @@ pub(super) struct ReservedBytes(Vec<(Resource, u64)>);
 impl NodeReservations {
     pub fn replace(&self, reservations: Vec<Reservation>, now: Timestamp) {
         let mut state = self.state.locked();
-        (state.arrived).retain(|group| reservations.iter().any(|it| it.shard == *group));
+        (state.arrived).retain(|group| reservations.iter().any(|it| it.group == *group));
         self.is_any.store(!reservations.is_empty(), Relaxed);
         (state.reservations, state.until) = (reservations, Timestamp(now.0 + VALID_MS));
     }
@@ -57,11 +57,7 @@ impl NodeReservations {
             *state = State::default();
             return self.is_any.store(false, Relaxed);
         }
-        for Reservation {
-            shard: group,
-            bytes,
-        } in &state.reservations
-        {
+        for Reservation { group, bytes } in &state.reservations {
             if state.arrived.contains(group) {
                 continue;
             }

@@ -411,13 +411,7 @@ fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
     let reserve = |cache: &mut Cache, group| {
         let bytes = vec![(Resource::Memory, ROOM_BYTES / 2)];
         let group = GroupId(group);
-        crate::reserve_room(
-            cache.worker(),
-            vec![Reservation {
-                shard: group,
-                bytes,
-            }],
-        );
+        crate::reserve_room(cache.worker(), vec![Reservation { group, bytes }]);
         assert_eq!(cache.set("key:", 0..1500, &[]), 0);
         cache.bytes_of(0)
     };

@@ -6,7 +6,7 @@ use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::{commit_args, Effect, Effects};
 use ringfort_commands::scripting::Terms;
-use ringfort_commands::testing::TestShard;
+use ringfort_commands::testing::TestGroup;
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{registry, run_on, Call};
 use ringfort_protocol::{Proto, Reply};
@@ -21,7 +21,7 @@ const EVENTS: EventFilter = EventFilter {
 
 /// Runs a command on gathered values and applies its effects. `gives` hands large values over
 /// directly instead of through the log.
-fn gather(group: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<KeyedEvent>) {
+fn gather(group: &mut TestGroup, words: &[&str], gives: bool) -> (String, Vec<KeyedEvent>) {
     let args = OwnedArgs::new(words);
     let invocation = Invocation::internal(args.as_args(), 0);
     let now = group.now;
@@ -35,7 +35,7 @@ fn gather(group: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
         })
     });
     let found = found.collect();
-    let mut table = ScratchDatabases::new(TestShard::new().databases, found, now);
+    let mut table = ScratchDatabases::new(TestGroup::new().databases, found, now);
     table.databases.set_event_filter(EVENTS);
     let call = Call {
         args: invocation.args,
@@ -75,7 +75,7 @@ fn gather(group: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
     (reply, outcome.notifications.events)
 }
 
-fn whole(group: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
+fn whole(group: &mut TestGroup, words: &[&str]) -> (String, Vec<KeyedEvent>) {
     group.databases.set_event_filter(EVENTS);
     let reply = group.raw(&OwnedArgs::new(words).as_args());
     let mut events = group.databases.take_key_events(None).events;
@@ -87,8 +87,8 @@ fn whole(group: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
 }
 
 /// Short and long values of every type.
-fn filled() -> TestShard {
-    let mut group = TestShard::new();
+fn filled() -> TestGroup {
+    let mut group = TestGroup::new();
     let numbers: Vec<String> = (0..6000).map(|n| format!("element:{}", n % 5000)).collect();
     for (name, count) in [("few", 3), ("one", 1), ("many", 6000)] {
         let elements = || numbers.iter().take(count).map(String::as_str);
@@ -153,7 +153,7 @@ fn a_small_change_has_small_effects() {
                 held,
             })
         });
-        let databases = TestShard::new().databases;
+        let databases = TestGroup::new().databases;
         let mut table = ScratchDatabases::new(databases, found.collect(), group.now);
         let call = Call {
             args: invocation.args,

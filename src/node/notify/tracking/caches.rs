@@ -134,7 +134,7 @@ impl Caches {
         };
         let (table, reply_end) = (self.table.get_mut(), Seq(io.next_seq(conn).0 + 1));
         let mut remember = |command: &Registered, args: &Args| {
-            if command.runs_on_shards && (!command.is_write || command.command.is_scripting()) {
+            if command.runs_on_groups && (!command.is_write || command.command.is_scripting()) {
                 for_each_key(command.command, args, |at, _| {
                     table.remember(session.id, args.at(at), reply_end);
                 });

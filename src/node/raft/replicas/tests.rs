@@ -265,7 +265,7 @@ fn a_suspect_replica_resumes_with_its_data_once_trusted() {
         .unwrap();
     assert!(status.suspect && !status.has_leader);
     let request = Agree {
-        shard: ZERO,
+        group: ZERO,
         replica: FIRST,
         suspect: true,
         last: status.last,

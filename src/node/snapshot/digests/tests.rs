@@ -47,7 +47,7 @@ fn line(kind: u8, n: u32) -> String {
     }
 }
 
-fn apply(group: &mut testing::TestShard, &(kind, n): &(u8, u32)) {
+fn apply(group: &mut testing::TestGroup, &(kind, n): &(u8, u32)) {
     // A little time passes with every third command, and some go to another database.
     group.advance(u64::from(n % 3 == 0));
     group.database = u16::from(n % 11 == 0);
@@ -87,7 +87,7 @@ proptest! {
         every in 1usize..30,
         step_bytes in 1usize..2000,
     ) {
-        let mut group = testing::TestShard::new();
+        let mut group = testing::TestGroup::new();
         before.iter().for_each(|command| apply(&mut group, command));
         let wanted = group.databases.digest();
         prop_assert_eq!(restored(&group.databases).digest(), wanted);
@@ -107,7 +107,7 @@ proptest! {
 }
 
 fn digest_of(lines: &[&str]) -> Digest {
-    let mut group = testing::TestShard::new();
+    let mut group = testing::TestGroup::new();
     for line in lines {
         group.run(line);
     }
@@ -141,7 +141,7 @@ fn every_part_of_the_state_affects_the_digest() {
     for (at, digest) in digests.iter().enumerate() {
         assert!(!digests[..at].contains(digest), "{:?}", states[at]);
     }
-    let mut other = testing::TestShard::new();
+    let mut other = testing::TestGroup::new();
     other.database = 1;
     other.run("SET k v");
     assert!(!digests.contains(&other.databases.digest()), "the database");
@@ -158,7 +158,7 @@ fn replica_local_state_does_not_affect_the_digest() {
 
 #[test]
 fn an_expired_key_counts_until_it_is_removed() {
-    let mut group = testing::TestShard::new();
+    let mut group = testing::TestGroup::new();
     group.run("SET k v PX 10");
     let before = group.databases.digest();
     group.advance(20);

@@ -9,7 +9,7 @@ use crate::txn::batches::tests::finish;
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol};
 use crate::Worker;
 use ringfort_cluster::GroupId;
-use ringfort_commands::testing::TestShard;
+use ringfort_commands::testing::TestGroup;
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId, ValueRef};
@@ -22,11 +22,11 @@ fn lock(word: &[u8]) -> OwnedArgs {
 
 #[test]
 fn bare_stream_is_much_smaller_than_the_whole() {
-    let mut group = TestShard::new();
+    let mut group = TestGroup::new();
     for at in 1..=ENTRIES {
         group.run(&format!("XADD events {at}-1 event completed"));
     }
-    let answer = |group: &TestShard, word: &[u8]| {
+    let answer = |group: &TestGroup, word: &[u8]| {
         let args = lock(word);
         let call = Call {
             args: args.as_args(),

@@ -75,7 +75,7 @@ enum Route {
 fn is_on_keys(command: &Registered) -> bool {
     let spec = command.command;
     let is_public = !spec.flags.has(Flags::INTERNAL);
-    is_public && command.runs_on_shards && !spec.keys.is_empty() && !spec.is_scripting()
+    is_public && command.runs_on_groups && !spec.keys.is_empty() && !spec.is_scripting()
 }
 
 fn repeatable_calls() -> Vec<Line> {

@@ -14,7 +14,7 @@ use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
 use ringfort_commands::internal::two_phase::{id_of, Effect, Effects};
-use ringfort_commands::testing::TestShard;
+use ringfort_commands::testing::TestGroup;
 use ringfort_commands::{registry, Call};
 use ringfort_protocol::{OwnedArgs, Proto};
 use ringfort_store::{Rng, TransactionId, TxnRecord, Value};
@@ -55,7 +55,7 @@ struct InFlight {
 
 struct Model {
     rng: Rng,
-    groups: Vec<(TestShard, Locks)>,
+    groups: Vec<(TestGroup, Locks)>,
     running: BTreeMap<u64, Running>,
     next: u64,
     sent: Vec<InFlight>,
@@ -68,7 +68,7 @@ impl Model {
         Self {
             rng: Rng::new(seed),
             groups: (0..SHARDS)
-                .map(|_| (TestShard::new(), Locks::default()))
+                .map(|_| (TestGroup::new(), Locks::default()))
                 .collect(),
             running: BTreeMap::new(),
             next: 0,
@@ -327,13 +327,13 @@ impl Model {
     }
 
     fn is_quiet(&self) -> bool {
-        let is_free = |(group, _): &(TestShard, Locks)| !group.databases.has_txn_records();
+        let is_free = |(group, _): &(TestGroup, Locks)| !group.databases.has_txn_records();
         self.running.is_empty() && self.groups.iter().all(is_free)
     }
 
     /// The transactions applied in each group, with repetitions.
     fn accounts(&mut self) -> Vec<Vec<usize>> {
-        let numbers = |(group, _): &mut (TestShard, Locks)| {
+        let numbers = |(group, _): &mut (TestGroup, Locks)| {
             let held = group.run("GET account");
             let (_, held) = held.split_once(' ').unwrap_or_default();
             let numbers = held.split(',').filter_map(|number| number.parse().ok());

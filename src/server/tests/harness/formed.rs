@@ -31,6 +31,14 @@ impl TestNode {
         Self::with_flags(join, &[("share-groups", "no")])
     }
 
+    /// A new node that joins this one's cluster, and shares groups if that does.
+    pub fn add_node(&self) -> Self {
+        match self.topology().sharing {
+            Some(_) => Self::new(Some(self.peer_port)),
+            None => Self::with_separate_groups(Some(self.peer_port)),
+        }
+    }
+
     fn with_flags(join: Option<u16>, more: &[(&'static str, &str)]) -> Self {
         let peer_port = free_port();
         let mut flags = vec![

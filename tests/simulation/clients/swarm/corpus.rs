@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::OnceLock;
 
-use ringfort::commands::testing::TestShard;
+use ringfort::commands::testing::TestGroup;
 use ringfort::commands::{for_each_key, registry, Flags, Registered, Run};
 use ringfort::protocol::{Args, OwnedArgs, Parsed, RequestParser};
 
@@ -53,7 +53,7 @@ impl Sample {
     /// Runs it on an empty database. `None` if the result is too large.
     fn tried(&self) -> Option<Self> {
         let (mut sample, args) = (self.clone(), OwnedArgs::new(&self.words));
-        let mut shard = TestShard::new();
+        let mut shard = TestGroup::new();
         let (empty, reply) = (shard.databases.bytes(), shard.raw(&args.as_args()));
         let error = reply.strip_prefix(b"-").map(String::from_utf8_lossy);
         let lacks_data = |error: &str| MISSING_DATA.iter().any(|it| error.contains(it));

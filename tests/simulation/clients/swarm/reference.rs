@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfort::commands::testing::TestShard;
+use ringfort::commands::testing::TestGroup;
 use ringfort::commands::{registry, Call, CommandFamily, Registered, Run};
 use ringfort::protocol::{self, OwnedArgs, Proto};
 use ringfort::store::{Keyspace, Timestamp};
@@ -29,8 +29,8 @@ const READS: &str = "TYPE KEY; PEXPIRETIME KEY; GET KEY; LRANGE KEY 0 -1; HGETAL
     VRANGE KEY - +; ARCOUNT KEY; ARGETRANGE KEY 0 20";
 
 pub struct Reference {
-    early: TestShard,
-    late: TestShard,
+    early: TestGroup,
+    late: TestGroup,
     /// The keys that were used, and those of them that are uncertain.
     keys: BTreeSet<String>,
     uncertain: BTreeSet<String>,
@@ -38,7 +38,7 @@ pub struct Reference {
 
 impl Reference {
     pub fn new() -> Self {
-        let (mut early, mut late) = (TestShard::new(), TestShard::new());
+        let (mut early, mut late) = (TestGroup::new(), TestGroup::new());
         early.now.0 -= 30 * DAY_MS;
         late.advance(30 * DAY_MS);
         Self {
@@ -80,7 +80,7 @@ impl Reference {
 
     /// A stream records when it has delivered an entry. That shows in the replies where it matters.
     fn differs(&self, call: &Sample, key: &str) -> bool {
-        let state = |it: &TestShard| it.databases.keyspace(0).fingerprint(key.as_bytes(), it.now);
+        let state = |it: &TestGroup| it.databases.keyspace(0).fingerprint(key.as_bytes(), it.now);
         call.command.command.family != CommandFamily::Stream
             && state(&self.early) != state(&self.late)
     }

@@ -137,7 +137,7 @@ pub fn is_incomplete(result: &VerifiedShard) -> bool {
 }
 
 /// The result for a shard, at the index that most replicas have digested.
-pub fn verified(shard: GroupId, replicas: &[ReplicaCheck]) -> VerifiedShard {
+pub fn verified(group: GroupId, replicas: &[ReplicaCheck]) -> VerifiedShard {
     let mut counts = BTreeMap::<Index, usize>::new();
     for check in replicas {
         if let Progress::Done(index, _) = check.progress {
@@ -147,7 +147,7 @@ pub fn verified(shard: GroupId, replicas: &[ReplicaCheck]) -> VerifiedShard {
     let index = counts.into_iter().max_by_key(|&(_, count)| count);
     let index = index.map_or(Index::ZERO, |(index, _)| index);
     VerifiedShard {
-        shard: u32::from(shard.0),
+        shard: u32::from(group.0),
         index: index.0,
         replicas: replicas.iter().map(|it| replica_view(it, index)).collect(),
     }

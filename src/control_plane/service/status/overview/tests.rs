@@ -80,7 +80,7 @@ fn settle(topology: &mut Topology) {
         apply(
             topology,
             MetaCommand::RecordMembership {
-                shard,
+                group: shard,
                 members,
                 changed,
             },
@@ -88,14 +88,14 @@ fn settle(topology: &mut Topology) {
     }
 }
 
-fn allot(topology: &mut Topology, shard: GroupId, node: NodeId) {
-    let place = topology.place(shard).unwrap();
+fn allot(topology: &mut Topology, group: GroupId, node: NodeId) {
+    let place = topology.place(group).unwrap();
     if place.replica_on(node).is_none() {
         let replica = place.next_replica;
         apply(
             topology,
             MetaCommand::Allot {
-                shard,
+                group,
                 node,
                 replica,
             },
@@ -124,14 +124,14 @@ fn reports(topology: &Topology, behind: &[u128]) -> Vec<NodeReport> {
     topology.nodes.values().map(report).collect()
 }
 
-fn group(topology: &Topology, shard: GroupId, replica: ReplicaId, behind: &[u128]) -> GroupReport {
-    let place = topology.place(shard).unwrap();
+fn group(topology: &Topology, group: GroupId, replica: ReplicaId, behind: &[u128]) -> GroupReport {
+    let place = topology.place(group).unwrap();
     let is_behind = |id: ReplicaId| behind.contains(&place.node_of(id).unwrap().get());
     let members = place.members.clone();
     let leads = members.voters.first() == Some(&replica);
     let caught_up = members.all().into_iter().filter(|id| !is_behind(*id));
     GroupReport {
-        shard,
+        group,
         replica,
         term: Term(2),
         bytes: 100,
@@ -201,8 +201,8 @@ fn a_healthy_cluster_has_no_problems() {
 fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
     let topology = whole(&["", "", ""]);
     let reports = reports(&topology, &[]);
-    let led_by_first = |shard: &GroupId| {
-        let place = topology.place(*shard).unwrap();
+    let led_by_first = |group: &GroupId| {
+        let place = topology.place(*group).unwrap();
         place.node_of(place.members.voters[0]) == Some(NodeId(1))
     };
     let led = (0..SHARDS).map(GroupId).filter(led_by_first).count() as u32;
@@ -216,11 +216,11 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
         "{text}"
     );
     assert!(text.contains("no leader for shard"), "{text}");
-    let shard = overview(&topology, &reports, &[1])
+    let group = overview(&topology, &reports, &[1])
         .shard_views(0, 1)
         .pop()
         .unwrap();
-    let down = shard
+    let down = group
         .replicas
         .iter()
         .find(|copy| copy.state == ReplicaState::Down);
@@ -234,7 +234,7 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
 fn a_shard_whose_leader_moves_is_no_problem() {
     let topology = whole(&["", "", ""]);
     let mut reports = reports(&topology, &[]);
-    let of_second = |group: &&mut GroupReport| group.shard == GroupId(1);
+    let of_second = |group: &&mut GroupReport| group.group == GroupId(1);
     let groups = reports.iter_mut().flat_map(|report| &mut report.groups);
     groups
         .filter(of_second)
@@ -461,14 +461,14 @@ fn the_leader_with_the_higher_term_wins() {
         .iter()
         .flat_map(|report| &report.groups)
         .find_map(|group| {
-            (group.shard == GroupId(0))
+            (group.group == GroupId(0))
                 .then(|| group.leads.clone())
                 .flatten()
         });
     let group = reports[at]
         .groups
         .iter_mut()
-        .find(|group| group.shard == GroupId(0))
+        .find(|group| group.group == GroupId(0))
         .unwrap();
     (group.term, group.leads) = (Term(3), led);
     assert_eq!(leader(&reports), reports[at].node.id);
@@ -581,7 +581,13 @@ fn a_lost_voter_is_a_problem_even_if_its_leader_still_reports_it_in_sync() {
         let mut topology = whole(&["", "", ""]);
         let reports = reports(&topology, &[]);
         let replica = topology.place(shard).unwrap().members.voters[2];
-        apply(&mut topology, MetaCommand::MarkLost { shard, replica });
+        apply(
+            &mut topology,
+            MetaCommand::MarkLost {
+                group: shard,
+                replica,
+            },
+        );
         assert_eq!(cluster_view(&topology, &reports, &[]).problems, [line]);
     }
 }

@@ -1,7 +1,7 @@
-//! Decides, on the leader of the meta group, which shards restart empty, when and where. Pure, and kept for one term only.
+//! Decides, on the leader of the meta group, which groups restart empty, when and where. Pure, and kept for one term only.
 //!
-//! A reset has two steps. [`HealCommand::Abandon`] marks all replicas of a shard lost, so that every node drops its copy. That may lose
-//! data, but is never unsafe. [`HealCommand::Reset`] gives the shard new replicas, and waits until the old ones cannot serve.
+//! A reset has two steps. [`HealCommand::Abandon`] marks all replicas of a group lost, so that every node drops its copy. That may lose
+//! data, but is never unsafe. [`HealCommand::Reset`] gives the group new replicas, and waits until the old ones cannot serve.
 //!
 //! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A node that has checked in within this long is up.
 const UP_US: u64 = 3_000_000;
-/// A shard whose remaining replicas might elect a leader gets this long to do it.
+/// A group whose remaining replicas might elect a leader gets this long to do it.
 const ELECTION_US: u64 = 3_000_000;
 /// The Raft lease of a leader is over this long after it has lost its quorum.
 const RAFT_LEASE_OVER_US: u64 = 1_000_000;
@@ -33,26 +33,26 @@ pub struct ResetPolicy {
     pub is_diskless: bool,
 }
 
-/// What the leader of the meta group knows about lost shards.
+/// What the leader of the meta group knows about lost groups.
 #[derive(Debug)]
-pub struct ShardResets {
+pub struct GroupResets {
     /// All times below are readings of this clock.
     clock: ObservedClock,
     /// When this leader took over. Earlier leaders granted all their leases before that.
     since: Monotonic,
     check_ins: BTreeMap<NodeId, (CheckIn, Monotonic)>,
-    /// Since when shards have been without a leader.
+    /// Since when groups have been without a leader.
     leaderless: BTreeMap<GroupId, Monotonic>,
     abandoned: BTreeMap<GroupId, Abandoned>,
     proposed: (Vec<HealCommand>, Monotonic),
-    /// The epoch of a topology without abandoned shards, which need not be searched again.
+    /// The epoch of a topology without abandoned groups, which need not be searched again.
     intact_at: Option<Epoch>,
 }
 
-/// A shard that waits for its reset.
+/// A group that waits for its reset.
 #[derive(Debug, Clone, Copy)]
 struct Abandoned {
-    /// Distinguishes one abandonment of the shard from the next.
+    /// Distinguishes one abandonment of the group from the next.
     next_replica: ReplicaId,
     /// A node that has adopted a topology of this epoch has dropped its replica.
     epoch: Epoch,
@@ -60,14 +60,14 @@ struct Abandoned {
     without_quorum: Option<Monotonic>,
 }
 
-impl ShardResets {
+impl GroupResets {
     /// For a node that has become the leader of the meta group.
     #[must_use]
     pub fn new(now: Monotonic) -> Self {
         Self::with_clock(ObservedClock::new(now, STEP_US_MAX), now)
     }
 
-    /// Like [`ShardResets::new`], with a clock that has started at `now`.
+    /// Like [`GroupResets::new`], with a clock that has started at `now`.
     #[must_use]
     pub fn with_clock(clock: ObservedClock, now: Monotonic) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl ShardResets {
             .insert(node, (check_in, self.clock.read(now)));
     }
 
-    /// The commands to propose now. `is_led` returns whether a node has recently reported that it leads a shard.
+    /// The commands to propose now. `is_led` returns whether a node has recently reported that it leads a group.
     ///
     /// Call it several times a second, but only under the Raft lease of the meta group: a leader without one may be the
     /// node that is cut off.
@@ -106,27 +106,27 @@ impl ShardResets {
             .retain(|node, _| topology.nodes.contains_key(node));
         let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
         let is_intact = self.intact_at.replace(topology.epoch) == Some(topology.epoch);
-        for (shard, place) in topology.data_groups() {
+        for (group, place) in topology.data_groups() {
             if !is_intact && place.is_abandoned() {
                 self.intact_at = None;
-                self.leaderless.remove(&shard);
+                self.leaderless.remove(&group);
                 if reset.len() < DESIRED_PLACEMENTS_MAX
-                    && self.has_stopped(now, topology, shard, place)
+                    && self.has_stopped(now, topology, group, place)
                 {
                     let votes = votes.get_or_insert_with(|| count_votes(topology));
                     let nodes = self.new_voters(now, topology, place, votes);
-                    reset.extend(nodes.map(|nodes| (shard, place.next_replica, nodes)));
+                    reset.extend(nodes.map(|nodes| (group, place.next_replica, nodes)));
                 }
                 continue;
             }
-            self.abandoned.remove(&shard);
-            if is_led(shard) {
-                self.leaderless.remove(&shard);
+            self.abandoned.remove(&group);
+            if is_led(group) {
+                self.leaderless.remove(&group);
                 continue;
             }
-            let leaderless_us = now.since_us(*self.leaderless.entry(shard).or_insert(now));
+            let leaderless_us = now.since_us(*self.leaderless.entry(group).or_insert(now));
             if self.is_lost(now, topology, place, policy, leaderless_us) {
-                abandon.push((shard, place.next_replica));
+                abandon.push((group, place.next_replica));
             }
         }
         let mut commands = Vec::from_iter(self.lease_command(topology, policy));
@@ -155,7 +155,7 @@ impl ShardResets {
         (!nodes.is_empty()).then_some(HealCommand::ConfirmLeases { since, nodes })
     }
 
-    /// Whether a shard without a leader is to be abandoned.
+    /// Whether a group without a leader is to be abandoned.
     fn is_lost(
         &self,
         now: Monotonic,
@@ -197,15 +197,15 @@ impl ShardResets {
         2 * gone.len() >= fewest_voters(place) && left.all(|node| self.up(node, now).is_some())
     }
 
-    /// Whether no old replica of an abandoned shard can answer a read or acknowledge a write any more.
+    /// Whether no old replica of an abandoned group can answer a read or acknowledge a write any more.
     fn has_stopped(
         &mut self,
         now: Monotonic,
         topology: &Topology,
-        shard: GroupId,
+        group: GroupId,
         place: &GroupPlacement,
     ) -> bool {
-        let known = self.abandoned.get(&shard).copied();
+        let known = self.abandoned.get(&group).copied();
         let known = known.filter(|known| known.next_replica == place.next_replica);
         let mut abandoned = known.unwrap_or(Abandoned {
             next_replica: place.next_replica,
@@ -230,12 +230,12 @@ impl ShardResets {
         }) {
             abandoned.without_quorum.get_or_insert(now);
         }
-        self.abandoned.insert(shard, abandoned);
+        self.abandoned.insert(group, abandoned);
         let since = abandoned.without_quorum;
         all_have_stopped || since.is_some_and(|since| now.since_us(since) >= RAFT_LEASE_OVER_US)
     }
 
-    /// The nodes on which a shard restarts; `None` while no node is up.
+    /// The nodes on which a group restarts; `None` while no node is up.
     fn new_voters(
         &self,
         now: Monotonic,
@@ -292,7 +292,7 @@ fn fewest_voters(place: &GroupPlacement) -> usize {
     place.members.voters.len().min(place.desired.voters.len())
 }
 
-/// In how many shards each node votes.
+/// In how many groups each node votes.
 fn count_votes(topology: &Topology) -> BTreeMap<NodeId, u64> {
     let mut votes = BTreeMap::new();
     for place in topology.groups.iter().filter(|place| !place.is_abandoned()) {
