@@ -52,6 +52,12 @@ impl PerGroupPlan {
         if !has_changed(source) {
             return Vec::new();
         }
+        if matches!(self, PerGroupPlan::MovesMember) && !has_changed(destination) {
+            return vec![(
+                source,
+                OwnedArgs::new(["SREM".as_bytes(), source, args.at(3)]),
+            )];
+        }
         let [leaves, comes] = match self {
             PerGroupPlan::MovesMember => {
                 let member = args.at(3);

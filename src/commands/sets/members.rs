@@ -45,6 +45,9 @@ pub(super) fn srem(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
+/// The first semantics version in which an SMOVE that adds nothing keeps the version of its destination.
+const SMOVE_KEEPS_VERSION_SINCE: u16 = 10;
+
 pub(super) fn smove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (source, destination, member) = (call.arg(1), call.arg(2), call.arg(3));
     let Some(set) = keyspace.peek_as::<Set>(source, call.now)? else {
@@ -52,16 +55,19 @@ pub(super) fn smove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
         return Ok(());
     };
     let there = set.contains(member);
-    keyspace.peek_as::<Set>(destination, call.now)?;
+    let is_new =
+        (keyspace.peek_as::<Set>(destination, call.now)?).is_none_or(|it| !it.contains(member));
     if there && source != destination {
         let limits = *keyspace.limits();
         if let Some(mut set) = keyspace.edit::<Set>(source, call.now)? {
             set.remove(member);
         }
         keyspace.notify(SET, "srem", source);
-        let is_new = keyspace
-            .edit_or_default::<Set>(destination, call.now)?
-            .add(member, &limits);
+        if is_new || call.semantics < SMOVE_KEEPS_VERSION_SINCE {
+            keyspace
+                .edit_or_default::<Set>(destination, call.now)?
+                .add(member, &limits);
+        }
         if is_new {
             keyspace.notify(SET, "sadd", destination);
         }

@@ -11,7 +11,7 @@ use ringfort_protocol::OwnedArgs;
 use super::{run_multi_group_actions, with_multi_group};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
-use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
+use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId, TIMEOUT_IF_EMPTY_SINCE};
 use crate::multikey::scratch;
 use crate::multikey::spread::{send_parts, split_and_join, target_groups, TargetGroups};
 use crate::reply::io::Forwarded;
@@ -239,10 +239,14 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
 
 /// Unblocks a connection's command. The reply takes the usual path and may still contain data.
 pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: UnblockReason) {
+    let reason = match worker.cx().semantics() < TIMEOUT_IF_EMPTY_SINCE {
+        true => reason.lasting().unwrap_or(UnblockReason::Timeout),
+        false => reason,
+    };
     let Some(client) = worker.blocking().0.client(conn) else {
         return;
     };
-    client.unblocked.get_or_insert(reason);
+    client.unblocked = client.unblocked.or(reason.lasting());
     match client.location {
         Location::Group(group, id) => worker.task(worker.cx().worker_of(group), move |there| {
             super::unblock(there, group, id, reason);

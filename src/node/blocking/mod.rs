@@ -71,6 +71,8 @@ pub struct Blocking {
     /// Empty databases, on which a command runs once to validate its arguments.
     scratch: Option<Databases>,
     syncs: log_syncs::LogSyncs,
+    /// [`run_wait_actions`] is on the stack.
+    runs_actions: bool,
 }
 
 impl Blocking {
@@ -81,6 +83,7 @@ impl Blocking {
             multi_group: MultiGroupWaits::new(worker, map),
             scratch: None,
             syncs: Default::default(),
+            runs_actions: false,
         }
     }
 
@@ -139,24 +142,27 @@ pub fn after_write(
     group: GroupId,
     target: &ReplyTo,
 ) {
-    // A chain of BLMOVEs is followed iteratively, not recursively. The effects of a multi-group
-    // command are noticed when they are applied, because nothing may run between them.
-    if matches!(target.waiter, Waiter::Blocked(_) | Waiter::Nobody) {
+    // The effects of a multi-group command are noticed when they are applied, because nothing may
+    // run between them.
+    if target.waiter.is_nobody() {
         return;
     }
     let (command, args) = (invocation.command.command, &invocation.args);
     let Some(kind) = BlockingType::added_by(command) else {
         return;
     };
-    with_waiters(worker, |waiters, _| {
-        for_each_key(command, args, |at, flags| {
-            if flags.writes() && !flags.has(KeyFlags::DELETE) {
-                let key = BlockingKey::new(group, invocation.database, args.at(at).into());
-                // No command adds more elements than it has arguments.
-                waiters.expect_elements(&key, kind, args.len());
-            }
-        });
+    let blocking = worker.blocking().0;
+    for_each_key(command, args, |at, flags| {
+        if flags.writes() && !flags.has(KeyFlags::DELETE) {
+            let key = BlockingKey::new(group, invocation.database, args.at(at).into());
+            // No command adds more elements than it has arguments.
+            blocking.waiters.expect_elements(&key, kind, args.len());
+        }
     });
+    // A chain of BLMOVEs may be too long for recursion, so the loop that is running follows it.
+    if !blocking.runs_actions {
+        run_wait_actions(worker);
+    }
 }
 
 /// Processes the replies of blocked commands that ran again, and runs those that are next. The
@@ -221,6 +227,7 @@ fn with_waiters<T>(
 }
 
 fn run_wait_actions(worker: &mut impl BlockingHost) {
+    let is_nested = std::mem::replace(&mut worker.blocking().0.runs_actions, true);
     while let Some(action) = worker.blocking().0.waiters.take_action() {
         match action {
             WaitAction::Run(number) => run_again(worker, number),
@@ -228,6 +235,7 @@ fn run_wait_actions(worker: &mut impl BlockingHost) {
             WaitAction::Forward(blocked) => forward_blocked(worker, &blocked),
         }
     }
+    worker.blocking().0.runs_actions = is_nested;
     worker.cx_mut().flush_wanted = true;
 }
 

@@ -40,6 +40,8 @@ struct MultiGroupWait {
     is_running: bool,
     /// A part's turn came while it was running.
     runs_again: bool,
+    /// A run has seen all its keys empty.
+    has_found_nothing: bool,
     /// Unblocks it if the current run finds nothing.
     pending_unblock: Option<UnblockReason>,
     /// Its user lost the permission to run it, which must be checked again before each run.
@@ -186,6 +188,7 @@ impl MultiGroupWaits {
             uses_probes: true,
             is_running: false,
             runs_again: false,
+            has_found_nothing: false,
             pending_unblock: None,
             is_revoked: false,
         };
@@ -257,6 +260,7 @@ impl MultiGroupWaits {
             return;
         };
         wait.is_running = false;
+        wait.has_found_nothing |= is_nothing(&reply);
         // A blocked command also waits out a leader election, but a removed node never gets a leader.
         let lacks_leader = wait.uses_probes
             && reply.starts_with(b"-CLUSTERDOWN ")
@@ -283,7 +287,14 @@ impl MultiGroupWaits {
     /// Unblocks a command. If it is running, it may still get data.
     pub fn unblock(&mut self, number: u64, reason: UnblockReason) {
         if let Some(running) = self.waits.get_mut(&number).filter(|it| it.is_running) {
-            running.pending_unblock.get_or_insert(reason);
+            running.pending_unblock = running.pending_unblock.or(reason.lasting());
+        } else if reason == UnblockReason::TimeoutIfEmpty
+            && self
+                .waits
+                .get(&number)
+                .is_some_and(|it| !it.has_found_nothing && !it.is_revoked)
+        {
+            self.actions.push_back(MultiGroupAction::RunLater(number));
         } else if let Some(call) = self.remove(number) {
             let action = MultiGroupAction::Unblocked(call, reason);
             self.actions.push_back(action);

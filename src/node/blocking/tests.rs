@@ -5,6 +5,7 @@ pub(crate) mod streams;
 
 use super::wait_queues::BlockingKey;
 use crate::context::Dispatcher;
+use crate::forward::unblock::UnblockReason;
 use crate::request::target::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::worker::Worker;
@@ -15,7 +16,7 @@ use ringfort_protocol::OwnedArgs;
 
 pub fn start() -> (tempfile::TempDir, Alone) {
     let dir = tempfile::tempdir().unwrap();
-    let alone = Alone::with_two_groups(dir.path(), "everysec");
+    let alone = Alone::with_two_upgraded_groups(dir.path());
     (dir, alone)
 }
 
@@ -114,4 +115,49 @@ fn a_wrong_type_is_reported_once_another_key_has_data() {
     worker.flush();
     assert!(first.heard(worker).starts_with("-WRONGTYPE "));
     assert_eq!(second.heard(worker), "*2 $4 {k}2 $1 a ");
+}
+
+/// Regression: BRPOP returned nil beside an element that was reserved for a command which had been served elsewhere.
+#[test]
+fn a_command_times_out_only_if_its_keys_are_empty() {
+    let (_dir, mut alone) = start();
+    let worker = &mut alone.worker;
+    let mut client = FakeClient::of(worker);
+    push_unseen(worker, "queue", &["a"]);
+    worker.flush();
+    let key = BlockingKey::new(worker.cx.group_of(b"queue"), 0, (*b"queue").into());
+    let reservations = &mut worker.blocking.waiters.reservations;
+    reservations.reset(u64::MAX);
+    reservations.reserve(key, 1, worker.cx.monotonic());
+    let time_out = |worker: &mut Worker, client: &FakeClient| {
+        super::unblock_client(worker, client.conn, UnblockReason::TimeoutIfEmpty);
+        crate::testing::settle(worker);
+        client.heard(worker)
+    };
+    client.send(worker, &["BRPOP", "queue", "0.01"]);
+    assert_eq!(time_out(worker, &client), "");
+    worker.blocking.waiters.reservations.reset(0);
+    assert_eq!(time_out(worker, &client), "*2 $5 queue $1 a ");
+    client.send(worker, &["BRPOP", "queue", "0.01"]);
+    assert_eq!(time_out(worker, &client), "*-1 ");
+}
+
+/// Regression: only the first BLMOVE ran in the entry of the push.
+#[test]
+fn a_chain_of_moves_is_served_before_the_next_command() {
+    const STAGES: usize = 300;
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::start(dir.path(), "everysec");
+    let worker = &mut alone.worker;
+    let mut clients = Vec::from_iter((0..=STAGES).map(|_| FakeClient::of(worker)));
+    for (stage, mover) in clients[..STAGES].iter_mut().enumerate() {
+        let [from, to] = [stage, stage + 1].map(|it| it.to_string());
+        mover.send(worker, &["BLMOVE", &from, &to, "RIGHT", "LEFT", "0"]);
+    }
+    worker.flush();
+    let producer = &mut clients[STAGES];
+    producer.send(worker, &["RPUSH", "0", "job"]);
+    producer.send(worker, &["LPOP", &STAGES.to_string()]);
+    crate::testing::settle(worker);
+    assert_eq!(producer.heard(worker), ":1 $3 job ");
 }

@@ -266,14 +266,17 @@ impl Waiters {
                 self.serve(key, cx);
             }
         }
-        self.unblock_when_idle(number, why, cx);
+        let is_empty = |it: &BlockedCommand| it.keys.iter().all(|key| has_nothing_for(it, key, cx));
+        if why != UnblockReason::TimeoutIfEmpty || self.queues.get(number).is_some_and(is_empty) {
+            self.unblock_when_idle(number, why, cx);
+        }
         true
     }
 
     fn unblock_when_idle(&mut self, number: u64, reason: UnblockReason, cx: &mut Context) {
         if let Some(running) = self.queues.get_mut(number).filter(|it| it.is_running) {
             // It may still get data. The first reason wins.
-            running.pending_unblock.get_or_insert(reason);
+            running.pending_unblock = running.pending_unblock.or(reason.lasting());
         } else if let Some(command) = self.remove(number, cx) {
             if reason != UnblockReason::Returned {
                 cx.io.stats.called_often(command.command.id, 1, 0);
@@ -326,6 +329,16 @@ fn key_state(key: &BlockingKey, cx: &Context) -> BlockingKeyState {
     let group = &cx.groups[cx.place(key.group)];
     let keyspace = group.databases.keyspace(key.database);
     BlockingKeyState::at(keyspace, &key.key, group.read_clock(cx.now()))
+}
+
+/// Whether a command may time out as far as this key goes. Elements that are reserved or about to be
+/// taken may be left for it, and a transaction is acknowledged before its pushes are applied.
+fn has_nothing_for(command: &BlockedCommand, key: &BlockingKey, cx: &Context) -> bool {
+    let group = &cx.groups[cx.place(key.group)];
+    let has_elements = command.kind != BlockingType::Stream
+        && matches!(key_state(key, cx), BlockingKeyState::Elements(kind, 1..) if kind == command.kind);
+    let may_get_some = (group.locks.as_ref()).is_some_and(|it| it.is_being_committed(&key.key));
+    group.leads() && !has_elements && !may_get_some
 }
 
 fn has_new_entries(key: &BlockingKey, streams: &AwaitedStreams, cx: &Context) -> bool {

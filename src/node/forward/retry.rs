@@ -655,12 +655,12 @@ impl Forwarding {
         if let Some(&request) = self.blocked.get(&id) {
             if let Some(sent) = self.sent.get_mut(&request) {
                 // If that node refuses the command, it must not be retried.
-                sent.held.unblocked.get_or_insert(reason);
+                sent.held.unblocked = sent.held.unblocked.or(reason.lasting());
                 let action =
                     ForwardAction::SendUnblock(sent.to, Unblock::new(request, group, reason));
                 self.actions.push_back(action);
             }
-        } else if let Some(queue) = self.held.get_mut(&group) {
+        } else if let Some(queue) = reason.lasting().and(self.held.get_mut(&group)) {
             let is_match = |held: &Held| WaiterId::of(&held.command.target) == Some(id);
             let at = queue.iter().position(is_match);
             if let Some(held) = at.and_then(|at| queue.remove(at)) {

@@ -351,6 +351,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
                 [1] => UnblockReason::Unblocked,
                 [2] => UnblockReason::Gone,
                 [3] => UnblockReason::Leaving,
+                [5] => UnblockReason::TimeoutIfEmpty,
                 _ => return None,
             },
         }),
@@ -496,6 +497,7 @@ mod tests {
             UnblockReason::Unblocked,
             UnblockReason::Gone,
             UnblockReason::Leaving,
+            UnblockReason::TimeoutIfEmpty,
         ];
         for end in ends {
             let mut frame = Vec::new();

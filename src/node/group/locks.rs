@@ -420,6 +420,12 @@ impl Locks {
         !self.claims.is_free(Some(&[key_of(key)]))
     }
 
+    /// Whether a transaction that has locked the key may already be committed.
+    pub(crate) fn is_being_committed(&self, key: &[u8]) -> bool {
+        let (mut holds, hash) = (self.holds.values(), key_of(key));
+        self.is_claimed(key) && holds.any(|it| it.is_bound && it.keys.contains(&hash))
+    }
+
     /// The keys of a transaction whose effects were proposed.
     pub(super) fn keys_of(&self, id: TransactionId) -> &[Key] {
         let hold = self.holds.get(&id).filter(|hold| hold.is_bound);

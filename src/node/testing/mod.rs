@@ -167,6 +167,8 @@ pub fn settle(worker: &mut Worker) {
     }
 }
 
+const TWO_GROUPS: [(&str, &str); 2] = [("shards", "2"), ("share-groups", "no")];
+
 impl Alone {
     /// Starts from the contents of `dir`, with default settings, so one group has all keys.
     pub fn start(dir: &Path, durability: &str) -> Self {
@@ -176,8 +178,17 @@ impl Alone {
     /// The same with two groups of one shard each. New groups have the first semantics version until a test
     /// raises it.
     pub fn with_two_groups(dir: &Path, durability: &str) -> Self {
-        let flags = [("shards", "2"), ("share-groups", "no")];
-        Self::load(dir, durability, &flags, Worker::start_at_stored_semantics)
+        Self::load(
+            dir,
+            durability,
+            &TWO_GROUPS,
+            Worker::start_at_stored_semantics,
+        )
+    }
+
+    /// [`Alone::with_two_groups`] at the newest semantics version.
+    pub fn with_two_upgraded_groups(dir: &Path) -> Self {
+        Self::load(dir, "everysec", &TWO_GROUPS, Worker::start)
     }
 
     fn load(

@@ -27,10 +27,17 @@ const AHEAD_BYTES_MAX: usize = 1 << 20;
 /// How often WAIT checks whether its client is still connected.
 const DISCONNECT_POLL: Duration = Duration::from_millis(200);
 
+/// An expired timeout takes effect only where the command's keys are known to be empty, so it is
+/// repeated at this interval.
+const TIMEOUT_REPEAT: Duration = Duration::from_millis(10);
+/// After this many repetitions it ends the command wherever that is.
+const TIMEOUT_REPEATS_MAX: u32 = 100;
+
 /// The state of a blocking command.
 pub(super) struct Wait {
-    /// `None` if there is no timeout, or it has expired.
+    /// `None` if there is no timeout, or it has been enforced.
     timer: Option<Pin<Box<Sleep>>>,
+    repeats_left: u32,
     /// The client has closed its sending side, which counts as a disconnect.
     has_ended: bool,
     /// The wait was ended because of a shutdown.
@@ -46,6 +53,7 @@ impl Connection {
         let timer = timeout_ms.map(|ms| Box::pin(sleep(Duration::from_millis(ms))));
         Some(Box::new(Wait {
             timer,
+            repeats_left: TIMEOUT_REPEATS_MAX,
             has_ended: false,
             leaves: false,
         }))
@@ -56,10 +64,15 @@ impl Connection {
         let Some(mut wait) = self.wait.take() else {
             return;
         };
-        let timer = wait.timer.as_mut();
-        if timer.is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            wait.timer = None;
-            self.end_wait(UnblockReason::Timeout);
+        while (wait.timer.as_mut()).is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            if wait.repeats_left == 0 {
+                wait.timer = None;
+                self.end_wait(UnblockReason::Timeout);
+            } else {
+                wait.repeats_left -= 1;
+                wait.timer = Some(Box::pin(sleep(TIMEOUT_REPEAT)));
+                self.end_wait(UnblockReason::TimeoutIfEmpty);
+            }
         }
         if leaves && !std::mem::replace(&mut wait.leaves, true) {
             self.end_wait(UnblockReason::Leaving);

@@ -107,3 +107,17 @@ fn a_probe_is_sent_again_with_the_keys_that_a_join_brings() {
     };
     assert_eq!(probe.args, OwnedArgs::new(["RF.LISTS", "b", "a"]));
 }
+
+/// Regression: BLMOVE returned nil without having seen its source, whose group was being divided.
+#[test]
+fn times_out_only_after_a_run_has_found_nothing() {
+    let (mut waits, number) = begun(false);
+    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
+    waits.on_reply(number, b"-TRYAGAIN later".into());
+    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
+    assert_eq!(done(&mut waits), "run, probe 0, probe 1, later");
+    waits.try_run(number);
+    waits.on_reply(number, NOTHING.into());
+    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
+    assert_eq!(done(&mut waits), "run, end 0, end 1, TimeoutIfEmpty");
+}
