@@ -125,7 +125,7 @@ pub(super) struct SeenEntries {
 }
 
 impl SeenEntries {
-    fn of(bytes: Bytes) -> Self {
+    pub fn of(bytes: Bytes) -> Self {
         let (mut heads, mut error) = (Vec::new(), None);
         let (mut sum, mut summed) = (FeedSum::default(), 0);
         // The sum goes first, as memory comes fastest to those who read all of it.

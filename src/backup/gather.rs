@@ -42,6 +42,8 @@ const WAITING_MAX: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 200 });
 /// How often all nodes are asked how far they are, while the log is followed. They keep what they apply for so long at least.
 const ROUND_EVERY: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 2000 });
+/// How often they are asked while a round or the first snapshots take longer, to find the groups whose logs have stopped.
+const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 500 });
 /// While pruning holds its lease.
 const BACKUP_RETRY_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
 /// A backup fails once it has started over this often.
@@ -163,6 +165,7 @@ pub fn back_up(
             round: None,
             span: None,
             next_round: Instant::now(),
+            next_check: Instant::now() + CHECK_EVERY,
             next_backup: None,
             resumed: None,
             waits_for_pruning: false,
@@ -219,6 +222,7 @@ struct Gathering<'a> {
     round: Option<Round>,
     span: Option<LogSpan>,
     next_round: Instant,
+    next_check: Instant,
     next_backup: Option<Instant>,
     /// The span of another writer that is being continued, and by when the entries since its end must have arrived.
     resumed: Option<(SpanRecord, Instant)>,
@@ -253,7 +257,7 @@ impl Gathering<'_> {
             match heard.recv_timeout(POLL_INTERVAL) {
                 Ok(Heard::Entries(reader, pieces)) => {
                     for seen in &pieces {
-                        self.take_entries(reader, seen)?;
+                        self.take_entries(reader, seen, read)?;
                     }
                 }
                 Ok(Heard::Ended(reader, reason)) => self.replace(reader, &reason, read)?,
@@ -287,6 +291,9 @@ impl Gathering<'_> {
             let is_due = has_snapshots || self.span.is_some();
             if self.round.is_none() && is_due && Instant::now() >= self.next_round {
                 self.ask(None, has_snapshots, read)?;
+            }
+            if (self.round.is_some() || !is_due) && Instant::now() >= self.next_check {
+                self.check_sources(read)?;
             }
             let reached = self.span.map(|span| span.until_ms);
             if let Some(report) = self.check_round(read)? {
@@ -462,13 +469,23 @@ impl Gathering<'_> {
     }
 
     /// Entries are written to the log unchanged. A restore verifies their checksums.
-    fn take_entries(&mut self, reader: u64, seen: &SeenEntries) -> Result<(), BackupError> {
+    fn take_entries(
+        &mut self,
+        reader: u64,
+        seen: &SeenEntries,
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
         let (new, now_ms) = (self.sources.take(reader, seen)?, self.clock.now_ms());
         for place in new.places {
             self.add_to_log(new.run, seen, place, now_ms);
         }
         if new.has_split {
             self.fetch_children();
+        }
+        if !new.gaps.is_empty() {
+            self.log.close_all()?;
+            self.sources
+                .try_other_feeds(&self.nodes.begin()?, new.gaps, read)?;
         }
         let unsound = |error| BackupError::Nodes(format!("a node sent invalid log data: {error}"));
         seen.error.map(unsound).map_or(Ok(()), Err)
@@ -496,6 +513,8 @@ impl Gathering<'_> {
         // A group's entries must be in the order of the file names, whichever feed brings them.
         self.log.close_all()?;
         let mut starts = self.nodes.begin()?;
+        // A group that has retired since the last round needs no feed.
+        self.sources.observe(&starts);
         // It would have ended for the same reason.
         for start in &mut starts {
             start.feeds.retain(|feed| feed.run != run);
@@ -519,6 +538,21 @@ impl Gathering<'_> {
         Ok(())
     }
 
+    /// Finds other feeds for the groups whose logs have stopped. Asking also keeps the feeds of all nodes running.
+    fn check_sources(&mut self, read: &dyn Fn(ReadFeed)) -> Result<(), BackupError> {
+        let asked_at = Instant::now();
+        let starts = self.nodes.begin()?;
+        // No entry is taken while an unreachable node is awaited.
+        self.next_check = Instant::now() + CHECK_EVERY.max(2 * asked_at.elapsed());
+        self.follow_replicas(&starts, read)?;
+        let stalled = self.sources.stalled(&starts);
+        if !stalled.is_empty() {
+            self.log.close_all()?;
+            self.sources.try_other_feeds(&starts, stalled, read)?;
+        }
+        Ok(())
+    }
+
     /// Asks all nodes how far they are, and follows the replicas that have moved.
     fn ask(
         &mut self,
@@ -534,6 +568,7 @@ impl Gathering<'_> {
             .max()
             .unwrap_or_default();
         self.clock = ClusterClock::showing(clock_ms);
+        self.next_check = Instant::now() + CHECK_EVERY;
         self.round = Some(Round {
             wanted: self.sources.applied.clone(),
             clock_ms,
@@ -549,9 +584,12 @@ impl Gathering<'_> {
         &mut self,
         read: &dyn Fn(ReadFeed),
     ) -> Result<Option<BackupReport>, BackupError> {
-        let Some(round) = &self.round else {
+        let Some(round) = &mut self.round else {
             return Ok(None);
         };
+        round
+            .wanted
+            .retain(|group, _| !self.sources.retired.contains(group));
         let lacks = |(group, wanted): &(&GroupId, &u64)| {
             self.sources
                 .last

@@ -1,5 +1,8 @@
 //! Decides from which feed each group's entries are taken, and which of them are new. Follows splits,
 //! and replicas that move or fail. Stores nothing.
+//!
+//! A feed does not say which entries it has: a new replica lacks those before its snapshot, and a
+//! removed one leaves its entries behind. So the feeds are tried in turn when a group's log stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -31,7 +34,22 @@ struct Source {
 struct Reader {
     node: String,
     run: u64,
+    /// The numbers in the feed of its next entry, and of the feed's next entry when it started.
+    next: u64,
+    backlog_end: u64,
     is_retired: Arc<AtomicBool>,
+}
+
+/// The search for the entry after `last` of a group.
+#[derive(Default)]
+struct Search {
+    last: u64,
+    /// The runs of the feeds that have not brought it.
+    tried: BTreeSet<u64>,
+    /// One of them has brought a later entry.
+    has_gap: bool,
+    /// The reader that is being tried, and how far it must have read before it is given up.
+    awaited: Option<(u64, u64)>,
 }
 
 #[derive(Default)]
@@ -39,6 +57,7 @@ pub(super) struct Sources {
     groups: BTreeMap<GroupId, Source>,
     readers: BTreeMap<u64, Reader>,
     readers_started: u64,
+    searches: BTreeMap<GroupId, Search>,
     /// The last entry of each group that is in the log, or was there before it began.
     pub last: BTreeMap<GroupId, u64>,
     /// The last entry of each group that any node is known to have applied.
@@ -60,6 +79,8 @@ pub(super) struct NewEntries {
     pub places: Vec<Range<usize>>,
     /// Groups were divided or joined.
     pub has_split: bool,
+    /// The groups whose next entries the feed lacks.
+    pub gaps: BTreeSet<GroupId>,
 }
 
 impl Sources {
@@ -74,10 +95,12 @@ impl Sources {
         for group in retired_in(starts) {
             let (last, applied) = (self.last.get(&group), self.applied.get(&group));
             // What follows its freeze changes no key.
-            if !self.groups.contains_key(&group) || last >= applied || self.joins.has_frozen(group)
-            {
+            let is_complete = self.joins.has_frozen(group)
+                || last >= applied && !self.splits.contains_key(&group);
+            if !self.groups.contains_key(&group) || is_complete {
                 self.groups.remove(&group);
                 self.applied.remove(&group);
+                self.searches.remove(&group);
                 self.retired.insert(group);
             }
         }
@@ -128,12 +151,95 @@ impl Sources {
     pub fn moved(&self, starts: &[BackupStart]) -> BTreeSet<GroupId> {
         let mut moved = BTreeSet::new();
         for (start, feed) in feeds_of(starts) {
-            let reader = self.readers.iter().find(|(_, it)| it.run == feed.run);
+            let reader = self
+                .readers
+                .iter()
+                .find(|(_, it)| it.run == feed.run && it.next >= it.backlog_end);
             if let Some((_, groups)) = reader.and_then(|(reader, _)| self.of_reader(*reader)) {
                 moved.extend(groups.difference(&self.held_by(start, feed)));
             }
         }
+        // A search also tries the feeds of former replicas.
+        let is_searched = |group: &GroupId| {
+            self.searches
+                .get(group)
+                .is_some_and(|it| !it.tried.is_empty() && Some(&it.last) == self.last.get(group))
+        };
+        moved.retain(|group| !is_searched(group));
         moved
+    }
+
+    /// The groups that are behind, and have got no entry since an earlier call although their readers have caught up with it.
+    pub fn stalled(&mut self, starts: &[BackupStart]) -> BTreeSet<GroupId> {
+        let mut stalled = BTreeSet::new();
+        for (group, Source { reader, .. }) in self.groups.clone() {
+            let Reader { run, next, .. } = self.readers[&reader];
+            let feed = feeds_of(starts).find(|(_, feed)| feed.run == run);
+            let Some((_, feed)) = feed.filter(|_| self.last.get(&group) < self.applied.get(&group))
+            else {
+                continue;
+            };
+            let search = self.search_mut(group);
+            match search.awaited.filter(|it| it.0 == reader) {
+                None => search.awaited = Some((reader, feed.next)),
+                Some((_, end)) if next < end => {}
+                Some(_) => {
+                    search.tried.insert(run);
+                    stalled.insert(group);
+                }
+            }
+        }
+        stalled
+    }
+
+    fn search_mut(&mut self, group: GroupId) -> &mut Search {
+        let (last, search) = (self.last[&group], self.searches.entry(group).or_default());
+        if search.last != last {
+            *search = Search {
+                last,
+                ..Search::default()
+            };
+        }
+        search
+    }
+
+    /// Has other feeds read for groups that have a gap or have stalled.
+    ///
+    /// # Errors
+    /// If a group has a gap, and all feeds were tried.
+    pub fn try_other_feeds(
+        &mut self,
+        starts: &[BackupStart],
+        groups: BTreeSet<GroupId>,
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
+        let feeds = Vec::from_iter(
+            feeds_of(starts).map(|(start, feed)| (start, feed, self.held_by(start, feed))),
+        );
+        let mut started = BTreeMap::new();
+        for group in groups {
+            let search = self.search_mut(group);
+            let untried = feeds.iter().filter(|it| !search.tried.contains(&it.1.run));
+            match untried.max_by_key(|it| it.2.contains(&group)) {
+                Some((start, feed, _)) => {
+                    let reader = *started
+                        .entry(feed.run)
+                        .or_insert_with(|| self.start_reader(start, feed, true, read));
+                    self.groups.entry(group).and_modify(|it| it.reader = reader);
+                }
+                None if search.has_gap => {
+                    return Err(BackupError::Nodes(format!(
+                        "the log of {} has a gap after entry {}, which no reachable node can fill",
+                        group.name(),
+                        search.last
+                    )));
+                }
+                // The replicas may be waiting for an election.
+                None => search.tried.clear(),
+            }
+        }
+        self.retire_idle_readers();
+        Ok(())
     }
 
     /// The groups that a feed has, or will have once it has caught up with their splits.
@@ -211,17 +317,20 @@ impl Sources {
                 source.reader = reader;
             }
         }
+        let from = if goes_on { feed.first } else { feed.next };
         read(ReadFeed {
             node: start.node.clone(),
             worker: feed.worker,
             run: feed.run,
-            from: if goes_on { feed.first } else { feed.next },
+            from,
             reader,
             is_retired: is_retired.clone(),
         });
         let new = Reader {
             node: start.node.clone(),
             run: feed.run,
+            next: from,
+            backlog_end: feed.next,
             is_retired,
         };
         self.readers.insert(reader, new);
@@ -243,6 +352,9 @@ impl Sources {
             return Ok(new);
         };
         new.run = run;
+        self.readers
+            .entry(reader)
+            .and_modify(|it| it.next += seen.heads.len() as u64);
         // A vector, because it is needed for every entry. The meta group wraps to place 0.
         let place_of = |group: GroupId| usize::from(group.0.wrapping_add(1));
         let known = self.groups.keys().map(|group| place_of(*group) + 1).max();
@@ -253,14 +365,21 @@ impl Sources {
         for head in &seen.heads {
             let place = place_of(head.group);
             match reached.get_mut(place).and_then(Option::as_mut) {
-                Some(last) if !is_next(head, *last)? => continue,
+                Some(last) if !is_new(head, *last)? => continue,
+                Some(last) if head.index.0 > *last + 1 => {
+                    new.gaps.insert(head.group);
+                    continue;
+                }
                 Some(last) => *last = head.index.0,
-                None if self.adopt_child(reader, head, seen) => {
+                None => {
+                    let last_of = |group| reached.get(place_of(group)).copied().flatten();
+                    if !self.adopt_child(head, seen, last_of) {
+                        continue;
+                    }
                     reached.resize(reached.len().max(place + 1), None);
                     reached[place] = Some(head.index.0);
                     new.has_split = true;
                 }
-                None => continue,
             }
             if let Some(entry) = RegroupEntry::of(head.data(&seen.bytes)) {
                 self.joins.note(head.group, head.index.0, &entry);
@@ -275,12 +394,23 @@ impl Sources {
             let group = GroupId((place as u16).wrapping_sub(1));
             self.last.extend(last.map(|last| (group, last)));
         }
+        for group in &new.gaps {
+            let search = self.search_mut(*group);
+            search.tried.insert(run);
+            search.has_gap = true;
+        }
         Ok(new)
     }
 
     /// If the entry announces a child of one of the reader's groups, that reader brings the child too.
-    fn adopt_child(&mut self, reader: u64, head: &FedHead, seen: &SeenEntries) -> bool {
-        if self.groups.contains_key(&head.group) {
+    /// `last_of` gives the last entries of the reader's groups.
+    fn adopt_child(
+        &mut self,
+        head: &FedHead,
+        seen: &SeenEntries,
+        last_of: impl Fn(GroupId) -> Option<u64>,
+    ) -> bool {
+        if self.last.contains_key(&head.group) {
             return false;
         }
         let fed = FedEntries::new(seen.bytes.slice(head.place.clone())).next();
@@ -288,10 +418,15 @@ impl Sources {
             return false;
         };
         let source = self.groups.get(&split.parent).copied();
-        let Some(source) = source.filter(|source| source.reader == reader) else {
+        // A feed that is read again may announce a child that had retired before the backup began.
+        let is_due = |last| {
+            last == split.index.0 || last > split.index.0 && !self.retired.contains(&split.child)
+        };
+        let Some(source) = source.filter(|_| last_of(split.parent).is_some_and(is_due)) else {
             return false;
         };
         self.groups.insert(split.child, source);
+        self.retired.remove(&split.child);
         self.splits.insert(split.child, split);
         // No later position may have the child without the parent's split.
         self.note_applied(split.parent, split.index.0);
@@ -300,17 +435,14 @@ impl Sources {
     }
 }
 
-/// Whether an entry follows entry `last` of its group. False for a repetition.
-fn is_next(head: &FedHead, last: u64) -> Result<bool, BackupError> {
+/// Whether an entry comes after entry `last` of its group. False for a repetition.
+fn is_new(head: &FedHead, last: u64) -> Result<bool, BackupError> {
     if last > 0 && is_first_after_restart(head.index, head.term) {
         let group = head.group.name();
         return Err(BackupError::Nodes(format!("{group} has restarted empty")));
     }
-    if head.index.0 > last + 1 {
-        return Err(BackupError::Nodes(format!(
-            "the log of group {} has a gap after entry {last}",
-            head.group.0
-        )));
-    }
     Ok(head.index.0 > last)
 }
+
+#[cfg(test)]
+mod tests;
