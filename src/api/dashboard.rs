@@ -23,6 +23,8 @@ pub struct DashboardView {
 pub struct ShardBrief {
     /// First and last slot. Null while the cluster leader runs an older version.
     pub slots: Option<(u16, u16)>,
+    /// Its Raft group, whose shards have the same leader and `applied`. Null while the cluster leader runs an older version.
+    pub group: Option<u32>,
     /// Null if the shard has no known leader.
     pub leader: Option<u16>,
     /// The nodes that have a replica, including the leader.
@@ -32,7 +34,7 @@ pub struct ShardBrief {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unready: Vec<u16>,
     pub bytes: u64,
-    /// The leader's applied log index. Its rate of growth measures the write load of the shard.
+    /// The leader's applied log index. Its rate of growth measures the write load of the shard's group.
     pub applied: u64,
     /// The shard has not reached its desired placement yet.
     #[serde(skip_serializing_if = "is_false")]
@@ -120,6 +122,7 @@ impl ShardBrief {
         let leader = held().find(|replica| replica.role == Role::Leader);
         Self {
             slots: Some(shard.slots),
+            group: Some(shard.group),
             leader: shard.leader.as_ref().and_then(place),
             copies: held().filter_map(|replica| place(&replica.node)).collect(),
             unready: held()
@@ -235,6 +238,7 @@ mod tests {
         let view = DashboardView::new(cluster, &[shard], NodeActivity::default());
         let expected = ShardBrief {
             slots: Some((0, 0)),
+            group: Some(0),
             leader: Some(2),
             copies: vec![0, 2, 1],
             unready: vec![0, 1],

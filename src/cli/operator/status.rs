@@ -74,6 +74,15 @@ fn has_problems(cluster: &ClusterView) -> bool {
     !cluster.problems.is_empty() || cluster.shards_without_leader > 0 || cluster.shards_short > 0
 }
 
+/// Explains why leaders may look unbalanced. `None` unless shards share groups on several nodes.
+fn groups_line(cluster: &ClusterView) -> Option<String> {
+    let is_shared = cluster.nodes.len() > 1 && (1..cluster.shards).contains(&cluster.groups);
+    is_shared.then(|| match cluster.groups {
+        1 => "The shards share one Raft group, so one node leads them all.\n".into(),
+        groups => format!("The shards share {groups} Raft groups, each with one leader.\n"),
+    })
+}
+
 /// The notice above a single node's view, used when the cluster has no reachable leader.
 pub(super) fn seen_by(one: Option<&String>, paint: Paint) -> String {
     let told = |one: &String| {
@@ -94,12 +103,12 @@ fn render(cluster: &ClusterView, cache: Option<CacheFigures>, paint: Paint) -> S
         None => short(id, digits),
     };
     let leader = match &cluster.seen_by {
-        None => format!("leader {}", name(&cluster.leader)),
+        None => format!("meta leader {}", name(&cluster.leader)),
         Some(one) if cluster.leader.is_empty() => {
             format!("no leader; view of node {}", name(one))
         }
         Some(one) => format!(
-            "leader {} is not responding; view of node {}",
+            "meta leader {} is not responding; view of node {}",
             name(&cluster.leader),
             name(one)
         ),
@@ -126,6 +135,7 @@ fn render(cluster: &ClusterView, cache: Option<CacheFigures>, paint: Paint) -> S
     text.push_str(&shards_line(cluster, paint));
     text.push_str(&format!("{}\n", moves_line(cluster)));
     text.extend(split_line(cluster).map(|line| line + "\n"));
+    text.extend(groups_line(cluster));
     if let Some(placement) = &cluster.leader_placement {
         text.push_str(&format!("{}\n", clean(&placement.reason)));
     }
@@ -373,7 +383,7 @@ mod tests {
     fn a_sound_cluster_is_told_in_few_lines() {
         assert_eq!(
             render(&cluster(), None, Paint(false)),
-            "Cluster c1000000, epoch 1,012, leader b2000000 (10.0.0.10:6379)\n\
+            "Cluster c1000000, epoch 1,012, meta leader b2000000 (10.0.0.10:6379)\n\
              3 nodes, 64 shards, 3 replicas each, 81,330 ops/s\n\
              All shards have a leader and are fully replicated.\n\
              Nothing moves between nodes.\n\
@@ -444,6 +454,22 @@ mod tests {
             text.ends_with("98 MiB       -       -    2.0 GiB\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn shared_groups_are_explained() {
+        let line = |groups| {
+            groups_line(&ClusterView {
+                groups,
+                shards: 64,
+                nodes: vec![Default::default(); 3],
+                ..ClusterView::default()
+            })
+        };
+        assert!(line(1).unwrap().contains("one node leads them all"));
+        assert!(line(5).unwrap().contains("share 5 Raft groups"));
+        // Older versions report no groups.
+        assert_eq!((line(64), line(0)), (None, None));
     }
 
     #[test]

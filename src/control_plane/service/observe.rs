@@ -146,7 +146,7 @@ impl ControlPlane {
         let Some(text) = removal(&self.topology(), self.me()) else {
             return false;
         };
-        tracing::error!("{text}");
+        tracing::warn!("{text}");
         if self.shared.lifecycle.shutdown_requested().is_none() {
             self.shared.lifecycle.set_state(ServingState::Waiting(text));
         }

@@ -3,6 +3,7 @@
 import { ask, Refused } from "./api.js";
 import { byId, el, show } from "./dom.js";
 import { address, bytes, counted, seconds } from "./format.js";
+import { othersInGroup } from "./shards.js";
 
 /** @typedef {import("./types.js").Dashboard} Dashboard */
 /** @typedef {import("./types.js").NodeView} NodeView */
@@ -72,10 +73,11 @@ function rebalance() {
 function transfer({ cluster, shards }, node, shard) {
   const leader = shards[shard].leader;
   const before = leader === null ? "none" : address(cluster.nodes[leader]);
+  const others = othersInGroup(shards, shard);
   return {
-    title: `Transfer leadership of shard ${shard} to ${address(node)}?`,
+    title: `Transfer leadership of shard ${shard}${others > 0 ? ` and ${others} more in its group` : ""} to ${address(node)}?`,
     tell: () => [
-      `Current leader: ${before}. No data is copied. Clients of the shard see a brief delay but no errors.`,
+      `Current leader: ${before}. No data is copied. Clients see a brief delay but no errors.`,
       "Automatic leader balancing may move the leadership again.",
     ],
     yes: "Make leader",

@@ -39,24 +39,48 @@ export function showShards(view, now, chosen) {
 }
 
 /**
+ * The numbers of the shards of each Raft group.
+ * @param {Dashboard["shards"]} shards
+ */
+function groupsOf(shards) {
+  /** @type {Map<number, number[]>} */
+  const groups = new Map();
+  shards.forEach((shard, at) => {
+    const members = groups.get(shard.group ?? at) ?? [];
+    members.push(at);
+    groups.set(shard.group ?? at, members);
+  });
+  return [...groups.values()];
+}
+
+/**
+ * How many other shards are in a shard's group.
+ * @param {Dashboard["shards"]} shards
+ * @param {number} at
+ */
+export function othersInGroup(shards, at) {
+  return (groupsOf(shards).find((members) => members.includes(at))?.length ?? 1) - 1;
+}
+
+/**
  * @param {Dashboard} view
  * @param {number[]} growth
  */
 function showBusiest({ cluster, shards }, growth) {
-  const busy = growth.map((rate, at) => ({ rate, at })).filter(({ rate }) => rate > 0);
+  const busy = groupsOf(shards).map((members) => ({ rate: growth[members[0]], at: members[0], members })).filter(({ rate }) => rate > 0);
   busy.sort((a, b) => b.rate - a.rate || a.at - b.at);
-  const row = (/** @type {{ rate: number, at: number }} */ { rate: growth, at }) => {
+  const row = (/** @type {{ rate: number, at: number, members: number[] }} */ { rate: growth, at, members }) => {
     const leader = shards[at].leader;
     return el(
       "tr",
       { "data-key": String(at) },
-      el("th", { scope: "row" }, el("button", { type: "button", class: "plain", "data-shard": at, "aria-label": `Shard ${at}` }, at)),
+      el("th", { scope: "row" }, el("button", { type: "button", class: "plain", "data-shard": at, "aria-label": `Shard ${at}` }, at), members.length > 1 && ` and ${count(members.length - 1)} more`),
       el("td", {}, leader === null ? "none" : address(cluster.nodes[leader])),
-      el("td", { class: "number" }, bytes(shards[at].bytes)),
+      el("td", { class: "number" }, bytes(members.reduce((sum, shard) => sum + shards[shard].bytes, 0))),
       el("td", { class: "number" }, rate(growth)),
     );
   };
-  const head = el("tr", {}, el("th", { scope: "col" }, "Shard"), el("th", { scope: "col" }, "Leader"), el("th", { scope: "col", class: "number" }, "Size"), el("th", { scope: "col", class: "number" }, "Writes/s"));
+  const head = el("tr", {}, el("th", { scope: "col" }, "Shards"), el("th", { scope: "col" }, "Leader"), el("th", { scope: "col", class: "number" }, "Size"), el("th", { scope: "col", class: "number" }, "Writes/s"));
   const table = el("table", {}, el("thead", {}, head), el("tbody", {}, ...busy.slice(0, SHOWN_MAX).map(row)));
   show(byId("busy-shards"), busy.length > 0 ? table : el("p", { class: "empty" }, "No recent writes."));
 }
@@ -84,7 +108,9 @@ function showOne({ cluster, shards, user }, growth, chosen) {
     );
     return el("tr", { "data-key": node.id }, el("th", { scope: "row" }, address(node)), el("td", {}, does), el("td", { class: "number" }, !isLeader && isReady && button));
   });
-  const facts = [shard.slots && `slots ${shard.slots.join("-")}`, bytes(shard.bytes), `${rate(growth[chosen])} writes/s`, shard.moving && "moving"].filter(Boolean);
+  const others = othersInGroup(shards, chosen);
+  const writes = `${rate(growth[chosen])} writes/s${others > 0 ? ` in its group of ${count(others + 1)} shards` : ""}`;
+  const facts = [shard.slots && `slots ${shard.slots.join("-")}`, bytes(shard.bytes), writes, shard.moving && "moving"].filter(Boolean);
   show(
     byId("one-shard"),
     el("table", {}, el("caption", {}, `Shard ${chosen}: ${facts.join(", ")}`), el("tbody", {}, ...copies)),

@@ -54,6 +54,7 @@ export interface ClusterView {
 /** Nodes are told by their places among the cluster's nodes. */
 export interface ShardBrief {
   slots?: [number, number] | null;
+  group?: number | null;
   leader: number | null;
   copies: number[];
   unready?: number[];

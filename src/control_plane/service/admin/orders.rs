@@ -141,7 +141,12 @@ impl ControlPlane {
             }
             sleep(TRANSFER_POLL).await;
         }
-        let message = format!("shard {shard} is led by {name} now");
+        let message = match topology.shards_of(&[group]).len() {
+            0 | 1 => format!("shard {shard} is led by {name} now"),
+            all => {
+                format!("shard {shard} is led by {name} now, like all {all} shards of its group")
+            }
+        };
         done(self.topology().epoch, true, message)
     }
 }

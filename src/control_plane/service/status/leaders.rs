@@ -17,7 +17,9 @@ pub(crate) fn explain(topology: &Topology, reasons: &LeaderReasons) -> Option<Le
     let writer = (reasons.writer).and_then(|(id, state)| Some((topology.nodes.get(&id)?, state)));
     let writes = writer.map(|(node, state)| {
         let name = display_name(node);
+let votes_everywhere = topology.data_groups().all(|(_, place)| place.desired.voters.contains(&node.id));
         match state {
+            WriterState::Leads if !votes_everywhere => format!("Node {name} receives nearly all writes, and leads the shards in which it has a vote (leaders-follow-writes)."),
             WriterState::Leads => format!("Leaders are on node {name}, which receives nearly all writes (leaders-follow-writes)."),
             WriterState::Overloaded => format!("Leaders are spread, because node {name}, which receives nearly all writes, was too busy to lead."),
             WriterState::Rebalanced => format!("Leaders are spread after a rebalance, although node {name} receives nearly all writes."),
