@@ -48,7 +48,11 @@ pub fn take_reply(command: &str, input: &mut &[u8]) -> Option<Reply> {
         ("SETNX", "STORED") | ("DEL", "DELETED") => Reply::Int(1),
         ("SETNX", "NOT_STORED") | ("DEL", "NOT_FOUND") => Reply::Int(0),
         (_, "SERVER_ERROR out of memory storing object") => Reply::Error("OOM".into()),
-        (_, line) => Reply::Error(line.trim_start_matches("SERVER_ERROR ").into()),
+        (_, line) => Reply::Error(match line.strip_prefix("SERVER_ERROR ") {
+            // This protocol omits the generic error code.
+            Some(text) if text.starts_with(char::is_lowercase) => format!("ERR {text}"),
+            text => text.unwrap_or(line).into(),
+        }),
     };
     *input = rest.as_bytes();
     Some(reply)
