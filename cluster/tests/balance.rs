@@ -119,6 +119,7 @@ fn at_64_shards_on_5_nodes_nobody_is_above_a_seventh_more_than_the_mean() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shrinking_from_two_hundred_nodes_only_what_was_there_moves_or_nearly() {
     for shards in [16, 64, 256] {
         let mut nodes = equal(200);

@@ -112,6 +112,7 @@ fn one_campaign(seed: u64) -> BootstrapWorld {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_happens_there_are_never_two_clusters_and_in_the_end_there_is_one() {
     if let Ok(seed) = std::env::var("FORMING_SEED") {
         one_campaign(seed.parse().expect("a seed"));

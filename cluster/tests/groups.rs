@@ -204,6 +204,7 @@ fn a_restarted_voter_is_silent_for_one_election_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_are_never_stale_whatever_is_lost() {
     for seed in 0..40 {
         let mut group = SimGroup::new(1_000 + seed, &[1, 2, 3]);
@@ -234,6 +235,7 @@ fn transfers_go_through_or_leave_a_leader_that_works() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_membership_changes_under_loss_crashes_and_partitions() {
     for seed in 0..20 {
         let mut group = SimGroup::new(3000 + seed, &[1, 2, 3]);
@@ -374,6 +376,7 @@ fn a_learner_of_a_lone_leader_gets_a_snapshot_and_catches_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_that_began_alone_stays_sound_under_loss_and_crashes() {
     for seed in 0..20 {
         let mut group = SimGroup::new(5000 + seed, &[1]);

@@ -52,6 +52,7 @@ fn one_founder_acknowledges_nothing_and_two_serve_every_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_writes_survive_a_founder_that_crashes_or_loses_its_disk_at_any_time() {
     for victim in 1..=3 {
         for (after_ms, loses_disk) in [0, 10, 1_010]

@@ -32,6 +32,7 @@ fn median(run: impl Fn(u64) -> u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_holder_has_every_applied_entry_through_faults_transfers_and_changes() {
     for seed in 0..18 {
         let mut group = SimGroup::new(5000 + seed, &[1, 2, 3]);

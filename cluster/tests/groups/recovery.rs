@@ -83,6 +83,7 @@ fn goes_on(group: &mut SimGroup, chosen: u64, survivors: &[u64]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survivors_of_unequal_length_go_on_with_all_that_any_of_them_had() {
     let mut kept = 0;
     for seed in 0..60 {

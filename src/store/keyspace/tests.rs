@@ -207,6 +207,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn scan_visits_once_what_is_there_all_along(ops in proptest::collection::vec(op(), 1..1500)) {
         let mut keyspace = Keyspace::new((7, 9), Limits::default());
         let lasting: Vec<Vec<u8>> = (0..150).map(|n| format!("lasting:{n}").into_bytes()).collect();

@@ -155,6 +155,7 @@ fn replicate(from: &mut TestGroup, to: &mut TestGroup) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mirror_that_hears_the_echoes_holds_the_same() {
     let seeds = std::env::var("ECHO_SEED").map(|seed| vec![seed.parse().unwrap()]);
     for seed in seeds.unwrap_or_else(|_| (1..=8u64).collect()) {

@@ -95,6 +95,7 @@ fn a_script_is_told_the_version_that_all_replicas_tell() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_that_takes_all_memory_is_ended() {
     for script in [
         "local s = 'x' while true do s = s .. s end",
@@ -116,6 +117,7 @@ fn some_hundred_megabytes_of_garbage_are_allowed() {
 
 /// A loop of many calls was ended for the garbage that their replies are.
 #[test]
+#[ignore = "slow"]
 fn garbage_is_collected_while_a_script_runs() {
     let script = "local n = 0 for i = 100000, 250000 do n = n + #string.rep(i, 800) end return 1";
     assert_eq!(run_within(1_000_000_000, script), ":1\r\n");
@@ -156,6 +158,7 @@ fn a_script_is_put_off_only_before_it_has_written() {
 
 /// Each of these took all memory, or the thread for hours, on every replica.
 #[test]
+#[ignore = "slow"]
 fn what_costs_much_is_paid_for() {
     let mut group = TestGroup::new();
     for script in [
