@@ -158,7 +158,7 @@ impl Generator {
             KeyType::Any => unreachable!("replaced above"),
         };
         // Some keys share a shard by their hash tag, most do not.
-        if index % 4 == 0 {
+        if index.is_multiple_of(4) {
             format!("{{tag}}{prefix}:{index}")
         } else {
             format!("{prefix}:{index}")

@@ -62,7 +62,7 @@ fn count(port: u16, number: usize, rounds: &AtomicU64, is_over: &AtomicBool) {
         let (before, mut pipeline, mut expected) = (rounds.load(Relaxed), String::new(), vec![]);
         for key in (0..KEYS).map(|key| format!("{number}:{key}")) {
             let (length, after) = (format!(":{before}"), format!(":{}", before + 1));
-            if number % 2 == 0 {
+            if number.is_multiple_of(2) {
                 pipeline += &format!("LLEN {key}\r\nRPUSH {key} x\r\n");
                 expected.extend([length, after]);
             } else {

@@ -69,7 +69,7 @@ fn fill(number: usize, commands: &mut Vec<String>) {
     let members = |count: usize, of: &dyn Fn(usize) -> String| {
         (0..count).map(of).collect::<Vec<_>>().join(" ")
     };
-    let count = 1 + number % 7 + if number % 1_000 == 0 { 400 } else { 0 };
+    let count = 1 + number % 7 + if number.is_multiple_of(1_000) { 400 } else { 0 };
     let value = "x".repeat(number * 7 % 200);
     commands.push(match number % 8 {
         0 | 1 => format!("SET string:{number} v{value}"),

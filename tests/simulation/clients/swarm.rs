@@ -229,7 +229,7 @@ impl Swarm {
             let is_long =
                 match is_string && sample.command.takes_memory && sample.keys.contains(&(at - 1)) {
                     true => rng.one_in(2),
-                    false => is_text && (hash(word.as_bytes()) ^ self.salt) % 3 == 0,
+                    false => is_text && (hash(word.as_bytes()) ^ self.salt).is_multiple_of(3),
                 };
             if sample.keys.contains(&at) {
                 word.clone_from(&keys[rng.index(keys.len())]);
