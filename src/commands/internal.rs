@@ -1,5 +1,6 @@
 //! Commands that a node writes into its own log. Clients cannot call them.
 
+pub mod exclusive;
 pub mod propagation;
 pub mod recording;
 pub mod sessions;

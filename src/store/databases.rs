@@ -57,6 +57,7 @@ pub struct Databases {
     pub(super) wall: Box<Keyspace>,
     pub(super) wall_ahead_ms: i64,
     scope: Option<KeyScope>,
+    has_key_totals: bool,
     /// See [`Databases::begin_sorting`].
     is_sorting: bool,
     /// The sorting moves all keys to one side; see [`Databases::absorb`].
@@ -89,6 +90,7 @@ impl Databases {
             wall: Box::new(Keyspace::new(seed, limits)),
             wall_ahead_ms: 0,
             scope: None,
+            has_key_totals: false,
             is_sorting: false,
             is_merging: false,
         }
@@ -203,8 +205,23 @@ impl Databases {
         b.versions.note_swap();
         // The eviction policy belongs to the number, too.
         std::mem::swap(&mut a.access, &mut b.access);
+        // So do the values that the rest of the running transaction step will store.
+        std::mem::swap(&mut a.given, &mut b.given);
         a.note_all_changed();
         b.note_all_changed();
+    }
+
+    /// For copies of some keys, taken while all groups are locked: sets how many keys each database has in all groups.
+    pub fn set_key_totals(&mut self, totals: &[usize]) {
+        self.has_key_totals = true;
+        for (number, total) in (0..self.count()).zip(totals) {
+            let keyspace = self.keyspace_mut(number as u16);
+            keyspace.uncopied = total.saturating_sub(keyspace.len());
+        }
+    }
+
+    pub fn has_key_totals(&self) -> bool {
+        self.has_key_totals
     }
 
     /// Records changes of a key; see [`Keyspace::watch`].

@@ -113,7 +113,9 @@ pub struct Keyspace {
     /// See [`super::wall`].
     pub(super) wall_ahead_ms: i64,
     /// Values passed in memory to the next command; see [`Keyspace::give`].
-    given: BTreeMap<Vec<u8>, DetachedValue>,
+    pub(super) given: BTreeMap<Vec<u8>, DetachedValue>,
+    /// In a copy of some keys of a database: how many others that has, if it is known.
+    pub(super) uncopied: usize,
     /// The index of hashes with expiring fields.
     fields: fields::FieldDeadlines,
     eviction: eviction::EvictionState,
@@ -140,6 +142,7 @@ impl Keyspace {
             watched: None,
             wall_ahead_ms: 0,
             given: BTreeMap::new(),
+            uncopied: 0,
             fields: fields::FieldDeadlines::default(),
             eviction: eviction::EvictionState::default(),
             compressed: compression::CompressedBySide::default(),
@@ -153,6 +156,11 @@ impl Keyspace {
 
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
+    }
+
+    /// The number of keys in the database, of which this may be a [partial copy](crate::Databases::set_key_totals).
+    pub fn total_keys(&self) -> usize {
+        self.len() + self.uncopied
     }
 
     // ---- reading -------------------------------------------------------------------------------------
@@ -470,6 +478,7 @@ impl Keyspace {
         let table = std::mem::replace(&mut self.table, emptied);
         self.entry_bytes = sorting::EntryBytes::default();
         self.compressed = compression::CompressedBySide::default();
+        self.uncopied = 0;
         self.fields.clear();
         self.eviction.ghost.clear();
         match &mut self.capture {

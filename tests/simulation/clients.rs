@@ -637,9 +637,12 @@ impl Clients {
                     .record(call, request.commands.len(), &replies, context)
             }
             Call::Database(call) => {
-                let next =
-                    self.databases
-                        .record(call, &replies, client.socket == Some(socket), context);
+                let next = self.databases.record(
+                    call,
+                    (request.commands.len(), &replies),
+                    client.socket == Some(socket),
+                    context,
+                );
                 next.map(|next| follow_up = next)
             }
             Call::Rescue => expiry::record(&replies, context),

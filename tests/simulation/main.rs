@@ -106,6 +106,7 @@ const MUST_HAPPEN: &[&str] = &[
     "scans checked",
     "FLUSHALL answered",
     "SWAPDB answered",
+    "transactions on databases",
     "keys moved",
     "evictions at maxmemory",
 ];

@@ -509,8 +509,6 @@ impl Plan {
             cuts_changes: false,
             cache_policy: None,
             evicts_at_maxmemory: false,
-            // SWAPDB and the flushes can fail while groups are divided or joined.
-            has_databases: plan.has_databases && plan.sharing == Sharing::Never && plan.splits == 0,
             has_users: false,
             think_us: plan.think_us / 2,
             // A failover takes longer than the shortest wait. A slow snapshot can hold back writes

@@ -5,7 +5,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Databases, Keyspace};
 
 pub fn dbsize(keyspace: &Keyspace, _call: &Call, reply: &mut Reply) -> CommandResult {
-    reply.int(keyspace.len() as i64);
+    reply.int(keyspace.total_keys() as i64);
     Ok(())
 }
 

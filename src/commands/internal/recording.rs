@@ -7,10 +7,20 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
 use ringfort_store::{canonical_int, Databases, Keyspace, Timestamp, ValueRef};
 use smallvec::SmallVec;
 
+use super::exclusive::DatabaseWrite;
 use crate::events::run_write;
 use crate::transactions::packed::after_versioned_guards;
 use crate::{for_each_key, registry, streams, Call, CommandError, CommandResult};
 use crate::{Find, Registered, Run, Spread};
+
+/// Every group logs each flush or swap of a transaction.
+const DATABASE_WRITES_MAX: usize = 4096;
+
+/// What a command has changed. Applying `databases` and then `keys`, each in order, has the same effect.
+pub struct RecordedWrites {
+    pub databases: Vec<DatabaseWrite>,
+    pub keys: Vec<RecordedWrite>,
+}
 
 /// A change to one key.
 pub struct RecordedWrite {
@@ -102,11 +112,12 @@ thread_local! {
     /// The version of the last recorded write; None while nothing is recorded.
     static VERSION: Cell<Option<u32>> = const { Cell::new(None) };
     static WRITES: RefCell<Vec<RecordedWrite>> = const { RefCell::new(Vec::new()) };
+    static DATABASE_WRITES: RefCell<Vec<DatabaseWrite>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Runs `call` with `run`, which must use copies whose versions are 0, and returns its writes in
 /// order. Guards with versions are left out: they are checked on the groups.
-pub fn record<R>(call: &Call, run: impl FnOnce(&Call) -> R) -> (R, Vec<RecordedWrite>) {
+pub fn record<R>(call: &Call, run: impl FnOnce(&Call) -> R) -> (R, RecordedWrites) {
     let ((bytes, all), first) = (call.args.parts(), after_versioned_guards(&call.args));
     let spans: Vec<Span>;
     let args = match first {
@@ -119,7 +130,34 @@ pub fn record<R>(call: &Call, run: impl FnOnce(&Call) -> R) -> (R, Vec<RecordedW
     VERSION.set(Some(0));
     let result = run(&Call { args, ..*call });
     VERSION.set(None);
-    (result, WRITES.take())
+    let (databases, keys) = (DATABASE_WRITES.take(), WRITES.take());
+    (result, RecordedWrites { databases, keys })
+}
+
+/// The number that a database had before the swaps of the command that is being recorded.
+pub(crate) fn original_number(database: u16) -> u16 {
+    // A swap is its own inverse.
+    let undo = |number, write: &DatabaseWrite| write.destination_of(number).unwrap_or(number);
+    DATABASE_WRITES.with_borrow(|writes| writes.iter().rev().fold(database, undo))
+}
+
+/// Runs a flush or a swap, and moves the earlier writes behind it.
+fn run_on_databases(write: DatabaseWrite, run: impl FnOnce() -> CommandResult) -> CommandResult {
+    if DATABASE_WRITES.with_borrow(Vec::len) >= DATABASE_WRITES_MAX {
+        return Err(CommandError::new(
+            "ERR too many flushes and swaps in one transaction",
+        ));
+    }
+    run()?;
+    DATABASE_WRITES.with_borrow_mut(|writes| writes.push(write));
+    WRITES.with_borrow_mut(|writes| {
+        writes.retain_mut(|it| {
+            let destination = write.destination_of(it.database);
+            it.database = destination.unwrap_or(it.database);
+            destination.is_some()
+        });
+    });
+    Ok(())
 }
 
 /// Whether a write that is about to run has to go through [`run_recorded`].
@@ -144,6 +182,9 @@ pub(crate) fn run_recorded(
     call: &Call,
     run: impl FnOnce(&mut Databases) -> CommandResult,
 ) -> CommandResult {
+    if let Some(write) = DatabaseWrite::of(call.database, &call.args) {
+        return run_on_databases(write, || run(databases));
+    }
     let version = VERSION.get().map_or(1, |last| last + 1);
     VERSION.set(Some(version));
     let is_local = matches!(command.command.run, Run::Write(_));

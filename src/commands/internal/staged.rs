@@ -15,6 +15,7 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
+use super::exclusive::DatabaseWrite;
 use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::two_phase::{id_of, put_words, PreparedStep, STEP};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
@@ -301,6 +302,13 @@ pub(super) fn delete_changed_keys(databases: &mut Databases, call: &Call, record
         TxnRecord::Committed { .. } => return,
     };
     let items = Items::starting_at(step.args(), first);
+    for write in DatabaseWrite::in_step(&step.args()) {
+        for database in databases.numbers() {
+            if write.destination_of(database) != Some(database) {
+                databases.keyspace_mut(database).clear();
+            }
+        }
+    }
     let mut deletes = Packing::default();
     let delete = registry().find(b"DEL").expect("it is declared");
     for (database, key) in keys_of_writes(items, databases.count(), KeyFlags::writes) {

@@ -6,6 +6,7 @@ use ringfort_store::{
     canonical_int, Databases, DetachedValue, PreparedRecord, TransactionId, TxnRecord,
 };
 
+use super::exclusive::{DatabaseWrite, EXCLUSIVE_SINCE, LOCK_ALL};
 use super::held_in;
 use super::sessions::Receipts;
 use super::staged::{self, StageHead};
@@ -27,6 +28,16 @@ pub static COMMANDS: &[Command] = &[
         name: "RF.LOCK",
         summary: "Locks keys of a shard for a transaction and returns their values.",
         arity: Arity::AtLeast(5),
+        flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
+        run: Run::Leader,
+        ..STEP
+    },
+    Command {
+        name: LOCK_ALL,
+        summary:
+            "Locks all keys of a group for a transaction and returns the sizes of its databases.",
+        arity: Arity::Exact(4),
+        semantics: EXCLUSIVE_SINCE,
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
         ..STEP
@@ -268,7 +279,7 @@ pub fn for_each_changed_key<'a>(args: &Args<'a>, visit: impl FnMut(&'a [u8])) {
 }
 
 /// The index of the first effect in the arguments of a step.
-const EFFECTS_AT: usize = 3;
+pub(super) const EFFECTS_AT: usize = 3;
 
 fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, CommandError> {
     let number = canonical_int(text).ok_or(CommandError::NotAnInteger)?;
@@ -281,9 +292,11 @@ fn id(call: &Call) -> Result<TransactionId, CommandError> {
 
 /// Validates the effects: once prepared, they must not fail to apply.
 fn check(databases: &Databases, args: &Args) -> CommandResult {
-    for_each_effect(args, |database, command, _| {
+    for_each_effect(args, |database, command, words| {
+        let is_write = matches!(command.command.run, Run::Write(_))
+            || DatabaseWrite::of(database, &words).is_some();
         let is_known = usize::from(database) < databases.count();
-        match is_known && matches!(command.command.run, Run::Write(_)) {
+        match is_known && is_write {
             true => Ok(()),
             false => Err(CommandError::new("ERR effects that make no sense")),
         }
@@ -332,8 +345,11 @@ fn carry_out(databases: &mut Databases, call: &Call, args: &Args) -> CommandResu
         };
         nobody_reads.clear();
         let mut reply = Reply::new(&mut nobody_reads, Proto::Resp2);
-        if matches!(command.command.spread, Spread::ByKey(_)) {
-            // One group's part of a command that has not run anywhere else (MSET).
+        if matches!(
+            command.command.spread,
+            Spread::ByKey(_) | Spread::Everywhere(_)
+        ) {
+            // One group's part of a command that has not run on its keys (MSET, FLUSHDB).
             return run_on(databases, command, &call, &mut reply);
         }
         // The keyspace events are published where the full command ran.

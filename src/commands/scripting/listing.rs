@@ -13,6 +13,7 @@ use ringfort_store::Databases;
 use super::terms::Terms;
 use super::wanted_keys::WantedKeys;
 use crate::generic::{cursor_in_order, CURSOR_BITS, STEP_KEYS_MIN};
+use crate::internal::recording::original_number;
 use crate::scan::ScanOptions;
 use crate::transactions::packed;
 use crate::{Call, Command, CommandError};
@@ -90,7 +91,7 @@ fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
 
 /// The placeholder with which such a call, other than SCAN, has to ask for its listing. `None` if it is there.
 pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<u8>> {
-    let (database, pattern) = (call.database, pattern_of(call));
+    let (database, pattern) = (original_number(call.database), pattern_of(call));
     let is_listed = databases.may_hold(&CursorBlock::ALL.stand_in(database, pattern));
     (!is_listed).then(|| placeholder(WANTED, &[database.into()], pattern))
 }
@@ -107,7 +108,7 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
         cursor_in_order(call)?,
         ScanOptions::parse(call, 2, true)?.count,
     );
-    let (database, pattern) = (call.database, pattern_of(call));
+    let (database, pattern) = (original_number(call.database), pattern_of(call));
     let mut blocks = [0]
         .into_iter()
         .chain(LEVELS)

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use ringfort_protocol::Args;
 
 use super::listing::lists_keys;
+use crate::internal::exclusive::covers_databases;
 use crate::registry;
 
 /// Longer scripts are not analyzed for each call.
@@ -209,8 +210,8 @@ pub fn names_its_keys(body: &[u8]) -> bool {
         };
         match command.single_key {
             Some(1) => arguments.first().is_none_or(is_key),
-            // These enumerate all keys.
-            _ if lists_keys(command.command) => false,
+            // These use all keys.
+            _ if lists_keys(command.command) || covers_databases(command.command) => false,
             _ if command.command.keys.is_empty() && command.subcommands.is_empty() => true,
             _ => arguments.iter().all(is_key),
         }

@@ -8,6 +8,8 @@ use super::lua::WANTS;
 const WITHOUT_VALUES: u32 = u32::MAX;
 /// Takes the place of a length, for [`WantedKeys::other_databases`].
 const OTHER_DATABASES: u32 = u32::MAX - 1;
+/// Likewise, for [`WantedKeys::all_groups`].
+const ALL_GROUPS: u32 = u32::MAX - 2;
 
 /// Keys to fetch before a script runs again. With none, it needs the values that were left out of its copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub struct WantedKeys {
     pub without_values: Vec<Vec<u8>>,
     /// Its copies are from the selected database, and it has tried to use another. It has to start over with all of them.
     pub other_databases: bool,
+    /// It has used a whole database, and has to start over as an [exclusive](crate::internal::exclusive) transaction.
+    pub all_groups: bool,
 }
 
 impl From<Vec<Vec<u8>>> for WantedKeys {
@@ -38,6 +42,7 @@ impl WantedKeys {
             match u32::from_le_bytes(*len) {
                 WITHOUT_VALUES => keys = &mut wanted.without_values,
                 OTHER_DATABASES => wanted.other_databases = true,
+                ALL_GROUPS => wanted.all_groups = true,
                 len => {
                     let (key, after) = rest.split_at_checked(len as usize)?;
                     keys.push(key.to_vec());
@@ -59,9 +64,17 @@ impl WantedKeys {
         put(&self.with_values, reply);
         reply.raw(&WITHOUT_VALUES.to_le_bytes());
         put(&self.without_values, reply);
+        if self.all_groups {
+            reply.raw(&ALL_GROUPS.to_le_bytes());
+        }
         if self.other_databases {
             reply.raw(&OTHER_DATABASES.to_le_bytes());
         }
+    }
+
+    /// Whether more keys are not enough, and it needs a new transaction.
+    pub fn needs_restart(&self) -> bool {
+        self.other_databases || self.all_groups
     }
 
     pub fn len(&self) -> usize {
@@ -84,6 +97,7 @@ impl WantedKeys {
         self.with_values.extend_from_slice(&other.with_values);
         self.without_values.extend_from_slice(&other.without_values);
         self.other_databases |= other.other_databases;
+        self.all_groups |= other.all_groups;
     }
 
     /// Sorts both lists and removes duplicates. A key that is in both needs its value.
@@ -105,6 +119,7 @@ mod tests {
     fn a_key_that_is_read_and_deleted_is_requested_with_its_value() {
         let keys = |names: &[&str]| names.iter().map(|it| it.as_bytes().to_vec()).collect();
         let mut wanted = WantedKeys {
+            all_groups: true,
             with_values: keys(&["tag", "", "tag"]),
             without_values: keys(&["b", "tag", "a", "b"]),
             other_databases: true,

@@ -7,7 +7,7 @@
 //! RF.EXECREAD  item ...      only reads, in one database
 //!
 //! item   ? database key state      unless the key is in this state (RF.STATE), nothing runs and the reply is null
-//!        + count key ...           scripts may use undeclared keys, so it runs on copies; these are the keys
+//!        + count key ...           it may use keys that it does not name, so it runs on copies; these are the keys
 //!                                  that earlier runs were missing
 //!        = reply                   a reply that is known already (SELECT, PING)
 //!        database count arg ...    a command with `count` arguments
@@ -544,7 +544,7 @@ impl Packing {
         self.replies += 1;
     }
 
-    /// Records that a nested script may use undeclared keys.
+    /// Records that a nested command may use keys that it does not name.
     pub fn may_find_keys(&mut self) {
         self.may_find_keys = true;
     }

@@ -6,6 +6,7 @@ use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::SlotSet;
 use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
+use ringfort_commands::internal::exclusive::changes_databases;
 
 use ringfort_commands::audit::is_flush;
 use ringfort_commands::internal::staged::{is_tentative, TENTATIVE};
@@ -205,6 +206,9 @@ pub enum TransactionStep {
     Forget,
 }
 
+/// The head of a step, and its first effect if that is a flush or a swap.
+const SUMMARIZED_ARGS: usize = 8;
+
 /// Decodes an entry's time, its transaction steps and whether it flushes.
 pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
     let mut found = EntrySummary::default();
@@ -216,7 +220,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
     found.clock_ms = Some(batch.stamp().clock_ms);
     let (mut cursor, mut spans) = (batch.cursor(), Vec::new());
     while cursor.next_into(&mut spans).map_err(failed)?.is_some() {
-        let args: Vec<Span> = spans.drain(..).take(3).collect();
+        let args: Vec<Span> = spans.drain(..).take(SUMMARIZED_ARGS).collect();
         let args = Args::new(&entry.data, &args);
         let step = match args.at(0) {
             b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
@@ -230,6 +234,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
                 continue;
             }
         };
+        found.flushes |= changes_databases(&args);
         found.steps.extend(id_of(&args).map(|id| (id, step)));
     }
     Ok(found)

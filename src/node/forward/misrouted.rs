@@ -1,10 +1,12 @@
 //! Recognizes a command that was routed before its group was divided or joined, and now concerns another group.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::internal::exclusive::LOCK_ALL;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Merge, Spread};
+use ringfort_store::canonical_int;
 
 use crate::context::Context;
 use crate::request::invocation::Invocation;
@@ -60,6 +62,10 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
         false => has_others = true,
     };
     match (command.name, command.spread, target.waiter) {
+        (LOCK_ALL, ..) => {
+            let version = canonical_int(args.at(3)).and_then(|it| u16::try_from(it).ok());
+            return version.is_some_and(|it| !cx.reader.map.is_unchanged_since(group, it));
+        }
         ("RF.LOCK", ..) => args.from(4).for_each(visit),
         ("RF.STAGE" | "RF.PREPARE" | "RF.TAKE" | "RF.COMMIT", ..) => {
             for_each_changed_key(args, visit);

@@ -140,7 +140,7 @@ impl Held {
             "RF.FINISH" | "RF.RESOLVE" | "RF.FORGET" => true,
             // The first copy could arrive late at a re-elected leader, and lock keys that have changed
             // since the second. Its transaction restarts.
-            "RF.LOCK" => false,
+            "RF.LOCK" | "RF.LOCKALL" => false,
             _ => !self.is_write(),
         }
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{Index, Monotonic};
+use ringfort_commands::internal::exclusive::{changes_databases, LOCK_ALL};
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
@@ -76,6 +77,8 @@ struct Hold {
     /// The remote worker that coordinates it; None for a local one.
     owner: Option<RemoteCaller>,
     keys: Vec<Key>,
+    /// It has locked the whole group. `keys` are then only those that it has fetched.
+    is_exclusive: bool,
     since: Monotonic,
     /// Its next step could fail to arrive: the coordinator is remote, or a step had to be held.
     may_be_abandoned: bool,
@@ -115,7 +118,7 @@ pub enum Admission {
 fn claim_of(invocation: &Invocation) -> Claim {
     let (command, args) = (invocation.command.command, &invocation.args);
     if command.flags.has(Flags::PROTOCOL) {
-        return Some(keys_of_step(args));
+        return (command.name != LOCK_ALL).then(|| keys_of_step(args));
     }
     if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
         return claim_of(&invocation.with_args(args));
@@ -168,16 +171,21 @@ impl Claims {
 }
 
 impl Hold {
-    fn new(target: &ReplyTo, keys: Vec<Key>, since: Monotonic) -> Self {
+    fn new(target: &ReplyTo, claim: Claim, since: Monotonic) -> Self {
         Self {
             owner: caller_of(target),
-            keys,
+            is_exclusive: claim.is_none(),
+            keys: claim.unwrap_or_default(),
             since,
             may_be_abandoned: caller_of(target).is_some(),
             is_bound: false,
             ends_soon: false,
             log_end: None,
         }
+    }
+
+    fn claim(&self) -> Option<&[Key]> {
+        (!self.is_exclusive).then_some(&self.keys)
     }
 
     /// A local coordinator is still running the command. Such locks never expire: its steps cannot
@@ -206,6 +214,13 @@ impl Locks {
         self.holds.values().any(|hold| hold.is_bound)
     }
 
+    /// [`Locks::has_bound`] for a transaction that has locked the whole group.
+    pub(super) fn has_bound_exclusive(&self) -> bool {
+        self.holds
+            .values()
+            .any(|hold| hold.is_bound && hold.is_exclusive)
+    }
+
     /// Whether a transaction holds at least [`LARGE_HOLD_KEYS`] keys, which makes it slow to repeat.
     pub(crate) fn has_large_hold(&self) -> bool {
         self.holds
@@ -227,7 +242,7 @@ impl Locks {
 
     fn hold(&mut self, id: TransactionId, hold: Hold) {
         self.release(id);
-        self.claims.add(Some(&hold.keys));
+        self.claims.add(hold.claim());
         self.holds.insert(id, hold);
     }
 
@@ -243,7 +258,7 @@ impl Locks {
         let Some(hold) = self.holds.remove(&id) else {
             return false;
         };
-        self.claims.remove(Some(&hold.keys));
+        self.claims.remove(hold.claim());
         self.is_released = true;
         true
     }
@@ -321,10 +336,13 @@ impl Locks {
             // They may hold thousands of keys, of which few matter.
             let wanted = self.waiting.iter().flat_map(|it| it.claim.iter().flatten());
             let wanted: BTreeSet<&Key> = wanted.collect();
+            let holds_all = running.clone().any(|hold| hold.is_exclusive);
             let held = running.flat_map(|hold| &hold.keys);
             let held: BTreeSet<&Key> = held.filter(|key| wanted.contains(key)).collect();
             for waiting in &mut self.waiting {
-                if (waiting.claim.as_ref()).is_none_or(|it| it.iter().any(|key| held.contains(key)))
+                if holds_all
+                    || (waiting.claim.as_ref())
+                        .is_none_or(|it| it.iter().any(|key| held.contains(key)))
                 {
                     waiting.since = now;
                 }
@@ -342,8 +360,9 @@ impl Locks {
         now: Monotonic,
     ) -> bool {
         if !self.holds(id) {
-            if let Some(keys) = claim_of(step).filter(|keys| self.claims.is_free(Some(keys))) {
-                self.hold(id, Hold::new(target, keys, now));
+            let claim = claim_of(step);
+            if self.claims.is_free(claim.as_deref()) {
+                self.hold(id, Hold::new(target, claim, now));
             }
         }
         self.holds(id)
@@ -353,10 +372,16 @@ impl Locks {
     pub(super) fn lock_more(&mut self, step: &Invocation, id: TransactionId) -> bool {
         let keys = keys_of_step(&step.args);
         let is_free = self.claims.is_free(Some(&keys));
-        let Some(hold) = self.holds.get_mut(&id).filter(|_| is_free) else {
+        let Some(hold) = self
+            .holds
+            .get_mut(&id)
+            .filter(|it| is_free || it.is_exclusive)
+        else {
             return false;
         };
-        self.claims.add(Some(&keys));
+        if !hold.is_exclusive {
+            self.claims.add(Some(&keys));
+        }
         hold.keys.extend(keys);
         true
     }
@@ -401,7 +426,7 @@ impl Locks {
     pub fn is_free_soon(&self, step: &Invocation) -> bool {
         let mut lasting = Claims::default();
         for hold in self.holds.values().filter(|hold| !hold.ends_soon) {
-            lasting.add(Some(&hold.keys));
+            lasting.add(hold.claim());
         }
         let mut writers = BTreeSet::new();
         for waiting in &self.waiting {
@@ -423,13 +448,14 @@ impl Locks {
     /// Whether a transaction that has locked the key may already be committed.
     pub(crate) fn is_being_committed(&self, key: &[u8]) -> bool {
         let (mut holds, hash) = (self.holds.values(), key_of(key));
-        self.is_claimed(key) && holds.any(|it| it.is_bound && it.keys.contains(&hash))
+        self.is_claimed(key)
+            && holds.any(|it| it.is_bound && it.claim().is_none_or(|keys| keys.contains(&hash)))
     }
 
-    /// The keys of a transaction whose effects were proposed.
-    pub(super) fn keys_of(&self, id: TransactionId) -> &[Key] {
+    /// The keys of a transaction whose effects were proposed. None stands for all.
+    pub(super) fn keys_of(&self, id: TransactionId) -> Option<&[Key]> {
         let hold = self.holds.get(&id).filter(|hold| hold.is_bound);
-        hold.map_or(&[], |hold| &hold.keys)
+        hold.map_or(Some(&[]), Hold::claim)
     }
 
     /// Every step bound so far is in the log up to `last`, or never will be.
@@ -459,7 +485,7 @@ impl Locks {
         self.claims.all = usize::from(self.is_closed);
         self.claims.keys.clear();
         for hold in self.holds.values() {
-            self.claims.add(Some(&hold.keys));
+            self.claims.add(hold.claim());
         }
         let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
         for next in std::mem::take(&mut self.waiting) {
@@ -470,8 +496,8 @@ impl Locks {
                 self.waiting.push_back(next);
                 continue;
             }
-            if let (Some(id), Some(keys)) = (locker(&next.command), next.claim) {
-                self.hold(id, Hold::new(&next.command.target, keys, now));
+            if let Some(id) = locker(&next.command) {
+                self.hold(id, Hold::new(&next.command.target, next.claim, now));
                 if next.command.command.is_write {
                     self.bind_stage(id, &next.command.args.as_args());
                 }
@@ -495,7 +521,8 @@ impl Locks {
             }
             TxnRecord::Committed { .. } => return,
         }
-        self.hold(id, Hold::new(&ReplyTo::NOBODY, keys, now));
+        let claim = (!is_exclusive(record)).then_some(keys);
+        self.hold(id, Hold::new(&ReplyTo::NOBODY, claim, now));
         self.bind(id);
     }
 
@@ -530,6 +557,11 @@ impl Locks {
         self.release_if(|_, hold| !is_same_term || !hold.is_bound);
         self.dismiss(|_| true)
     }
+}
+
+/// Whether a record has prepared effects on whole databases.
+pub(super) fn is_exclusive(record: &TxnRecord) -> bool {
+    matches!(record, TxnRecord::Prepared { effects, .. } if changes_databases(&PreparedStep::new(effects).args()))
 }
 
 /// The transaction of a waiting RF.LOCK or RF.STAGE. None for other commands.
@@ -577,151 +609,4 @@ fn cost(command: &Forwarded) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use ringfort_cluster::GroupId;
-    use ringfort_protocol::OwnedArgs;
-
-    const NOW: Monotonic = Monotonic(0);
-
-    /// Requests the lock of a key, and returns whether it was granted.
-    fn lock(locks: &mut Locks, id: TransactionId) -> bool {
-        let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"WAIT", b"0", b"key"]);
-        let invocation = Invocation::internal(args.as_args(), 0);
-        let target = ReplyTo::NOBODY;
-        locks.try_lock(&invocation, id, &target, NOW)
-            || locks.admit(&invocation, NOW, || {
-                Forwarded::new(&invocation, GroupId(0), target)
-            }) == Admission::GoesOn
-    }
-
-    /// Regression: a script waited for a lock on another key, and all later commands waited for it.
-    #[test]
-    fn a_script_waits_only_for_the_keys_that_it_can_touch() {
-        for (argument, key, admission) in [
-            ("KEYS[1]", "other", Admission::GoesOn),
-            ("KEYS[1]", "key", Admission::Waits),
-            ("ARGV[1]", "other", Admission::Waits),
-        ] {
-            let mut locks = Locks::default();
-            assert!(lock(&mut locks, TransactionId([1; 16])));
-            let script = format!("return redis.call('INCR', {argument})");
-            let args = OwnedArgs::new(["EVAL", &script, "1", key]);
-            let call = Invocation::internal(args.as_args(), 0);
-            let copy = || Forwarded::new(&call, GroupId(0), ReplyTo::NOBODY);
-            assert_eq!(locks.admit(&call, NOW, copy), admission, "{script} {key}");
-        }
-    }
-
-    #[test]
-    fn more_keys_can_be_added_to_held_locks() {
-        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
-        let mut locks = Locks::default();
-        let lock_more = |locks: &mut Locks, id: TransactionId, key: &str| {
-            let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"MORE", b"0", key.as_bytes()]);
-            let invocation = Invocation::internal(args.as_args(), 0);
-            locks.lock_more(&invocation, id)
-        };
-        assert!(!lock_more(&mut locks, id, "more"), "it has none");
-        assert!(lock(&mut locks, id) && lock_more(&mut locks, id, "more"));
-        locks.hold(other, Hold::new(&ReplyTo::NOBODY, vec![1], NOW));
-        assert!(!lock_more(&mut locks, other, "more"));
-        assert!(locks.release(id) && lock_more(&mut locks, other, "more"));
-        assert!(locks.release(other) && locks.is_empty() && locks.claims.keys.is_empty());
-    }
-
-    /// Regression: a command on large values lost its locks after five seconds, and finally gave
-    /// up.
-    #[test]
-    fn locks_of_a_running_local_command_do_not_expire() {
-        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
-        let mut locks = Locks::default();
-        assert!(lock(&mut locks, id) && !lock(&mut locks, other));
-        let later = NOW.plus_us(60_000_000);
-        locks.expire(later, 5_000_000, |_, _| true);
-        assert!(locks.holds(id) && locks.take_overdue(later, 10_000_000).is_empty());
-        assert!(locks.withdraw(id));
-        assert_eq!(locks.take_ready(later).len(), 1);
-    }
-
-    /// Regression: an EXEC of 300 MB was prepared for a second, so a participant queried its
-    /// outcome and aborted it.
-    #[test]
-    fn outcome_query_does_not_abort_a_running_transaction() {
-        let id = TransactionId([1; 16]);
-        let of = |caller| ReplyTo {
-            waiter: Waiter::Remote {
-                caller,
-                round: 0,
-                request: 0,
-                session: 0,
-                report_from: Default::default(),
-                is_one_group: false,
-            },
-            ..ReplyTo::NOBODY
-        };
-        for owner in [ReplyTo::NOBODY, of(3)] {
-            let mut locks = Locks::default();
-            locks.hold(id, Hold::new(&owner, vec![1], NOW));
-            for other in [ReplyTo::NOBODY, of(4)] {
-                let is_other =
-                    caller_of(&other) != caller_of(&owner) || caller_of(&owner).is_none();
-                assert!(!is_other || !locks.revoke(id, caller_of(&other)) && locks.holds(id));
-            }
-            // Once it is bound, the log determines the outcome.
-            assert!(locks.bind(id) && locks.revoke(id, Some((0, 4))) && locks.holds(id));
-        }
-        let mut locks = Locks::default();
-        locks.hold(id, Hold::new(&of(3), vec![1], NOW));
-        assert!(locks.revoke(id, Some((0, 3))) && !locks.holds(id));
-        assert!(locks.revoke(id, None), "nothing is known of it");
-    }
-
-    /// Regression: a pipelined RPUSH passed the SET before it, which waited for a lock. After a
-    /// change of leader, a consumer of the list read the key before the SET had arrived again.
-    #[test]
-    fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
-        let admit = |locks: &mut Locks, conn, line: &str| {
-            let args = OwnedArgs::new(line.split(' '));
-            let call = Invocation::internal(args.as_args(), 0);
-            let (uses, seq) = (0, crate::request::target::Seq(0));
-            let target = ReplyTo {
-                waiter: Waiter::Client {
-                    conn,
-                    uses,
-                    seq,
-                    is_one_group: false,
-                },
-                ..ReplyTo::NOBODY
-            };
-            locks.admit(&call, NOW, || Forwarded::new(&call, GroupId(0), target))
-        };
-        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
-        let mut locks = Locks::default();
-        assert!(lock(&mut locks, id));
-        assert_eq!(admit(&mut locks, 1, "SET key 1"), Admission::Waits);
-        assert_eq!(admit(&mut locks, 1, "SET plain 1"), Admission::GoesOn);
-        assert_eq!(admit(&mut locks, 2, "RPUSH queue 1"), Admission::GoesOn);
-        assert_eq!(admit(&mut locks, 1, "RPUSH queue 1"), Admission::Waits);
-        locks.hold(other, Hold::new(&ReplyTo::NOBODY, vec![1], NOW));
-        assert!(locks.release(other) && locks.take_ready(NOW).is_empty());
-        assert!(locks.release(id));
-        let ready = locks.take_ready(NOW);
-        let names: Vec<&str> = ready.iter().map(|it| it.command.command.name).collect();
-        assert_eq!(names, ["SET", "RPUSH"]);
-    }
-
-    /// Regression: the lock was granted to an aborted transaction, which kept it for five seconds.
-    #[test]
-    fn withdrawn_transaction_leaves_the_queue() {
-        let [first, second, third] = [1, 2, 3].map(|number| TransactionId([number; 16]));
-        let mut locks = Locks::default();
-        assert!(lock(&mut locks, first));
-        assert!(!lock(&mut locks, second) && !lock(&mut locks, third));
-        assert!(!locks.withdraw(second), "it has none");
-        assert!(locks.withdraw(first));
-        assert_eq!(locks.take_ready(NOW).len(), 1);
-        assert!(locks.holds(third) && !locks.holds(second));
-        assert!(locks.withdraw(third) && locks.is_empty());
-    }
-}
+mod tests;

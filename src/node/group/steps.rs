@@ -2,6 +2,7 @@
 //! join the turn and what waits; routing is the worker's job.
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::exclusive::PROBE;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
@@ -11,7 +12,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
-use super::locks::{caller_of, key_of, Admission, Locks, LOST, TAKEN};
+use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks, LOST, TAKEN};
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
@@ -65,7 +66,8 @@ impl GroupReplica {
             false => Admission::Refused(error),
         };
         match call.args.at(0) {
-            b"RF.LOCK" => match LockOptions::split(call.args.at(2)).0 {
+            b"RF.LOCKALL" if call.args.at(2) == PROBE => Admission::GoesOn,
+            b"RF.LOCK" | b"RF.LOCKALL" => match LockOptions::split(call.args.at(2)).0 {
                 b"MORE" if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
@@ -104,12 +106,27 @@ impl GroupReplica {
             return Vec::new();
         };
         for id in settled {
-            for key in locks.keys_of(id) {
-                self.commits.note(*key, self.applied.0);
+            match locks.keys_of(id) {
+                Some(keys) => keys
+                    .iter()
+                    .for_each(|key| self.commits.note(*key, self.applied.0)),
+                None => self.commits = RecentCommits::since(self.applied.0),
             }
             locks.release(id);
         }
         locks.take_ready(now)
+    }
+
+    /// Whether a transaction may be about to flush or swap databases here.
+    pub fn has_exclusive_transaction(&self) -> bool {
+        self.locks
+            .as_ref()
+            .is_some_and(|it| it.has_bound_exclusive())
+            || self
+                .databases
+                .txn_records()
+                .iter()
+                .any(|it| is_exclusive(&it.1))
     }
 
     /// Drops the lock table if it is empty. Returns false if it is in use.
@@ -204,8 +221,16 @@ impl GroupReplica {
         };
         let locks = self.locks.as_mut();
         match call.arg(0) {
-            b"RF.LOCK" if !locks.as_ref().is_some_and(|it| it.holds(id)) => reply.error(LOST),
+            b"RF.LOCKALL" if call.arg(2) == PROBE => reply.ok(),
+            b"RF.LOCK" | b"RF.LOCKALL" if !locks.as_ref().is_some_and(|it| it.holds(id)) => {
+                reply.error(LOST)
+            }
             b"RF.LOCK" => self.reply_to_lock(call, into, reply),
+            b"RF.LOCKALL" => {
+                let keyspaces = self.databases.in_use();
+                reply.array(keyspaces.len());
+                keyspaces.iter().for_each(|it| reply.int(it.len() as i64));
+            }
             b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
             // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.
             _ => reply.int(i64::from(self.databases.txn_record(id).is_some())),

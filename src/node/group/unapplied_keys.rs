@@ -3,6 +3,7 @@
 
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
+use ringfort_commands::internal::exclusive::changes_databases;
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
 use ringfort_commands::scripting::is_confined_to_its_keys;
@@ -163,9 +164,11 @@ impl UnappliedKeys {
                     None => !matches!(item, Item::Command { .. }),
                 });
             }
-            (_, "RF.COMMIT") if is_small => for_each_changed_key(args, write),
+            (_, "RF.COMMIT") if is_small && !changes_databases(args) => {
+                for_each_changed_key(args, write)
+            }
             (_, "RF.STAGE" | "RF.PREPARE" | "RF.TAKE") => {
-                let buckets = is_small.then(|| {
+                let buckets = (is_small && !changes_databases(args)).then(|| {
                     let mut buckets = SmallVec::new();
                     for_each_changed_key(args, |key| buckets.push(bucket_of(hash(key))));
                     buckets

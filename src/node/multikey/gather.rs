@@ -4,6 +4,7 @@
 //! That takes a transaction, except for a script that can change nothing: one that only reads keys
 //! which the local replicas may answer at once, or one that has not asked for a key yet.
 
+use ringfort_commands::internal::exclusive::is_exclusive;
 use ringfort_commands::scripting::{self, WantedKeys};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
@@ -62,7 +63,7 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
     if is_stranded_script(host.cx(), invocation, &target) {
         return host.cx_mut().complete_error(target, SPLIT_APART);
     }
-    if has_many_keys(invocation) {
+    if has_many_keys(invocation) || is_exclusive(invocation.command.command, &invocation.args) {
         return host.run_as_transaction(invocation, target);
     }
     let keys = named_keys(invocation);
@@ -93,7 +94,7 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
         Err(error) => cx.complete_error(target, error.text()),
         Ok(outcome) if outcome.reply.starts_with(scripting::WANTS) => {
             let wanted = WantedKeys::read(&outcome.reply).unwrap_or_default();
-            if wanted.other_databases {
+            if wanted.needs_restart() {
                 return host.run_as_transaction(invocation, target);
             }
             match scripting::with_keys(args, &wanted) {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrite};
+use ringfort_commands::internal::exclusive::DatabaseWrite;
+use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrites};
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{Said, WantedKeys};
 use ringfort_commands::tally::{CommandTally, SlowCall};
@@ -27,6 +28,8 @@ const STEP_BYTES: usize = 1 << 10;
 /// The result of a command on gathered keys.
 pub struct GatheredOutcome {
     pub reply: Vec<u8>,
+    /// Flushes and swaps. Every group applies them before its `effects`.
+    pub database_effects: Vec<Effect>,
     /// Each with its group.
     pub effects: Vec<(GroupId, Effect)>,
     /// Restore the expiry times of the keys whose effects are commands. Two-phase commit needs them:
@@ -49,7 +52,7 @@ pub struct AssumedRun {
     pub reply: Vec<u8>,
     pub messages: Vec<Said>,
     pub counts: RunCounts,
-    pub writes: Vec<RecordedWrite>,
+    pub writes: RecordedWrites,
 }
 
 /// Statistics that are recorded only if the run is accepted.
@@ -66,6 +69,7 @@ impl GatheredOutcome {
     pub fn without_effects(reply: Vec<u8>) -> Self {
         Self {
             reply,
+            database_effects: Vec::new(),
             effects: Vec::new(),
             expiries: Vec::new(),
             extended: BTreeMap::new(),
@@ -184,7 +188,7 @@ impl ScratchDatabases {
     /// semantics version `semantics`.
     pub fn outcome(
         mut self,
-        mut writes: Vec<RecordedWrite>,
+        recorded: RecordedWrites,
         now: Timestamp,
         semantics: u16,
         reply: Vec<u8>,
@@ -192,6 +196,11 @@ impl ScratchDatabases {
     ) -> GatheredOutcome {
         let mut outcome = GatheredOutcome::without_effects(reply);
         outcome.notifications.events = self.databases.take_key_events(None).events;
+        for write in recorded.databases {
+            self.follow(write);
+            outcome.database_effects.push(write.effect());
+        }
+        let mut writes = recorded.keys;
         // The sort is stable, so the writes to each key keep their order.
         writes.sort_by(|a, b| (a.database, &a.key).cmp(&(b.database, &b.key)));
         for writes in writes.chunk_by_mut(|a, b| (a.database, &a.key) == (b.database, &b.key)) {
@@ -241,6 +250,19 @@ impl ScratchDatabases {
             outcome.values.extend(value.map(|it| (group_of(key), it)));
         }
         outcome
+    }
+
+    /// Moves what is known about the original values to where a flush or a swap puts them.
+    fn follow(&mut self, write: DatabaseWrite) {
+        let large = std::mem::take(&mut self.large).into_iter();
+        self.large.extend(large.filter_map(|it| {
+            let database = write.destination_of(it.database)?;
+            Some(Gathered { database, ..it })
+        }));
+        let expiring = std::mem::take(&mut self.expiring).into_iter();
+        self.expiring.extend(
+            expiring.filter_map(|(database, key)| Some((write.destination_of(database)?, key))),
+        );
     }
 
     /// Whether the commands that have changed a key should be logged instead of its new value.

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ringfort_commands::internal::recording::{record, RecordedWrite};
+use ringfort_commands::internal::recording::{record, RecordedWrites};
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys, PUT_OFF, WANTS};
 use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
@@ -98,7 +98,7 @@ fn run_recorded(
     invocation: &Invocation,
     now: Timestamp,
     out: &mut Vec<u8>,
-) -> (CommandResult, Vec<RecordedWrite>) {
+) -> (CommandResult, RecordedWrites) {
     let command = invocation.command;
     let call = Call {
         seed: cx.rng.next_u64(),

@@ -2,6 +2,7 @@
 //! replies.
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_commands::internal::exclusive::{covers_databases, EXCLUSIVE_SINCE};
 use ringfort_commands::{for_each_key, streams, Begin, Find, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
@@ -139,8 +140,25 @@ pub(crate) fn send_parts(
     host.cx_mut().flush_wanted = true;
 }
 
+/// Whether a command is a flush or a swap that has to be a transaction to be atomic.
+pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
+    let command = call.command.command;
+    // A flush is the way out of a full log, whose reserve has no room for a transaction.
+    let frees_log = cx.log.write_error.is_some() && command.name != "SWAPDB";
+    call.command.is_write
+        && covers_databases(command)
+        && !call.caller.led_only
+        && !frees_log
+        && cx.reader.fine_map.sole().is_none()
+        && cx.semantics() >= EXCLUSIVE_SINCE
+}
+
 /// Runs the command on every group.
 pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge: Merge) {
+    if needs_all_locks(host.cx(), &call.invocation) {
+        let target = host.cx_mut().io.target_of(call);
+        return host.run_as_transaction(&call.invocation, target);
+    }
     let groups = groups_for(host.cx(), call.invocation.caller);
     if groups.is_empty() {
         return scratch::run_without_keys(host, call);

@@ -229,7 +229,10 @@ fn prepare(
     };
     let user = session.user.as_ref().filter(|_| session.is_limited);
     let rights = user.and_then(|user| user.rights());
-    let may_flush = cx.reader.fine_map.sole().is_some() && script.is_write;
+    let may_flush = script.is_write
+        && (cx.reader.fine_map.sole().is_some()
+            || !script.names_its_keys
+            || cx.reader.names.is_some());
     let names_caller = (may_flush || rights.is_some()) && semantics >= ScriptCaller::SEMANTICS;
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());

@@ -4,12 +4,13 @@
 //! A transaction first finds out what each group has to do, in one of three ways:
 //! - Its commands split by group (MULTI, MSET). No value is needed.
 //! - It runs on copies from this node's replicas, and each group later checks the key versions.
-//! - It runs on keys that their leaders have locked (`locking`).
+//! - It runs on keys that their leaders have locked (`locking`), or with all groups locked (`exclusive`).
 //!
 //! It then commits with one round of log entries (`parallel`). Large transactions, and all of them
 //! until every node knows RF.STAGE, use two rounds (`two_phase`). One that runs writes which other
 //! nodes have delegated records their replies in the step that commits it (`sealing`).
 
+mod exclusive;
 mod locking;
 mod parallel;
 mod sealing;
@@ -128,6 +129,8 @@ pub enum Protocol {
 enum Stage {
     /// The whole request was sent to one group.
     Forwarded,
+    /// Whole groups are being probed or locked.
+    LockingGroups,
     /// Keys are being locked or copied.
     Locking,
     /// Extra participants are being locked; `next` is the first one that was not sent its step.
@@ -199,6 +202,8 @@ pub struct Coordinator {
     pub sealed_at: Option<GroupId>,
     /// The version of the group map by which its keys were assigned to the participants.
     pub map_version: u16,
+    /// If it is exclusive: the number of keys in each database of the groups that are locked.
+    pub key_totals: Option<Vec<usize>>,
     /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
@@ -223,6 +228,7 @@ impl Coordinator {
             ran_at: Timestamp(0),
             sealed_at: None,
             map_version: 0,
+            key_totals: None,
             layout: None,
             stage: Stage::Over,
             decider: 0,
@@ -321,6 +327,7 @@ impl Coordinator {
             Stage::Forwarded if reply == MISROUTED => self.end(Some(CoordinatorAction::Retry)),
             Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
+            Stage::LockingGroups => self.group_locked(at, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
             Stage::Resolving => self.resolved(at, reply),

@@ -153,9 +153,10 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     }
     let is_stranded =
         |it: &TransactionRequest| is_stranded_script(cx, &it.invocation(), &it.target);
-    // Only the node that has delegated a script knows for which map it was prepared.
+    // Only the node that has delegated a script knows for which map it was prepared. An exclusive
+    // transaction cannot choose the group that would record its reply.
     let is_returned = |it: &TransactionRequest| {
-        is_stranded(it) && matches!(it.target.waiter, Waiter::Remote { .. })
+        (it.is_exclusive || is_stranded(it)) && matches!(it.target.waiter, Waiter::Remote { .. })
     };
     if request.callers().iter().any(is_returned) {
         return fail_members(request, MISROUTED.to_vec(), is_returned).carry_out(host);
@@ -552,6 +553,7 @@ fn execute(
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
     work.semantics = cx.semantics();
+    work.key_totals = running.coordinator.key_totals.clone();
     let worked = start(host, number, work);
     worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
 }

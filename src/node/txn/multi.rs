@@ -1,10 +1,11 @@
 //! MULTI and EXEC on the connection's worker. Queued commands that work on keys are packed into one
 //! RF.EXEC (`commands::transactions::packed`), which is routed like any other command. A command on
-//! no key or on all keys runs by itself: EXEC then has several steps, which the connection runs in
+//! no key, or one that lists keys, runs by itself: EXEC then has several steps, which the connection runs in
 //! order (`server/connection/transaction.rs`).
 
 use std::borrow::Cow;
 
+use ringfort_commands::internal::exclusive::{covers_databases, EXCLUSIVE_SINCE};
 use ringfort_commands::scripting::{missing_script, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
@@ -40,6 +41,9 @@ pub trait ExecHost: TxnHost {
 
     /// Adds a script call to `packing`, with its body.
     fn pack_script(&mut self, session: &Session, packing: &mut Packing, invocation: &Invocation);
+
+    /// Whether a command on whole databases can be packed. If so, a flush is written to the audit log.
+    fn admits_to_exec(&self, session: &Session, invocation: &Invocation) -> bool;
 
     /// Runs a command that touches only the session, and returns its reply.
     fn run_on_session(
@@ -182,6 +186,13 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
             let call = ClientCall::of(session, conn, args);
             host.pack_script(session, &mut packing, &call.invocation);
         } else if can_be_packed(command, &args) {
+            packing.command(database, command, args.from(0));
+        } else if covers_databases(command.command)
+            && !session.is_cluster
+            && host.cx().semantics() >= EXCLUSIVE_SINCE
+            && host.admits_to_exec(session, &ClientCall::of(session, conn, args).invocation)
+        {
+            packing.may_find_keys();
             packing.command(database, command, args.from(0));
         } else {
             // A script that the transaction loads must be callable later in it.

@@ -146,6 +146,8 @@ pub struct Work {
     /// The semantics version that all nodes know.
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
+    /// See [`Databases::set_key_totals`].
+    pub(super) key_totals: Option<Vec<usize>>,
     map: GroupMap,
     scratch: ScratchDatabases,
     /// Not in `scratch` yet.
@@ -209,6 +211,7 @@ impl Work {
             seed: 0,
             semantics: 0,
             event_filter: EventFilter::default(),
+            key_totals: None,
             map,
             scratch: ScratchDatabases::new(databases, Vec::new(), now),
             inputs: Inputs::default(),
@@ -301,6 +304,9 @@ impl Work {
         if busy.is_some() || invocation.command.command.keys_within.is_some() {
             databases.set_scope(Some(scope_of(&invocation)));
         }
+        if let Some(totals) = &self.key_totals {
+            databases.set_key_totals(totals);
+        }
         databases.set_event_filter(self.event_filter);
         let (mut reply, mut said, mut is_killed) = (Vec::new(), Vec::new(), false);
         let writes;
@@ -336,7 +342,7 @@ impl Work {
             outcome
         };
         Ok(WorkResult {
-            effects: effects_by_group(&mut outcome, false),
+            effects: effects_by_group(&mut outcome, self.map.serving().iter().copied(), false),
             outcome,
             lookups,
             took_ns: began.elapsed().as_nanos() as u64,
@@ -347,9 +353,10 @@ impl Work {
 }
 
 /// Takes the effects out of `outcome` and joins those of each group. `may_stage`: they are
-/// committed in parallel unless they are large.
+/// committed in parallel unless they are large. `all_groups` get the effects on whole databases.
 pub(super) fn effects_by_group(
     outcome: &mut GatheredOutcome,
+    all_groups: impl Iterator<Item = GroupId>,
     may_stage: bool,
 ) -> Vec<(GroupId, Effects)> {
     let bytes = outcome
@@ -360,6 +367,9 @@ pub(super) fn effects_by_group(
         outcome.allow_for_expiry();
     }
     let mut by_group: BTreeMap<GroupId, Vec<Effect>> = BTreeMap::new();
+    if !outcome.database_effects.is_empty() {
+        by_group.extend(all_groups.map(|group| (group, outcome.database_effects.clone())));
+    }
     for (group, effect) in std::mem::take(&mut outcome.effects) {
         by_group.entry(group).or_default().push(effect);
     }

@@ -28,7 +28,7 @@ use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN
 use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
-use crate::multikey::spread::{send_parts, split_and_join};
+use crate::multikey::spread::{needs_all_locks, send_parts, split_and_join};
 use crate::reply::io::Forwarded;
 use crate::reply::order::{CommandOrder, Footprint};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -134,7 +134,8 @@ pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
             command.command.spread,
             Spread::Everywhere(_) | Spread::Cursor | Spread::Draw
         )
-        && !command.command.is_scripting();
+        && !command.command.is_scripting()
+        || needs_all_locks(cx, &call.invocation);
     let outbox = cx.io.outbox(call.conn);
     let footprint = Footprint {
         is_write: command.is_write || is_strict,

@@ -77,6 +77,9 @@ pub(super) fn start(
             Coordinator::new(id, participants, protocol)
         }
     };
+    if request.is_exclusive {
+        coordinator.make_exclusive(&cluster.map);
+    }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     for participant in &mut coordinator.participants {
@@ -153,7 +156,7 @@ pub(super) fn two_phase(
     match request.is_blind_write() {
         true => of_blind_write(old, id, request),
         false => {
-            let map_version = cluster.map.version();
+            let map = cluster.map.clone();
             let participants = locks(
                 cluster,
                 request,
@@ -162,7 +165,10 @@ pub(super) fn two_phase(
                 has_replica,
             );
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
-            coordinator.map_version = map_version;
+            coordinator.map_version = map.version();
+            if request.is_exclusive {
+                coordinator.make_exclusive(&map);
+            }
             coordinator
         }
     }

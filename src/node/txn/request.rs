@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ringfort_cluster::topology::ReplicaIdState;
 use ringfort_cluster::{GroupId, Monotonic, ReplicaId};
 use ringfort_commands::compression::joined_mset;
+use ringfort_commands::internal::exclusive::{is_exclusive, EXCLUSIVE_SINCE};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::scripting::{
@@ -40,6 +41,8 @@ const SCRIPT_WEIGHT: usize = 16;
 /// This many bytes, or arguments, weigh as much as a command.
 const WEIGHT_BYTES: usize = 256;
 const WEIGHT_ARGS: usize = 4;
+
+const NOT_UPGRADED: &[u8] = b"-ERR a script cannot flush or swap databases until all nodes are upgraded. No changes were made\r\n";
 
 /// Whether a command writes without reading (MSET): its part for each group is its effect there. A
 /// call that lacks a value only fails, so it does not count.
@@ -80,6 +83,8 @@ pub struct TransactionRequest {
     pub(super) steps_ns: u64,
     /// Scripts may use undeclared keys or be slow, and then run again.
     pub(super) runs_scripts: bool,
+    /// It uses whole databases, so it locks all groups.
+    pub(super) is_exclusive: bool,
     /// It may run in one transaction with other requests.
     pub(crate) is_batchable: bool,
     /// No earlier command of its connection is in flight, so it may take any route.
@@ -110,7 +115,7 @@ impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
         let (command, line) = (call.command, call.line.copied());
         let mut request = Self::owning(line, call.database, target, cx.wait_deadline());
-        request.is_batchable = is_batchable(call);
+        request.is_batchable = !request.is_exclusive && is_batchable(call);
         if request.is_batchable && !request.is_blind_write() {
             for_each_key(command.command, &call.args, |at, _| {
                 let key = call.args.at(at);
@@ -129,11 +134,14 @@ impl TransactionRequest {
         retry_until: Monotonic,
     ) -> Self {
         let spec = line.command.command;
+        let is_exclusive = is_exclusive(spec, &line.args.as_args());
         Self {
+            is_exclusive,
             // Computed once: there may be a million arguments.
             runs_scripts: spec.is_scripting() || holds_scripts(spec, &line.args.as_args()),
-            only_database: needs_one_database(spec, database, &line.args.as_args())
-                .then_some(database),
+            only_database: (!is_exclusive
+                && needs_one_database(spec, database, &line.args.as_args()))
+            .then_some(database),
             line: line.shared(),
             texts: Vec::new(),
             database,
@@ -340,8 +348,14 @@ impl TransactionRequest {
 
     /// Adds a script's undeclared keys; with none it wants whole values. Returns what
     /// to do if the transaction has to start over.
-    pub(super) fn add_wanted_keys(&mut self, keys: &WantedKeys) -> CoordinatorAction {
-        if keys.other_databases {
+    pub(super) fn add_wanted_keys(&mut self, cx: &Context, keys: &WantedKeys) -> CoordinatorAction {
+        if keys.all_groups && self.is_packed_batch() {
+            return CoordinatorAction::OneByOne;
+        } else if keys.all_groups && cx.semantics() >= EXCLUSIVE_SINCE {
+            (self.is_exclusive, self.only_database) = (true, None);
+        } else if keys.all_groups && keys.is_empty() {
+            return CoordinatorAction::Failed(NOT_UPGRADED.to_vec());
+        } else if keys.other_databases {
             self.only_database = None;
         } else if keys.is_empty() {
             self.needs_whole_values = true;

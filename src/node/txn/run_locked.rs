@@ -66,7 +66,10 @@ pub(super) fn execute_locked(
     {
         transactions.runs += 1;
     }
-    let table = scratch::load(cx, request.only_database, values, now);
+    let mut table = scratch::load(cx, request.only_database, values, now);
+    if let Some(totals) = &running.coordinator.key_totals {
+        table.databases.set_key_totals(totals);
+    }
     let mut outcome = scripting::with_texts(&request.texts, || {
         scratch::execute(
             cx,
@@ -119,7 +122,7 @@ fn predict_keys(
 fn can_lock_more(cx: &Context, keys: &WantedKeys) -> bool {
     cx.semantics() >= LOCK_MORE_SINCE
         && !keys.is_empty()
-        && !keys.other_databases
+        && !keys.needs_restart()
         && !keys.iter().any(scripting::is_stand_in)
 }
 
@@ -131,7 +134,7 @@ pub(super) fn lock_more(
     request: &mut TransactionRequest,
     wanted: &WantedKeys,
 ) -> Vec<Step> {
-    let action = request.add_wanted_keys(wanted);
+    let action = request.add_wanted_keys(cx, wanted);
     let is_retry = action == CoordinatorAction::Retry;
     let needs_locks =
         running.coordinator.protocol == Protocol::Optimistic && request.has_found_many();
@@ -154,6 +157,7 @@ fn executed(
     let result = outcome.map(|mut outcome| {
         let effects = effects_by_group(
             &mut outcome,
+            running.coordinator.participants.iter().map(|it| it.group),
             running.coordinator.protocol != Protocol::TwoPhase,
         );
         (outcome, effects)

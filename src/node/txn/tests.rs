@@ -2,6 +2,7 @@
 
 pub(crate) mod bare_streams;
 pub(crate) mod every_path;
+mod exclusive;
 mod model;
 mod pipelines;
 mod restarts;

@@ -223,8 +223,11 @@ impl Worker {
         let has_transactions =
             group.databases.has_prepared() || group.locks.as_ref().is_some_and(|it| it.has_bound());
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
-        let may_propose =
-            !(is_void || has_transactions && waits_for_transactions(&splitting.entry));
+        // The source of a join may have finished a swap, which must not be applied to its keys again.
+        let would_repeat = splitting.entry.source().is_some() && group.has_exclusive_transaction();
+        let may_propose = !(is_void
+            || would_repeat
+            || has_transactions && waits_for_transactions(&splitting.entry));
         let semantics = group.semantics();
         let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
         let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();

@@ -11,6 +11,7 @@ use ringfort_protocol::{Args, Reply};
 
 use super::Worker;
 use crate::context::Context;
+use crate::dispatch::observe;
 use crate::multikey::gather;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -66,6 +67,16 @@ impl ExecHost for Worker {
 
     fn pack_script(&mut self, session: &Session, packing: &mut Packing, invocation: &Invocation) {
         scripts::pack(self, session, packing, invocation);
+    }
+
+    fn admits_to_exec(&self, session: &Session, invocation: &Invocation) -> bool {
+        // Search indexes are dropped through the meta group, and a full log has no room for a transaction.
+        let is_admitted =
+            !self.flushes_indexes(session, invocation) && self.cx.log.write_error.is_none();
+        if is_admitted {
+            observe::audit_flush(&self.cx, session, invocation);
+        }
+        is_admitted
     }
 
     fn run_on_session(

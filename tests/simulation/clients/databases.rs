@@ -1,14 +1,14 @@
 //! One client with two databases of its own. It moves keys between them, swaps, flushes and scans
 //! them, one command at a time, so a model predicts every reply.
 //!
-//! A write without an answer may take effect at any later time, and between groups a swap or a
-//! flush that fails may be applied in part. The client then changes to the next two databases.
+//! A write without an answer may take effect at any later time.
+//! The client then changes to the next two databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::sim::SimRng;
 
-use super::replies::{Reply, UNEXPECTED};
+use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::cluster::CACHE_DATABASE;
 use crate::context::Context;
@@ -16,6 +16,8 @@ use crate::context::Context;
 /// Those that the default of 16 databases has room for.
 const PAIRS: u16 = 7;
 const KEYS: u64 = 24;
+const SCRIPT: &str =
+    "return{redis.call('SET',KEYS[1],ARGV[1]),redis.call(unpack(ARGV,2)),redis.call('DBSIZE')}";
 
 pub struct DatabaseCall {
     pair: u16,
@@ -29,6 +31,12 @@ enum Step {
     Get(String),
     Move(String),
     Swap,
+    /// Sets a key, swaps or flushes, and counts the keys: in a script, or in MULTI.
+    Transaction {
+        key: String,
+        value: String,
+        swaps: bool,
+    },
     FlushDatabase,
     FlushAll,
     Size,
@@ -49,10 +57,10 @@ fn number(pair: u16, side: usize) -> u16 {
     CACHE_DATABASE + 1 + 2 * pair.min(PAIRS - 1) + side as u16
 }
 
-fn request(call: DatabaseCall, line: &str) -> Request {
-    let select = format!("SELECT {}", number(call.pair, call.side));
+fn request(call: DatabaseCall, lines: &str) -> Request {
+    let lines = format!("SELECT {}\n{lines}", number(call.pair, call.side));
     Request {
-        commands: vec![words(&select), words(line)],
+        commands: lines.lines().map(words).collect(),
         call: Call::Database(call),
     }
 }
@@ -71,6 +79,19 @@ impl OwnDatabases {
             4 | 5 => ("DBSIZE".into(), Step::Size),
             6..=8 => ("SCAN 0 COUNT 2".into(), Step::Scan(BTreeSet::new())),
             9..=12 => (format!("MOVE {key} {other}"), Step::Move(key)),
+            16..=18 => {
+                let (swaps, value) = (!rng.one_in(4), unique.to_string());
+                let change = if swaps {
+                    format!("SWAPDB {own} {other}")
+                } else {
+                    "FLUSHDB".into()
+                };
+                let lines = match rng.one_in(2) {
+                    true => format!("MULTI\nSET {key} {value}\n{change}\nDBSIZE\nEXEC"),
+                    false => format!("EVAL {SCRIPT} 1 {key} {value} {change}"),
+                };
+                (lines, Step::Transaction { key, value, swaps })
+            }
             13..=15 => (format!("GET {key}"), Step::Get(key)),
             _ => (
                 format!("SET {key} {unique}"),
@@ -90,16 +111,25 @@ impl OwnDatabases {
     pub(super) fn record(
         &mut self,
         call: &DatabaseCall,
-        replies: &[Reply],
+        (commands, replies): (usize, &[Reply]),
         is_current: bool,
         context: &mut Context,
     ) -> Result<Option<Request>, String> {
-        let reply = replies.get(1).and_then(Reply::answered);
+        // While the log is full, EXEC runs in parts, each of which may be refused.
+        let is_whole = |reply: &Reply| match reply {
+            Reply::Array(parts) => parts.iter().all(|it| it.answered().is_some()),
+            reply => reply.answered().is_some(),
+        };
+        let reply = replies
+            .get(commands - 1)
+            .filter(|_| replies.iter().skip(1).all(is_whole));
         let Some(reply) = reply.filter(|_| is_current && call.pair < PAIRS) else {
-            // A node that is loading has refused it as a whole.
-            let is_loading =
-                matches!(replies.get(1), Some(Reply::Error(it)) if it.starts_with("LOADING"));
-            self.next_pair.take_if(|_| is_current && is_loading);
+            // A refused command has changed nothing in any group.
+            let is_refused = commands == 2
+                && replies
+                    .get(1)
+                    .is_some_and(|it| matches!(it.clone().into(), Outcome::Refused));
+            self.next_pair.take_if(|_| is_current && is_refused);
             return Ok(None);
         };
         self.next_pair = None;
@@ -122,6 +152,19 @@ impl OwnDatabases {
                 context.count("SWAPDB answered", 1);
                 self.keys.swap(0, 1);
                 ok
+            }
+            Step::Transaction { key, value, swaps } => {
+                context.count("transactions on databases", 1);
+                self.keys[side].insert(key.clone(), value.clone());
+                match swaps {
+                    true => self.keys.swap(0, 1),
+                    false => self.keys[side].clear(),
+                }
+                Reply::Array(vec![
+                    ok.clone(),
+                    ok,
+                    Reply::Int(self.keys[side].len() as i64),
+                ])
             }
             Step::FlushDatabase => {
                 self.keys[side].clear();

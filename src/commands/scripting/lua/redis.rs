@@ -6,6 +6,7 @@ use crate::acl::User;
 use crate::framework::gate::patterns_refusal;
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
+use crate::internal::exclusive::covers_databases;
 use crate::scan::ScanOptions;
 use crate::scripting::ScriptCaller;
 use crate::streams::runs_on_bare;
@@ -467,6 +468,19 @@ fn check_keys(
         Spread::Cursor | Spread::Draw => !super::own::is_walk(databases, command, call),
         Spread::Together | Spread::ByKey(_) | Spread::EachStream => false,
     };
+    if is_scattered && covers_databases(command.command) && running.found_keys.is_some() {
+        if databases.has_key_totals() {
+            return Ok(());
+        }
+        // During an upgrade, DBSIZE falls back on listing the keys.
+        if !command.is_write {
+            let Some(listing) = missing_listing(databases, call) else {
+                return Ok(());
+            };
+            running.want(vec![listing], true)?;
+        }
+        return Err(running.want_all_groups());
+    }
     if is_scattered && lists_keys(command.command) && running.found_keys.is_some() {
         return match command.command.spread {
             Spread::Cursor => Ok(()),

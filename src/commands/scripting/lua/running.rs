@@ -236,6 +236,12 @@ impl RunningScript<'_> {
         not_allowed()
     }
 
+    /// Ends the run, which is repeated with all groups locked.
+    pub fn want_all_groups(&mut self) -> CommandError {
+        (self.wanted.all_groups, self.excess) = (true, Some(Excess::Wants));
+        not_allowed()
+    }
+
     /// Whether its writes are invisible until it ends.
     pub fn works_on_copies(&self) -> bool {
         self.on_copies || self.found_keys.is_some()

@@ -35,6 +35,13 @@ const NO_VALUES: &str = "-";
 impl Coordinator {
     /// The first steps.
     pub fn begin(&mut self) -> Vec<Step> {
+        match self.is_exclusive() {
+            true => self.probe_groups(),
+            false => self.fetch_keys(),
+        }
+    }
+
+    pub(super) fn fetch_keys(&mut self) -> Vec<Step> {
         self.stage = Stage::Locking;
         self.lock_next()
     }
@@ -123,11 +130,12 @@ impl Coordinator {
             }
             None if reply == WATCHED => self.failure = Some(CoordinatorAction::Watched),
             None => {
+                let was_locked = self.is_exclusive() || self.participants[at].fetched > 0;
                 let participant = &mut self.participants[at];
                 let is_refused = [TAKEN, "CLUSTERDOWN", "BUSY"]
                     .iter()
                     .any(|it| is_error(reply, it));
-                participant.is_locked &= !is_refused || participant.fetched > 0;
+                participant.is_locked &= !is_refused || was_locked;
                 self.fail(at, reply);
             }
         }
@@ -169,11 +177,14 @@ impl Coordinator {
                     let participant = &mut self.participants[at];
                     participant.lock.extend(new.lock.as_args().from(1));
                     participant.bounds = new.bounds;
+                    if participant.lock_options.is_empty() {
+                        participant.lock_options = new.lock_options;
+                    }
                 }
                 Err(at) => self.participants.insert(at, new),
             }
         }
-        self.begin()
+        self.fetch_keys()
     }
 
     /// Whether a leader of an older version did not understand a request for partial values. The

@@ -49,9 +49,14 @@ impl Coordinator {
     /// Chooses the decider and prepares the others.
     pub(super) fn prepare_all(&mut self) -> Vec<Step> {
         let all = &self.participants;
-        let changed = (0..all.len()).filter(|&at| !all[at].effects.is_empty());
-        // Reversed, so that the first one wins a tie.
-        let decider = (changed.rev()).max_by_key(|&at| all[at].effects.payload_bytes());
+        let mut changed = (0..all.len()).filter(|&at| !all[at].effects.is_empty());
+        let decider = match self.is_exclusive() {
+            // A join waits for its target's outcome, and its source answers no query meanwhile. The
+            // last group joins none of the others.
+            true => changed.next_back(),
+            // Reversed, so that the first one wins a tie.
+            false => (changed.rev()).max_by_key(|&at| all[at].effects.payload_bytes()),
+        };
         let decider = decider.map(|largest| self.sealer().unwrap_or(largest));
         if decider.is_some() {
             self.protocol = Protocol::TwoPhase;
