@@ -12,7 +12,7 @@ from resp import Client
 import server as servers
 from harness import tools
 from harness.errors import Failed
-from harness.waiting import wait_for_port
+from harness.waiting import wait_for_port, wait_until
 from server import Server
 
 Deployment = TypeVar("Deployment", bound=Server | groups.Group)
@@ -55,6 +55,18 @@ class Cluster(groups.Group):
             if self.password:
                 client.call("AUTH", self.password)
             return client.call(*words)
+
+
+def balanced(directory: str, nodes: int, flags: Sequence[str] = (), durability: str = "everysec") -> Cluster:
+    """A ringfort cluster that is ready when every shard has three voters, and each node has about its share."""
+    members = Cluster.ringfort(directory, nodes, flags, durability=durability).members
+
+    def is_settled() -> bool:
+        figures = [groups.metrics(member) for member in members]
+        led, voters = ([groups.total(figure, f"ringfort_worker_shards_{what}") for figure in figures] for what in ("led", "voting"))
+        return bool(sum(voters) == 3 * sum(led) > 0 and max(voters) - min(voters) <= sum(led) / 4)
+
+    return Cluster(members, lambda: wait_until("the shards are spread", is_settled, 120, retry_on=(OSError,)))
 
 
 @contextlib.contextmanager

@@ -27,13 +27,13 @@ class Keys:
             with Client(ports[0]) as client:
                 for first, last, (_, port, *_), *_ in client.call("CLUSTER", "SLOTS"):
                     self._leaders[first:last + 1] = [ports.index(port)] * (last + 1 - first)
-        self._leading = sorted(set(self._leaders))
-        if len(self._leading) not in (1, self.nodes):
+        self.leading = sorted(set(self._leaders))
+        if len(self.leading) not in (1, self.nodes):
             raise Failed("a node leads no shard")
 
     def led_by(self, node: int) -> str:
         """A key that node `node % nodes` leads, or the only leader. Two consecutive keys never share a shard."""
-        node = self._leading[node % len(self._leading)]
+        node = self.leading[node % len(self.leading)]
         while True:
             key = f"k{self._draw.getrandbits(48):012x}"
             if self._leaders[slot(key)] == node and shard(key) != self._last_shard.get(node):

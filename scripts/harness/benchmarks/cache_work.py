@@ -21,7 +21,7 @@ from resp import Client, encode
 
 from harness import tools
 from harness.benchmarks.complexity import check
-from harness.cluster import Cluster, redis_server, running
+from harness.cluster import Cluster, balanced, redis_server, running
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
@@ -39,18 +39,6 @@ FLUSHES = {
 }
 
 Command = Sequence[str | bytes | int]
-
-
-def ringfort(directory: str, nodes: int) -> Cluster:
-    """Ready when every shard has three voters, and each node has about its share."""
-    members = Cluster.ringfort(directory, nodes, SETTINGS, durability="none").members
-
-    def is_settled() -> bool:
-        figures = [groups.metrics(member) for member in members]
-        led, voters = ([groups.total(figure, f"ringfort_worker_shards_{what}") for figure in figures] for what in ("led", "voting"))
-        return bool(sum(voters) == 3 * sum(led) > 0 and max(voters) - min(voters) <= sum(led) / 4)
-
-    return Cluster(members, lambda: wait_until("the shards are spread", is_settled, 120, retry_on=(OSError,)))
 
 
 def redis_with_replicas(directory: str) -> Cluster:
@@ -165,7 +153,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int:
     if options.short:
-        with running(ringfort(directory, 5)) as cluster:
+        with running(balanced(directory, 5, SETTINGS, "none")) as cluster:
             for script in FLUSHES.values():
                 flush_beside_saves(cluster, script, options.keys)
         return 0
@@ -174,7 +162,7 @@ def run(options: argparse.Namespace, directory: str) -> int:
     missed = 0
     print_head("CPU time", "nodes", "ringfort", "Redis", "ratio", "")
     for nodes, flush_ratio_max in FLUSH_RATIOS_MAX.items():
-        with running(ringfort(directory, nodes)) as cluster:
+        with running(balanced(directory, nodes, SETTINGS, "none")) as cluster:
             rows = [(name, f"{own:.2f}", f"{of_redis[name]:.2f}", own / of_redis[name],
                      flush_ratio_max if "flush" in name else SAVE_RATIO_MAX if nodes == 3 else None)
                     for name, own in measure(cluster, options).items()]

@@ -1,6 +1,7 @@
 """Round trips per command and per pipeline on three distant nodes, reads among writes, and transactions on a hot key.
 
 A command's round trips are its duration divided by that of a PING through the same relay. Every reply is compared with the one that Redis would give.
+With SHARE_GROUPS=no, commands span groups as in a larger cluster.
 --short checks all replies, and times a few rows at 50 ms against generous limits.
 """
 
@@ -25,7 +26,7 @@ from harness.workloads import hot_key, read_mix
 from harness.workloads.mixed_pipeline import INCR_TWO, OK, Command, Mix, Pipeline, multi
 
 NODES = 3
-# The leaders of a command's keys. The client uses node 0.
+# The leaders of a command's keys. With one group, the client uses a follower, and otherwise node 0.
 ONE_KEY = [(node,) for node in range(NODES)]
 TWO_KEYS = list(itertools.product(range(NODES), repeat=2))
 PIPELINE_LENGTH, MIXED_LENGTH = 20, 60
@@ -42,7 +43,7 @@ INCR_UNDECLARED = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[
 
 
 class Probe:
-    """A client of the first node. Each workload takes the leaders of its keys, runs once on new keys, and returns the seconds it took."""
+    """A client of one node. Each workload takes the leaders of its keys, runs once on new keys, and returns the seconds it took."""
 
     def __init__(self, group: groups.Group, relay: DelayRelay, relayed_port: int, seed: int) -> None:
         self.group = group
@@ -51,8 +52,13 @@ class Probe:
         self.seed = seed
         self.draw = random.Random(seed)
         self.keys = Keys(group, self.draw)
-        self.client = group.client()
+        self.client = self._connect()
         self.rtt_seconds = 0.0
+
+    def _connect(self) -> Client:
+        """To the first node, unless it leads all keys."""
+        client: Client = self.group.members[-1 if self.keys.leading == [0] else 0].client()
+        return client
 
     def set_rtt(self, seconds: float) -> None:
         self.relay.set_delay(seconds / 2)
@@ -77,6 +83,8 @@ class Probe:
     def round_trips(self, row: "Row", samples: int) -> float:
         # Leadership may have moved since the last row.
         self.keys = Keys(self.group, self.draw)
+        self.client.close()
+        self.client = self._connect()
         seconds = [statistics.median(row.workload(self, *placement) for _ in range(samples)) for placement in row.placements]
         return row.summarize(seconds) / self.rtt_seconds
 
@@ -267,7 +275,7 @@ def print_hot_key(probe: Probe, options: argparse.Namespace) -> int:
 
 def measure(directory: str, options: argparse.Namespace) -> int:
     relay = DelayRelay()
-    group = Cluster.ringfort(directory, NODES, groups.MANY_LEADERS, relay=relay.route)
+    group = Cluster.ringfort(directory, NODES, relay=relay.route)
     relayed_port = relay.route(group.port)
     print(f"round_trips: seed {options.seed}")
     with relay, running(group):

@@ -1,6 +1,7 @@
 """What clients notice when one of three nodes is killed, hangs, is cut off, or has a bad disk or link.
 
-The fault hits the Sentinel master. Clients of all nodes send GET, SET, MULTI, scripts and BRPOP, and those of the two healthy nodes are measured.
+The fault hits the Sentinel master, or with --leader the group's leader.
+Clients of all nodes send GET, SET, MULTI, scripts and BRPOP, and those of the two healthy nodes are measured.
 Targets: no error, no wait above 2 s, and from 5 s after the fault 0.8 of the throughput after a kill. With --sentinel-clients, redis-py, ioredis and
 redis-rb also write through Sentinel, with a socket timeout and otherwise default options. Each must write again within that timeout plus 3 s.
 
@@ -94,7 +95,8 @@ def start_writers(cluster: SickCluster, sick: int, commands: dict[str, list[str]
 
 def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[str]], directory: Path) -> Outcome:
     with sick_cluster(directory, shlex.split(options.flags)) as cluster, contextlib.ExitStack() as stack:
-        sick, outcome, stop, stop_sick = cluster.master(), Outcome(), threading.Event(), threading.Event()
+        master, outcome, stop, stop_sick = cluster.master(), Outcome(), threading.Event(), threading.Event()
+        sick = cluster.leader() if options.leader else master
         stack.callback(stop.set)
         stack.callback(stop_sick.set)
         writers, measured = start_writers(cluster, sick, commands, stack), []
@@ -105,7 +107,7 @@ def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[st
                 thread.start()
                 measured += [thread] * (node != sick)
         time.sleep(WARM_UP_SECONDS)
-        cluster.inject(fault, sick)
+        cluster.inject(fault, sick, master)
         began = time.time()
         time.sleep(SETTLED_SECONDS - 1)
         # They would compete for the CPU, which they cannot after a kill.
@@ -134,6 +136,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=positive(float), default=10.0, help="how long a fault lasts (default %(default)s)")
     parser.add_argument("--value-bytes", type=positive(int), default=1000, help="default: %(default)s")
     parser.add_argument("--flags", default="", help="for the nodes, such as --flags='--durability always'")
+    parser.add_argument("--leader", action="store_true", help="hit the Raft leader instead of the Sentinel master")
     parser.add_argument("--sentinel-clients", action="store_true", help="needs what `scripts/run sentinel` needs")
 
 

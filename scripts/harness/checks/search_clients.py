@@ -8,8 +8,8 @@ import subprocess
 from pathlib import Path
 
 from harness import tools
-from harness.benchmarks.cache_work import ringfort
-from harness.cluster import Cluster, running
+from harness.benchmarks.cache_work import SETTINGS
+from harness.cluster import Cluster, balanced, running
 from harness.errors import Failed
 
 CLIENT_SECONDS_MAX = 300
@@ -34,7 +34,7 @@ def install() -> dict[str, list[str | Path]]:
 def run(options: argparse.Namespace, directory: str) -> None:
     clients = install()
     for nodes in (1, 5) if options.short else (1, 3, 5):
-        with running(ringfort(directory, nodes) if nodes > 1 else Cluster.ringfort(directory, 1)) as cluster:
+        with running(balanced(directory, nodes, SETTINGS, "none") if nodes > 1 else Cluster.ringfort(directory, 1)) as cluster:
             run_all(clients, cluster.members[-1].port, f"on {nodes} nodes" if nodes > 1 else "on one node")
             if nodes > 1:
                 python = {"Python": clients["Python"]}

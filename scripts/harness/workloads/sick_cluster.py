@@ -16,14 +16,9 @@ from harness.waiting import UNAVAILABLE, wait_until
 
 FAULTS = ("kill", "hang", "cut", "one-way-cut", "full-disk", "slow-sync", "packet-loss")
 NODES = range(3)
-PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 8379, 16379, 26379
+PORT, CLUSTER_PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 7379, 8379, 16379, 26379
 DISK_SIZE = "600m"
 LOSS_PERCENT = 20
-
-
-def link_peer(node: int) -> int:
-    """The other end of a node's lossy link."""
-    return min(other for other in NODES if other != node)
 
 
 class SickCluster:
@@ -49,7 +44,13 @@ class SickCluster:
         wait_until("the nodes agree on a master", agree, 60, retry_on=UNAVAILABLE)
         return self.hosts.index(named.pop())
 
-    def inject(self, fault: str, node: int) -> None:
+    def leader(self) -> int:
+        """The leader of the first slot."""
+        with Client(CLUSTER_PORT, host=self.hosts[0]) as client:
+            _, _, (host, *_), *_ = client.call("CLUSTER", "SLOTS")[0]
+        return self.hosts.index(host.decode())
+
+    def inject(self, fault: str, node: int, master: int) -> None:
         others = [other for other in NODES if other != node]
         if fault in ("kill", "hang"):
             process_of(self.servers[node]).send_signal(signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
@@ -63,7 +64,9 @@ class SickCluster:
         elif fault == "slow-sync":
             (self.directory / f"slow{node}").touch()
         else:
-            for sender, receiver in ((node, link_peer(node)), (link_peer(node), node)):
+            # A master at the other end could be replaced, and would then close its clients' connections.
+            peer = min(other for other in others if other != master)
+            for sender, receiver in ((node, peer), (peer, node)):
                 rule = f"add rule ip loss input ip saddr {self.hosts[sender]} numgen random mod 100 < {LOSS_PERCENT} drop"
                 rules = f"add table ip loss; add chain ip loss input {{ type filter hook input priority 0; }}; {rule}"
                 fault_network.run(*self.network.inside(receiver), tools.need("nft", "nftables"), rules)
