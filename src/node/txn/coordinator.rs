@@ -336,7 +336,7 @@ impl Coordinator {
             Stage::Querying { tries } => self.queried(reply, tries),
             Stage::InDoubt => self.doubt_answered(reply),
             // A participant that cannot be reached now finds out the outcome by itself.
-            Stage::Finishing if is_error(reply, "") => self.end(None),
+            Stage::Finishing if is_error(reply, "") => self.end_committed(),
             Stage::Finishing => self.when_all_replied(Self::forget),
             Stage::Ending => self.end(None),
             Stage::Aborting => self.when_all_replied(Self::aborted),
@@ -363,13 +363,28 @@ impl Coordinator {
     }
 
     fn committed(&mut self) -> Vec<Step> {
-        let reply = std::mem::take(&mut self.reply);
-        self.action
-            .get_or_insert(CoordinatorAction::Committed(reply));
+        // After a flush, its client expects the memory to be free and the invalidations to be sent.
+        if !self.is_exclusive() {
+            self.acknowledge();
+        }
         if planted!(DecisionForgottenEarly) && self.protocol == Protocol::TwoPhase {
             return self.forget();
         }
         self.finish()
+    }
+
+    fn acknowledge(&mut self) {
+        let reply = std::mem::take(&mut self.reply);
+        self.action
+            .get_or_insert(CoordinatorAction::Committed(reply));
+    }
+
+    /// Ends a transaction that has committed.
+    fn end_committed(&mut self) -> Vec<Step> {
+        if self.is_exclusive() {
+            self.acknowledge();
+        }
+        self.end(None)
     }
 
     fn finish(&mut self) -> Vec<Step> {
@@ -381,7 +396,7 @@ impl Coordinator {
 
     /// Drops the commit records, which no participant needs any more.
     fn forget(&mut self) -> Vec<Step> {
-        self.stage = Stage::Over;
+        self.end_committed();
         let holders = match self.protocol {
             Protocol::TwoPhase => self.decider..self.decider + 1,
             _ => 0..self.participants.len(),

@@ -130,3 +130,15 @@ fn a_new_leader_locks_all_keys_of_a_prepared_swap() {
     assert!(worker.cx.groups[0].has_exclusive_transaction());
     assert_eq!(ask(worker, &mut reader, &["GET", &key]), "$-1 ");
 }
+
+/// Regression: a client that began tracking after the reply to FLUSHALL still got its invalidation.
+#[test]
+fn a_flush_is_answered_when_all_groups_have_applied_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let worker = &mut alone.worker;
+    let (mut client, key) = (FakeClient::of(worker), key_in(worker, GroupId(0)));
+    assert_eq!(ask(worker, &mut client, &["SET", &key, "old"]), "+OK ");
+    assert_eq!(ask(worker, &mut client, &["FLUSHALL"]), "+OK ");
+    assert!(worker.cx.groups[0].databases.keyspace(0).is_empty());
+}
