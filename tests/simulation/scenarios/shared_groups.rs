@@ -272,7 +272,7 @@ fn a_node_that_was_down_gets_a_large_group_in_pieces_with_the_parent_first() {
         let log = cluster.log(2);
         let installed = log
             .lines()
-            .filter(|it| it.contains("installed a snapshot") && it.contains("group=shard"));
+            .filter(|it| it.contains("installed a snapshot") && it.contains("group=group"));
         let installed = Vec::from_iter(installed);
         assert_eq!(installed.len(), 8, "{installed:?}");
         assert!(installed[0].contains("group=group 0 "), "{installed:?}");
