@@ -1,5 +1,6 @@
 """Finds, builds or installs the programs and libraries that commands need. What it installs is kept in Cargo's target directory."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -88,6 +89,14 @@ def from_conda_forge(package: str, program: str, version: str, variable: str) ->
     """The program that the environment variable names, or that of a conda-forge package. None, after a message, if it is not available."""
     if named := os.environ.get(variable):
         return named
+    PEERS.mkdir(parents=True, exist_ok=True)
+    # Concurrent micromamba processes corrupt each other's view of their shared cache, and a program appears before its libraries.
+    with (PEERS / "install.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return _find_or_install(package, program, version, variable)
+
+
+def _find_or_install(package: str, program: str, version: str, variable: str) -> str | None:
     prefix = PEERS / f"{package}-{version}"
     found = prefix / "bin" / program
     if found.exists():
@@ -95,7 +104,6 @@ def from_conda_forge(package: str, program: str, version: str, variable: str) ->
     if not shutil.which("micromamba"):
         print(f"{program} {version} comes from conda-forge: install micromamba, or name a program in {variable}", file=sys.stderr)
         return None
-    PEERS.mkdir(parents=True, exist_ok=True)
     create = ["micromamba", "create", "--yes", "--prefix", str(prefix), "--override-channels", "--channel", "conda-forge", f"{package}={version}"]
     # Shell scripts read the path from our standard output.
     if subprocess.run(create, stdout=subprocess.DEVNULL, check=False).returncode or not found.exists():
