@@ -86,6 +86,15 @@ impl SlotSet {
         self.complement().union(other).complement()
     }
 
+    /// Whether the two have a slot in common.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        other.0.iter().any(|&(first, last)| {
+            let at = self.0.partition_point(|own| own.1 < first);
+            self.0.get(at).is_some_and(|own| own.0 <= last)
+        })
+    }
+
     fn complement(&self) -> Self {
         let starts = std::iter::once(0).chain(self.0.iter().map(|it| it.1 + 1));
         let ends = self.0.iter().map(|it| it.0).chain([SLOTS]);

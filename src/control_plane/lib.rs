@@ -1,14 +1,15 @@
 //! The I/O of cluster management: bootstrap, reports, the controller's loop, admin requests and
 //! shutdown. No command on keys passes through it, so it is optimized less than the data path.
 //!
-//! A module imports only from those before it: `wire`, `feed_client`, `script_copies`, `lifecycle`,
-//! `metadata`, `service`.
+//! A module imports only from those before it: `wire`, `feed_client`, `script_copies`, `replica_search`,
+//! `lifecycle`, `metadata`, `service`.
 
 #![forbid(unsafe_code)]
 
 mod feed_client;
 pub mod lifecycle;
 pub mod metadata;
+pub mod replica_search;
 pub mod script_copies;
 pub mod service;
 pub mod wire;

@@ -20,6 +20,7 @@ use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
+use ringfort_node::search::ReplicaRequest;
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
 
 /// The layout of a [`ReportAnswer`].
@@ -44,6 +45,7 @@ const REPORT_WITH_TRAFFIC: u8 = 16;
 const REPORT_WITH_USAGE: u8 = 17;
 const RESERVE: u8 = 24;
 const SHORT_REPORT: u8 = 20;
+const SEARCH: u8 = 25;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -84,6 +86,8 @@ pub enum ControlRequest {
     Fitness,
     /// The room that the receiver must keep free for incoming replicas. Requires semantics version 8.
     Reserve(Vec<Reservation>),
+    /// For the receiver's search index. Requires semantics version 10.
+    Search(ReplicaRequest),
 }
 
 /// The response to the request of the same name.
@@ -109,6 +113,7 @@ pub enum Response {
     Scripts(ScriptPage),
     Fitness(Fitness),
     Reserve,
+    Search(Vec<u8>),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -212,6 +217,7 @@ impl ControlRequest {
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::Search(request) => tagged(SEARCH, &codec::encode(request)?),
             Self::Fitness => tagged(FITNESS, &[]),
             Self::Reserve(reservations) => tagged(RESERVE, &codec::encode(reservations)?),
         })
@@ -255,6 +261,7 @@ impl ControlRequest {
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealRequest::decode(rest)?),
             FITNESS if rest.is_empty() => Self::Fitness,
+            SEARCH => Self::Search(codec::decode(rest)?),
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
                 _ => return Err(ControlError::Invalid("too many reservations")),
@@ -279,6 +286,7 @@ impl Response {
         Ok(match self {
             Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
             Self::Report(answer) => tagged(REPORT, &answer.encode()?),
+            Self::Search(reply) => tagged(SEARCH, reply),
             Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
             Self::ShortReport(Some((version, answer))) => {
                 let parts = [codec::encode(version)?, answer.encode()?];
@@ -330,6 +338,7 @@ impl Response {
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
+            SEARCH => Self::Search(rest.to_vec()),
             FITNESS => Self::Fitness(codec::decode(rest)?),
             RESERVE if rest.is_empty() => Self::Reserve,
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),

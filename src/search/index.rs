@@ -1,13 +1,16 @@
-//! One index over the documents of one replica. It keeps a reference to each document's value, so a query needs no
+//! One index over the documents of one worker. It keeps a reference to each document's value, so a query needs no
 //! access to the keyspace, and a removal can tell what the document had added.
 
 pub mod numbers;
 pub mod terms;
 pub mod vectors;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use ringfort_cluster::slot::slot_of;
+use ringfort_cluster::{Slot, SlotSet};
 use ringfort_store::memory::allocation_bytes;
 use ringfort_store::{SharedDocument, Timestamp};
 use roaring::RoaringBitmap;
@@ -19,25 +22,15 @@ use crate::{DocId, Summary};
 use numbers::Numbers;
 use terms::Terms;
 use vectors::Vectors;
+use view::Scope;
+pub use view::View;
 
 /// An index is rebuilt when fewer than one in this many of its document numbers are in use.
 const SPARSE_RATIO: usize = 4;
-const PROGRESS_EVERY: usize = 1024;
 /// The reference counts of a key and of a value, and the second box of a shared value.
 const SHARING_BYTES: usize = 64;
 /// An entry of a `BTreeSet` of pairs, in nodes that are two thirds full.
 const TREE_ENTRY_BYTES: usize = 26;
-
-/// The latest values of the keys that have changed. `None` is a key that is no longer a document.
-///
-/// When all keys of a replica are replaced, they are listed again under the next generation. Documents that are not
-/// listed are removed once that generation is complete.
-#[derive(Default)]
-pub struct Changes {
-    pub documents: BTreeMap<Box<[u8]>, Option<SharedDocument>>,
-    pub generation: u32,
-    pub is_complete: bool,
-}
 
 /// The time of a query: the group's, by which keys expire, and the wall clock's, by which hash fields do.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,7 +43,7 @@ pub(crate) struct Document {
     pub key: Arc<[u8]>,
     pub content: Content,
     deadline: Option<Timestamp>,
-    generation: u32,
+    slot: Slot,
     /// The number of its terms.
     pub length: u32,
 }
@@ -72,13 +65,14 @@ pub struct Index {
     pub(crate) fields: Vec<FieldIndex>,
     /// For each field with INDEXMISSING, the documents that have it.
     pub(crate) present: Vec<RoaringBitmap>,
-    pub(crate) total_length: u64,
     key_deadlines: BTreeSet<(Timestamp, DocId)>,
     field_deadlines: BTreeSet<(Timestamp, DocId)>,
     key_bytes: usize,
     last_failure: String,
-    generation: u32,
-    is_complete: bool,
+    /// The documents that no query sees.
+    hidden: RoaringBitmap,
+    /// The slots of the groups that were queried. They do not overlap.
+    scopes: Vec<Scope>,
 }
 
 impl Index {
@@ -95,65 +89,65 @@ impl Index {
             valid: RoaringBitmap::new(),
             fields: fields.collect(),
             present: vec![RoaringBitmap::new(); definition.fields.len()],
-            total_length: 0,
             key_deadlines: BTreeSet::new(),
             field_deadlines: BTreeSet::new(),
             key_bytes: 0,
             last_failure: String::new(),
-            generation: 0,
-            is_complete: false,
+            hidden: RoaringBitmap::new(),
+            scopes: Vec::new(),
             definition,
         }
     }
 
-    /// The generation of the last changes, if it has all documents of that generation.
-    pub fn complete_generation(&self) -> Option<u32> {
-        self.is_complete.then_some(self.generation)
-    }
-
-    /// `progress` is called now and then, with the number of changes that are left.
-    pub fn apply(&mut self, changes: Changes, mut progress: impl FnMut(&Self, usize)) {
-        let was_complete = self.complete_generation() == Some(changes.generation);
-        (self.generation, self.is_complete) = (changes.generation, changes.is_complete);
-        let count = changes.documents.len();
-        for (done, (key, document)) in changes.documents.into_iter().enumerate() {
-            if done % PROGRESS_EVERY == PROGRESS_EVERY - 1 {
-                progress(self, count - done);
+    /// Sets the value of a key. `None` is a key that is no longer a document.
+    pub fn set(&mut self, key: &[u8], document: Option<SharedDocument>) {
+        match document {
+            Some(SharedDocument { value, deadline }) => {
+                let as_of = Timestamp(0);
+                self.put(key, Content { value, as_of }, deadline);
             }
-            match document {
-                Some(SharedDocument { value, deadline }) => {
-                    self.put(
-                        &key,
-                        Content {
-                            value,
-                            as_of: Timestamp(0),
-                        },
-                        deadline,
-                    );
-                }
-                None => self.remove(&key),
-            }
-        }
-        if self.is_complete && !was_complete {
-            self.remove_unlisted();
-        } else if self.is_complete && self.ids.len() * SPARSE_RATIO < self.documents.len() {
-            self.rebuild();
+            None => self.remove(key),
         }
     }
 
-    /// Whether [`Index::expire`] has work.
-    pub fn has_expired(&self, clock: Clock) -> bool {
-        due(&self.key_deadlines, clock.shard)
-            .or(due(&self.field_deadlines, clock.wall))
-            .is_some()
+    /// Hides the documents in these slots, whose keys were replaced or have left. One that is set to the same value again
+    /// is not indexed again.
+    pub fn hide(&mut self, slots: &SlotSet) {
+        if !slots.is_empty() {
+            self.scopes.retain(|it| !it.slots.overlaps(slots));
+            self.hidden |= self.documents_in(slots);
+        }
     }
 
-    /// Removes the keys and hash fields that have expired. The keyspace may keep them for longer.
-    pub fn expire(&mut self, clock: Clock) {
-        while let Some(id) = due(&self.key_deadlines, clock.shard) {
+    pub fn has_hidden(&self) -> bool {
+        !self.hidden.is_empty()
+    }
+
+    /// Frees up to `count_max` hidden documents, or all of them if few others are left.
+    pub fn free_hidden(&mut self, count_max: usize) {
+        let visible = self.ids.len() - self.hidden.len() as usize;
+        if visible * SPARSE_RATIO < self.documents.len() {
+            return self.rebuild();
+        }
+        for id in self.hidden.iter().take(count_max).collect::<Vec<_>>() {
             self.remove(&self.document(id).key.clone());
         }
-        while let Some(id) = due(&self.field_deadlines, clock.wall) {
+    }
+
+    /// Whether [`Index::prepare`] has no work.
+    pub fn is_prepared(&self, slots: &SlotSet, clock: Clock) -> bool {
+        let keys = self.due(&self.key_deadlines, slots, clock.shard);
+        let fields = self.due(&self.field_deadlines, slots, clock.wall);
+        self.scope(slots).is_some() && keys.chain(fields).next().is_none()
+    }
+
+    /// Makes a [view](Index::view) of a group's slots possible, and removes their keys and hash fields that have expired by
+    /// its clock. The keyspace may keep them for longer.
+    pub fn prepare(&mut self, slots: &SlotSet, clock: Clock) {
+        for id in Vec::from_iter(self.due(&self.key_deadlines, slots, clock.shard)) {
+            self.remove(&self.document(id).key.clone());
+        }
+        for id in Vec::from_iter(self.due(&self.field_deadlines, slots, clock.wall)) {
             let document = self.document(id);
             let content = Content {
                 as_of: clock.wall,
@@ -161,6 +155,25 @@ impl Index {
             };
             self.put(&document.key.clone(), content, document.deadline);
         }
+        self.add_scope(slots);
+    }
+
+    /// As in the keyspace, a key or field is still alive in the millisecond of its deadline.
+    fn due<'a>(
+        &'a self,
+        deadlines: &'a BTreeSet<(Timestamp, DocId)>,
+        slots: &'a SlotSet,
+        now: Timestamp,
+    ) -> impl Iterator<Item = DocId> + 'a {
+        let due = deadlines.range(..(now, 0)).map(|it| it.1);
+        due.filter(|id| slots.contains(self.document(*id).slot) && !self.hidden.contains(*id))
+    }
+
+    fn documents_in(&self, slots: &SlotSet) -> RoaringBitmap {
+        let is_inside =
+            |it: &Option<Document>| it.as_ref().is_some_and(|it| slots.contains(it.slot));
+        let inside = (0..).zip(&self.documents).filter(|it| is_inside(it.1));
+        RoaringBitmap::from_sorted_iter(inside.map(|it| it.0)).expect("the numbers ascend")
     }
 
     /// Does a few milliseconds of the work on vector graphs. Searches are correct without it, but slower.
@@ -174,9 +187,10 @@ impl Index {
     }
 
     pub fn summary(&self) -> Summary {
+        let documents = self.valid.difference_len(&self.hidden);
         let mut summary = Summary {
-            documents: self.valid.len(),
-            failures: self.ids.len() as u64 - self.valid.len(),
+            documents,
+            failures: self.ids.len() as u64 - self.hidden.len() - documents,
             last_failure: self.last_failure.clone(),
             ..Summary::default()
         };
@@ -235,14 +249,15 @@ impl Index {
         self.key_deadlines.extend(deadline.map(|at| (at, id)));
         self.field_deadlines
             .extend(content.field_deadline().map(|at| (at, id)));
-        let generation = self.generation;
+        self.leave_scope(id, old.as_ref());
         self.documents[id as usize] = Some(Document {
+            slot: slot_of(&key),
             key,
             content,
             deadline,
-            generation,
             length,
         });
+        self.enter_scope(id);
     }
 
     fn remove(&mut self, key: &[u8]) {
@@ -250,6 +265,7 @@ impl Index {
             let old = self.documents[id as usize].take();
             self.replace_values(id, old.as_ref(), None);
             self.forget_deadlines(id, old.as_ref());
+            self.leave_scope(id, old.as_ref());
             self.key_bytes -= allocation_bytes(key.len()) + SHARING_BYTES;
             self.free.push(id);
         }
@@ -279,7 +295,6 @@ impl Index {
         } else {
             self.valid.remove(id)
         };
-        self.total_length -= u64::from(length);
         for at in 0..self.fields.len() {
             let [old, new] =
                 [&old, &new].map(|values| values.as_ref().map_or(&Values::Missing, |it| &it[at]));
@@ -288,7 +303,6 @@ impl Index {
                 length += self.change_field(at, id, new, true);
             }
         }
-        self.total_length += u64::from(length);
         length
     }
 
@@ -335,36 +349,13 @@ impl Index {
         0
     }
 
-    fn remove_unlisted(&mut self) {
-        let unlisted = self
-            .documents
-            .iter()
-            .flatten()
-            .filter(|it| it.generation != self.generation);
-        let keys: Vec<Arc<[u8]>> = unlisted.map(|it| it.key.clone()).collect();
-        match (self.ids.len() - keys.len()) * SPARSE_RATIO < self.documents.len() {
-            true => self.rebuild(),
-            false => keys.iter().for_each(|key| self.remove(key)),
-        }
-    }
-
-    /// Starts over with the listed documents, which frees the memory of all others.
+    /// Starts over with the visible documents, which frees the memory of all others.
     fn rebuild(&mut self) {
-        let (generation, is_complete) = (self.generation, self.is_complete);
-        let new = Self {
-            generation,
-            is_complete,
-            ..Self::new(self.definition.clone())
-        };
-        for old in std::mem::replace(self, new).documents.into_iter().flatten() {
-            if old.generation == generation {
-                self.put(&old.key, old.content, old.deadline);
+        let old = std::mem::replace(self, Self::new(self.definition.clone()));
+        for (id, document) in (0..).zip(old.documents) {
+            if let Some(it) = document.filter(|_| !old.hidden.contains(id)) {
+                self.put(&it.key, it.content, it.deadline);
             }
         }
     }
-}
-
-/// As in the keyspace, a key or field is still alive in the millisecond of its deadline.
-fn due(deadlines: &BTreeSet<(Timestamp, DocId)>, now: Timestamp) -> Option<DocId> {
-    deadlines.first().filter(|it| it.0 < now).map(|it| it.1)
 }

@@ -40,6 +40,19 @@ impl Summary {
         }
     }
 
+    /// An estimate for a share of the documents, from 0 to 1.
+    pub fn scaled(self, share: f64) -> Self {
+        let scale = |figure: u64| (figure as f64 * share).ceil() as u64;
+        Self {
+            documents: scale(self.documents),
+            failures: scale(self.failures),
+            bytes: scale(self.bytes),
+            vector_bytes: scale(self.vector_bytes),
+            vector_backlog: scale(self.vector_backlog),
+            ..self
+        }
+    }
+
     /// From 0 to 1.
     pub fn progress(&self) -> f64 {
         (1.0 - self.unindexed)

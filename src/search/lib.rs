@@ -1,6 +1,6 @@
 //! Secondary indexes over hashes and JSON documents, and the queries of the FT.* commands (docs/search.md).
 //!
-//! An [`Index`] covers the documents of one replica. A [`Query`] runs on each of them, and [`Query::finish`] merges
+//! An [`Index`] covers the documents of one worker. A [`Query`] runs on a [`View`] of each, and [`Query::finish`] merges
 //! the parts into the reply. Knows nothing of threads, groups or nodes.
 
 #![forbid(unsafe_code)]
@@ -36,7 +36,7 @@ pub use catalog::{
 };
 pub use cursors::{CursorOwner, Cursors};
 pub use definition::Definition;
-pub use index::{Changes, Clock, Index};
+pub use index::{Clock, Index, View};
 pub use info::{write_info, Summary};
 pub use part::{KeyFilter, Part};
 pub use query::Query;

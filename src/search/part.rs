@@ -1,4 +1,4 @@
-//! Runs a query on one index. The result is that replica's part of the answer.
+//! Runs a query on one index. The result is a part of the answer.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use crate::matching::Matcher;
 use crate::query::{Output, Page, Source};
 use crate::scoring::{Scorer, Scores, Scoring};
 use crate::text::lowercase;
-use crate::{Budget, DocId, Index, Query, Result, Statistics};
+use crate::{Budget, DocId, Query, Result, Statistics, View};
 
 /// The size of all rows of a query, before they are grouped or limited.
 pub const ROW_BYTES_MAX: usize = 512 << 20;
@@ -84,8 +84,8 @@ impl Row {
 impl Query {
     /// # Errors
     /// The budget is used up.
-    pub fn statistics(&self, index: &Index, budget: &Budget) -> Result<Statistics> {
-        Statistics::of(&self.filter, &Matcher::new(index, budget))
+    pub fn statistics(&self, view: &View, budget: &Budget) -> Result<Statistics> {
+        Statistics::of(&self.filter, view, budget)
     }
 
     /// `statistics` are those of all parts. They may be left out if this is the only one.
@@ -94,18 +94,18 @@ impl Query {
     /// The budget is used up, or the results are too large.
     pub fn run(
         &self,
-        index: &Index,
+        view: &View,
         statistics: Option<&Statistics>,
         may_read: KeyFilter,
         budget: &Budget,
     ) -> Result<Part> {
-        let mut matcher = Matcher::new(index, budget);
-        let found = self.find(&mut matcher, may_read)?;
+        let mut matcher = Matcher::new(view.index, budget);
+        let found = self.find(&mut matcher, &view.valid, may_read)?;
         let mut scores = Scores::new();
         if self.needs_statistics() {
             let own = statistics
                 .is_none()
-                .then(|| self.statistics(index, budget))
+                .then(|| self.statistics(view, budget))
                 .transpose()?;
             let statistics = statistics.or(own.as_ref()).expect("one of the two");
             scores = Scoring {
@@ -143,15 +143,20 @@ impl Query {
         Ok(part)
     }
 
-    fn find<'a>(&'a self, matcher: &mut Matcher<'a>, may_read: KeyFilter) -> Result<RoaringBitmap> {
+    fn find<'a>(
+        &'a self,
+        matcher: &mut Matcher<'a>,
+        within: &RoaringBitmap,
+        may_read: KeyFilter,
+    ) -> Result<RoaringBitmap> {
         let index = matcher.index;
         let named = self.keys.as_ref().map(|keys| {
             let ids = keys
                 .iter()
                 .filter_map(|key| index.ids.get(&key[..]).copied());
-            ids.collect::<RoaringBitmap>() & &index.valid
+            ids.collect::<RoaringBitmap>() & within
         });
-        let mut found = matcher.matches(&self.filter, named.as_ref().unwrap_or(&index.valid))?;
+        let mut found = matcher.matches(&self.filter, named.as_ref().unwrap_or(within))?;
         if let Some(may_read) = may_read {
             found = matcher.keep(&found, |id| Ok(may_read(&index.document(id).key)))?;
         }

@@ -9,7 +9,7 @@ use roaring::RoaringBitmap;
 use crate::clause::Clause;
 use crate::matching::Matcher;
 use crate::proximity::Tokens;
-use crate::{DocId, Result};
+use crate::{Budget, DocId, Result, View};
 
 /// Rounded as in Redis, so that scores are equal to the last digit.
 const K1: f64 = 1.2f32 as f64;
@@ -45,11 +45,12 @@ pub struct Statistics {
 pub type Scores = HashMap<DocId, f64>;
 
 impl Statistics {
-    pub(crate) fn of<'a>(clause: &'a Clause, matcher: &Matcher<'a>) -> Result<Self> {
-        let index = matcher.index;
+    pub(crate) fn of(clause: &Clause, view: &View, budget: &Budget) -> Result<Self> {
+        let (index, matcher) = (view.index, Matcher::new(view.index, budget));
+        let is_whole = view.valid.len() == index.valid.len();
         let mut statistics = Self {
-            documents: index.valid.len(),
-            total_length: index.total_length,
+            documents: view.valid.len(),
+            total_length: view.total_length,
             frequencies: BTreeMap::new(),
         };
         let (fields, mut clauses) = (index.definition.text_fields(), vec![clause]);
@@ -58,12 +59,14 @@ impl Statistics {
             if let Clause::Text { pattern, .. } = clause {
                 for ((term, is_stem), postings) in matcher.expand(pattern, &fields)? {
                     let count = match postings[..] {
-                        [(_, only)] => only.len(),
-                        _ => matcher.union(postings.iter(), &index.valid)?.len(),
+                        [(_, only)] if is_whole => only.len(),
+                        _ => matcher.union(postings.iter(), &view.valid)?.len(),
                     };
-                    statistics
-                        .frequencies
-                        .insert((term.into_owned(), is_stem), count);
+                    if count > 0 {
+                        statistics
+                            .frequencies
+                            .insert((term.into_owned(), is_stem), count);
+                    }
                 }
             }
         }

@@ -3,10 +3,12 @@
 mod brute_force;
 mod parser;
 mod vectors;
+mod views;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::SlotSet;
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::{Hash, Limits, SharedDocument, Timestamp, Value};
 
@@ -35,23 +37,18 @@ fn hash<V: AsRef<[u8]>>(fields: &[(&str, V)]) -> Option<SharedDocument> {
     })
 }
 
-fn apply(
-    index: &mut Index,
-    generation: u32,
-    documents: impl IntoIterator<Item = (String, Option<SharedDocument>)>,
-) {
-    let documents = documents
-        .into_iter()
-        .map(|(key, it)| (key.into_bytes().into(), it))
-        .collect();
-    index.apply(
-        Changes {
-            documents,
-            generation,
-            is_complete: true,
-        },
-        |_, _| {},
-    );
+fn apply(index: &mut Index, documents: impl IntoIterator<Item = (String, Option<SharedDocument>)>) {
+    for (key, document) in documents {
+        index.set(key.as_bytes(), document);
+    }
+    index.free_hidden(usize::MAX);
+    index.prepare(&SlotSet::all(), Clock::default());
+}
+
+fn empty_index(definition: Arc<Definition>) -> Index {
+    let mut index = Index::new(definition);
+    apply(&mut index, []);
+    index
 }
 
 fn parse(
@@ -69,11 +66,18 @@ fn parse(
 
 /// Runs a query as a cluster of these parts does.
 fn run(query: &Query, indexes: &[Index]) -> Result<Table> {
+    run_on(
+        query,
+        &Vec::from_iter(indexes.iter().map(|it| it.view([&SlotSet::all()]))),
+    )
+}
+
+fn run_on(query: &Query, views: &[View]) -> Result<Table> {
     let mut statistics = Statistics::default();
-    for index in indexes {
-        statistics.add(query.statistics(index, &budget())?);
+    for view in views {
+        statistics.add(query.statistics(view, &budget())?);
     }
-    let parts = indexes
+    let parts = views
         .iter()
         .map(|it| query.run(it, Some(&statistics), None, &budget()));
     query.finish(parts.collect::<Result<_>>()?, &budget())
@@ -103,7 +107,6 @@ fn bm25_follows_the_documented_formula() {
     let texts = ["red red fox", "red", "grey wolf", "blue whale"];
     apply(
         &mut index,
-        0,
         texts.map(|it| (it.to_string(), hash(&[("t", it)]))),
     );
     let query = parse(&index.definition, "FT.SEARCH", "red", &[]).unwrap();
@@ -130,7 +133,7 @@ fn bm25_follows_the_documented_formula() {
 fn the_wildcard_scores_like_a_term_that_every_document_has() {
     let mut indexes = [Index::new(define("idx SCHEMA t TEXT WEIGHT 5"))];
     let documents = ["bar", "foo"].map(|it| (it.to_string(), hash(&[("t", it)])));
-    apply(&mut indexes[0], 0, documents);
+    apply(&mut indexes[0], documents);
     for (scorer, score) in [("TFIDF", 0.2), ("BM25STD", 1.0)] {
         let options = words(&format!("WITHSCORES SCORER {scorer}"));
         let query = parse(&indexes[0].definition, "FT.SEARCH", "*", &options).unwrap();
@@ -157,7 +160,6 @@ fn the_other_scorers_give_the_scores_of_redis() {
 "Quick alice was beginning to get very tired of sitting by her quick sister on the bank, and of having nothing to do."];
     apply(
         &mut indexes[0],
-        0,
         texts.map(|it| (it.to_string(), hash(&[("t", it)]))),
     );
     for (scorer, best) in [
@@ -199,14 +201,16 @@ fn expired_keys_and_fields_leave_the_index() {
     };
     apply(
         &mut index,
-        0,
         [("brief".into(), brief), ("timed".into(), Some(timed))],
     );
     for (now, with_a, all) in [(100, 2, 2), (101, 1, 1), (201, 0, 1), (301, 0, 0)] {
-        index.expire(Clock {
-            shard: Timestamp(now),
-            wall: Timestamp(now),
-        });
+        index.prepare(
+            &SlotSet::all(),
+            Clock {
+                shard: Timestamp(now),
+                wall: Timestamp(now),
+            },
+        );
         assert_eq!(
             [search(&index, "@a:{x}").len(), search(&index, "*").len()],
             [with_a, all],
@@ -216,7 +220,7 @@ fn expired_keys_and_fields_leave_the_index() {
 }
 
 #[test]
-fn a_new_generation_keeps_only_what_it_lists_and_frees_the_rest() {
+fn hidden_documents_that_are_not_set_again_are_freed() {
     let mut index = Index::new(define("idx SCHEMA t TEXT n NUMERIC"));
     let all: Vec<_> = (0..100)
         .map(|it| {
@@ -226,25 +230,32 @@ fn a_new_generation_keeps_only_what_it_lists_and_frees_the_rest() {
             )
         })
         .collect();
-    apply(&mut index, 0, all.clone());
-    apply(&mut index, 1, all[..60].to_vec());
+    apply(&mut index, all.clone());
+    index.hide(&SlotSet::all());
+    apply(&mut index, all[..60].to_vec());
     assert_eq!(
         (index.summary().documents, search(&index, "@n:[59 60] run")),
         (60, vec!["k59".into()])
     );
-    apply(&mut index, 2, all[..2].to_vec());
+    index.hide(&SlotSet::all());
+    apply(&mut index, all[..2].to_vec());
     assert_eq!(search(&index, "run"), ["k0", "k1"]);
-    apply(&mut index, 2, [("k0".into(), None), ("k1".into(), None)]);
+    apply(&mut index, [("k0".into(), None), ("k1".into(), None)]);
     assert_eq!(index.summary().bytes, 0);
 }
 
 #[test]
 fn a_query_ends_with_an_error_when_its_time_is_up() {
     let mut index = Index::new(define("idx SCHEMA t TEXT"));
-    apply(&mut index, 0, [("k".into(), hash(&[("t", "word")]))]);
+    apply(&mut index, [("k".into(), hash(&[("t", "word")]))]);
     let query = parse(&index.definition, "FT.SEARCH", "*", &[]).unwrap();
     let error = query
-        .run(&index, None, None, &Budget::until(Instant::now()))
+        .run(
+            &index.view([&SlotSet::all()]),
+            None,
+            None,
+            &Budget::until(Instant::now()),
+        )
         .unwrap_err();
     assert_eq!(error.text(), TIMED_OUT);
 }

@@ -177,6 +177,14 @@ impl Databases {
         keyspace
     }
 
+    /// Makes the search indexes scan all keys again.
+    pub fn stop_tracking_for_indexes(&mut self) {
+        self.touched = Touched::all();
+        self.keyspaces
+            .iter_mut()
+            .for_each(Keyspace::stop_tracking_for_indexes);
+    }
+
     /// One database, if it exists. Observers do not learn of accesses through this.
     pub fn unobserved(&self, number: u16) -> Option<&Keyspace> {
         self.keyspaces.get(usize::from(number))
@@ -306,7 +314,7 @@ impl Databases {
         self.settled = before.settled.take();
         for (keyspace, before) in self.keyspaces.iter_mut().zip(&mut before.keyspaces) {
             keyspace.watched = before.watched.take();
-            keyspace.note_all_changed();
+            keyspace.tell_watchers_all_changed();
         }
     }
 

@@ -29,7 +29,10 @@ const EDGES: &[(&str, &[&str])] = &[
         &["cluster", "controller", "node", "protocol", "settings"],
     ),
     ("commands", &["protocol", "settings", "store"]),
-    ("search", &["commands", "protocol", "settings", "store"]),
+    (
+        "search",
+        &["cluster", "commands", "protocol", "settings", "store"],
+    ),
     ("durability", &["cluster", "settings"]),
     (
         "node",

@@ -19,6 +19,7 @@ use ringfort_node::Shared;
 use tokio::sync::mpsc;
 
 use super::{ControlPlane, IncomingRequest};
+use crate::replica_search;
 use crate::wire::{ControlRequest, ReportAnswer, Response, ShortReport};
 
 impl ControlPlane {
@@ -136,6 +137,7 @@ impl ControlPlane {
                     .update(|worker| ringfort_node::reserve_room(worker, reservations));
                 Response::Reserve
             }
+            Request::Search(request) => replica_search::answer(&self.local, &request).await,
             Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }

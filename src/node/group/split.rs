@@ -229,7 +229,7 @@ impl GroupReplica {
             RegroupStep::Freeze { target } => next.frozen_for = Some(target),
             RegroupStep::Join { shift_ms, .. } => self.absorb_keys(shift_ms),
             // Only a group that was restarted empty is given more slots than it has.
-            _ if split.slots.includes(self.slots()) => {}
+            _ if split.slots.includes(self.slots()) => self.databases.stop_tracking_for_indexes(),
             _ => {
                 self.begin_sorting(&split);
                 let mut databases = self.databases.split_off();

@@ -1,29 +1,28 @@
-//! One index of one replica, as its worker and the background threads share it. The worker only queues changes. They are
+//! One index of a worker, as the worker and the background threads share it. The worker only queues changes. They are
 //! applied by the indexing thread, or by a query that needs them first.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use ringfort_search::{Changes, Clock, Definition, Index, Summary};
-use ringfort_store::SharedDocument;
+use ringfort_cluster::SlotSet;
+use ringfort_search::{Clock, Definition, Index, Summary};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
+use super::queue::{Documents, Queue};
 use crate::os::background::{step_back, NICENESS};
 use crate::os::lock::Lock;
 use crate::os::pool::ThreadPool;
 
 /// A query does not wait for the indexing thread if a new index lacks at most this many documents.
 const APPLIED_BY_QUERY_MAX: usize = 4096;
-
-pub(super) type Documents = Vec<(Box<[u8]>, Option<SharedDocument>)>;
+/// Documents that the indexing thread adds from a scan, or frees, before a query gets its turn.
+const SLICE_DOCUMENTS: usize = 256;
 
 pub(super) struct LocalIndex {
     /// This lock is fair, so neither queries nor indexing can starve the other.
     index: RwLock<Index>,
     state: Mutex<State>,
-    /// The changes that are being applied, and are not yet.
-    applying: AtomicUsize,
     pool: Arc<ThreadPool>,
     /// The sum over the indexes of its database.
     total_bytes: Arc<AtomicUsize>,
@@ -31,43 +30,47 @@ pub(super) struct LocalIndex {
 
 #[derive(Default)]
 struct State {
-    /// Only the latest value of each key, so the queue stays bounded when indexing lags.
-    queue: Changes,
-    /// The share of the keyspace that was scanned in this generation.
-    scanned: f64,
-    /// Counts the changes of `queue`.
-    queued: u64,
+    queue: Queue,
+    version: Version,
+    is_scheduled: bool,
     /// The rest is as of the last update of the index.
     applied: u64,
-    complete_generation: Option<u32>,
     summary: Summary,
-    is_scheduled: bool,
+    has_hidden: bool,
 }
 
 /// The changes that were queued at some time.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Version {
-    generation: u32,
+    /// How often it has forgotten slots.
+    resets: u64,
     queued: u64,
 }
 
-impl State {
-    fn is_built(&self) -> bool {
-        self.complete_generation == Some(self.queue.generation)
-    }
+/// What a query needs of an index for one group.
+pub(super) struct Demand {
+    pub slots: SlotSet,
+    pub version: Version,
+    pub clock: Clock,
+}
 
-    /// Its summary, with `left` documents that were scanned and are not indexed yet.
-    fn progress(&self, left: usize) -> Summary {
-        let applied = self.summary.documents as f64 + 1.0;
-        let unindexed = 1.0 - self.scanned * applied / (applied + left as f64);
+impl State {
+    fn progress(&self, slots: &SlotSet) -> Summary {
+        let indexed = self.queue.indexed(slots);
+        let all = self.queue.indexed(&SlotSet::all());
         Summary {
-            unindexed,
-            ..self.summary.clone()
+            unindexed: (slots.len() as f64 - indexed) / slots.len().max(1) as f64,
+            ..self
+                .summary
+                .clone()
+                .scaled(indexed / all.max(f64::MIN_POSITIVE))
         }
     }
 
     fn has_work(&self) -> bool {
-        self.applied < self.queued || self.summary.vector_backlog > 0
+        self.queue.has_batch()
+            || self.summary.vector_backlog > 0
+            || self.has_hidden && !self.queue.has_scans()
     }
 }
 
@@ -81,114 +84,152 @@ impl LocalIndex {
         Arc::new(Self {
             index,
             state: Mutex::default(),
-            applying: AtomicUsize::new(0),
             pool,
             total_bytes,
         })
     }
 
-    /// Queues changes that become visible together. `scanned` is the progress of the scan that has found them.
-    pub fn push(self: &Arc<Self>, documents: Documents, scanned: Option<f64>) {
+    /// Queues changes that become visible together.
+    pub fn push_changes(self: &Arc<Self>, documents: Documents) {
         let mut state = self.state.locked();
-        state.scanned = scanned.unwrap_or(state.scanned);
-        state.queue.is_complete = state.scanned == 1.0;
-        if !documents.is_empty() || state.queue.is_complete {
-            state.queue.documents.extend(documents);
-            state.queued += 1;
-            self.schedule(&mut state);
-        }
+        state.queue.push_changes(documents);
+        state.version.queued += 1;
+        self.schedule(&mut state);
     }
 
-    /// All keys were replaced, and a scan will list them.
-    pub fn restart(&self) {
+    /// Expects a scan for those of `slots` that it lacks, or that are not among the `tracked` ones. Returns whether there are any.
+    pub fn begin_scan(&self, token: u64, slots: &SlotSet, tracked: &SlotSet) -> bool {
         let mut state = self.state.locked();
-        state.queue.generation += 1;
-        (state.queue.is_complete, state.scanned) = (false, 0.0);
-        let stale = std::mem::take(&mut state.queue.documents);
-        drop(state);
-        self.pool.submit(Box::new(move || drop(stale)));
+        let lacking = state.queue.unscanned(slots).union(&slots.without(tracked));
+        if lacking.is_empty() {
+            return false;
+        }
+        self.reset(&mut state, &lacking);
+        state.queue.begin_scan(token, lacking);
+        true
+    }
+
+    /// `visited` is the progress of the scan, and 1 at its end.
+    pub fn push_scanned(self: &Arc<Self>, token: u64, documents: Documents, visited: f64) {
+        let mut state = self.state.locked();
+        state.queue.push_scanned(token, documents, visited);
+        self.schedule(&mut state);
+    }
+
+    /// The keys of these slots have left the worker.
+    pub fn forget(self: &Arc<Self>, slots: &SlotSet) {
+        let mut state = self.state.locked();
+        self.reset(&mut state, slots);
+        self.schedule(&mut state);
+    }
+
+    fn reset(&self, state: &mut State, slots: &SlotSet) {
+        state.version.resets += u64::from(state.queue.slots().overlaps(slots));
+        let stale = state.queue.forget(slots);
+        if !stale.is_empty() {
+            self.pool.submit(Box::new(move || drop(stale)));
+        }
     }
 
     pub fn lags(&self) -> bool {
         let state = self.state.locked();
-        state.applied < state.queued || !state.is_built()
+        state.applied < state.version.queued || state.queue.has_scans() || state.has_hidden
     }
 
-    /// What was queued so far. While the index is being built, its progress instead.
-    pub fn version(&self) -> Result<Version, Summary> {
+    /// What was queued so far. While the index is being built for these slots, its progress instead.
+    pub fn version(&self, slots: &SlotSet) -> Result<Version, Summary> {
         let state = self.state.locked();
-        let left = state.queue.documents.len() + self.applying.load(Relaxed);
-        if state.is_built() || state.queue.is_complete && left <= APPLIED_BY_QUERY_MAX {
-            return Ok(Version {
-                generation: state.queue.generation,
-                queued: state.queued,
-            });
+        let is_close = || {
+            state.queue.unscanned(slots).is_empty()
+                && state.queue.backlog(slots) <= APPLIED_BY_QUERY_MAX
+        };
+        match state.queue.is_complete(slots) || is_close() {
+            true => Ok(state.version),
+            false => Err(state.progress(slots)),
         }
-        Err(state.progress(left))
     }
 
     /// As of the last update.
     pub fn summary(&self) -> Summary {
         let state = self.state.locked();
-        state.progress(if state.is_built() {
-            0
-        } else {
-            state.queue.documents.len() + self.applying.load(Relaxed)
-        })
+        state.progress(&state.queue.slots())
     }
 
-    /// The index with at least the changes of `version`, and without what has expired. `None` if all keys were replaced
-    /// since. It blocks.
-    pub fn read(
-        self: &Arc<Self>,
-        version: Version,
-        clock: Clock,
-    ) -> Option<RwLockReadGuard<'_, Index>> {
-        let is_same_generation =
-            |index: &Index| index.complete_generation() == Some(version.generation);
-        let mut index = self.index.blocking_read();
-        let is_stale =
-            self.state.locked().applied < version.queued && !planted!(SearchOfStaleIndex);
-        if is_stale || index.has_expired(clock) {
-            drop(index);
-            let mut exclusive = self.index.blocking_write();
-            self.update(&mut exclusive, |index| {
-                if is_same_generation(index) {
-                    index.expire(clock);
-                }
-            });
-            index = exclusive.downgrade();
-        }
-        Some(index).filter(|it| is_same_generation(it))
-    }
-
-    /// Applies the queue, runs `then`, and publishes the result.
-    fn update(self: &Arc<Self>, index: &mut Index, then: impl FnOnce(&mut Index)) {
-        let (changes, queued) = {
-            let mut state = self.state.locked();
-            let documents = std::mem::take(&mut state.queue.documents);
-            self.applying.store(documents.len(), Relaxed);
-            (
-                Changes {
-                    documents,
-                    ..state.queue
-                },
-                state.queued,
-            )
+    /// The index with at least the demanded changes, and prepared for their slots. `None` if keys were replaced since. It blocks.
+    pub fn read(self: &Arc<Self>, demands: &[Demand]) -> Option<RwLockReadGuard<'_, Index>> {
+        let is_reset = || {
+            let resets = self.state.locked().version.resets;
+            demands.iter().any(|it| it.version.resets != resets)
         };
-        index.apply(changes, |index, left| {
-            self.applying.store(left, Relaxed);
-            self.publish(index, &mut self.state.locked());
+        let is_applied = |it: &Demand| {
+            let state = self.state.locked();
+            state.queue.is_complete(&it.slots)
+                && (state.applied >= it.version.queued || planted!(SearchOfStaleIndex))
+        };
+        let index = self.index.blocking_read();
+        if is_reset() {
+            return None;
+        } else if demands
+            .iter()
+            .all(|it| is_applied(it) && index.is_prepared(&it.slots, it.clock))
+        {
+            return Some(index);
+        }
+        drop(index);
+        let slots = demands
+            .iter()
+            .flat_map(|it| it.slots.ranges())
+            .copied()
+            .collect();
+        let mut index = self.index.blocking_write();
+        self.update(&mut index, &slots, usize::MAX, |index| {
+            // Other keys may be on another clock.
+            if !is_reset() {
+                demands
+                    .iter()
+                    .for_each(|it| index.prepare(&it.slots, it.clock));
+            }
         });
+        (!is_reset()).then(|| index.downgrade())
+    }
+
+    /// Applies a [batch](Queue::take), runs `then`, and publishes the result.
+    fn update(
+        self: &Arc<Self>,
+        index: &mut Index,
+        slots: &SlotSet,
+        scanned_max: usize,
+        then: impl FnOnce(&mut Index),
+    ) {
+        let mut state = self.state.locked();
+        let (batch, queued) = (state.queue.take(slots, scanned_max), state.version.queued);
+        // A scan may find the hidden documents again.
+        let may_free = !state.queue.has_scans();
+        drop(state);
+        for (done, (key, document)) in (1usize..).zip(batch.changes) {
+            if batch.to_hide.is_empty() || !batch.to_hide.contains_key(&key) {
+                index.set(&key, document);
+            }
+            if done.is_multiple_of(SLICE_DOCUMENTS) {
+                self.publish(index, &mut self.state.locked());
+            }
+        }
+        index.hide(&batch.to_hide);
+        for (key, document) in batch.scanned {
+            index.set(&key, document);
+        }
+        if may_free {
+            index.free_hidden(SLICE_DOCUMENTS);
+        }
         then(index);
         let mut state = self.state.locked();
-        self.applying.store(0, Relaxed);
-        (state.applied, state.complete_generation) = (queued, index.complete_generation());
+        state.applied = queued;
         self.publish(index, &mut state);
         self.schedule(&mut state);
     }
 
     fn publish(&self, index: &Index, state: &mut State) {
+        state.has_hidden = index.has_hidden();
         let before = std::mem::replace(&mut state.summary, index.summary()).bytes;
         self.total_bytes
             .fetch_add(state.summary.bytes.wrapping_sub(before) as usize, Relaxed);
@@ -208,7 +249,12 @@ impl LocalIndex {
             if let Some(this) = weak.upgrade() {
                 let mut index = this.index.blocking_write();
                 this.state.locked().is_scheduled = false;
-                this.update(&mut index, Index::maintain);
+                this.update(
+                    &mut index,
+                    &SlotSet::all(),
+                    SLICE_DOCUMENTS,
+                    Index::maintain,
+                );
             }
         };
         state.is_scheduled = self.pool.try_submit((), Box::new(slice)).is_ok();

@@ -1,8 +1,9 @@
-//! Search on a node (docs/design.md, "Search"). Each replica feeds its own indexes (`feed.rs`, `local_index.rs`), and
-//! answers its part of a query once it has every acknowledged write (`serve.rs`). Nothing here is logged.
+//! Search on a node (docs/design.md, "Search"). A worker's replicas feed its indexes (`feed.rs`, `local_index.rs`), which
+//! answer for a group once its replica has every acknowledged write (`serve.rs`). Nothing here is logged.
 
 mod feed;
 mod local_index;
+mod queue;
 mod request;
 pub mod serve;
 
@@ -15,6 +16,7 @@ use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::CommandError;
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
 use ringfort_search::{change_catalog, Catalog, Cursors, Definition, Summary};
+use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
 use crate::context::{Context, Dispatcher};
@@ -24,12 +26,14 @@ use crate::os::lock::Lock;
 use crate::os::pool::{Job, ThreadPool};
 use feed::Feed;
 use local_index::LocalIndex;
-pub use request::{Outcome, Request, Work};
+pub use request::{Outcome, ReplicaRequest, Request, Work};
 pub use ringfort_search::{stored_definitions, StoredDefinition};
 
 /// More than the cores of a worker may be, so that a few slow queries do not delay all others.
 const QUERY_THREADS_PER_WORKER: usize = 8;
 const QUERIES_QUEUED_MAX: usize = 65_536;
+/// Most of a node's concurrent control requests are left to the control plane.
+const RPCS_MAX: usize = crate::peer::CONTROL_INFLIGHT_MAX / 4;
 const SCAN_SLICE_NS: u64 = 1_000_000;
 /// After this many cycles without a change, only one in this many visits the indexes.
 const IDLE_CYCLES: u64 = 20;
@@ -43,6 +47,9 @@ pub struct NodeSearch {
     cursors: Mutex<Cursors>,
     queries: ThreadPool,
     indexing: Arc<ThreadPool>,
+    /// Permits for searches at other nodes' followers, and for theirs here.
+    pub rpcs_sent: Semaphore,
+    pub rpcs_served: Semaphore,
     /// The indexes of all workers, by database and definition.
     indexes: Mutex<BTreeMap<(u16, u64), Replicas>>,
 }
@@ -52,8 +59,8 @@ pub struct WorkerSearch {
     node: Arc<NodeSearch>,
     catalog: Arc<Catalog>,
     epoch: Epoch,
-    /// By place and database.
-    feeds: BTreeMap<(usize, u16), Feed>,
+    /// By database.
+    feeds: BTreeMap<u16, Feed>,
     /// A keyspace has recorded many changes.
     has_many_changes: Arc<AtomicBool>,
     is_scanning: bool,
@@ -72,6 +79,8 @@ impl NodeSearch {
         Self {
             catalog: Versioned::default(),
             cursors: Mutex::default(),
+            rpcs_sent: Semaphore::new(RPCS_MAX),
+            rpcs_served: Semaphore::new(RPCS_MAX),
             indexes: Mutex::default(),
             queries: ThreadPool::fifo(
                 "ringfort-search",
@@ -194,30 +203,13 @@ impl WorkerSearch {
         if self.idle_cycles > IDLE_CYCLES && !self.idle_cycles.is_multiple_of(IDLE_CYCLES) {
             return Vec::new();
         }
-        self.feeds.retain(|&(place, database), _| {
-            let is_indexed =
-                self.catalog.databases.contains_key(&database) && cx.groups[place].standing.is_held;
-            if !is_indexed {
-                cx.groups[place]
-                    .databases
-                    .keyspace_for_indexes(database)
-                    .stop_tracking_for_indexes();
-            }
-            is_indexed
-        });
-        let (catalog, mut resized) = (self.catalog.clone(), Vec::new());
-        for place in 0..cx.groups.len() {
-            if !cx.groups[place].standing.is_held {
-                continue;
-            }
-            for &database in catalog.databases.keys() {
-                let feed = self.feeds.get_mut(&(place, database));
-                resized.extend(
-                    feed.is_some_and(|it| it.count_bytes(&mut cx.groups[place].databases))
-                        .then_some(place),
-                );
-                self.refresh(cx, place, database);
-            }
+        let mut resized = Vec::new();
+        for feed in self.feeds.values_mut() {
+            feed.count_bytes(&mut cx.groups, &mut resized);
+        }
+        self.refresh_all(cx);
+        for feed in self.feeds.values_mut() {
+            feed.remove_departed(&cx.groups);
         }
         if !resized.is_empty() {
             self.idle_cycles = 0;
@@ -241,31 +233,30 @@ impl WorkerSearch {
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn refresh_all(&mut self, cx: &mut Context) {
         self.has_many_changes.store(false, Relaxed);
-        for (place, database) in self.feeds.keys().copied().collect::<Vec<_>>() {
-            self.refresh(cx, place, database);
+        for &database in self.catalog.clone().databases.keys() {
+            for place in 0..cx.groups.len() {
+                self.refresh(cx, place, database);
+            }
         }
     }
 
     /// A slice of the scans that build indexes. Returns whether more should follow.
     pub(crate) fn scan_step(&mut self, cx: &mut Context) -> bool {
-        if !self.is_scanning {
+        if !std::mem::take(&mut self.is_scanning) {
             return false;
         }
         let end = cx.io.nanos() + SCAN_SLICE_NS;
-        let scanning = self
-            .feeds
-            .iter()
-            .filter(|it| it.1.is_scanning())
-            .map(|it| *it.0);
+        let scanning = (self.feeds.iter())
+            .flat_map(|(&database, feed)| feed.scanning().map(move |place| (place, database)));
         for (place, database) in scanning.collect::<Vec<_>>() {
-            if cx.io.nanos() < end {
-                self.scan_until(end, cx, place, database);
+            match cx.io.nanos() < end {
+                true => _ = self.scan_until(end, cx, place, database),
+                false => self.is_scanning = true,
             }
         }
-        self.is_scanning = self.feeds.values().any(Feed::is_scanning);
         self.is_scanning
     }
 
@@ -278,9 +269,9 @@ impl WorkerSearch {
         place: usize,
         database: u16,
     ) -> Option<&mut Feed> {
-        let feed = self.refresh(cx, place, database)?;
-        while feed.is_scanning() {
-            feed.scan(&mut cx.groups[place].databases);
+        let (feed, token) = self.refresh(cx, place, database)?;
+        while feed.is_scanning(token) {
+            feed.scan(token, &mut cx.groups[place]);
             if cx.io.nanos() >= end_ns {
                 break;
             }
@@ -288,10 +279,17 @@ impl WorkerSearch {
         Some(feed)
     }
 
-    fn take_up_catalog(&mut self, cx: &Context) {
+    fn take_up_catalog(&mut self, cx: &mut Context) {
         let epoch = cx.shared.topology.epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             (self.catalog, self.idle_cycles) = (self.node.catalog(&cx.shared.topology), 0);
+            self.feeds.retain(|database, feed| {
+                let is_indexed = self.catalog.databases.contains_key(database);
+                if !is_indexed {
+                    cx.groups.iter_mut().for_each(|it| feed.stop_tracking(it));
+                }
+                is_indexed
+            });
             self.node
                 .indexes
                 .locked()
@@ -299,26 +297,30 @@ impl WorkerSearch {
         }
     }
 
-    /// Gives the indexes of a replica's database all changes so far. `None` if it has no indexes, or is in the middle of
-    /// an entry.
-    fn refresh(&mut self, cx: &mut Context, place: usize, database: u16) -> Option<&mut Feed> {
+    /// Gives the indexes of a database all changes of a replica so far. Returns their feed and the replica's token, unless
+    /// the replica is in the middle of an entry, a division or a join.
+    fn refresh(
+        &mut self,
+        cx: &mut Context,
+        place: usize,
+        database: u16,
+    ) -> Option<(&mut Feed, u64)> {
         let (group, definitions) = (
             &mut cx.groups[place],
             self.catalog.databases.get(&database)?,
         );
-        let has_keys = group.standing.is_held
-            && group.meta.is_none()
-            && usize::from(database) < group.databases.count();
-        if !has_keys || group.is_paused() {
+        let new = || Feed::new(database, self.node.clone(), self.has_many_changes.clone());
+        let feed = self.feeds.entry(database).or_insert_with(new);
+        feed.adopt(definitions);
+        if !group.standing.is_held {
+            feed.stop_tracking(group);
+            return None;
+        } else if group.meta.is_some() || group.is_paused() {
             return None;
         }
-        let feed = self
-            .feeds
-            .entry((place, database))
-            .or_insert_with(|| Feed::new(database, self.node.clone()));
-        feed.refresh(&mut group.databases, definitions, &self.has_many_changes);
-        self.is_scanning |= feed.is_scanning();
-        Some(feed)
+        let token = feed.refresh(place, group)?;
+        self.is_scanning |= feed.is_scanning(token);
+        Some((feed, token))
     }
 }
 
@@ -372,7 +374,10 @@ mod tests {
         topology.apply(&command.unwrap()).unwrap();
         let mut search = WorkerSearch::new(alone.node.shared.search.clone());
         search.catalog = search.catalog.updated(&topology.indexes);
-        assert!(!search.scan_until(0, cx, 0, 0).unwrap().is_scanning());
+        assert_eq!(
+            search.scan_until(0, cx, 0, 0).unwrap().scanning().count(),
+            0
+        );
     }
 
     /// Regression: the first worker stalled while a query thread wrote a large page of a cursor.

@@ -5,16 +5,18 @@ use std::time::{Duration, Instant};
 
 use bincode::config::{standard, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
-use ringfort_cluster::SlotSet;
+use ringfort_cluster::{GroupId, SlotSet};
 use ringfort_commands::acl::User;
 use ringfort_commands::{registry, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
-    format, Budget, Definition, Index, KeyFilter, Part, Query, Statistics, Summary,
+    format, Budget, Definition, KeyFilter, Part, Query, Statistics, Summary, View,
 };
 
 const ENCODING: Configuration<LittleEndian, Varint, Limit<{ 2 << 30 }>> = standard().with_limit();
+
+pub(super) const BUILDING: &str = "the index is still being built; FT.INFO shows the progress";
 
 pub struct Request {
     pub database: u16,
@@ -63,6 +65,27 @@ pub(super) struct WireRequest {
     pub timeout: Duration,
 }
 
+/// Asks a particular replica of a group, as a control request. The response is that to an RF.SEARCH.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct ReplicaRequest {
+    pub(super) group: GroupId,
+    pub(super) database: u16,
+    pub(super) wire: Vec<u8>,
+}
+
+impl ReplicaRequest {
+    /// Nodes know this request from this semantics version on.
+    pub const SEMANTICS: u16 = 10;
+
+    pub fn new(request: &Request, group: GroupId, slots: SlotSet) -> Self {
+        Self {
+            group,
+            database: request.database,
+            wire: WireRequest::encode(request, slots, Self::SEMANTICS),
+        }
+    }
+}
+
 impl WireRequest {
     pub fn encode(request: &Request, slots: SlotSet, semantics: u16) -> Vec<u8> {
         let wire = Self {
@@ -95,14 +118,14 @@ impl Request {
     pub(super) fn run(
         &self,
         arguments: Vec<Vec<u8>>,
-        index: &Index,
+        view: &View,
     ) -> Result<Outcome, CommandError> {
         let budget = Budget::until(self.deadline);
         let parse = || Query::parse(self.definition.clone(), arguments).map(Arc::new);
         let query = || self.query.clone().map_or_else(parse, Ok);
         match &self.work {
-            Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(index.summary())),
-            Work::Statistics => query()?.statistics(index, &budget).map(Outcome::Statistics),
+            Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(view.summary())),
+            Work::Statistics => query()?.statistics(view, &budget).map(Outcome::Statistics),
             Work::Run(statistics) => {
                 let query = query()?;
                 let rights = self.rights.as_deref().map(|rights| {
@@ -119,7 +142,7 @@ impl Request {
                     .map(|rights| move |key: &[u8]| rights.reads(key));
                 let may_read: KeyFilter = may_read.as_ref().map(|it| it as _);
                 query
-                    .run(index, statistics.as_ref(), may_read, &budget)
+                    .run(view, statistics.as_ref(), may_read, &budget)
                     .map(Outcome::Part)
             }
         }
@@ -129,6 +152,15 @@ impl Request {
 impl Outcome {
     pub(super) fn retry(reason: &str) -> Self {
         Self::Retry(reason.into())
+    }
+
+    /// Whether the replica's index is incomplete. Another replica's may not be.
+    pub fn is_unbuilt(&self) -> bool {
+        match self {
+            Self::Retry(reason) => reason == BUILDING,
+            Self::Summary(summary) => summary.unindexed > 0.0,
+            _ => false,
+        }
     }
 
     /// For an error reply to an internal command.
@@ -145,7 +177,7 @@ impl Outcome {
         }
     }
 
-    pub(super) fn to_reply(&self) -> Vec<u8> {
+    pub fn to_reply(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
         reply.bulk(

@@ -1,5 +1,5 @@
 //! Answers one Raft group's part of a search. The leader names a position that covers all acknowledged writes. Any replica
-//! that has applied it can then answer from its own index, on a query thread.
+//! that has applied it can then answer from its worker's index, on a query thread.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -7,9 +7,10 @@ use std::time::Instant;
 use ringfort_cluster::{GroupId, Monotonic, SlotSet};
 use ringfort_commands::search::{POSITION, SEARCH_PART};
 use ringfort_protocol::OwnedArgs;
-use ringfort_search::TIMED_OUT;
+use ringfort_search::{Clock, TIMED_OUT};
 
-use super::request::WireRequest;
+use super::local_index::{Demand, LocalIndex};
+use super::request::{ReplicaRequest, WireRequest, BUILDING};
 use super::{Outcome, Request, SearchHost, Work, WorkerSearch, SCAN_SLICE_NS};
 use crate::context::{Context, LocalRead};
 use crate::os::reached;
@@ -23,22 +24,28 @@ const CATCH_UP_US_MAX: u64 = 50_000;
 
 const NO_REPLICA: &str = "the shard has moved";
 const LAGGING: &str = "the replica has not caught up";
-const BUILDING: &str = "the index is still being built; FT.INFO shows the progress";
 const REGROUPED: &str = "the shard is being split or joined";
 const REDEFINED: &str = "the definition of the index has not reached all nodes";
 
 /// Gets the outcome, on any thread. If it is dropped instead, the node is overloaded or stopping.
 pub type Done = Box<dyn FnOnce(Outcome) + Send>;
 
+/// Like [`Done`], but gets the index instead if it remains to be searched.
+pub type Found = Box<dyn FnOnce(Result<Ready, Outcome>) + Send>;
+
+/// An index that was given all acknowledged writes of some groups.
+pub struct Ready {
+    index: Arc<LocalIndex>,
+    demands: Vec<Demand>,
+}
+
 /// A request at the worker of its group.
 struct Call {
     request: Arc<Request>,
-    /// Those of a query that another node has sent.
-    arguments: Vec<Vec<u8>>,
     group: GroupId,
     /// The slots that the client's node expects the group to have.
     slots: SlotSet,
-    done: Done,
+    done: Found,
 }
 
 /// A call whose replica has yet to apply the leader's position.
@@ -54,11 +61,10 @@ pub fn ask_here<H: SearchHost>(
     request: Arc<Request>,
     group: GroupId,
     slots: SlotSet,
-    done: Done,
+    done: Found,
 ) {
     let call = Call {
         request,
-        arguments: Vec::new(),
         group,
         slots,
         done,
@@ -122,48 +128,58 @@ pub(crate) fn answer<H: SearchHost>(
     group: GroupId,
     target: ReplyTo,
 ) {
-    let wire = match WireRequest::decode(invocation.args.at(1)) {
+    reached("searches at the leader", 1);
+    let mut reply = RemoteReply {
+        post: Some(poster::<H>(host.cx())),
+        target,
+    };
+    let done = Box::new(move |outcome: Outcome| reply.send(outcome.to_reply()));
+    answer_wire(
+        host,
+        invocation.database,
+        group,
+        invocation.args.at(1),
+        done,
+    );
+}
+
+/// Answers a node that has found the leader's index incomplete.
+pub fn answer_as_replica(host: &mut impl SearchHost, request: &ReplicaRequest, done: Done) {
+    reached("searches at another node's follower", 1);
+    match host.cx().reader.map.knows(request.group) {
+        true => answer_wire(host, request.database, request.group, &request.wire, done),
+        false => done(Outcome::retry(REGROUPED)),
+    }
+}
+
+fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: &[u8], done: Done) {
+    let wire = match WireRequest::decode(wire) {
         Ok(wire) => wire,
         Err(reason) => {
             let text = format!("ERR invalid search request from another node: {reason}");
-            return host.cx_mut().complete_error(target, &text);
+            return done(Outcome::Failed(text));
         }
     };
-    reached("searches at the leader", 1);
     let (search, cx) = host.search_parts();
     search.take_up_catalog(cx);
-    let definition = search
-        .catalog
-        .find(invocation.database, wire.index.0.as_bytes());
+    let definition = search.catalog.find(database, wire.index.0.as_bytes());
     let Some(definition) = definition.filter(|it| it.id == wire.index.1).cloned() else {
-        return cx
-            .io
-            .complete(target, &Outcome::retry(REDEFINED).to_reply());
+        return done(Outcome::retry(REDEFINED));
     };
-    let (database, deadline) = (invocation.database, Instant::now() + wire.timeout);
     let request = Arc::new(Request {
         database,
         definition,
         work: wire.work,
         query: None,
         rights: wire.rights,
-        deadline,
+        deadline: Instant::now() + wire.timeout,
     });
-    let mut reply = RemoteReply {
-        post: Some(poster::<H>(cx)),
-        target,
+    let (node, asked) = (search.node.clone(), request.clone());
+    let run = move |found: Result<Ready, Outcome>| match found {
+        Ok(ready) => node.spawn(Box::new(move || done(ready.run(&request, wire.arguments)))),
+        Err(outcome) => done(outcome),
     };
-    let done = Box::new(move |outcome: Outcome| reply.send(outcome.to_reply()));
-    begin(
-        host,
-        Call {
-            request,
-            arguments: wire.arguments,
-            group,
-            slots: wire.slots,
-            done,
-        },
-    );
+    ask_here(host, asked, group, wire.slots, Box::new(run));
 }
 
 type Post<H> = Box<dyn FnOnce(Box<dyn FnOnce(&mut H) + Send>) + Send>;
@@ -203,14 +219,14 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
         .place_here(group)
         .filter(|at| cx.groups.get(*at).is_some_and(|it| it.standing.is_held));
     let Some(place) = held else {
-        return (call.done)(Outcome::retry(NO_REPLICA));
+        return (call.done)(Err(Outcome::retry(NO_REPLICA)));
     };
     let local = &cx.groups[place];
     let now = local.read_clock(cx.now());
     if let Work::Touch(keys) = &call.request.work {
         let keyspace = local.databases.keyspace(call.request.database);
         keys.iter().for_each(|key| keyspace.mark_used(key, now));
-        return (call.done)(Outcome::Done);
+        return (call.done)(Err(Outcome::Done));
     }
     if host.local_read(place, group) == LocalRead::Now || planted!(SearchWithoutPosition) {
         let position = local.position(now);
@@ -223,7 +239,7 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
         .io
         .call_back(Box::new(move |reply| match Position::read(reply) {
             Some(position) => post(Box::new(move |host| wait_for(host, call, position))),
-            None => (call.done)(Outcome::of_error(reply)),
+            None => (call.done)(Err(Outcome::of_error(reply))),
         }));
     host.send(&Invocation::internal(args.as_args(), 0), group, target);
     host.cx_mut().flush_wanted = true;
@@ -255,49 +271,72 @@ impl WorkerSearch {
             cx.mark_ready(place);
         }
         match cx.groups[place].has_reached(&waiting.position) {
-            true => self.start(waiting.call, waiting.position, cx, place),
+            true => {
+                let found = self.find_index(&waiting.call, waiting.position.clock, cx, place);
+                (waiting.call.done)(found)
+            }
             false if cx.monotonic() < waiting.until => self.waiting.push(waiting),
-            false => (waiting.call.done)(Outcome::retry(LAGGING)),
+            false => (waiting.call.done)(Err(Outcome::retry(LAGGING))),
         }
     }
 
-    fn start(&mut self, call: Call, position: Position, cx: &mut Context, place: usize) {
-        let Call {
-            request,
-            arguments,
-            slots,
-            done,
-            ..
-        } = call;
-        if !cx.groups[place].has_keys_of(&slots) {
-            return done(Outcome::retry(REGROUPED));
-        }
+    fn find_index(
+        &mut self,
+        call: &Call,
+        clock: Clock,
+        cx: &mut Context,
+        place: usize,
+    ) -> Result<Ready, Outcome> {
+        let Call { request, slots, .. } = call;
         self.take_up_catalog(cx);
         let feed = self.scan_until(cx.io.nanos() + SCAN_SLICE_NS, cx, place, request.database);
-        let Some(index) = feed
-            .and_then(|it| it.index(request.definition.name.as_bytes(), request.definition.id))
-            .cloned()
-        else {
-            return done(Outcome::retry(REDEFINED));
+        let index =
+            feed.and_then(|it| it.index(request.definition.name.as_bytes(), request.definition.id));
+        let group = &cx.groups[place];
+        if !group.has_keys_of(slots) || group.standing.is_misaligned {
+            return Err(Outcome::retry(REGROUPED));
+        }
+        let index = index.ok_or_else(|| Outcome::retry(REDEFINED))?.clone();
+        let version = index
+            .version(slots)
+            .map_err(|progress| match request.work {
+                Work::Summary => Outcome::Summary(progress),
+                _ => Outcome::retry(BUILDING),
+            })?;
+        reached("searches at a follower", usize::from(!group.leads()));
+        let demands = vec![Demand {
+            slots: slots.clone(),
+            version,
+            clock,
+        }];
+        Ok(Ready { index, demands })
+    }
+}
+
+impl Ready {
+    /// Adds it to those for other groups of the same map. Groups that share an index are searched in one pass.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        match all
+            .iter_mut()
+            .find(|it| Arc::ptr_eq(&it.index, &self.index))
+        {
+            Some(same) => same.demands.extend(self.demands),
+            None => all.push(self),
+        }
+    }
+
+    /// Does the work, and blocks. `arguments` are those of the query, if it is not parsed yet.
+    pub fn run(self, request: &Request, arguments: Vec<Vec<u8>>) -> Outcome {
+        if Instant::now() >= request.deadline {
+            return Outcome::Failed(TIMED_OUT.into());
+        }
+        let Some(index) = self.index.read(&self.demands) else {
+            return Outcome::retry(BUILDING);
         };
-        let version = match (index.version(), &request.work) {
-            (Ok(version), _) => version,
-            (Err(progress), Work::Summary) => return done(Outcome::Summary(progress)),
-            (Err(_), _) => return done(Outcome::retry(BUILDING)),
-        };
-        reached(
-            "searches at a follower",
-            usize::from(!cx.groups[place].leads()),
+        let outcome = request.run(
+            arguments,
+            &index.view(self.demands.iter().map(|it| &it.slots)),
         );
-        self.node.spawn(Box::new(move || {
-            if Instant::now() >= request.deadline {
-                return done(Outcome::Failed(TIMED_OUT.into()));
-            }
-            let outcome = match index.read(version, position.clock) {
-                Some(index) => request.run(arguments, &index),
-                None => Ok(Outcome::retry(BUILDING)),
-            };
-            done(outcome.unwrap_or_else(|error| Outcome::Failed(error.text().into())));
-        }));
+        outcome.unwrap_or_else(|error| Outcome::Failed(error.text().into()))
     }
 }

@@ -146,7 +146,7 @@ fn clause(rng: &mut Rng, depth: usize) -> (String, Test) {
 fn results_are_those_of_a_scan_and_do_not_depend_on_the_parts() {
     for seed in 0..8 {
         let (mut rng, definition) = (Rng::new(seed), define(SCHEMA));
-        let mut indexes = [0; 4].map(|_| Index::new(definition.clone()));
+        let mut indexes = [0; 4].map(|_| empty_index(definition.clone()));
         let mut models = BTreeMap::new();
         for _ in 0..60 {
             for _ in 0..20 {
@@ -158,7 +158,6 @@ fn results_are_those_of_a_scan_and_do_not_depend_on_the_parts() {
                 for at in [0, 1 + number % 3] {
                     apply(
                         &mut indexes[at],
-                        0,
                         [(key.clone(), model.as_ref().and_then(Model::document))],
                     );
                 }

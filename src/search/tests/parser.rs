@@ -10,10 +10,9 @@ const SCHEMA: &str = "idx SCHEMA t TEXT u TEXT g TAG INDEXMISSING n NUMERIC p GE
 const PIECES: &str = r#"( ) ( ) | - ~ * % " ' \ @ : { } [ ] => $v $x w' @t: @t|u: @g:{ @n:[ @p:[ @v:[ @nope: word the é 1 (2 inf km KNN @v VECTOR_RANGE AS =>[KNN =>{$weight: $slop: ; ismissing(@g) @n == && + ! exists("#;
 
 fn index() -> Index {
-    let mut index = Index::new(define(SCHEMA));
+    let mut index = empty_index(define(SCHEMA));
     apply(
         &mut index,
-        0,
         [(
             "k".into(),
             hash(&[
@@ -114,8 +113,8 @@ proptest! {
     #[ignore = "slow"]
     fn an_escaped_tag_or_term_finds_its_document(value in "[!-~éΣ][ -~éΣ]{0,8}[!-~]", dialect in 1..3) {
         let escaped: String = value.chars().flat_map(|it| it.is_ascii_punctuation().then_some('\\').or((it == ' ').then_some('\\')).into_iter().chain([it])).collect();
-        let mut index = Index::new(define("idx STOPWORDS 0 SCHEMA g TAG SEPARATOR \t t TEXT"));
-        apply(&mut index, 0, [("k".into(), hash(&[("g", &value), ("t", &escaped)])), ("other".into(), hash(&[("g", "\u{1}"), ("t", "ö")]))]);
+        let mut index = empty_index(define("idx STOPWORDS 0 SCHEMA g TAG SEPARATOR \t t TEXT"));
+        apply(&mut index, [("k".into(), hash(&[("g", &value), ("t", &escaped)])), ("other".into(), hash(&[("g", "\u{1}"), ("t", "ö")]))]);
         for text in [format!("@g:{{{escaped}}}"), format!("@t:{escaped}"), format!("@t:{escaped}*"), format!("@t:\"{escaped}\"")] {
             let query = parse(&index.definition, "FT.SEARCH", &text, &words(&format!("DIALECT {dialect}"))).unwrap();
             prop_assert_eq!(keys(&run(&query, std::slice::from_ref(&index)).unwrap()), ["k"], "{}", text);

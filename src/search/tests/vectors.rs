@@ -26,7 +26,7 @@ fn recall_holds_with_filters_and_after_replacements() {
             format!("FLAT 6 {field}"),
         ];
         let mut indexes =
-            schemas.map(|it| Index::new(define(&format!("idx SCHEMA n NUMERIC v VECTOR {it}"))));
+            schemas.map(|it| empty_index(define(&format!("idx SCHEMA n NUMERIC v VECTOR {it}"))));
         let mut rng = Rng::new(7);
         for batch in 0..8 {
             let added = batch * DOCUMENTS / 4..(batch + 1) * DOCUMENTS / 4;
@@ -48,9 +48,7 @@ fn recall_holds_with_filters_and_after_replacements() {
             while indexes[0].summary().vector_backlog > 0 {
                 indexes[0].maintain();
             }
-            indexes
-                .iter_mut()
-                .for_each(|it| apply(it, 0, changes.clone()));
+            indexes.iter_mut().for_each(|it| apply(it, changes.clone()));
         }
         let range = format!(
             "@v:[VECTOR_RANGE {} $v]",

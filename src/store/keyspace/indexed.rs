@@ -18,10 +18,14 @@ pub struct SharedDocument {
     pub deadline: Option<Timestamp>,
 }
 
-/// Dropped whenever all keys are removed or replaced, so its absence tells the indexes to start over.
+/// Dropped whenever all keys are removed or replaced, so its absence tells the indexes to start over. It follows the keys
+/// through divisions and joins.
+#[derive(Clone)]
 pub(crate) struct IndexTracker {
     covers: KeyScope,
-    /// May have duplicates.
+    /// The numbers under which the indexes know these keys. There are several after a join.
+    tokens: Vec<u64>,
+    /// May have duplicates, and keys that a division has taken away.
     changed: Vec<Box<[u8]>>,
     is_full: Arc<AtomicBool>,
     /// The size of the indexes, and that of the entries from which they were built.
@@ -40,6 +44,15 @@ impl IndexTracker {
         }
     }
 
+    /// The tracker for the keys of both. There is none unless they have recorded for the same indexes.
+    pub(super) fn joined(mut self: Box<Self>, other: Self) -> Option<Box<Self>> {
+        self.tokens.extend(other.tokens);
+        self.changed.extend(other.changed);
+        self.index_bytes += other.index_bytes;
+        self.basis_bytes += other.basis_bytes;
+        Arc::ptr_eq(&self.covers, &other.covers).then_some(self)
+    }
+
     /// The part of the indexes that `entry_bytes` account for. It shrinks as soon as keys are removed, before the indexes
     /// have caught up, because eviction would otherwise remove too many.
     pub(super) fn share_of(&self, entry_bytes: usize) -> usize {
@@ -50,12 +63,13 @@ impl IndexTracker {
 
 impl Keyspace {
     /// Records changes of the keys that `covers` selects, and sets `is_full` when many have been recorded.
-    pub fn track_for_indexes(&mut self, covers: KeyScope, is_full: Arc<AtomicBool>) {
+    pub fn track_for_indexes(&mut self, token: u64, covers: KeyScope, is_full: Arc<AtomicBool>) {
         match &mut self.indexed {
-            Some(tracker) => tracker.covers = covers,
+            Some(tracker) => (tracker.tokens, tracker.covers) = (vec![token], covers),
             None => {
                 self.indexed = Some(Box::new(IndexTracker {
                     covers,
+                    tokens: vec![token],
                     changed: Vec::new(),
                     is_full,
                     index_bytes: 0,
@@ -67,6 +81,11 @@ impl Keyspace {
 
     pub fn stop_tracking_for_indexes(&mut self) {
         self.indexed = None;
+    }
+
+    /// The tokens of [`Keyspace::track_for_indexes`] since which all changes of its keys were recorded.
+    pub fn index_tokens(&self) -> &[u64] {
+        self.indexed.as_ref().map_or(&[], |it| &it.tokens)
     }
 
     /// How many changes are recorded. `None` if all keys may have changed, and nothing is being recorded.
@@ -145,7 +164,7 @@ mod tests {
         let covers = Arc::new(|key: &[u8]| key.starts_with(b"doc"));
         databases
             .keyspace_mut(0)
-            .track_for_indexes(covers, Arc::default());
+            .track_for_indexes(7, covers, Arc::default());
         databases
     }
 
@@ -183,6 +202,26 @@ mod tests {
             change(&mut databases);
             assert!(databases.iter().all(|it| it.indexed_changes().is_none()));
         }
+    }
+
+    #[test]
+    fn tracking_follows_the_keys_through_a_division_and_a_join() {
+        let mut parent = tracked();
+        parent.begin_sorting(Arc::new(|key| key == b"doc2"));
+        let mut child = parent.split_off();
+        set_field(parent.keyspace_mut(0), b"doc1", b"v");
+        set_field(child.keyspace_mut(0), b"doc2", b"v");
+        child.absorb(parent.take_keys(), 0);
+        assert_eq!(child.keyspace(0).index_tokens(), [7, 7]);
+        let changed = child.keyspace_mut(0).take_indexed_changes();
+        assert_eq!(changed, [b"doc2", b"doc1"].map(|it| Box::from(&it[..])));
+
+        child.absorb(tracked(), 0);
+        assert_eq!(
+            child.keyspace(0).indexed_changes(),
+            None,
+            "those keys are in other indexes"
+        );
     }
 
     #[test]

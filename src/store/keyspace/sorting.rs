@@ -59,6 +59,7 @@ impl Keyspace {
         (child.wall_ahead_ms, child.access) = (self.wall_ahead_ms, self.access.clone());
         child.versions.current = self.versions.current;
         child.versions.history = self.versions.history.clone();
+        child.indexed = self.indexed.clone();
         self.void_walks();
         child
     }
@@ -68,6 +69,7 @@ impl Keyspace {
         let mut keys = Keyspace::new(self.seed, self.limits);
         self.swap_keys(&mut keys);
         keys.versions.history = self.versions.history.clone();
+        keys.indexed = self.indexed.take();
         self.void_walks();
         keys
     }
@@ -83,6 +85,8 @@ impl Keyspace {
         self.compressed.attach(&other.compressed);
         self.fields.attach(std::mem::take(&mut other.fields));
         self.versions.history.join(&other.versions.history);
+        let trackers = self.indexed.take().zip(other.indexed.take());
+        self.indexed = trackers.and_then(|(own, other)| own.joined(*other));
         self.void_walks();
     }
 
@@ -110,7 +114,6 @@ impl Keyspace {
     }
 
     fn void_walks(&mut self) {
-        self.indexed = None;
         if let Some(watched) = &mut self.watched {
             watched.names.iter_mut().for_each(KeyNamesWalk::all_changed);
         }

@@ -106,8 +106,12 @@ impl Keyspace {
 
     /// Records that all keys are removed or replaced.
     pub(crate) fn note_all_changed(&mut self) {
-        self.touch_all();
         self.indexed = None;
+        self.tell_watchers_all_changed();
+    }
+
+    pub(crate) fn tell_watchers_all_changed(&mut self) {
+        self.touch_all();
         if let Some(watched) = &mut self.watched {
             let keys: Vec<Box<[u8]>> = watched.keys.keys().cloned().collect();
             keys.iter().for_each(|key| watched.note(key));

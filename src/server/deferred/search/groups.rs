@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_control_plane::replica_search;
 use ringfort_node::os::tasks::{join_all, join_bounded};
-use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done};
-use ringfort_node::search::{Outcome, Request};
+use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done, Ready};
+use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_node::Local;
 use ringfort_node::{CommandError, Worker};
 use ringfort_search::{unknown_index, Result, TIMED_OUT};
@@ -38,16 +39,7 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
     let (request, mut backoff) = (Arc::new(request), BACKOFF_MIN);
     let mut error = CommandError::Fixed(&TIMED_OUT);
     loop {
-        let map = map_of(local);
-        let asked = map
-            .serving()
-            .iter()
-            .map(|group| ask(local, &request, &map, *group));
-        let Ok(outcomes) = timeout_at(
-            request.deadline.into(),
-            join_bounded(asked, GROUPS_IN_FLIGHT_MAX),
-        )
-        .await
+        let Ok(outcomes) = timeout_at(request.deadline.into(), ask_once(local, &request)).await
         else {
             return Err(error);
         };
@@ -76,38 +68,98 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
     }
 }
 
-/// Asks this node's replica, and the leader if that cannot answer.
-async fn ask(local: &Local, request: &Arc<Request>, map: &GroupMap, group: GroupId) -> Outcome {
-    let slots = || map.slots(group).cloned().unwrap_or_default();
-    match outcome_of(local, |worker, done| {
-        ask_here(worker, request.clone(), group, slots(), done)
-    })
-    .await
-    {
-        Outcome::Retry(_) => {}
-        outcome => return outcome,
+async fn ask_once(local: &Local, request: &Arc<Request>) -> Vec<Outcome> {
+    let (map, mut indexes, mut outcomes) = (map_of(local), Vec::new(), Vec::new());
+    let asked = map
+        .serving()
+        .iter()
+        .map(|group| ask(local, request, &map, *group));
+    for found in join_bounded(asked, GROUPS_IN_FLIGHT_MAX).await {
+        match found {
+            // The progress is an average over the groups.
+            Ok(ready) if matches!(request.work, Work::Summary) => indexes.push(ready),
+            Ok(ready) => ready.add_to(&mut indexes),
+            Err(outcome) => outcomes.push(outcome),
+        }
     }
-    let outcome = outcome_of(local, |worker, done| {
+    if !outcomes
+        .iter()
+        .any(|it| matches!(it, Outcome::Retry(_) | Outcome::Failed(_)))
+    {
+        let runs = indexes.into_iter().map(|ready| {
+            let request = request.clone();
+            offloaded(local, u64::MAX, move || ready.run(&request, Vec::new()))
+        });
+        outcomes.extend(
+            join_all(runs)
+                .await
+                .into_iter()
+                .map(|it| it.unwrap_or_else(|_| overloaded())),
+        );
+    }
+    outcomes
+}
+
+/// Asks this node's replica, then the leader, and then the others if the leader's index is incomplete.
+async fn ask(
+    local: &Local,
+    request: &Arc<Request>,
+    map: &GroupMap,
+    group: GroupId,
+) -> std::result::Result<Ready, Outcome> {
+    let slots = || map.slots(group).cloned().unwrap_or_default();
+    let here = result_of(local, |worker, done| {
+        ask_here(worker, request.clone(), group, slots(), done)
+    });
+    match here.await {
+        None | Some(Err(Outcome::Retry(_) | Outcome::Summary(_))) => {}
+        Some(found) => return found,
+    }
+    let sent = outcome_of(local, |worker, done| {
         ask_leader(worker, request, group, slots(), done)
-    })
-    .await;
-    let bytes = if let Outcome::Encoded(reply) = &outcome {
-        reply.len()
-    } else {
-        0
+    });
+    let outcome = decoded(local, sent.await).await;
+    if outcome.is_unbuilt() {
+        for node in replica_search::other_replicas(&local.shared, group) {
+            let Some(sent) =
+                replica_search::ask(&local.shared, &node, request, group, slots()).await
+            else {
+                continue;
+            };
+            let other = decoded(local, sent).await;
+            if !other.is_unbuilt() && !matches!(other, Outcome::Retry(_) | Outcome::Failed(_)) {
+                return Err(other);
+            }
+        }
+    }
+    Err(outcome)
+}
+
+async fn decoded(local: &Local, outcome: Outcome) -> Outcome {
+    let Outcome::Encoded(reply) = &outcome else {
+        return outcome;
     };
-    let decoded = offloaded(local, bytes as u64, || outcome.decoded()).await;
-    decoded.unwrap_or_else(|_| Outcome::Retry(OVERLOADED.into()))
+    let decoded = offloaded(local, reply.len() as u64, || outcome.decoded()).await;
+    decoded.unwrap_or_else(|_| overloaded())
+}
+
+fn overloaded() -> Outcome {
+    Outcome::Retry(OVERLOADED.into())
 }
 
 async fn outcome_of(local: &Local, send: impl FnOnce(&mut Worker, Done)) -> Outcome {
-    let (sender, outcome) = oneshot::channel();
+    result_of(local, send).await.unwrap_or_else(overloaded)
+}
+
+async fn result_of<T: Send + 'static>(
+    local: &Local,
+    send: impl FnOnce(&mut Worker, Box<dyn FnOnce(T) + Send>),
+) -> Option<T> {
+    let (sender, result) = oneshot::channel();
     with_worker(local, |worker| {
-        send(worker, Box::new(move |outcome| drop(sender.send(outcome))))
+        send(worker, Box::new(move |it| drop(sender.send(it))))
     });
-    outcome
-        .await
-        .unwrap_or_else(|_| Outcome::Retry(OVERLOADED.into()))
+    result.await.ok()
 }
 
 fn with_worker(local: &Local, act: impl FnOnce(&mut Worker)) {
@@ -158,12 +210,16 @@ pub async fn touch(local: &Local, keys: Vec<Vec<u8>>, request: impl Fn(Vec<Vec<u
                 by_group(&worker.cx.reader.map, keys.by_ref().take(TOUCHED_AT_ONCE))
             {
                 // For another worker's group this is unknown, and its leader is asked.
-                match (worker.cx.held_place(group), request(keys), Box::new(drop)) {
-                    (Some(_), request, done) => {
-                        ask_here(worker, Arc::new(request), group, Default::default(), done)
-                    }
-                    (None, request, done) => {
-                        ask_leader(worker, &request, group, Default::default(), done)
+                match (worker.cx.held_place(group), request(keys)) {
+                    (Some(_), request) => ask_here(
+                        worker,
+                        Arc::new(request),
+                        group,
+                        Default::default(),
+                        Box::new(drop),
+                    ),
+                    (None, request) => {
+                        ask_leader(worker, &request, group, Default::default(), Box::new(drop))
                     }
                 }
             }

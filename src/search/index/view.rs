@@ -1,0 +1,107 @@
+//! The part of an index that lies in some slots. A query sees only the slots of the groups that it was asked for.
+
+use std::borrow::Cow;
+
+use ringfort_cluster::SlotSet;
+use roaring::RoaringBitmap;
+
+use super::{Document, Index};
+use crate::{DocId, Summary};
+
+/// The visible documents of one group. Writes keep it up to date, so that a query need not visit them all.
+pub(super) struct Scope {
+    pub slots: SlotSet,
+    valid: RoaringBitmap,
+    /// Includes the invalid ones.
+    documents: u64,
+    total_length: u64,
+}
+
+/// The documents of some groups.
+pub struct View<'a> {
+    pub(crate) index: &'a Index,
+    /// Those without invalid values.
+    pub(crate) valid: Cow<'a, RoaringBitmap>,
+    pub(crate) total_length: u64,
+    documents: u64,
+}
+
+impl Index {
+    /// # Panics
+    /// Unless each of the slot sets is [prepared](Index::prepare).
+    pub fn view<'s>(&self, groups: impl IntoIterator<Item = &'s SlotSet>) -> View<'_> {
+        let mut view = View {
+            index: self,
+            valid: Cow::default(),
+            total_length: 0,
+            documents: 0,
+        };
+        for slots in groups {
+            let scope = self.scope(slots).expect("the slots were prepared");
+            match view.valid.is_empty() {
+                true => view.valid = Cow::Borrowed(&scope.valid),
+                false => *view.valid.to_mut() |= &scope.valid,
+            }
+            view.total_length += scope.total_length;
+            view.documents += scope.documents;
+        }
+        view
+    }
+
+    pub(super) fn scope(&self, slots: &SlotSet) -> Option<&Scope> {
+        self.scopes.iter().find(|it| it.slots == *slots)
+    }
+
+    pub(super) fn add_scope(&mut self, slots: &SlotSet) {
+        if self.scope(slots).is_some() {
+            return;
+        }
+        self.scopes.retain(|it| !it.slots.overlaps(slots));
+        let visible = self.documents_in(slots) - &self.hidden;
+        let lengths = visible.iter().map(|id| u64::from(self.document(id).length));
+        self.scopes.push(Scope {
+            slots: slots.clone(),
+            total_length: lengths.sum(),
+            documents: visible.len(),
+            valid: &visible & &self.valid,
+        });
+    }
+
+    pub(super) fn enter_scope(&mut self, id: DocId) {
+        let &Document { slot, length, .. } = self.document(id);
+        if let Some(scope) = self.scopes.iter_mut().find(|it| it.slots.contains(slot)) {
+            scope.valid.extend(self.valid.contains(id).then_some(id));
+            scope.documents += 1;
+            scope.total_length += u64::from(length);
+        }
+    }
+
+    /// Takes a replaced or removed document out of its scope, or out of the hidden ones.
+    pub(super) fn leave_scope(&mut self, id: DocId, old: Option<&Document>) {
+        let was_hidden = self.hidden.remove(id);
+        let Some(old) = old.filter(|_| !was_hidden) else {
+            return;
+        };
+        if let Some(scope) = self
+            .scopes
+            .iter_mut()
+            .find(|it| it.slots.contains(old.slot))
+        {
+            scope.valid.remove(id);
+            scope.documents -= 1;
+            scope.total_length -= u64::from(old.length);
+        }
+    }
+}
+
+impl View<'_> {
+    /// The counts are exact. The sizes are those of the index, in proportion to the documents.
+    pub fn summary(&self) -> Summary {
+        let share = self.documents as f64 / self.index.ids.len().max(1) as f64;
+        Summary {
+            documents: self.valid.len(),
+            failures: self.documents - self.valid.len(),
+            ..self.index.summary().scaled(share)
+        }
+    }
+}
