@@ -342,6 +342,9 @@ impl Replica {
         if let Some(message) = LeaseMessage::of(&message) {
             return self.step_read_lease(from, message);
         }
+        // The follower's log may end in entries of an earlier leader, which no snapshot will ever cover.
+        let mut message = message;
+        message.request_snapshot = message.request_snapshot.min(self.last_index().get());
         let asks_for_snapshot = message.request_snapshot != 0;
         let is_acknowledgement = message.msg_type == MessageType::MsgAppendResponse
             && !message.reject

@@ -411,3 +411,20 @@ fn writes_slow_down_before_they_outrun_a_snapshot_unless_its_receiver_is_silent(
     write_at(&mut replica, &mut outputs, 1, later);
     assert_eq!(replica.write_delay_us(ENTRY_BYTES), 0);
 }
+
+/// Regression: the follower waited until further writes had made the leader's log as long as its own.
+#[test]
+fn a_follower_with_a_longer_log_gets_the_snapshot_that_it_asks_for() {
+    let (mut replica, mut outputs) = leader_with(&small());
+    write(&mut replica, &mut outputs, 5);
+    let place = SnapshotPlace {
+        index: replica.last_index(),
+        term: replica.term(),
+        membership: replica.membership().clone(),
+    };
+    replica.snapshot_is_durable(place);
+    let mut asking = answer(MessageType::MsgAppendResponse, 3);
+    (asking.reject, asking.request_snapshot) = (true, replica.last_index().get() + 10);
+    replica.step(asking, START);
+    assert_eq!(snapshots_asked(&mut replica, &mut outputs), 1);
+}
