@@ -1,207 +1,277 @@
-//! Reads the effects of all groups, each from one node, preferably this one. Any replica will do,
-//! because all produce the same effects. A group that splits off is read from its parent's feed, which
-//! keeps the changes of each key in order.
+//! Reads the nodes' effect feeds. While the cluster is at rest, each group is read from one node, preferably this one. While it
+//! changes, or a group makes no progress, all feeds are read. They are kept running meanwhile, so that they have the recent entries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
+use std::sync::{Arc, Weak};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
-use ringfort_backup::{feeds_of, positions, retired_in, shards_in, ClusterNodes};
-use ringfort_cluster::entry::RegroupEntry;
-use ringfort_cluster::{GroupId, NodeId};
+use ringfort_backup::{feeds_of, positions, shards_in, ClusterNodes};
+use ringfort_cluster::{Epoch, GroupId, NodeId};
 use ringfort_node::changefeed::feed::{FedEntry, FeedPosition};
 use ringfort_node::changefeed::feed_rpc::FeedKind;
 use ringfort_node::changefeed::feed_wire::FedEntries;
-use ringfort_node::changefeed::split_record::SplitRecord;
 
-/// Batches in the queue from the reader threads.
+use crate::merge::{join_source, Merge};
+
+/// Messages in the queue from the threads.
 const QUEUED_MAX: usize = 8;
-/// How long after the topology a feed may announce a split.
-const SPLIT_DELAY_MAX: Duration = Duration::from_secs(30);
+/// How often each node is asked for its positions.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+/// All feeds are read for this long after the last sign of a change.
+const UNSETTLED: Duration = Duration::from_secs(5);
+/// A group that lags without progress for this long is such a sign.
+const STALL: Duration = Duration::from_millis(300);
+/// After this long, no feed has its next entry.
+const GAP: Duration = Duration::from_secs(10);
 
-type Batch = Result<Vec<FedEntry>, String>;
+/// A node and one of its workers.
+type FeedId = (NodeId, u16);
 
-/// A worker's feed, and the groups that are taken from it.
-#[derive(Clone)]
-struct Source {
-    node: NodeId,
-    worker: u16,
-    at: FeedPosition,
-    /// Its reader thread adds the children of splits.
-    groups: Arc<Mutex<BTreeSet<GroupId>>>,
+enum Message {
+    Positions(NodeId, BackupStart),
+    /// With the position after them.
+    Entries(FeedId, FeedPosition, Vec<FedEntry>),
+    /// A reader has stopped.
+    Failed(FeedId),
 }
 
-/// The merged feeds, with one reader thread each. Dropping it stops the threads.
+/// A thread runs until this is dropped.
+type Running = Arc<()>;
+
+struct Feed {
+    /// Where its next reader starts.
+    at: FeedPosition,
+    groups: BTreeSet<GroupId>,
+    reader: Option<Running>,
+    /// Its node has not answered since a read failed.
+    is_down: bool,
+}
+
+/// The entries of all groups, in order. Dropping it stops its threads.
 pub struct EffectFeeds {
-    sources: Vec<Source>,
-    batches: Receiver<Batch>,
-    stop: Arc<AtomicBool>,
-    /// A group of the topology that no feed has announced, and since when.
-    unannounced: Option<(GroupId, Instant)>,
-    /// Per group, the last entry that any node had applied at the start. So a child that is read from
-    /// one node is not followed by older entries of its parent from another.
-    pub reached: BTreeMap<GroupId, u64>,
+    nodes: ClusterNodes,
+    merge: Merge,
+    feeds: BTreeMap<FeedId, Feed>,
+    pollers: BTreeMap<NodeId, Running>,
+    sender: SyncSender<Message>,
+    messages: Receiver<Message>,
+    /// The topology's at the start, and at the last review.
+    first_epoch: Epoch,
+    epoch: Epoch,
+    next_review: Instant,
+    unsettled_until: Instant,
+    /// Since when each group that lags has been at its entry.
+    stalls: BTreeMap<(GroupId, u64), Instant>,
 }
 
 impl EffectFeeds {
-    pub fn begin(nodes: &ClusterNodes) -> Result<Self, String> {
+    /// Also returns the entry after which each group continues: the last one that any node has applied.
+    pub fn begin(nodes: &ClusterNodes) -> Result<(Self, BTreeMap<GroupId, u64>), String> {
+        let epoch = nodes.node.topology.epoch();
         let starts = nodes.start_all(FeedKind::Effects)?;
-        let mut missing = shards_in(&starts);
-        let (sender, batches) = sync_channel(QUEUED_MAX);
-        let mut all = Self {
-            sources: Vec::new(),
-            batches,
-            stop: Arc::default(),
-            unannounced: None,
-            reached: missing.iter().map(|group| (*group, 0)).collect(),
-        };
+        let (groups, mut reached) = (shards_in(&starts), BTreeMap::new());
         for (group, index) in feeds_of(&starts).flat_map(|(start, feed)| positions(start, feed)) {
-            (all.reached.entry(group)).and_modify(|reached| *reached = index.max(*reached));
+            if groups.contains(&group) {
+                let last = reached.entry(group).or_default();
+                *last = index.max(*last);
+            }
         }
-        // This node is the last one.
-        for start in starts.iter().rev() {
-            all.choose_sources(start, &mut missing)?;
-        }
-        if let Some(group) = missing.first() {
+        if let Some(group) = groups.iter().find(|it| !reached.contains_key(it)) {
             return Err(format!("no reachable node has group {group}"));
         }
-        for source in all.sources.iter().cloned() {
-            let (nodes, sender, stop) = (nodes.clone(), sender.clone(), all.stop.clone());
-            let thread = std::thread::Builder::new().name("psync-feed".into());
-            let spawned = thread.spawn(move || source.run(&nodes, &sender, &stop));
-            spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        let ((sender, messages), now) = (sync_channel(QUEUED_MAX), Instant::now());
+        let mut all = Self {
+            nodes: nodes.clone(),
+            merge: Merge::after(&reached),
+            feeds: BTreeMap::new(),
+            pollers: BTreeMap::new(),
+            sender,
+            messages,
+            first_epoch: epoch,
+            epoch,
+            next_review: now,
+            unsettled_until: now,
+            stalls: BTreeMap::new(),
+        };
+        for start in &starts {
+            all.observe(start.node.parse().map_err(|_| "invalid node id")?, start);
         }
-        Ok(all)
+        Ok((all, reached))
     }
 
-    /// Takes the `missing` groups that this node has from its feeds.
-    fn choose_sources(
-        &mut self,
-        start: &BackupStart,
-        missing: &mut BTreeSet<GroupId>,
-    ) -> Result<(), String> {
-        let node = start.node.parse().map_err(|_| "invalid node id")?;
-        for feed in &start.feeds {
-            let held = positions(start, feed).map(|(group, _)| group);
-            let groups: BTreeSet<GroupId> = held.filter(|group| missing.remove(group)).collect();
-            if !groups.is_empty() {
-                let (worker, run, from) = (feed.worker, feed.run, feed.next);
-                let at = FeedPosition { run, from };
-                self.sources.push(Source {
-                    node,
-                    worker,
-                    at,
-                    groups: Arc::new(Mutex::new(groups)),
-                });
+    /// The next entries; none if they do not arrive in time.
+    pub fn next(&mut self, timeout: Duration) -> Result<Vec<FedEntry>, String> {
+        if Instant::now() >= self.next_review {
+            self.review(Instant::now())?;
+        }
+        match self.messages.recv_timeout(timeout) {
+            Ok(Message::Entries(id, end, entries)) => {
+                if let Some(feed) = self.feeds.get_mut(&id).filter(|it| it.at.run == end.run) {
+                    feed.at.from = feed.at.from.max(end.from);
+                }
+                return self.merge.push(entries);
             }
+            Ok(Message::Positions(node, start)) => self.observe(node, &start),
+            Ok(Message::Failed(id)) => {
+                self.feeds
+                    .entry(id)
+                    .and_modify(|it| (it.reader, it.is_down) = (None, true));
+                self.unsettled_until = Instant::now() + UNSETTLED;
+            }
+            Err(_) => {}
+        }
+        Ok(Vec::new())
+    }
+
+    fn observe(&mut self, node: NodeId, start: &BackupStart) {
+        for view in &start.feeds {
+            positions(start, view).for_each(|(group, index)| self.merge.note_applied(group, index));
+            let known = self
+                .feeds
+                .remove(&(node, view.worker))
+                .filter(|it| it.at.run == view.run);
+            // What a feed had before this stream may be from a group that has restarted empty since.
+            let from = known.as_ref().map_or(view.next, |it| it.at.from);
+            let feed = Feed {
+                at: FeedPosition {
+                    run: view.run,
+                    from,
+                },
+                groups: positions(start, view).map(|it| it.0).collect(),
+                reader: known.and_then(|it| it.reader),
+                is_down: false,
+            };
+            self.feeds.insert((node, view.worker), feed);
+        }
+    }
+
+    /// Starts and stops threads. Fails if the entries cannot continue.
+    fn review(&mut self, now: Instant) -> Result<(), String> {
+        self.next_review = now + REVIEW_INTERVAL;
+        let topology = self.nodes.node.topology.current();
+        let has_changed = std::mem::replace(&mut self.epoch, topology.epoch) != topology.epoch;
+        if has_changed
+            && topology
+                .restart_epochs()
+                .iter()
+                .any(|it| *it > self.first_epoch)
+        {
+            return Err("a group has restarted empty".into());
+        }
+        let since = |it| (it, self.stalls.get(&it).copied().unwrap_or(now));
+        self.stalls = self.merge.lagging().map(since).collect();
+        if let Some(((group, index), _)) = self.stalls.iter().find(|it| now - *it.1 > GAP) {
+            return Err(format!(
+                "no reachable node has the entry after {index} of group {group}"
+            ));
+        }
+        if has_changed || self.stalls.values().any(|it| now - *it > STALL) {
+            self.unsettled_until = now + UNSETTLED;
+        }
+        self.feeds
+            .retain(|id, it| topology.nodes.contains_key(&id.0) || it.reader.is_some());
+        self.pollers
+            .retain(|node, _| topology.nodes.contains_key(node));
+        for &node in topology.nodes.keys() {
+            if !self.pollers.contains_key(&node) {
+                let poller = self.spawn(move |task| task.poll(node))?;
+                self.pollers.insert(node, poller);
+            }
+        }
+        self.choose_feeds(now < self.unsettled_until)
+    }
+
+    fn choose_feeds(&mut self, reads_all: bool) -> Result<(), String> {
+        let (mut uncovered, mut ids) = (
+            self.merge.groups(),
+            Vec::from_iter(self.feeds.keys().copied()),
+        );
+        ids.sort_by_key(|id| id.0 != self.nodes.node.node_id());
+        for id in ids {
+            let feed = &self.feeds[&id];
+            let (at, mut reader) = (feed.at, None);
+            if !feed.is_down && (reads_all || !feed.groups.is_disjoint(&uncovered)) {
+                uncovered.retain(|it| !feed.groups.contains(it));
+                let start = || self.spawn(move |task| task.follow(id, at));
+                reader = Some(feed.reader.clone().map_or_else(start, Ok)?);
+            }
+            self.feeds.entry(id).and_modify(|it| it.reader = reader);
         }
         Ok(())
     }
 
-    /// The next batch; empty if none arrives in time.
-    pub fn next(&self, timeout: Duration) -> Batch {
-        match self.batches.recv_timeout(timeout) {
-            Ok(batch) => batch,
-            Err(RecvTimeoutError::Timeout) => Ok(Vec::new()),
-            Err(RecvTimeoutError::Disconnected) => Err("all feed readers have stopped".into()),
-        }
-    }
-
-    /// Fails if a group has moved away from its source node, whose feed would just go quiet.
-    pub fn check_replicas(&mut self, nodes: &ClusterNodes) -> Result<(), String> {
-        let mut followed = BTreeSet::new();
-        for source in &self.sources {
-            // Before the request, whose response then has every child that is in here.
-            let groups = source.shards().clone();
-            followed.extend(groups.iter().copied());
-            // A node that does not answer is reported by its reader thread.
-            let Ok(start) = nodes.start(source.node, FeedKind::Effects) else {
-                continue;
-            };
-            let feeds = start.feeds.iter();
-            let feed = feeds.filter(|it| it.worker == source.worker && it.run == source.at.run);
-            let held = feed.flat_map(|feed| positions(&start, feed));
-            let held: BTreeSet<GroupId> = held.map(|(group, _)| group).collect();
-            let retired = retired_in(std::slice::from_ref(&start));
-            if let Some(group) = groups.difference(&held).find(|it| !retired.contains(it)) {
-                let node = source.node;
-                return Err(format!("group {group} has moved away from node {node}"));
-            }
-        }
-        self.check_splits(nodes, &followed)
-    }
-
-    /// Fails if a source has skipped a split, by installing a snapshot of the parent.
-    fn check_splits(
-        &mut self,
-        nodes: &ClusterNodes,
-        followed: &BTreeSet<GroupId>,
-    ) -> Result<(), String> {
-        let topology = nodes.node.topology.current();
-        let missing = topology
-            .data_groups()
-            .map(|it| it.0)
-            .find(|it| !followed.contains(it));
-        let before = self.unannounced.filter(|it| Some(it.0) == missing);
-        self.unannounced = before.or(missing.map(|group| (group, Instant::now())));
-        match self.unannounced {
-            Some((group, since)) if since.elapsed() > SPLIT_DELAY_MAX => Err(format!(
-                "the replica that is read has skipped the split that created group {group}"
-            )),
-            _ => Ok(()),
-        }
+    fn spawn(&self, run: impl FnOnce(Task) + Send + 'static) -> Result<Running, String> {
+        let running = Running::default();
+        let task = Task {
+            nodes: self.nodes.clone(),
+            sender: self.sender.clone(),
+            running: Arc::downgrade(&running),
+        };
+        let spawned = std::thread::Builder::new()
+            .name("psync-feed".into())
+            .spawn(|| run(task));
+        spawned
+            .map(|_| running)
+            .map_err(|error| format!("cannot start a thread: {error}"))
     }
 }
 
-impl Drop for EffectFeeds {
-    fn drop(&mut self) {
-        self.stop.store(true, Relaxed);
-    }
+/// What one thread needs.
+struct Task {
+    nodes: ClusterNodes,
+    sender: SyncSender<Message>,
+    running: Weak<()>,
 }
 
-impl Source {
-    fn shards(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+impl Task {
+    fn poll(&self, node: NodeId) {
+        while self.running.strong_count() > 0 {
+            self.report_positions(node);
+            sleep(POLL_INTERVAL);
+        }
     }
 
-    fn run(mut self, nodes: &ClusterNodes, sender: &SyncSender<Batch>, stop: &AtomicBool) {
-        while !stop.load(Relaxed) {
-            let batch = self.read(nodes);
-            let (has_failed, is_empty) = (batch.is_err(), batch.as_ref().is_ok_and(Vec::is_empty));
-            if !is_empty && sender.send(batch).is_err() || has_failed {
-                return;
+    fn report_positions(&self, node: NodeId) -> Option<()> {
+        let start = self.nodes.start(node, FeedKind::Effects).ok()?;
+        self.sender.send(Message::Positions(node, start)).ok()
+    }
+
+    fn follow(&self, id: FeedId, mut at: FeedPosition) {
+        while self.running.strong_count() > 0 {
+            match self.read(id, at) {
+                Some(next) => at = next,
+                None => return drop(self.sender.send(Message::Failed(id))),
             }
         }
     }
 
-    fn read(&mut self, nodes: &ClusterNodes) -> Batch {
-        let node = self.node;
-        let bytes = nodes.read(node, FeedKind::Effects, self.worker, self.at)?;
-        let lost = || format!("node {node} restarted, or its feed was read too slowly");
-        let entries: Result<Vec<_>, _> = FedEntries::new(bytes.ok_or_else(lost)?.into()).collect();
-        let mut entries = entries.map_err(|error| error.to_string())?;
-        self.at.from += entries.len() as u64;
-        let mut groups = self.shards();
-        entries.retain(|fed| {
-            let split = SplitRecord::of(fed).filter(|split| groups.contains(&split.parent));
-            groups.extend(split.map(|split| split.child));
-            groups.contains(&fed.group)
-        });
-        for fed in &mut entries {
-            if let Some(source) = RegroupEntry::of(&fed.entry.data).and_then(|it| it.source()) {
-                // Only within one feed do the source's last writes come before the target's next ones.
-                if !groups.contains(&source) {
-                    return Err(format!(
-                        "group {source} has joined group {}, which is read from another feed",
-                        fed.group
-                    ));
-                }
-                fed.entry.data = Default::default();
-            }
+    /// Passes on the next entries of a feed, and returns where it continues.
+    fn read(&self, id: FeedId, mut at: FeedPosition) -> Option<FeedPosition> {
+        let Some(bytes) = self.nodes.read(id.0, FeedKind::Effects, id.1, at).ok()? else {
+            // Another feed may have brought what this one has dropped.
+            let feeds = self.nodes.start(id.0, FeedKind::Effects).ok()?.feeds;
+            let same = feeds
+                .iter()
+                .find(|it| it.run == at.run && it.first > at.from)?;
+            return Some(FeedPosition {
+                from: same.first,
+                ..at
+            });
+        };
+        let entries: Vec<FedEntry> = FedEntries::new(bytes.into())
+            .collect::<Result<_, _>>()
+            .ok()?;
+        if entries.iter().any(|it| join_source(it).is_some()) {
+            self.report_positions(id.0)?;
         }
-        Ok(entries)
+        at.from += entries.len() as u64;
+        if !entries.is_empty() {
+            self.sender.send(Message::Entries(id, at, entries)).ok()?;
+        }
+        Some(at)
     }
 }

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use ringfort_backup::ClusterNodes;
-use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::{Epoch, GroupId};
 use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::feed::FedEntry;
@@ -18,14 +17,13 @@ use ringfort_node::steady_clock;
 
 use super::copy::{make, without_keys, FullCopy};
 use super::feeds::EffectFeeds;
+use super::merge::{bytes_of, join_source};
 use super::redis_7_0::{downgrade, put};
 use super::StreamError;
 
 /// How long to wait for entries before the periodic checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// How often to check that the groups are still on their source nodes.
-const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn run(
     nodes: &ClusterNodes,
@@ -41,12 +39,12 @@ pub fn run(
         stream.put_copy(copy);
         return Ok(());
     }
-    let mut feeds = EffectFeeds::begin(nodes)?;
+    let (mut feeds, reached) = EffectFeeds::begin(nodes)?;
     let mut writer = StreamWriter {
         nodes,
         traits,
         stream,
-        reached: feeds.reached.clone(),
+        reached,
         database: None,
         functions: known,
         epoch: Epoch::ZERO,
@@ -54,7 +52,7 @@ pub fn run(
     };
     let copy = match traits.leaves_keys {
         true => without_keys(traits, &writer.functions)?,
-        false => writer.full_sync(&feeds)?,
+        false => writer.full_sync(&mut feeds)?,
     };
     stream.put_copy(copy);
     writer.stream_changes(&mut feeds)
@@ -76,7 +74,7 @@ struct StreamWriter<'a> {
 
 impl StreamWriter<'_> {
     /// Makes the copy, and buffers the entries that arrive meanwhile.
-    fn full_sync(&mut self, feeds: &EffectFeeds) -> Result<RdbFile, StreamError> {
+    fn full_sync(&mut self, feeds: &mut EffectFeeds) -> Result<RdbFile, StreamError> {
         let stop = AtomicBool::new(false);
         let mut waiting = VecDeque::new();
         let (nodes, traits) = (self.nodes, self.traits);
@@ -93,6 +91,15 @@ impl StreamWriter<'_> {
         let made = made?;
         // The copy may have groups that split off while it was made.
         self.reached.extend(made.reached);
+        // It also has every change of a group whose join it includes.
+        for fed in waiting.iter().rev() {
+            let is_included = self.reached.get(&fed.group) >= Some(&fed.entry.index.0);
+            self.reached.extend(
+                join_source(fed)
+                    .filter(|_| is_included)
+                    .map(|it| (it, u64::MAX)),
+            );
+        }
         self.functions = made.functions;
         for fed in waiting {
             self.take(&fed)?;
@@ -104,14 +111,14 @@ impl StreamWriter<'_> {
     /// Buffers entries until the copy is done, up to the replica's output buffer limit.
     fn buffer_entries(
         &self,
-        feeds: &EffectFeeds,
+        feeds: &mut EffectFeeds,
         waiting: &mut VecDeque<FedEntry>,
         is_made: impl Fn() -> bool,
     ) -> Result<(), StreamError> {
         let mut bytes = 0;
         while !is_made() {
             for fed in feeds.next(POLL_INTERVAL)? {
-                bytes += (fed.entry.data.len() + size_of::<FedEntry>()) as u64;
+                bytes += bytes_of(&fed) as u64;
                 waiting.push_back(fed);
             }
             self.check_alive()?;
@@ -137,7 +144,7 @@ impl StreamWriter<'_> {
     }
 
     fn stream_changes(&mut self, feeds: &mut EffectFeeds) -> Result<(), StreamError> {
-        let (mut pinged, mut checked) = (Instant::now(), Instant::now());
+        let mut pinged = Instant::now();
         loop {
             for fed in feeds.next(POLL_INTERVAL)? {
                 self.take(&fed)?;
@@ -153,10 +160,6 @@ impl StreamWriter<'_> {
             let limit = live.client_output_buffer_limit.replica;
             let kept = live.repl_backlog_size_bytes;
             self.stream.enforce_limits(limit, kept, steady_clock().0);
-            if checked.elapsed() >= SOURCE_CHECK_INTERVAL {
-                checked = Instant::now();
-                feeds.check_replicas(self.nodes)?;
-            }
         }
     }
 
@@ -168,7 +171,7 @@ impl StreamWriter<'_> {
             return Ok(());
         }
         let reached = self.reached.entry(fed.group).or_default();
-        if index <= *reached && !is_first_after_restart(fed.entry.index, fed.entry.term) {
+        if index <= *reached {
             return Ok(());
         }
         if index != *reached + 1 {
@@ -178,6 +181,9 @@ impl StreamWriter<'_> {
             )));
         }
         *reached = index;
+        if join_source(fed).is_some() {
+            return Ok(());
+        }
         for write in writes_in(&fed.entry.data) {
             let write = write.map_err(|_| {
                 StreamError::Feed(
