@@ -12,6 +12,7 @@ mod eviction;
 mod expiry;
 mod fields;
 mod held;
+mod history;
 mod indexed;
 mod items;
 mod key_events;
@@ -42,12 +43,13 @@ pub use ahead::BegunLookup;
 pub use edit::Edit;
 pub use eviction::{AccessReport, EvictionCandidate};
 pub use held::{DetachedValue, StringForm};
+pub use history::{HistoryPosition, KeyHistory};
 pub use indexed::SharedDocument;
 pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
 pub use propagation::{PropagatedCommands, TouchedKeys};
-pub use versions::{KeyHistory, KeyState};
+pub use versions::KeyState;
 
 /// What a write does to the expiry time of the key that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -69,9 +69,9 @@ pub use ghost::GhostCounts;
 pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
-    AccessReport, BegunLookup, Deadline, DetachedValue, Edit, EventFilter, EvictionCandidate, Item,
-    KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep, PropagatedCommands,
-    SharedDocument, StringForm, TouchedKeys,
+    AccessReport, BegunLookup, Deadline, DetachedValue, Edit, EventFilter, EvictionCandidate,
+    HistoryPosition, Item, KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep,
+    PropagatedCommands, SharedDocument, StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;

@@ -3,17 +3,19 @@
 //! ```text
 //! (nothing) or 16 bytes       the fingerprint of the value; before semantics version 6
 //! V version:u32 expiry:u64    WATCH saw the key. A fingerprint follows if the group had no versions yet
-//! M creations:u32 removals:u32   WATCH did not find the key
+//! M creations:u32 removals:u32   WATCH did not find the key. branch:u32 follows unless it is 0
 //! S stamp:u64                 a coordinator has run commands on a copy of the key. The stamp covers all databases
 //! D stamp:u64                 the same for the guard's database only; since semantics version 9
 //! ```
 
-use ringfort_store::{Databases, KeyState, Keyspace, Timestamp};
+use ringfort_store::{Databases, HistoryPosition, KeyState, Keyspace, Timestamp};
 
 use crate::Call;
 
 /// The first semantics version with key versions, RF.STAGE and RF.AT.
 pub const VERSIONS_SINCE: u16 = 6;
+/// The first semantics version under which the watch of a missing key outlasts a join.
+pub const BRANCHES_SINCE: u16 = 10;
 
 const FINGERPRINT_BYTES: usize = 16;
 const STAMP: u8 = b'S';
@@ -55,12 +57,16 @@ pub(super) fn state_of(keyspace: &Keyspace, key: &[u8], call: &Call) -> Vec<u8> 
             state.extend(version.to_le_bytes());
             state.extend(deadline.map_or(0, |at| at.0).to_le_bytes());
         }
-        KeyState::Missing {
+        KeyState::Missing(HistoryPosition {
             creations,
             removals,
-        } => {
+            branch,
+        }) => {
             state.push(b'M');
             state.extend([creations, removals].map(u32::to_le_bytes).concat());
+            if branch != 0 {
+                state.extend(branch.to_le_bytes());
+            }
         }
     }
     if needs_fingerprints(keyspace, call) {
@@ -80,11 +86,15 @@ fn decode(state: &[u8]) -> Option<(KeyState, &[u8])> {
     let (first, rest) = rest.split_first_chunk()?;
     let first = u32::from_le_bytes(*first);
     if *kind == b'M' {
-        let (creations, removals) = (first, u32::from_le_bytes(rest.try_into().ok()?));
-        let missing = KeyState::Missing {
-            creations,
-            removals,
-        };
+        let (removals, branch) = rest.split_first_chunk()?;
+        let missing = KeyState::Missing(HistoryPosition {
+            creations: first,
+            removals: u32::from_le_bytes(*removals),
+            branch: match branch {
+                [] => 0,
+                bytes => u32::from_le_bytes(bytes.try_into().ok()?),
+            },
+        });
         return Some((missing, &[]));
     }
     let (deadline, rest) = rest.split_first_chunk()?;

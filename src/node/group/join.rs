@@ -78,14 +78,14 @@ impl GroupReplica {
         self.split.join.incoming = Some(Box::new(keys));
     }
 
-    pub(super) fn absorb_keys(&mut self, shift_ms: i64) {
+    pub(super) fn absorb_keys(&mut self, shift_ms: i64, branch: Option<u32>) {
         let state = &mut self.split.join;
         let keys = state
             .incoming
             .take()
             .expect("invariant 14: a join is applied with its source's keys");
         (state.is_fetching, state.has_unsaved_join) = (false, true);
-        self.databases.absorb(*keys, shift_ms);
+        self.databases.absorb(*keys, shift_ms, branch);
     }
 
     /// Whether it has taken another group's keys since its last snapshot.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ringfort_cluster::entry::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::{EntryKind, Membership, Message};
 use ringfort_cluster::{codec, Batch, GroupId, Index, LogEntry, Monotonic, SlotSet, Term};
+use ringfort_commands::transactions::guards::BRANCHES_SINCE;
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
 use super::join::JoinState;
@@ -224,15 +225,21 @@ impl GroupReplica {
             slots,
             frozen_for: None,
         };
+        let has_branches = batch.semantics() >= BRANCHES_SINCE && split.version > 0;
+        let branch = has_branches.then_some(2 * u32::from(split.version));
         let mut next = owned(split.slots.clone());
         match split.step {
             RegroupStep::Freeze { target } => next.frozen_for = Some(target),
-            RegroupStep::Join { shift_ms, .. } => self.absorb_keys(shift_ms),
+            RegroupStep::Join { shift_ms, .. } => self.absorb_keys(shift_ms, branch),
             // Only a group that was restarted empty is given more slots than it has.
             _ if split.slots.includes(self.slots()) => self.databases.stop_tracking_for_indexes(),
             _ => {
                 self.begin_sorting(&split);
                 let mut databases = self.databases.split_off();
+                if let Some(branch) = branch.filter(|_| split.child().is_some()) {
+                    self.databases.begin_branch(branch);
+                    databases.begin_branch(branch + 1);
+                }
                 self.split.child = split.child().cloned().map(|group| {
                     store_ownership(&mut databases, &owned(group.slots.clone()));
                     Box::new(SplitChild {

@@ -32,10 +32,18 @@ impl Databases {
         (self.keyspaces, self.touched) = (keyspaces, Touched::all());
     }
 
+    /// After a division: gives the history of its keys a number that is higher than all earlier ones, and differs from that
+    /// of the other half.
+    pub fn begin_branch(&mut self, branch: u32) {
+        for keyspace in &mut self.keyspaces {
+            keyspace.versions.history.begin_branch(branch);
+        }
+    }
+
     /// Adds the result of another group's [`Databases::take_keys`], and adds `shift_ms` to its deadlines. The two have no key
     /// in common. This takes time per key only for a shift, or for a table that still has two sides. Abandons a running
-    /// capture, and voids the walks over key names.
-    pub fn absorb(&mut self, mut other: Databases, shift_ms: i64) {
+    /// capture, and voids the walks over key names. With `branch`, as for [`Databases::begin_branch`], WATCH is not disturbed.
+    pub fn absorb(&mut self, mut other: Databases, shift_ms: i64, branch: Option<u32>) {
         for databases in [&mut *self, &mut other] {
             databases.end_capture();
             databases.begin_merging();
@@ -54,7 +62,7 @@ impl Databases {
                 .next()
                 .unwrap_or_else(|| Keyspace::new(self.seed, self.limits));
             other.shift_deadlines(shift_ms);
-            keyspace.absorb(other, Arc::new(|_| false));
+            keyspace.absorb(other, Arc::new(|_| false), branch);
         }
     }
 

@@ -195,7 +195,7 @@ mod tests {
             Databases::clear,
             |it| it.swap(0, 1),
             |it| drop(it.take_keys()),
-            |it| it.absorb(Databases::new(2, (1, 2), Limits::default()), 0),
+            |it| it.absorb(Databases::new(2, (1, 2), Limits::default()), 0, None),
         ];
         for change in changes {
             let mut databases = tracked();
@@ -211,12 +211,12 @@ mod tests {
         let mut child = parent.split_off();
         set_field(parent.keyspace_mut(0), b"doc1", b"v");
         set_field(child.keyspace_mut(0), b"doc2", b"v");
-        child.absorb(parent.take_keys(), 0);
+        child.absorb(parent.take_keys(), 0, None);
         assert_eq!(child.keyspace(0).index_tokens(), [7, 7]);
         let changed = child.keyspace_mut(0).take_indexed_changes();
         assert_eq!(changed, [b"doc2", b"doc1"].map(|it| Box::from(&it[..])));
 
-        child.absorb(tracked(), 0);
+        child.absorb(tracked(), 0, None);
         assert_eq!(
             child.keyspace(0).indexed_changes(),
             None,

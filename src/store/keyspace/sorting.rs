@@ -75,7 +75,7 @@ impl Keyspace {
     }
 
     /// Adds the keys of `other`. Both tables have one side, and this one then has two; see `KeyTable::attach`.
-    pub(crate) fn absorb(&mut self, mut other: Keyspace, moves: KeyScope) {
+    pub(crate) fn absorb(&mut self, mut other: Keyspace, moves: KeyScope, branch: Option<u32>) {
         if self.table.len() < other.table.len() {
             self.swap_keys(&mut other);
         }
@@ -84,7 +84,7 @@ impl Keyspace {
             .change(Side::Child, 0, other.entry_bytes.total());
         self.compressed.attach(&other.compressed);
         self.fields.attach(std::mem::take(&mut other.fields));
-        self.versions.history.join(&other.versions.history);
+        self.versions.history.join(&other.versions.history, branch);
         let trackers = self.indexed.take().zip(other.indexed.take());
         self.indexed = trackers.and_then(|(own, other)| own.joined(*other));
         self.void_walks();

@@ -5,15 +5,12 @@
 //! stores that. A missing key stores nothing, so the keyspace also remembers the hashes of the
 //! keys that were created last. Before semantics version 6 all versions are 0.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
+use super::history::{HistoryPosition, KeyHistory};
 use super::{is_due, Keyspace};
 use crate::table::TablePosition;
 use crate::Timestamp;
-
-/// How many creations are remembered. If more keys than this are created while a missing key is
-/// watched, and any key is removed, the watched key counts as changed.
-const CREATIONS_MAX: usize = 2048;
 
 /// The version state of one keyspace.
 #[derive(Default)]
@@ -30,17 +27,6 @@ pub(crate) struct Versions {
     pub pins: BTreeMap<u64, u32>,
 }
 
-/// The creations and removals of keys. The counters wrap.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyHistory {
-    creations: u32,
-    removals: u32,
-    /// Counts SWAPDBs, which replace keys with others that may have the same versions.
-    swaps: u32,
-    /// The low hash bits of the last created keys, oldest first.
-    created: VecDeque<u32>,
-}
-
 /// What WATCH remembers of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
@@ -49,63 +35,7 @@ pub enum KeyState {
         version: u32,
         deadline: Option<Timestamp>,
     },
-    /// With the counters of the keyspace's history.
-    Missing { creations: u32, removals: u32 },
-}
-
-impl KeyHistory {
-    #[inline]
-    fn note_creation(&mut self, hash: u32) {
-        if self.created.len() == CREATIONS_MAX {
-            self.created.pop_front();
-        }
-        self.created.push_back(hash);
-        self.creations = self.creations.wrapping_add(1);
-    }
-
-    /// Whether a key that is missing now may have existed since the counters had these values.
-    fn may_have_existed(&self, hash: u64, creations: u32, removals: u32) -> bool {
-        let since = self.creations.wrapping_sub(creations) as usize;
-        match self.created.len().checked_sub(since) {
-            Some(older) => self.created.range(older..).any(|it| *it == hash as u32),
-            None => removals != self.removals,
-        }
-    }
-
-    /// Takes in the history of another group. A watcher may have the counters of either, so both are left far behind: every
-    /// missing key that is being watched counts as changed.
-    pub(super) fn join(&mut self, other: &Self) {
-        if *self != Self::default() || *other != Self::default() {
-            *self = Self {
-                creations: (self.creations.max(other.creations))
-                    .wrapping_add(CREATIONS_MAX as u32 + 1),
-                removals: self.removals.max(other.removals).wrapping_add(1),
-                swaps: self.swaps.max(other.swaps),
-                created: VecDeque::new(),
-            };
-        }
-    }
-
-    /// Empty if nothing has happened yet.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let counters = [&self.creations, &self.removals, &self.swaps].into_iter();
-        let numbers = counters.chain(&self.created);
-        match *self == Self::default() {
-            true => Vec::new(),
-            false => numbers.flat_map(|number| number.to_le_bytes()).collect(),
-        }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Self {
-        let numbers = bytes.chunks_exact(4).flat_map(<[u8; 4]>::try_from);
-        let mut numbers = numbers.map(u32::from_le_bytes);
-        Self {
-            creations: numbers.next().unwrap_or(0),
-            removals: numbers.next().unwrap_or(0),
-            swaps: numbers.next().unwrap_or(0),
-            created: numbers.take(CREATIONS_MAX).collect(),
-        }
-    }
+    Missing(HistoryPosition),
 }
 
 impl Versions {
@@ -193,28 +123,19 @@ impl Keyspace {
                 version: entry.version().wrapping_add(history.swaps),
                 deadline: entry.deadline(),
             },
-            None => KeyState::Missing {
-                creations: history.creations,
-                removals: history.removals,
-            },
+            None => KeyState::Missing(history.position()),
         }
     }
 
     /// Whether a key has been neither written nor removed since it was in `state`.
     pub fn is_unchanged(&self, key: &[u8], state: KeyState, now: Timestamp) -> bool {
-        let KeyState::Missing {
-            creations,
-            removals,
-        } = state
-        else {
+        let KeyState::Missing(since) = state else {
             return self.key_state(key, now) == state;
         };
         let (hash, history) = (self.hash(key), &self.versions.history);
         match self.table.find(hash, key) {
             Some((_, entry)) if !is_due(entry, now) => false,
-            // It may have been created and have expired, without a removal so far.
-            Some(_) => !history.may_have_existed(hash, creations, !history.removals),
-            None => !history.may_have_existed(hash, creations, removals),
+            found => !history.may_have_existed(hash as u32, since, found.is_some()),
         }
     }
 
@@ -243,17 +164,14 @@ impl Keyspace {
     }
 
     pub fn append_history(&mut self, later: KeyHistory) {
-        let history = &mut self.versions.history;
-        let creations = history.creations.wrapping_add(later.creations);
-        (later.created.into_iter()).for_each(|hash| history.note_creation(hash));
-        history.creations = creations;
-        history.removals = history.removals.wrapping_add(later.removals);
+        self.versions.history.append(later);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::history::CREATIONS_MAX;
     use crate::{Deadline, Limits};
 
     const NOW: Timestamp = Timestamp(1_000);

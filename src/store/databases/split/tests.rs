@@ -339,7 +339,7 @@ fn merging_after_a_join_is_invisible() {
             let mut part = whole.split_off();
             // The two groups have taken different numbers of snapshots.
             (0..seed % 3).for_each(|_| _ = reload(&mut part));
-            whole.absorb(part.take_keys(), 0);
+            whole.absorb(part.take_keys(), 0, None);
             check(&part, &Model::default());
             check(&whole, &before);
             whole
@@ -379,7 +379,7 @@ fn a_join_keeps_versions_and_shifts_deadlines_and_no_watcher_misses_a_write() {
     (source.keyspace_mut(0)).set_str(b"a", b"v", at(5_000), NOW);
     (target.keyspace_mut(0)).set_str(b"b", b"v", at(5_000), NOW);
 
-    target.absorb(source.take_keys(), 300);
+    target.absorb(source.take_keys(), 300, None);
     let keyspace = target.keyspace(0);
     let marks = [b"a", b"b"].map(|key| keyspace.marks(key, NOW));
     let expected = [(7, Some(Timestamp(5_300))), (8, Some(Timestamp(5_000)))];
