@@ -138,6 +138,8 @@ pub struct GroupReplica {
     /// The state of the meta group, if this is its replica.
     pub meta: Option<Box<Topology>>,
     in_flight: VecDeque<InFlight>,
+    /// The last term in which it has led and no longer does, since the node started.
+    pub(crate) former_term: Option<Term>,
     /// Set while `in_flight` is from a term in which this replica no longer leads.
     deposed: Option<deposed::Deposed>,
     /// The commands of such entries that were lost.
@@ -190,6 +192,7 @@ impl GroupReplica {
             turn: Turn::default(),
             in_flight: VecDeque::new(),
             deposed: None,
+            former_term: None,
             returned: Vec::new(),
             open_run: None,
             paused: None,

@@ -44,6 +44,12 @@ pub struct GroupStanding {
 }
 
 impl GroupReplica {
+    /// Whether it has proposed the entries of this term.
+    #[inline]
+    pub(crate) fn has_led(&self, term: Term) -> bool {
+        [self.standing.term, self.former_term].contains(&Some(term))
+    }
+
     /// Whether this replica leads and accepts commands.
     #[inline]
     pub fn leads(&self) -> bool {

@@ -1,6 +1,5 @@
-//! Keyspace events. A group's leader publishes the events of the commands that it applies;
-//! followers and replay publish none. So an event is published once in the cluster, or not at all
-//! if the leader fails first.
+//! Keyspace events. The replica that has proposed an entry publishes its events, even if it has stopped leading since;
+//! the others and replay publish none. So an event is published once in the cluster, or not at all if that node fails first.
 
 use ringfort_commands::events::{kind_and_name, BY_EVENT, BY_KEY, MISSED};
 use ringfort_commands::{ClientReach, Topic};
@@ -25,24 +24,36 @@ pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
     (0..cx.groups.len()).for_each(|place| update_filter(cx, trackers, place, propagation));
 }
 
-/// Sets what a group records about the entries that it applies next. Only a leader records events
-/// and changes. `propagation` says whether external replicas need the replication stream.
+/// Sets what a group records from now on. Only a leader records events and changes. `propagation` says whether external replicas
+/// need the replication stream.
 #[inline]
 pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, propagation: bool) {
     let group = &mut cx.groups[place];
-    // The entries before a split are applied when the leader accepts no more commands.
-    let filter = match group.leads() || group.standing.splitting.is_some() {
-        true => EventFilter {
-            changes: trackers.is_any(),
-            ..cx.events
-        },
-        false => EventFilter::default(),
-    };
-    let filter = EventFilter {
+    // A large write keeps the filter of its entry.
+    if !group.is_paused() {
+        group
+            .databases
+            .set_event_filter(filter(group.leads(), cx.events, trackers, propagation));
+    }
+}
+
+/// What a replica records: with `publishes`, the `wanted` events and the changes that tracking needs.
+#[inline]
+pub fn filter(
+    publishes: bool,
+    wanted: EventFilter,
+    trackers: &Trackers,
+    propagation: bool,
+) -> EventFilter {
+    EventFilter {
+        changes: publishes && trackers.is_any(),
         propagation,
-        ..filter
-    };
-    group.databases.set_event_filter(filter);
+        ..if publishes {
+            wanted
+        } else {
+            EventFilter::default()
+        }
+    }
 }
 
 /// The previous leader may have failed before it reported its last changes, so all are invalidated.

@@ -34,6 +34,9 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let previous_term = std::mem::replace(&mut group.standing.term, term);
     let led = std::mem::replace(&mut group.standing.leads, leads);
     let same_term = previous_term == term;
+    if !same_term && previous_term.is_some() {
+        group.former_term = previous_term;
+    }
     if let Some(term) = previous_term.filter(|_| !same_term && !planted!(WaitersKept)) {
         if planted!(UnknownToldAsFailed) {
             group.abandon(NOT_PROPOSED, &mut cx.io);

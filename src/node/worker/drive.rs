@@ -190,12 +190,7 @@ impl Worker {
     /// Applies the committed entries in order, and notifies the subsystems that follow them.
     pub(crate) fn apply_all(&mut self, place: usize) {
         let is_membership = |entry: &LogEntry| entry.kind == EntryKind::Membership;
-        notify::events::update_filter(
-            &mut self.cx,
-            &self.shared.trackers,
-            place,
-            self.feeds.propagation.is_on(),
-        );
+        let (trackers, propagation) = (&self.shared.trackers, self.feeds.propagation.is_on());
         let group = &mut self.cx.groups[place];
         let mut last = group.standing.taken_in.take();
         let mut is_delayed = false;
@@ -205,10 +200,19 @@ impl Worker {
                 continue;
             }
             self.feeds.feed.note(group.replica.group(), entry);
+            if !group.is_paused() {
+                let is_own = group.leads() || group.has_led(entry.term);
+                group.databases.set_event_filter(notify::events::filter(
+                    is_own,
+                    self.cx.events,
+                    trackers,
+                    propagation,
+                ));
+            }
             if !group.apply(entry, &mut self.cx.io) {
                 continue;
             }
-            if self.feeds.propagation.is_on() {
+            if propagation {
                 // A reader has to know of a join, to keep the order of the source's keys.
                 let is_join = split_in(entry).is_some_and(|it| it.source().is_some());
                 let data = if is_join {
@@ -244,6 +248,7 @@ impl Worker {
             }
             self.evictor.note_changed(place);
         }
+        notify::events::update_filter(&mut self.cx, trackers, place, propagation);
         if is_delayed {
             // The followers should apply a split at the same time as their leader.
             self.cx.groups[place].replica.announce_commit();
