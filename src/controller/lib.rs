@@ -50,7 +50,7 @@ pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
 use crate::placement::{
-    given_up, plan_desired_with_shortage, plan_with_reservations, GroupSeen, Observed,
+    continue_plan, given_up, plan_with_reservations, GroupSeen, Observed, PendingMoves,
     PlacementLimits, PlacementStep,
 };
 use capacity::Measured;
@@ -152,6 +152,7 @@ pub struct Controller {
     leaders: leader_policy::PolicyState,
     capacity: capacity::CapacityState,
     regroup: regroup::RegroupState,
+    pending_moves: PendingMoves,
 }
 
 /// Each group's state and term, as reported by its newest leader.
@@ -183,6 +184,7 @@ impl Controller {
             leaders: leader_policy::PolicyState::default(),
             capacity: capacity::CapacityState::default(),
             regroup: regroup::RegroupState::default(),
+            pending_moves: PendingMoves::default(),
         }
     }
 
@@ -318,9 +320,13 @@ impl Controller {
             && self.reports.values().any(|heard| heard.usage.is_some());
         let (desired, shortage) = match awaits_limits {
             true => Default::default(),
-            false => {
-                plan_desired_with_shortage(topology, &observed, &limits, self.rebalancing.is_some())
-            }
+            false => continue_plan(
+                &mut self.pending_moves,
+                topology,
+                &observed,
+                &limits,
+                self.rebalancing.is_some(),
+            ),
         };
         self.capacity.shortage = shortage;
         if self.rebalancing.is_some() {

@@ -19,17 +19,18 @@ mod preference;
 mod presplit;
 mod propose;
 mod room;
+mod senders;
 mod shares;
 mod steps;
 mod usage;
 
-pub use desired::{plan_desired, plan_desired_with_shortage, rebalance};
+pub use desired::{continue_plan, plan_desired, plan_desired_with_shortage, rebalance};
 pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,
     FORECAST_NODES_MAX,
 };
 pub(crate) use grouping::consolidate;
-pub use grouping::{divide, halve, next_join};
+pub use grouping::{divide, halve, next_join, PendingMoves};
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;
 pub use propose::{propose, Candidate};

@@ -19,6 +19,8 @@ const READY_TIMEOUT_US: u64 = 30_000_000;
 
 /// Joins begin once no replica has moved for this long. Groups that have just been divided have left by then.
 const REST_US: u64 = 5_000_000;
+/// If every node holds every key, no group has anywhere to go.
+const SHORT_REST_US: u64 = 500_000;
 /// The interval between searches for groups to join.
 const SEARCH_US: u64 = 1_000_000;
 /// The target's leader gets this long to freeze its own replica of the source, before another one is made leader.
@@ -37,7 +39,7 @@ pub enum RegroupProgress {
     Unused(GroupId),
     /// It has no part in a change, and waits for a division of this group before it sends a snapshot.
     TooLarge(GroupId),
-    /// Commands that it planned before it knew of the division are still in flight. Only if shards share groups.
+    /// Commands that it planned before it knew of the change are still in flight. Only if shards share groups.
     Draining,
     /// It has no part in a change, and its disk suits groups of up to this many bytes. Only if shards share groups.
     Room(u64),
@@ -292,7 +294,12 @@ impl Controller {
                 .then_some(MetaCommand::ShareGroups);
         }
         let is_recent = |(epoch, at)| epoch == topology.epoch && now.since_us(at) < SEARCH_US;
-        if now.since_us(self.regroup.at_rest_since?) < REST_US
+        let rest_us = if topology.is_fully_replicated() {
+            SHORT_REST_US
+        } else {
+            REST_US
+        };
+        if now.since_us(self.regroup.at_rest_since?) < rest_us
             || self.regroup.searched.is_some_and(is_recent)
         {
             return None;

@@ -136,6 +136,20 @@ impl Topology {
         self.groups.len() < usize::from(crate::GROUP_IDS_MAX)
     }
 
+    /// Whether every node is to hold every key, in shared groups. Such a cluster keeps the order of pipelines and the
+    /// atomicity of DEL and MGET, however many groups it has at the moment.
+    #[must_use]
+    pub fn is_fully_replicated(&self) -> bool {
+        self.is_fully_replicated_with(0)
+    }
+
+    /// The same, once this many nodes are added.
+    #[must_use]
+    pub fn is_fully_replicated_with(&self, added: usize) -> bool {
+        let staying = self.nodes.values().filter(|it| !it.draining);
+        self.sharing.is_some() && staying.count() + added <= usize::from(self.replicas)
+    }
+
     /// Whether a division or a join is under way.
     #[must_use]
     pub fn is_regrouping(&self) -> bool {

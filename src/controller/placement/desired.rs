@@ -1,13 +1,14 @@
 //! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
 
-use super::grouping::{follow_shards, halve};
+use super::grouping::{follow_shards, halve, PendingMoves};
 use super::propose::{propose_bounded, propose_with, Search, CHAINS_MAX};
 use super::room::Ledger;
-use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
+use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage, Usage};
 use ringfort_cluster::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
 use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
 use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The meta group has as many voters as a shard, but at least this many if there are enough nodes.
@@ -22,6 +23,10 @@ const CHAINS_OF_REBALANCE_MAX: usize = 1 << 16;
 
 /// The maximum number of rounds in which voters and learners swap roles.
 const VOTE_ROUNDS_MAX: usize = 64;
+
+/// A plan for up to this many shards is made in up to this many rounds; see [`adopt_largest_move`].
+const REFINED_SHARDS_MAX: usize = 1024;
+const REFINEMENTS_MAX: usize = 16;
 
 /// Returns the commands that update the stored desired placements, or none if they are up to date.
 ///
@@ -56,6 +61,24 @@ pub fn plan_desired_with_shortage(
     limits: &PlacementLimits,
     is_rebalancing: bool,
 ) -> (Vec<MetaCommand>, Shortage) {
+    continue_plan(
+        &mut PendingMoves::default(),
+        topology,
+        observed,
+        limits,
+        is_rebalancing,
+    )
+}
+
+/// [`plan_desired_with_shortage`], which goes on from the moves that the last call has left in `pending`.
+#[must_use]
+pub fn continue_plan(
+    pending: &mut PendingMoves,
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+    is_rebalancing: bool,
+) -> (Vec<MetaCommand>, Shortage) {
     if !topology.is_formed() {
         return Default::default();
     }
@@ -64,24 +87,38 @@ pub fn plan_desired_with_shortage(
         true => CHAINS_OF_REBALANCE_MAX,
         false => CHAINS_MAX,
     };
-    let by_shard = topology.sharing.is_some().then(|| {
-        let usage = health.usage.map(|it| it.by_shard(&topology.shard_parts()));
-        (topology.by_shard(), usage)
-    });
-    let mut of_shards = Health::new(topology, observed, limits);
-    if let Some((topology, usage)) = &by_shard {
-        (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
-    }
     let search = Search {
         chains_max,
-        prefers_few_sets: by_shard.is_some(),
+        prefers_few_sets: topology.sharing.is_some(),
     };
-    let (mut desired, shortage) = desired_shards(&of_shards, search);
-    if is_rebalancing {
-        spread_votes(&of_shards, &mut desired);
+    let mut by_shard = topology.sharing.is_some().then(|| {
+        let usage = health.usage.map(|it| it.by_shard(&topology.shard_parts()));
+        (pending.applied_to(topology.by_shard(), &health), usage)
+    });
+    let plan = |by_shard: &Option<(Topology, Option<Usage>)>| {
+        let mut of_shards = Health::new(topology, observed, limits);
+        if let Some((topology, usage)) = by_shard {
+            (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
+        }
+        let (mut desired, shortage) = desired_shards(&of_shards, search);
+        if is_rebalancing {
+            spread_votes(&of_shards, &mut desired);
+        }
+        (desired, shortage)
+    };
+    let (mut desired, mut shortage) = plan(&by_shard);
+    for _ in 0..REFINEMENTS_MAX {
+        let planned = by_shard
+            .as_mut()
+            .filter(|it| it.0.groups.len() <= REFINED_SHARDS_MAX);
+        if !planned.is_some_and(|it| adopt_largest_move(&mut it.0, &desired)) {
+            break;
+        }
+        (desired, shortage) = plan(&by_shard);
     }
     let mut division = None;
     if by_shard.is_some() {
+        *pending = PendingMoves::of(&desired, &health);
         // Only a group with a leader is divided: a division cannot be cancelled, and blocks all others until it ends.
         let is_led = |group| observed.groups.contains_key(&group);
         (desired, division) = follow_shards(topology, desired, is_led);
@@ -91,6 +128,28 @@ pub fn plan_desired_with_shortage(
     let mut commands = commands(topology, desired, desired_meta(&health));
     commands.extend(division);
     (commands, shortage)
+}
+
+/// Adopts the wishes of the most shards that move in the same way. Planning the others again then finds fewer sets of nodes.
+/// Returns false if no shard moves.
+fn adopt_largest_move(by_shard: &mut Topology, wishes: &[(GroupId, DesiredPlacement)]) -> bool {
+    let mut moves: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (shard, to) in wishes {
+        let from = &by_shard.groups[shard.as_usize()].desired;
+        if from != to {
+            moves
+                .entry([from, to].map(|it| Vec::from_iter(it.nodes())))
+                .or_default()
+                .push((shard, to));
+        }
+    }
+    let largest = moves
+        .into_values()
+        .min_by_key(|it| (Reverse(it.len()), it[0].0));
+    for (shard, to) in largest.iter().flatten() {
+        by_shard.groups[shard.as_usize()].desired = (*to).clone();
+    }
+    largest.is_some()
 }
 
 /// The division of a group that is too large for a node which is to get a replica of it.

@@ -1,11 +1,11 @@
 //! Placement of shards that share groups. Shards are placed as if each had its own group. A group whose shards belong on
 //! different nodes is then divided, and groups with the same nodes and worker are joined.
 
-use super::{Footprint, GroupSeen, GroupStats, LoadRange, Usage};
+use super::{Footprint, GroupSeen, GroupStats, Health, LoadRange, Usage};
 use ringfort_cluster::group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::slot_set::SlotSet;
-use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, ShardPart, Topology};
+use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, ShardPart, Topology};
 use ringfort_cluster::types::{GroupId, ShardId};
 use ringfort_cluster::NodeId;
 use std::cmp::Reverse;
@@ -49,6 +49,55 @@ impl Usage {
             node.awaited = awaited.map(|it| it.0).collect();
         }
         usage
+    }
+}
+
+/// The moves of shards that wait for a division. The topology has one desired placement for each group, so it cannot store them.
+/// Planning anew after each division would choose other shards every time, and divide the pieces again.
+#[derive(Debug, Default)]
+pub struct PendingMoves {
+    /// The nodes for which they were planned.
+    nodes: Vec<(Node, bool)>,
+    /// By the ids of [`Topology::by_shard`]: from where, and to where.
+    moves: Vec<(GroupId, DesiredPlacement, DesiredPlacement)>,
+}
+
+impl PendingMoves {
+    pub(super) fn of(wishes: &[(GroupId, DesiredPlacement)], health: &Health) -> Self {
+        let (topology, groups) = (health.topology, health.topology.groups_of_shards());
+        let moves = wishes.iter().filter_map(|(shard, to)| {
+            let from = &topology.groups[groups[shard.as_usize()].as_usize()].desired;
+            (from != to).then(|| (*shard, from.clone(), to.clone()))
+        });
+        Self {
+            nodes: Self::nodes_of(health),
+            moves: moves.collect(),
+        }
+    }
+
+    /// Makes them the desired placements, unless the nodes have changed since.
+    pub(super) fn applied_to(&self, mut by_shard: Topology, health: &Health) -> Topology {
+        if !self.moves.is_empty() && self.nodes == Self::nodes_of(health) {
+            for (shard, from, to) in &self.moves {
+                if let Some(place) = by_shard
+                    .groups
+                    .get_mut(shard.as_usize())
+                    .filter(|it| it.desired == *from)
+                {
+                    place.desired = to.clone();
+                }
+            }
+        }
+        by_shard
+    }
+
+    fn nodes_of(health: &Health) -> Vec<(Node, bool)> {
+        health
+            .topology
+            .nodes
+            .values()
+            .map(|it| (it.clone(), health.is_alive(it.id)))
+            .collect()
     }
 }
 

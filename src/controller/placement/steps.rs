@@ -4,6 +4,7 @@
 use super::leaders::LeaderCounts;
 use super::preference::place_leaders;
 use super::room::{Admissions, Reservations};
+use super::senders::spread_senders;
 use super::{
     copy_weight, GroupSeen, Health, Observed, PlacementLimits, PlacementStep, SMALL_COPIES_AS_ONE,
 };
@@ -74,10 +75,19 @@ pub fn plan_with_reservations(
             Next::Nothing if has_joined(group) => {}
             // A frozen source answers nothing until its node's target has taken the keys, and that replica may lag.
             Next::Nothing if joining == Some(group.group) => {}
-            // The pieces of a shared group are sent in order, by one leader.
+            // The pieces of a shared group are sent in order, and a new leader would start over.
             Next::Nothing if map.is_some() && group.is_catching_up() => {}
             Next::Nothing => idle.push(group),
         }
+    }
+    if let Some(map) = map
+        .as_ref()
+        .filter(|_| steps.is_empty() && topology.is_fully_replicated() && !topology.is_regrouping())
+    {
+        let pieces = groups[..serving]
+            .iter()
+            .filter(|it| it.group != META_GROUP && !it.seen.is_small && it.is_catching_up());
+        steps = spread_senders(&Vec::from_iter(pieces), map, observed);
     }
     let is_at_rest = idle.len() == serving;
     steps.extend(place_leaders(&idle, observed, &mut led, is_at_rest, limits));

@@ -164,6 +164,7 @@ impl WorkerSnapshots {
         only_urgent: bool,
         is_running: impl Fn(&WantedSnapshot) -> bool,
     ) -> Option<(WantedSnapshot, SnapshotPermit)> {
+        self.transfers.retain(|it| it.leader(cx).is_some());
         let first = |must_be_urgent: bool| {
             let mut queued = self.transfers.iter();
             queued.position(|it| {

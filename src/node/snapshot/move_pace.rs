@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 
 /// The rate that "no limit" stands for while moves are throttled.
 const UNLIMITED_BYTES_PER_SEC: u64 = 1 << 30;
+/// The time that reading and sending a chunk takes counts as part of its pause, up to this.
+const CHUNK_TIME_MAX: Duration = Duration::from_millis(20);
+
 /// Writes are degraded when their p99 exceeds the baseline by this factor and by this margin.
 const DEGRADED_FACTOR: u64 = 3;
 const DEGRADED_US: u64 = 3_000;
@@ -61,7 +64,7 @@ impl MovePace {
     pub fn sent(&self, bytes: u64, limit: u64, now: Instant) -> Duration {
         self.sent_bytes.fetch_add(bytes, Relaxed);
         let mut state = self.state();
-        state.last_sent = Some(now);
+        let is_first = state.last_sent.replace(now).is_none();
         let share = self.share.load(Relaxed);
         let allowed = match limit {
             0 if share == SHARE_MAX => {
@@ -73,7 +76,10 @@ impl MovePace {
         };
         let pace = (allowed as f64 * share as f64 / SHARE_MAX as f64).max(1.0);
         let takes = Duration::from_secs_f64(bytes as f64 / pace);
-        state.granted_until = state.granted_until.max(now) + takes;
+        if is_first || now > state.granted_until + CHUNK_TIME_MAX {
+            state.granted_until = now;
+        }
+        state.granted_until += takes;
         state.granted_until.saturating_duration_since(now)
     }
 
@@ -159,6 +165,11 @@ mod tests {
         let later = at(now, 60);
         assert_eq!(pace.sent(MIB, 2 * MIB, later), Duration::from_millis(500));
         assert_eq!(pace.sent_bytes(), 3 * MIB);
+        let after_sending = later + Duration::from_millis(510);
+        assert_eq!(
+            pace.sent(MIB, 2 * MIB, after_sending),
+            Duration::from_millis(490)
+        );
         assert_eq!(pace.sent(MIB, 0, at(now, 70)), Duration::ZERO);
     }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::bootstrap::{initial_topology, share_groups};
-use crate::placement::{plan_desired, Observed, PlacementLimits};
+use crate::placement::{continue_plan, plan_with_reservations, Observed, PlacementLimits};
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 
 fn node(id: u128, zones: u128) -> Node {
@@ -61,8 +61,9 @@ fn shards_on(topology: &Topology, node: u128) -> usize {
 
 /// Applies what placement asks for, and completes each division at once.
 fn settle(topology: &mut Topology) {
+    let (pending, limits) = (&mut PendingMoves::default(), PlacementLimits::default());
     for _ in 0..100 {
-        let commands = plan_desired(topology, &observed(topology), &PlacementLimits::default());
+        let (commands, _) = continue_plan(pending, topology, &observed(topology), &limits, false);
         if commands.is_empty() {
             return;
         }
@@ -230,5 +231,46 @@ fn the_parts_of_a_groups_shards_add_up_to_the_whole() {
     let parts = shared(1, 0, 7, 1).shard_parts();
     for amount in [0, 1, 1000, u64::MAX] {
         assert_eq!(parts.iter().map(|it| it.of(amount)).sum::<u64>(), amount);
+    }
+}
+
+#[test]
+fn both_healthy_nodes_send_pieces_once_the_first_has_arrived() {
+    let mut topology = shared(3, 0, 64, 1);
+    for parent in [0, 0, 0, 1, 1, 2, 4] {
+        topology
+            .apply(&halve(&topology, GroupId(parent)).unwrap())
+            .unwrap();
+        let (_, child) = topology.pending_child().unwrap();
+        topology.apply(&MetaCommand::EndSplit { child }).unwrap();
+    }
+    let moved = |first_missing: u16| {
+        let (mut observed, missing) = (observed(&topology), GroupId(first_missing)..GroupId(8));
+        for (_, seen) in observed.groups.range_mut(missing.clone()) {
+            seen.caught_up.pop_last();
+            seen.is_small = false;
+        }
+        let (steps, _) = plan_with_reservations(&topology, &observed, &PlacementLimits::default());
+        Vec::from_iter(
+            steps
+                .iter()
+                .map(|it| it.group())
+                .filter(|it| missing.contains(it))
+                .map(|it| it.0),
+        )
+    };
+    assert_eq!([0, 1, 6].map(moved), [vec![], vec![7, 6, 5], vec![]]);
+}
+
+#[test]
+fn growth_divides_off_each_set_of_nodes_once() {
+    for nodes in 4..=7 {
+        let mut topology = shared(3, 0, 64, 1);
+        topology
+            .nodes
+            .extend((4..=nodes).map(|id| (NodeId(id), node(id, 0))));
+        settle(&mut topology);
+        let sets = BTreeSet::from_iter(nodes_by_shard(&topology));
+        assert_eq!(topology.groups.len(), sets.len(), "{nodes} nodes");
     }
 }
