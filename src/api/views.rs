@@ -25,6 +25,9 @@ pub struct ClusterView {
     pub shards: u32,
     /// The Raft groups that replicate the shards.
     pub groups: u32,
+    /// Whether the plain port keeps the order of pipelines, and runs DEL atomically, with any number of groups. That holds while
+    /// every node has every key. Null from older versions.
+    pub fully_replicated: Option<bool>,
     /// Shards without a known leader, excluding those that lost it only moments ago.
     pub shards_without_leader: u32,
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
@@ -248,6 +251,8 @@ pub struct PlanView {
     pub splits: Vec<SplitView>,
     /// Set if nodes would have no shard to lead, and the cluster does not split by itself.
     pub too_few_shards: bool,
+    /// Set if the cluster would no longer be `fully_replicated`.
+    pub ends_full_replication: bool,
     pub moves: Vec<PlannedMove>,
     /// Replicas to create, and their percentage of all replicas.
     pub copies: u32,

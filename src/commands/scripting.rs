@@ -28,7 +28,7 @@ pub use fcall::{as_asked, code_args, with_code, Callee};
 pub use finding::{while_assuming, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
-pub use listing::{is_stand_in, wanted_names, with_keys, WantedNames};
+pub use listing::{is_stand_in, wanted_names, whole_listings, with_keys, CursorBlock, WantedNames};
 pub use lua::{lua_bytes, sha1_hex, take_published, Borrower, Loan, Said, PUT_OFF, WANTS};
 pub use own_keys::is_confined_to_its_keys;
 pub use script::{missing_script, write_existing, ScriptTask};

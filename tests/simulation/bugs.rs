@@ -164,6 +164,8 @@ bugs! {
     SignalOvertakes,
     /// In a single group, a local read overtakes its connection's write to another key.
     OneGroupReordered,
+    /// Three nodes give up the order of pipelines while their group is divided.
+    DividedGroupReordered,
     /// In a single group, a read is repeated after a later write to another key was applied.
     OneGroupReadNotLogged,
     /// A command does not wait for its connection's transaction on the same key.
@@ -587,6 +589,13 @@ impl Bug {
                 } else {
                     plan.settings.add("local-reads", &["no"]);
                 }
+                vec![LinkReset]
+            }
+            DividedGroupReordered => {
+                plan.regroup_three_nodes();
+                (plan.pipeliners, plan.clients, plan.shards) = (8, 0, 2);
+                (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 8 * SECOND);
+                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
                 vec![LinkReset]
             }
             SignalOvertakes | TransactionOvertaken => {

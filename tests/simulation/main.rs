@@ -71,6 +71,7 @@ const MUST_HAPPEN: &[&str] = &[
     "cursors read to their end",
     "searches at a follower",
     "searches at the leader",
+    "indexes kept through a division or join",
     "swarm replies compared",
     "swarm keys compared",
     "compressed writes",

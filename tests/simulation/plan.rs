@@ -411,6 +411,8 @@ impl Plan {
         }
         if own.one_in(3) {
             self.keep_three_nodes(own.one_in(3));
+        } else if self.sharing == Sharing::FromFounding && own.one_in(3) {
+            self.regroup_three_nodes();
         }
     }
 
@@ -422,6 +424,12 @@ impl Plan {
         if has_one_shard && !self.loses_quorums {
             self.keep_one_group();
         }
+    }
+
+    /// Every node has every key, so pipelines must keep their full order through all divisions and joins.
+    pub fn regroup_three_nodes(&mut self) {
+        (self.founders, self.spares, self.replicas) = (VOTERS, 0, VOTERS);
+        (self.sharing, self.pipeliners) = (Sharing::FromFounding, self.pipeliners.max(4));
     }
 
     pub fn is_three_nodes_in_one_group(&self) -> bool {
@@ -436,7 +444,8 @@ impl Plan {
 
     /// Whether all commands of a pipeline take effect in order.
     pub fn has_full_order(&self) -> bool {
-        self.is_strict || self.shards == 1
+        let is_shared = matches!(self.sharing, Sharing::Default | Sharing::FromFounding);
+        self.is_strict || self.shards == 1 || is_shared && self.machines() <= self.replicas
     }
 
     /// One workload with many fast clients reaches states that a mix of slow ones does not.

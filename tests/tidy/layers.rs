@@ -7,7 +7,8 @@ const NODE: &str =
     "os tls peer metrics clients membership auth request reply group state health context \
     recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
     blocking search shared host dispatch worker handle";
-const CONTROL_PLANE: &str = "wire feed_client script_copies lifecycle metadata service";
+const CONTROL_PLANE: &str =
+    "wire feed_client script_copies replica_search lifecycle metadata service";
 const SERVER: &str = "arrival accept peer deferred connection sentinel event_loop";
 
 /// Another crate under its short name, and the hooks for tests.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::client::{segment, HttpAnswer};
 use super::failure::{CommandFailure, Completion};
+use super::status::BETWEEN_GROUPS;
 use super::table::{Align, Paint, TextTable};
 use super::terminal::Terminal;
 use super::text::{bytes, clean, count, counted, digits_to_tell_apart, duration, short};
@@ -49,7 +50,7 @@ fn print(
     answer: &HttpAnswer<PlanView>,
 ) -> Result<Completion, CommandFailure> {
     session.print(terminal, answer, |paint| {
-        splits_line(&answer.value) + &render(&answer.value, paint)
+        splits_line(&answer.value) + &render(&answer.value, paint) + &guarantees_line(&answer.value)
     })?;
     if let Some(warning) = &answer.value.warning {
         terminal.note(&format!("Afterwards, {}", clean(warning)))?;
@@ -95,6 +96,13 @@ fn pace(plan: &PlanView) -> String {
     match plan.bytes_per_sec {
         0 => format!("; at least {time}"),
         pace => format!("; at least {time} at {}/s", bytes(pace)),
+    }
+}
+
+fn guarantees_line(plan: &PlanView) -> String {
+    match plan.ends_full_replication {
+        true => format!("Nodes would no longer hold all keys. {BETWEEN_GROUPS}\n"),
+        false => String::new(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Commands on whole databases in a transaction between groups: DBSIZE, FLUSHDB, FLUSHALL and SWAPDB. Such a
+//! Commands on whole databases in a transaction between groups: DBSIZE, KEYS, FLUSHDB, FLUSHALL and SWAPDB. Such a
 //! transaction is *exclusive*: it locks all keys of all groups. The protocol is in `node/txn`.
 
 use ringfort_protocol::{Args, OwnedArgs};
@@ -6,16 +6,20 @@ use ringfort_store::canonical_int;
 
 use super::two_phase::{Effect, EFFECTS_AT};
 use crate::audit::is_flush;
+use crate::scripting::whole_listings;
 use crate::transactions::packed::{may_find_keys, Item, Items};
 use crate::{Command, Spread};
 
 /// The first semantics version with exclusive transactions.
 pub const EXCLUSIVE_SINCE: u16 = 10;
 
-/// `RF.LOCKALL id mode map-version`. The modes are those of RF.LOCK, and [`PROBE`].
+/// `RF.LOCKALL id mode map-version key...`. The modes are those of RF.LOCK, [`PROBE`] and [`LIST`]. The reply has the sizes of the
+/// databases, without those of the keys that have expired: the transaction will find them missing, and may create them.
 pub const LOCK_ALL: &str = "RF.LOCKALL";
 /// Locks nothing, and only shows that the group is available.
 pub const PROBE: &[u8] = b"PROBE";
+/// Runs KEYS for the transaction that holds the lock. A database and a pattern take the place of the keys.
+pub const LIST: &[u8] = b"LIST";
 
 /// Whether a transaction with this command has to be exclusive.
 pub fn covers_databases(command: &Command) -> bool {
@@ -27,7 +31,38 @@ pub fn covers_databases(command: &Command) -> bool {
 pub fn is_exclusive(command: &Command, args: &Args) -> bool {
     let mut within = Items::new(*args).filter_map(Item::command);
     covers_databases(command)
-        || may_find_keys(args) && within.any(|it| covers_databases(it.1.command))
+        || may_find_keys(args)
+            && within.any(|it| covers_databases(it.1.command) || is_keys(it.1.command))
+}
+
+/// Outside a transaction, KEYS takes no locks.
+pub fn is_keys(command: &Command) -> bool {
+    command.name == "KEYS"
+}
+
+/// The database and the pattern of a [`LIST`] step.
+pub fn listing_of<'a>(step: &Args<'a>) -> Option<(u16, &'a [u8])> {
+    let is_listing = step.len() == 6 && step.at(0) == LOCK_ALL.as_bytes() && step.at(2) == LIST;
+    let database = is_listing.then(|| u16::try_from(canonical_int(step.at(4))?).ok())??;
+    Some((database, step.at(5)))
+}
+
+/// The databases and patterns that an exclusive transaction has to list. `None` stands for every database: after a swap, the
+/// number is another one.
+pub fn listings(args: &Args) -> Vec<(Option<u16>, Vec<u8>)> {
+    let mut all = Vec::from_iter(
+        whole_listings(args).map(|(database, pattern)| (Some(database), pattern.to_vec())),
+    );
+    if may_find_keys(args) {
+        let mut may_have_swapped = false;
+        for (database, it, args) in Items::new(*args).filter_map(Item::command) {
+            may_have_swapped |= it.command.name == "SWAPDB" || it.command.is_scripting();
+            if is_keys(it.command) {
+                all.push(((!may_have_swapped).then_some(database), args.at(1).to_vec()));
+            }
+        }
+    }
+    all
 }
 
 /// A change of whole databases.

@@ -36,7 +36,7 @@ pub static COMMANDS: &[Command] = &[
         name: LOCK_ALL,
         summary:
             "Locks all keys of a group for a transaction and returns the sizes of its databases.",
-        arity: Arity::Exact(4),
+        arity: Arity::AtLeast(4),
         semantics: EXCLUSIVE_SINCE,
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,

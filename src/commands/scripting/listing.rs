@@ -50,7 +50,7 @@ pub struct CursorBlock {
 }
 
 impl CursorBlock {
-    const ALL: Self = Self { level: 0, start: 0 };
+    pub const ALL: Self = Self { level: 0, start: 0 };
 
     fn around(cursor: u64, level: u32) -> Self {
         let shift = CURSOR_BITS - level;
@@ -131,12 +131,28 @@ pub fn is_stand_in(key: &[u8]) -> bool {
         .any(|word| key.starts_with(word.as_bytes()))
 }
 
-/// The next listing requested in the arguments of a script or a transaction.
-pub fn wanted_names(args: &Args) -> Option<WantedNames> {
-    let places = match packed::may_find_keys(args) {
+fn found_places(args: &Args) -> Vec<usize> {
+    match packed::may_find_keys(args) {
         true => packed::found_places(args),
         false => Terms::found_places(args).collect(),
-    };
+    }
+}
+
+/// The databases and patterns of which a script expects to have all matching keys.
+pub fn whole_listings<'a>(args: &Args<'a>) -> impl Iterator<Item = (u16, &'a [u8])> + 'a {
+    let args = *args;
+    let listed = found_places(&args)
+        .into_iter()
+        .filter_map(move |at| parse(LISTED, args.at(at)));
+    listed.filter_map(|(numbers, pattern)| match numbers[..] {
+        [database] => Some((u16::try_from(database).ok()?, pattern)),
+        _ => None,
+    })
+}
+
+/// The next listing requested in the arguments of a script or a transaction.
+pub fn wanted_names(args: &Args) -> Option<WantedNames> {
+    let places = found_places(args);
     let mut wanted = places.iter().find_map(|&place| {
         let (numbers, pattern) = parse(WANTED, args.at(place))?;
         Some(WantedNames {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{slot_of, GroupId, GroupNumber, Monotonic};
 use ringfort_protocol::{Proto, ProtocolError, Reply};
-use ringfort_settings::LiveView;
+use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
 use crate::group::GroupReplica;
@@ -100,6 +100,20 @@ impl Context {
     /// The semantics version that all nodes know.
     pub fn semantics(&self) -> u16 {
         self.groups.first().map_or(0, GroupReplica::semantics)
+    }
+
+    /// Whether the plain port has to behave as with one group, although there are several.
+    #[inline(always)]
+    pub(crate) fn acts_as_one_group(&self) -> bool {
+        !self.io.is_one_group
+            && self.shared.topology.is_fully_replicated()
+            && !planted!(DividedGroupReordered)
+    }
+
+    /// Whether every command waits for its connection's earlier ones in other groups.
+    #[inline(always)]
+    pub(crate) fn is_order_strict(&self) -> bool {
+        self.live.pipeline_order == PipelineOrder::Strict || self.acts_as_one_group()
     }
 
     /// The index in `shards` of a group of this worker.
@@ -255,13 +269,16 @@ impl Context {
     pub fn complete_error(&mut self, target: ReplyTo, text: &str) {
         let mut out = Vec::new();
         Reply::new(&mut out, target.proto).error(text);
-        let reaches_client = match target.waiter {
+        let reaches_client = match self.io.waiter_of_whole(&target) {
             // A transaction counts its own outcome.
             Waiter::Transaction { .. }
             | Waiter::Settlement(_)
             | Waiter::Anchor(_)
             | Waiter::Eviction => false,
-            Waiter::Blocked(_) | Waiter::Awaited { .. } => !text.starts_with("TRYAGAIN"),
+            // These try again.
+            Waiter::Blocked(_) | Waiter::Awaited { .. } | Waiter::Callback(_) => {
+                !text.starts_with("TRYAGAIN")
+            }
             waiter => !waiter.is_nobody(),
         };
         if reaches_client {

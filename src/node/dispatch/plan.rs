@@ -10,7 +10,7 @@ use crate::context::LocalRead;
 use crate::group::KeyToRead;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
-use crate::multikey::spread::{target_groups, TargetGroups};
+use crate::multikey::spread::{is_indivisible, target_groups, TargetGroups};
 use crate::offload::OffloadHost;
 use crate::request::invocation::ClientCall;
 use crate::request::reader::PreparedCommand;
@@ -193,14 +193,19 @@ pub(crate) fn plan_by_keys(
     let (cx, call, is_fast) = (host.cx(), &call, paths == Paths::All);
     let invocation = &call.invocation;
     let spread = invocation.command.command.spread;
+    let is_indivisible = || !invocation.caller.led_only && is_indivisible(cx, invocation.command);
     match spread {
         _ if invocation.command.command.is_scripting() => return Plan::Script,
         Spread::Everywhere(merge) => return Plan::Broadcast(merge),
         Spread::Cursor => return Plan::Scan,
         Spread::Draw => return Plan::RandomKey,
         Spread::ByKey(merge) if many_keys::needs_batches(invocation, merge) => {
-            return Plan::SplitInBatches(merge);
+            return match is_indivisible() {
+                true => Plan::Atomic,
+                false => Plan::SplitInBatches(merge),
+            };
         }
+        Spread::ByKey(Merge::Sum) if invocation.command.is_write && is_indivisible() => {}
         Spread::ByKey(merge) if is_fast && many_keys::find_local_keys(host, call, merge, keys) => {
             return match invocation.command.is_write {
                 true => Plan::DeleteKeys,
@@ -223,7 +228,7 @@ pub(crate) fn plan_by_keys(
         }
         (TargetGroups::One(group), _) => plan_on_group(host, call, group, paths),
         (_, Spread::ByKey(Merge::Ok)) => Plan::Atomic,
-        (_, Spread::ByKey(merge)) => Plan::Split(merge),
+        (_, Spread::ByKey(merge)) if !is_indivisible() => Plan::Split(merge),
         (_, Spread::EachStream) => Plan::EachStream,
         _ => Plan::Atomic,
     }

@@ -286,9 +286,14 @@ impl ReadingThread {
 
     /// The order that a connection's commands have to keep. None if all keep theirs anyway.
     #[inline]
-    pub(crate) fn pipeline_order(&mut self) -> Option<PipelineOrder> {
+    pub(crate) fn pipeline_order(&mut self, map_version: u16) -> Option<PipelineOrder> {
         self.live.refresh();
-        (self.shared.leadership.is_distributed()).then_some(self.live.pipeline_order)
+        let topology = &self.shared.topology;
+        let order = match topology.is_fully_replicated() && !topology.is_undivided_in(map_version) {
+            true => PipelineOrder::Strict,
+            false => self.live.pipeline_order,
+        };
+        (self.shared.leadership.is_distributed()).then_some(order)
     }
 
     /// Compresses a staged write on this thread, without the worker lock.

@@ -26,7 +26,6 @@ use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_protocol::OwnedArgs;
-use ringfort_settings::PipelineOrder;
 
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::metrics::slowlog::TimedCommand;
@@ -79,6 +78,10 @@ impl LinkContext<'_> {
 }
 
 impl ForwardView for LinkContext<'_> {
+    fn count_write(&self, took_us: u64) {
+        self.cx.io.stats.write_times.answered(1, took_us * 1000);
+    }
+
     fn now(&self) -> Monotonic {
         self.cx.monotonic()
     }
@@ -229,7 +232,7 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
 /// Routes the commands that were held during a split by the new map.
 #[cold]
 fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
-    let is_strict = worker.cx().live.pipeline_order == PipelineOrder::Strict;
+    let is_strict = worker.cx().is_order_strict();
     // By connection: the groups and the commands of its writes.
     let mut writes = BTreeMap::new();
     for Released {

@@ -100,6 +100,8 @@ pub trait ForwardView {
     fn is_retired(&self, _group: GroupId) -> bool {
         false
     }
+    /// Records the latency of a write that a leader has answered.
+    fn count_write(&self, _took_us: u64) {}
     /// Whether this is another node and the link to it is up.
     fn has_link(&self, node: NodeId) -> bool;
 }
@@ -109,6 +111,8 @@ pub struct Held {
     command: Forwarded,
     /// The time and the tick at which its wait for a leader ends, once it has begun.
     until: Option<(Monotonic, u64)>,
+    /// That wait has begun a second time.
+    is_renewed: bool,
     /// Its position in submission order.
     number: u64,
     /// A blocking command that was unblocked while it was at another node.
@@ -163,6 +167,7 @@ struct Sent {
     /// The group's last restart when it was sent.
     restarted_at: Epoch,
     tick: u64,
+    at: Monotonic,
     has_session: bool,
     /// The sequence number under which the group records its reply: that of a write, or of the logged
     /// copy of a read.
@@ -339,6 +344,7 @@ impl Forwarding {
             number: self.numbers.end,
             unblocked: None,
             not_before: None,
+            is_renewed: false,
         };
         self.numbers.end += 1;
         self.held_bytes += held.cost();
@@ -365,6 +371,7 @@ impl Forwarding {
                 number: self.numbers.start,
                 unblocked: None,
                 not_before: None,
+                is_renewed: false,
             };
             self.held_bytes += held.cost();
             self.held.entry(held.group()).or_default().push_front(held);
@@ -405,6 +412,7 @@ impl Forwarding {
         }
         let is_recorded = has_session && is_recorded(held.command.command);
         let sent = Sent {
+            at: view.now(),
             to,
             round: self.round(held.group()),
             restarted_at: view.restarted_at(held.group()),
@@ -625,6 +633,9 @@ impl Forwarding {
         self.reply_bytes_mean += reply.len() / REPLIES_AVERAGED;
         self.needs_retry |= self.previous_leaders.is_awaited(group);
         self.held_bytes -= sent.held.cost();
+        if sent.held.is_write() && !sent.held.may_block() {
+            view.count_write(view.now().since_us(sent.at));
+        }
         self.note_answered(&sent, reply);
         self.acknowledge_if_large(group, view);
         Some(sent.held.command)

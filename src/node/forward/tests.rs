@@ -599,9 +599,18 @@ fn circular_leader_hints_are_followed_a_few_times_per_tick() {
 /// as soon as its leader shut down.
 #[test]
 fn a_blocked_command_waits_for_the_next_leader_however_long_it_has_blocked() {
+    assert_reaches_the_next_leader_after_a_long_wait(7);
+}
+
+#[test]
+fn a_command_that_has_waited_for_a_lock_waits_for_the_next_leader() {
+    assert_reaches_the_next_leader_after_a_long_wait(1);
+}
+
+fn assert_reaches_the_next_leader_after_a_long_wait(number: u64) {
     let mut world = World::new(true);
     world.known.leader = Some(OTHERS[0]);
-    world.submit(7);
+    world.submit(number);
     (0..20 + 10 * WAIT_US / 50_000).for_each(|_| world.tick());
     let Some(Frame::Command { request, .. }) = world.others[0].frames.pop_front() else {
         panic!("it was sent");

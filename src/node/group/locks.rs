@@ -214,6 +214,14 @@ impl Locks {
         self.holds.values().any(|hold| hold.is_bound)
     }
 
+    /// Whether a division or freeze has to wait. An exclusive transaction that lost its lock to a freeze could still prepare at the
+    /// join's target. The join would then wait for it, and it for the frozen group.
+    pub(crate) fn delays_regrouping(&self) -> bool {
+        self.holds
+            .values()
+            .any(|hold| hold.is_bound || hold.is_exclusive)
+    }
+
     /// [`Locks::has_bound`] for a transaction that has locked the whole group.
     pub(super) fn has_bound_exclusive(&self) -> bool {
         self.holds
@@ -326,12 +334,15 @@ impl Locks {
     }
 
     /// Removes and returns the commands that have waited longer than `us_max`, presumably for an
-    /// unreachable decider. Waiting for a command that is running here does not count.
+    /// unreachable decider. Waiting for a command that is running here, or with all groups locked, does not count.
     pub(super) fn take_overdue(&mut self, now: Monotonic, us_max: u64) -> Vec<Forwarded> {
         if self.waiting.is_empty() {
             return Vec::new();
         }
-        let running = self.holds.values().filter(|hold| hold.is_running_here());
+        let running = self
+            .holds
+            .values()
+            .filter(|hold| hold.is_running_here() || hold.is_exclusive && !hold.is_bound);
         if running.clone().next().is_some() {
             // They may hold thousands of keys, of which few matter.
             let wanted = self.waiting.iter().flat_map(|it| it.claim.iter().flatten());

@@ -2,6 +2,7 @@
 //! commands, and queues the reads that are too large for one turn.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, Call};
@@ -173,7 +174,7 @@ impl GroupReplica {
         now: Timestamp,
         replies: &mut impl ReplySink,
     ) -> bool {
-        let is_keys = pending.command.command.name == "KEYS";
+        let is_keys = pending.command.command.name == "KEYS" || listing_of(args).is_some();
         if !is_keys || self.databases.keyspace(pending.database()).len() < SLICED_KEYS_MIN {
             return false;
         }

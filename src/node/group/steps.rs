@@ -1,15 +1,17 @@
 //! How a group's leader admits transaction steps, and commands on locked keys. Decides what may
 //! join the turn and what waits; routing is the worker's job.
 
+use std::collections::BTreeSet;
+
 use ringfort_cluster::Monotonic;
-use ringfort_commands::internal::exclusive::PROBE;
+use ringfort_commands::internal::exclusive::{LIST, PROBE};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::search::POSITION;
 use ringfort_commands::{Call, Flags};
-use ringfort_protocol::Reply;
-use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
+use ringfort_protocol::{OwnedArgs, Reply};
+use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
 use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks, LOST, TAKEN};
@@ -17,6 +19,7 @@ use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, St
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
@@ -68,7 +71,7 @@ impl GroupReplica {
         match call.args.at(0) {
             b"RF.LOCKALL" if call.args.at(2) == PROBE => Admission::GoesOn,
             b"RF.LOCK" | b"RF.LOCKALL" => match LockOptions::split(call.args.at(2)).0 {
-                b"MORE" if !locks.holds(id) => Admission::Refused(LOST),
+                b"MORE" | LIST if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
                 b"TRY" if !locks.is_free_soon(call) => Admission::Refused(TAKEN),
@@ -226,10 +229,30 @@ impl GroupReplica {
                 reply.error(LOST)
             }
             b"RF.LOCK" => self.reply_to_lock(call, into, reply),
+            b"RF.LOCKALL" if call.arg(2) == LIST => {
+                let args = OwnedArgs::new([b"KEYS", call.arg(call.len() - 1)]);
+                let (args, mut names) = (args.as_args(), Vec::new());
+                self.read(
+                    CommandLine::of(args).command,
+                    &Call { args, ..*call },
+                    &mut names,
+                );
+                reply.raw(&names);
+            }
             b"RF.LOCKALL" => {
+                let keys: BTreeSet<&[u8]> = call.args.from(4).collect();
                 let keyspaces = self.databases.in_use();
                 reply.array(keyspaces.len());
-                keyspaces.iter().for_each(|it| reply.int(it.len() as i64));
+                for keyspace in keyspaces {
+                    let expired = keys
+                        .iter()
+                        .take_while(|_| !keyspace.is_empty())
+                        .filter(|key| {
+                            keyspace.peek(key, Timestamp(0)).is_some()
+                                && keyspace.peek(key, call.now).is_none()
+                        });
+                    reply.int((keyspace.len() - expired.count()) as i64);
+                }
             }
             b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
             // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.

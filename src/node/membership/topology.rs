@@ -47,6 +47,10 @@ pub struct TopologyCell {
     newest: Versioned<Topology>,
     /// The semantics version of `newest`.
     semantics: AtomicU16,
+    /// See [`Topology::is_fully_replicated`].
+    is_fully_replicated: AtomicBool,
+    /// The version of the map if it has one group and no change is under way, or else 0.
+    undivided_version: AtomicU16,
     /// See [`TopologyCell::map_version`].
     map_version: AtomicU16,
     /// The version of the map once the change that is under way has ended.
@@ -95,6 +99,18 @@ impl TopologyCell {
         is_taken
     }
 
+    /// See [`Topology::is_fully_replicated`].
+    #[inline(always)]
+    pub(crate) fn is_fully_replicated(&self) -> bool {
+        self.is_fully_replicated.load(Ordering::Relaxed)
+    }
+
+    /// Whether the map of this version is current and has one group, which is not being divided.
+    #[inline]
+    pub(crate) fn is_undivided_in(&self, map_version: u16) -> bool {
+        self.undivided_version.load(Ordering::Relaxed) == map_version
+    }
+
     /// Whether `topology` replaces `newest`. If so, applies its settings before any thread sees it.
     fn accept(&self, newest: &Topology, topology: &Topology) -> bool {
         let is_newer = topology.epoch > newest.epoch;
@@ -119,6 +135,13 @@ impl TopologyCell {
         for (group, epoch) in (0..SLOTS).map(GroupId).zip(topology.restart_epochs()) {
             (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }
+        self.is_fully_replicated
+            .store(topology.is_fully_replicated(), Ordering::Relaxed);
+        let sole = topology
+            .group_map()
+            .filter(|it| it.sole().is_some() && !topology.is_regrouping());
+        self.undivided_version
+            .store(sole.map_or(0, |it| it.version()), Ordering::Relaxed);
         self.semantics
             .store(semantics_of(topology), Ordering::Release);
         true

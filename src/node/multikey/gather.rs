@@ -128,7 +128,11 @@ fn rerun_script<H: MultiKeyHost>(
     host.resolve_key_listings(args, target, move |host, args| match args {
         Ok(args) => {
             let line = CommandLine::of(args.as_args());
-            run_for(host, &Invocation::new(line, database, caller), target);
+            let call = Invocation::new(line, database, caller);
+            match scripting::whole_listings(&call.args).next() {
+                Some(_) => host.run_as_transaction(&call, target),
+                None => run_for(host, &call, target),
+            }
         }
         Err(error) => host.cx_mut().io.complete(target, &error),
     });

@@ -44,7 +44,8 @@ fn run_slice(cx: &mut Context) -> Vec<(KeyWalk, bool)> {
             break;
         };
         let (request, place) = (&walk.request, cx.place(walk.request.group));
-        let pattern = request.args.as_args().at(1);
+        let args = request.args.as_args();
+        let pattern = args.at(args.len() - 1);
         let mut reply = Reply::new(&mut walk.found, request.target.proto);
         let keyspace = cx.groups[place].databases.keyspace_mut(request.database);
         let step = keyspace.names_step(walk.number, SEGMENTS_PER_STEP, |name| {

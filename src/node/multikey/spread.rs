@@ -3,7 +3,7 @@
 
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::internal::exclusive::{covers_databases, EXCLUSIVE_SINCE};
-use ringfort_commands::{for_each_key, streams, Begin, Find, Merge};
+use ringfort_commands::{for_each_key, streams, Begin, Find, Flags, Merge, Registered};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
@@ -151,6 +151,17 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
         && cx.semantics() >= EXCLUSIVE_SINCE
+}
+
+/// Whether a command such as DEL or MGET has to be a transaction, instead of one part for each group.
+#[inline]
+pub(crate) fn is_indivisible(cx: &Context, command: &Registered) -> bool {
+    // As a flush does, a delete has to pass a full log.
+    let frees_log = command.is_write && cx.log.write_error.is_some();
+    cx.acts_as_one_group()
+        && cx.turn.is_distributed
+        && !command.command.flags.has(Flags::INTERNAL)
+        && !frees_log
 }
 
 /// Runs the command on every group.

@@ -2,7 +2,6 @@
 //! buffer becomes the log entry, and then the stored value.
 
 use ringfort_commands::{Session, SessionCheck};
-use ringfort_settings::PipelineOrder;
 
 use super::OffloadHost;
 use crate::context::Dispatcher;
@@ -32,8 +31,7 @@ pub fn admit(
         && !command.is_new
         && command.is_write;
     let cx = host.cx();
-    let must_follow =
-        command.signals || cx.io.is_one_group || cx.live.pipeline_order == PipelineOrder::Strict;
+    let must_follow = command.signals || cx.io.is_one_group || cx.is_order_strict();
     let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn);
     let group = prepared.group().filter(|_| is_eligible && !may_overtake)?;
     if command.takes_memory && !host.admits_growth(session.database) {

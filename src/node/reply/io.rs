@@ -289,6 +289,17 @@ impl ReplyRouter {
         target.waiter.is_one_group() && !(target.worker == self.worker && is_first())
     }
 
+    /// Who waits for a command, or for the one of which it is a part, as far as this worker knows.
+    pub(crate) fn waiter_of_whole(&self, target: &ReplyTo) -> Waiter {
+        let whole = match target.waiter {
+            Waiter::Part { collector, .. } if target.worker == self.worker => {
+                self.collectors.get(collector as usize)
+            }
+            _ => None,
+        };
+        whole.map_or(target.waiter, |it| self.waiter_of_whole(&it.target))
+    }
+
     /// See [`Outbox::may_read`].
     #[inline(always)]
     pub(crate) fn may_read(&self, conn: ConnKey, slot: u16) -> bool {
@@ -446,10 +457,17 @@ impl ReplyRouter {
         }
     }
 
-    /// A group is about to split, so no signal may rely on its order any more.
-    pub(crate) fn forget_groups_of_writes(&mut self) {
+    /// A group is about to split, so no signal may rely on its order any more. With `is_strict`, the reads in flight count as
+    /// writes from now on.
+    pub(crate) fn forget_groups_of_writes(&mut self, is_strict: bool) {
         let outboxes = self.connections.iter_mut().flat_map(|it| &mut it.outbox);
-        outboxes.for_each(|outbox| outbox.order.forget_group());
+        for outbox in outboxes {
+            outbox.order.forget_group();
+            if is_strict && outbox.is_waiting() {
+                let (answered, last) = (outbox.first_unanswered(), Seq(outbox.next_place().0 - 1));
+                outbox.order.note_write(answered, last, 0, None);
+            }
+        }
     }
 
     /// The connections with commands in flight, each with the number of its next one.

@@ -1,6 +1,8 @@
-//! Scripts that call KEYS or SCAN: all groups list the matching keys before the script runs again.
+//! Scripts that call KEYS or SCAN: all groups list the matching keys before the script runs again. A whole database is
+//! listed by the script's transaction instead, while it has locked all groups.
 
 use ringfort_cluster::SlotSet;
+use ringfort_commands::internal::exclusive::EXCLUSIVE_SINCE;
 use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::{scripting, Merge};
 use ringfort_protocol::replies::strings;
@@ -29,6 +31,12 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
     let block = wanted.block(estimated_keys(cx, wanted.database));
+    if block == scripting::CursorBlock::ALL && cx.semantics() >= EXCLUSIVE_SINCE {
+        return match wanted.found(&args.as_args(), block, Vec::new()) {
+            Some(args) => with_listed_keys(host, args, target, then),
+            None => then(host, Err(format!("-{TOO_MANY_KEYS}\r\n").into_bytes())),
+        };
+    }
     let keys = wanted.command(block);
     let version = cx.reader.map.version();
     let parts = cx.reader.map.serving().iter().map(|it| (*it, keys.clone()));

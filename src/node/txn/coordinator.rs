@@ -131,6 +131,8 @@ enum Stage {
     Forwarded,
     /// Whole groups are being probed or locked.
     LockingGroups,
+    /// The locked groups list keys of this database.
+    Listing { database: u16 },
     /// Keys are being locked or copied.
     Locking,
     /// Extra participants are being locked; `next` is the first one that was not sent its step.
@@ -166,6 +168,8 @@ enum Stage {
 pub enum CoordinatorAction {
     /// All values have arrived: run the command and call [`Coordinator::executed`].
     Execute,
+    /// All keys are listed: call [`Coordinator::take_listed`] and [`Coordinator::fetch_instead`].
+    Listed,
     /// The transaction can commit: call [`Coordinator::seal`].
     Seal,
     /// It has aborted, because the sender of a delegated write has given that write up.
@@ -204,6 +208,7 @@ pub struct Coordinator {
     pub map_version: u16,
     /// If it is exclusive: the number of keys in each database of the groups that are locked.
     pub key_totals: Option<Vec<usize>>,
+    listings: exclusive::Listings,
     /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
@@ -229,6 +234,7 @@ impl Coordinator {
             sealed_at: None,
             map_version: 0,
             key_totals: None,
+            listings: Default::default(),
             layout: None,
             stage: Stage::Over,
             decider: 0,
@@ -328,6 +334,7 @@ impl Coordinator {
             Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::LockingGroups => self.group_locked(at, reply),
+            Stage::Listing { database } => self.listed(at, database, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
             Stage::Resolving => self.resolved(at, reply),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
@@ -20,7 +21,7 @@ use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
 use super::pipeline::Pipelines;
 use super::request::{Claim, TransactionRequest};
-use super::run_locked::{execute_locked, lock_more};
+use super::run_locked::{execute_locked, lock_more, take_listed};
 use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
@@ -250,6 +251,7 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
                     execute(host, number, running, request)
                 });
             }
+            Some(CoordinatorAction::Listed) => steps = with_request(host, number, take_listed),
             Some(CoordinatorAction::Seal) => {
                 let request = running.request.as_ref().expect("it has no reply yet");
                 let receipts = request.receipts(running.coordinator.reply());
@@ -312,7 +314,11 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             ..request.map_or(ReplyTo::NOBODY, |request| request.target)
         };
         let forwarded = request.filter(|_| running.coordinator.is_forwarded());
-        let database = forwarded.map_or(0, |request| request.database);
+        let listed = listing_of(&args.as_args()).map(|it| it.0);
+        let database = forwarded
+            .map(|request| request.database)
+            .or(listed)
+            .unwrap_or(0);
         let target = ReplyTo {
             worker: host.cx().number,
             ..target
@@ -459,6 +465,7 @@ impl Verdict {
         host.resolve_key_listings(args, target, move |host, args| match args {
             Ok(args) => {
                 request.set_args(args);
+                request.note_listings(host.cx().semantics());
                 begin(host, request);
             }
             Err(error) => respond(host, request, &error),

@@ -71,13 +71,14 @@ fn plan_offloaded<H: TxnHost>(
     let (transactions, cx) = host.transactions_and_cx();
     let id = driver::new_id(cx);
     cx.io.hold_next(&target);
-    let (cluster, until) = (Cluster::of(cx), cx.wait_deadline());
+    let (cluster, until, semantics) = (Cluster::of(cx), cx.wait_deadline(), cx.semantics());
     let (shared, worker) = (cx.shared.clone(), cx.number);
     transactions.pool().submit(Box::new(move || {
         let Some((line, database)) = build() else {
             return;
         };
         let mut request = TransactionRequest::owning(line, database, target, until);
+        request.note_listings(semantics);
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());
         }

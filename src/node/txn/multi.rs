@@ -1,11 +1,11 @@
 //! MULTI and EXEC on the connection's worker. Queued commands that work on keys are packed into one
 //! RF.EXEC (`commands::transactions::packed`), which is routed like any other command. A command on
-//! no key, or one that lists keys, runs by itself: EXEC then has several steps, which the connection runs in
+//! no key, or one that scans keys, runs by itself: EXEC then has several steps, which the connection runs in
 //! order (`server/connection/transaction.rs`).
 
 use std::borrow::Cow;
 
-use ringfort_commands::internal::exclusive::{covers_databases, EXCLUSIVE_SINCE};
+use ringfort_commands::internal::exclusive::{covers_databases, is_keys, EXCLUSIVE_SINCE};
 use ringfort_commands::scripting::{missing_script, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
@@ -187,7 +187,7 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
             host.pack_script(session, &mut packing, &call.invocation);
         } else if can_be_packed(command, &args) {
             packing.command(database, command, args.from(0));
-        } else if covers_databases(command.command)
+        } else if (covers_databases(command.command) || is_keys(command.command))
             && !session.is_cluster
             && host.cx().semantics() >= EXCLUSIVE_SINCE
             && host.admits_to_exec(session, &ClientCall::of(session, conn, args).invocation)

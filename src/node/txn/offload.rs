@@ -69,7 +69,12 @@ pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
         return false;
     }
     let bytes = || if visits_values { inputs.bytes() } else { 0 };
-    costs_more(OFFLOAD_COST_MIN, &invocation, request.keys.len(), bytes)
+    // KEYS adds keys that it does not name.
+    let keys = request
+        .keys
+        .len()
+        .max(inputs.local.iter().map(Vec::len).sum());
+    costs_more(OFFLOAD_COST_MIN, &invocation, keys, bytes)
 }
 
 /// The values that the participants have returned.

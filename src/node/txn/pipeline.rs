@@ -15,7 +15,6 @@ use ringfort_cluster::{slot_of, GroupId, Slot};
 use ringfort_commands::scripting::ScriptText;
 use ringfort_commands::transactions::packed::Items;
 use ringfort_commands::{for_each_key, Flags, Merge, Session, Spread};
-use ringfort_settings::PipelineOrder;
 use ringfort_store::hash_key;
 
 use super::batches::WEIGHT_MAX;
@@ -28,7 +27,7 @@ use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN
 use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
-use crate::multikey::spread::{needs_all_locks, send_parts, split_and_join};
+use crate::multikey::spread::{is_indivisible, needs_all_locks, send_parts, split_and_join};
 use crate::reply::io::Forwarded;
 use crate::reply::order::{CommandOrder, Footprint};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -84,11 +83,6 @@ pub(crate) fn is_kept(cx: &Context, session: &Session) -> bool {
     cx.turn.is_distributed && !session.is_cluster && !session.is_items
 }
 
-#[inline(always)]
-pub(crate) fn is_strict(cx: &Context) -> bool {
-    cx.live.pipeline_order == PipelineOrder::Strict
-}
-
 /// Like [`defers`], for a command with one key in `slot`.
 #[inline(always)]
 pub(crate) fn defers_simple(
@@ -98,7 +92,7 @@ pub(crate) fn defers_simple(
     slot: u16,
 ) -> bool {
     let (cx, command) = (host.cx_mut(), call.invocation.command);
-    if !session.is_ordered && !is_strict(cx) {
+    if !session.is_ordered && !cx.is_order_strict() {
         let (tag, group) = (
             command.id as u32 + 1,
             cx.reader.fine_map.group_of(Slot(slot)),
@@ -127,7 +121,7 @@ pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: Conn
 
 /// For a command that cannot be deferred: whether it has to run after all replies have arrived.
 pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
-    let (command, is_strict) = (call.invocation.command, is_strict(cx));
+    let (command, is_strict) = (call.invocation.command, cx.is_order_strict());
     // A command on all keys has no connection at its groups, so nothing would keep a retry in order.
     let runs_alone = cx.io.is_one_group
         && matches!(
@@ -269,7 +263,9 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
         _ if groups.all(|group| group == first) => Route::Group(cx.reader.map.group_of(slot)),
-        Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
+        Spread::ByKey(merge) if merge != Merge::Ok && !is_indivisible(cx, command) => {
+            Route::Split(merge)
+        }
         _ => Route::Transaction,
     };
     match route {
@@ -280,7 +276,7 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     // In the only group, every command follows those that are deferred or may be repeated.
     let is_one_group = cx.io.is_one_group;
     footprint.has_unknown_keys |= is_one_group;
-    if is_strict(cx) {
+    if cx.is_order_strict() {
         (footprint.is_write, footprint.signals, footprint.tag) = (true, true, 0);
         footprint.group = footprint.group.filter(|_| is_one_group);
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_commands::internal::exclusive::listings;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
@@ -24,6 +25,9 @@ use crate::multikey::spread::split;
 
 /// The size of the values that a script with very many undeclared keys may fetch at a time.
 const FOUND_BYTES_MAX: usize = 1 << 30;
+
+/// Each group that is waited for costs a round trip.
+const AWAITED_GROUPS_MAX: usize = 64;
 
 /// What a plan depends on, other than its request. Another thread may use it.
 #[derive(Clone)]
@@ -78,13 +82,17 @@ pub(super) fn start(
         }
     };
     if request.is_exclusive {
-        coordinator.make_exclusive(&cluster.map);
+        coordinator.make_exclusive(&cluster.map, listings(&request.args.as_args()));
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
+    // Otherwise each attempt could meet a conflict in yet another group.
+    let waits_for_all = request.is_exclusive
+        && request.conflicts > 1
+        && coordinator.participants.len() <= AWAITED_GROUPS_MAX;
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.group);
-        participant.is_contended = request.contended.contains(&participant.group);
+        participant.is_contended |= request.contended.contains(&participant.group) || waits_for_all;
     }
     let steps = coordinator.begin();
     (coordinator, steps)
@@ -167,7 +175,7 @@ pub(super) fn two_phase(
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
             coordinator.map_version = map.version();
             if request.is_exclusive {
-                coordinator.make_exclusive(&map);
+                coordinator.make_exclusive(&map, listings(&request.args.as_args()));
             }
             coordinator
         }

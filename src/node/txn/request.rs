@@ -1,6 +1,6 @@
 //! A client's command as a transaction, or a batch of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -115,6 +115,7 @@ impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
         let (command, line) = (call.command, call.line.copied());
         let mut request = Self::owning(line, call.database, target, cx.wait_deadline());
+        request.note_listings(cx.semantics());
         request.is_batchable = !request.is_exclusive && is_batchable(call);
         if request.is_batchable && !request.is_blind_write() {
             for_each_key(command.command, &call.args, |at, _| {
@@ -395,6 +396,30 @@ impl TransactionRequest {
     /// Whether its scripts wait for the result of KEYS or SCAN.
     pub(super) fn wants_listing(&self) -> bool {
         self.runs_scripts && scripting::wanted_names(&self.args.as_args()).is_some()
+    }
+
+    /// Makes it exclusive if its scripts list a whole database.
+    pub(super) fn note_listings(&mut self, semantics: u16) {
+        if self.runs_scripts
+            && semantics >= EXCLUSIVE_SINCE
+            && scripting::whole_listings(&self.args.as_args())
+                .next()
+                .is_some()
+        {
+            (self.is_exclusive, self.only_database) = (true, None);
+        }
+    }
+
+    /// Adds the listed keys that its scripts do not have yet. Returns false if there are too many.
+    pub(super) fn add_listed<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) -> bool {
+        let mut new = WantedKeys::default();
+        let mut known: HashSet<&[u8]> = self.keys_to_fetch().collect();
+        new.without_values
+            .extend(names.filter(|it| known.insert(it)).map(<[u8]>::to_vec));
+        new.is_empty()
+            || scripting::with_keys(&self.args.as_args(), &new)
+                .map(|it| self.set_args(it))
+                .is_some()
     }
 
     /// Replaces the arguments by ones that include the listed keys.

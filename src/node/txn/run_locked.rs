@@ -9,8 +9,9 @@
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
 use ringfort_commands::transactions::packed::scripts_within;
 use ringfort_commands::CommandError;
+use ringfort_protocol::replies::strings;
 use ringfort_store::list::Side;
-use ringfort_store::{Timestamp, ValueRef};
+use ringfort_store::{DetachedValue, StringForm, Timestamp, Value, ValueRef};
 
 use super::coordinator::{CoordinatorAction, Protocol, Step};
 use super::driver::{RunningTransaction, Transactions, UNREADABLE};
@@ -19,6 +20,7 @@ use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
 use crate::context::Context;
+use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{database_range, GatheredOutcome};
 use crate::multikey::scratch;
 use crate::reply::io::Gathered;
@@ -93,6 +95,51 @@ pub(super) fn execute_locked(
         }
     }
     Some(executed(running, request, outcome))
+}
+
+/// All groups are locked, and have listed their keys. A script may use these keys, so they are fetched. The other commands of
+/// an EXEC can see only their names.
+pub(super) fn take_listed(
+    host: &mut impl TxnHost,
+    running: &mut RunningTransaction,
+    request: &mut TransactionRequest,
+) -> Vec<Step> {
+    let replies = running.coordinator.take_listed();
+    let lists = replies
+        .iter()
+        .map(|(database, reply)| Some((*database, strings(reply)?)));
+    let Some(lists) = lists.collect::<Option<Vec<_>>>() else {
+        return running.fail(UNREADABLE.to_vec());
+    };
+    let names = lists
+        .iter()
+        .flat_map(|(database, names)| names.iter().map(|name| (*database, *name)));
+    if request.runs_scripts {
+        if !request.add_listed(names.map(|it| it.1)) {
+            return running.fail(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
+        }
+        let (transactions, cx) = host.transactions_and_cx();
+        let all = plan::participants(transactions, cx, request, request.keys_to_fetch());
+        return running.coordinator.fetch_instead(all);
+    }
+    let unnamed = names.filter(|it| {
+        request
+            .keys
+            .binary_search_by(|key| key[..].cmp(it.1))
+            .is_err()
+    });
+    let empty = |(database, key): (u16, &[u8])| Gathered {
+        database,
+        key: key.to_vec(),
+        held: DetachedValue {
+            value: Value::Str(Vec::new()),
+            form: StringForm::Natural,
+            deadline: None,
+            item_flags: 0,
+        },
+    };
+    running.inputs.local.push(unnamed.map(empty).collect());
+    running.coordinator.fetch_instead(Vec::new())
 }
 
 /// The keys, not locked yet, that the scripts will probably derive from elements of lists.

@@ -54,12 +54,14 @@ impl Worker {
             (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(GroupId(it)));
             if next_map.ids() > old.next_map.ids() {
                 self.forwarding.on_split_announced();
-                self.note_commands_in_flight();
             }
+            self.note_commands_in_flight();
             self.raft.retry_topology();
         }
         if self.cx.reader.fine_map.version() != old.fine_map.version() {
-            self.cx.io.forget_groups_of_writes();
+            let is_strict = self.cx.shared.topology.is_fully_replicated()
+                && self.cx.reader.fine_map.sole().is_none();
+            self.cx.io.forget_groups_of_writes(is_strict);
         }
         if has_split {
             let reader = &self.cx.reader;

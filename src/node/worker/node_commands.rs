@@ -23,7 +23,7 @@ impl Worker {
         if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn) {
             // A subscriber's own messages have to follow the reply.
             let may_defer = pipeline::is_kept(&self.cx, session)
-                && !pipeline::is_strict(&self.cx)
+                && !self.cx.is_order_strict()
                 && !session.subscribed.is_any();
             if !may_defer || command.full_name != "publish" {
                 return session.run_later(call.wanted);

@@ -26,7 +26,7 @@ const SLICE_KEYS: usize = 4096;
 const DRAIN_US_MIN: u64 = 40_000;
 const DRAIN_US_MAX: u64 = 1_280_000;
 
-/// A division waits at most this long for the commands that were planned before it.
+/// A division or join waits at most this long for the commands that were planned before it.
 const IN_FLIGHT_US_MAX: u64 = 5_000_000;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(super) struct Splits {
     /// Of the last attempt, if it has failed.
     drain_us: u64,
     pub joins: super::joins::Joins,
-    /// The connections that had commands in flight when a division was announced, each with the number of its next one.
+    /// The connections that had commands in flight when a change was announced, each with the number of its next one.
     in_flight: Vec<(ConnKey, Seq)>,
     announced_at: Monotonic,
 }
@@ -69,7 +69,8 @@ impl Worker {
         }
     }
 
-    /// A division has been announced. A command that is in flight would fail if the division separated its keys.
+    /// A division or join has been announced. A command that is in flight would fail if its keys were separated, or if it
+    /// covers all groups and two of them were mixed.
     pub(super) fn note_commands_in_flight(&mut self) {
         if self.cx.shared.topology.current().sharing.is_some() {
             self.splits.in_flight = self.cx.io.waiting_connections().collect();
@@ -97,12 +98,10 @@ impl Worker {
 
     fn is_draining(&self) -> bool {
         let topology = self.cx.shared.topology.current();
-        let pending = topology
-            .pending_child()
-            .filter(|_| topology.sharing.is_some());
-        pending.is_some_and(|(_, child)| {
-            child.0 >= self.cx.reader.next_map.ids() || !self.splits.in_flight.is_empty()
-        })
+        let is_unannounced = self.cx.reader.next_map.version() <= topology.map_version();
+        topology.sharing.is_some()
+            && topology.is_regrouping()
+            && (is_unannounced || !self.splits.in_flight.is_empty())
     }
 
     /// What this worker has to report.
@@ -220,8 +219,11 @@ impl Worker {
         let now = self.cx.refresh_monotonic();
         let group = &mut self.cx.groups[place];
         let is_void = group.replica.epoch() != splitting.based_on || group.replica.is_changing();
-        let has_transactions =
-            group.databases.has_prepared() || group.locks.as_ref().is_some_and(|it| it.has_bound());
+        let has_transactions = group.databases.has_prepared()
+            || group
+                .locks
+                .as_ref()
+                .is_some_and(|it| it.delays_regrouping());
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
         // The source of a join may have finished a swap, which must not be applied to its keys again.
         let would_repeat = splitting.entry.source().is_some() && group.has_exclusive_transaction();

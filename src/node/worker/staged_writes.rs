@@ -97,7 +97,7 @@ impl ThreadTurn {
         }
         thread.begin(requester.slice);
         let order = thread
-            .pipeline_order()
+            .pipeline_order(self.map_version)
             .filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {

@@ -18,6 +18,8 @@ const PAIRS: u16 = 7;
 const KEYS: u64 = 24;
 const SCRIPT: &str =
     "return{redis.call('SET',KEYS[1],ARGV[1]),redis.call(unpack(ARGV,2)),redis.call('DBSIZE')}";
+const LISTING_SCRIPT: &str =
+    "return{redis.call('SET',KEYS[1],ARGV[1]),redis.call(unpack(ARGV,2)),#redis.call('KEYS','*')}";
 
 pub struct DatabaseCall {
     pair: u16,
@@ -88,6 +90,9 @@ impl OwnDatabases {
                 };
                 let lines = match rng.one_in(2) {
                     true => format!("MULTI\nSET {key} {value}\n{change}\nDBSIZE\nEXEC"),
+                    false if unique.is_multiple_of(2) => {
+                        format!("EVAL {LISTING_SCRIPT} 1 {key} {value} {change}")
+                    }
                     false => format!("EVAL {SCRIPT} 1 {key} {value} {change}"),
                 };
                 (lines, Step::Transaction { key, value, swaps })

@@ -96,6 +96,8 @@ impl ControlPlane {
         Ok(OperatorAnswer::Plan(PlanView {
             splits: splits.map(split_view).collect(),
             too_few_shards,
+            ends_full_replication: topology.is_fully_replicated()
+                && matches!(&change, PlannedChange::Add { nodes } if !topology.is_fully_replicated_with(nodes.len())),
             refused: refusal(&topology, &change, &forecast),
             warning: lack.map(|(problem, advice)| format!("{problem}. {advice}")),
             ..view(&forecast, &leaders, bytes_per_sec)
@@ -222,6 +224,7 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
     PlanView {
         splits: Vec::new(),
         too_few_shards: false,
+        ends_full_replication: false,
         moves: forecast.moves.iter().map(planned).collect(),
         copies: count(forecast.copies()),
         copies_percent: 100.0 * forecast.copies() as f64 / replicas.max(1) as f64,

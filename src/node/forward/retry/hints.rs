@@ -81,9 +81,18 @@ impl Forwarding {
         if self.on_probed(group, request, leader, view) {
             return;
         }
-        let Some(Sent { held, to, .. }) = self.take_sent(request) else {
+        let Some(Sent {
+            mut held, to, at, ..
+        }) = self.take_sent(request)
+        else {
             return;
         };
+        // It has waited at a leader, probably for a lock, until that leader moved or closed for a division.
+        if view.now().since_us(at) > view.wait_us() / 2
+            && !std::mem::replace(&mut held.is_renewed, true)
+        {
+            held.until = None;
+        }
         let hint = self.hints.entry(group).or_default();
         (hint.refused_by, hint.awaits_refusal_since) = (Some(to), None);
         hint.refused = (held.number, self.previous_leaders.ticks);

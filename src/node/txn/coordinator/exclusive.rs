@@ -1,20 +1,33 @@
 //! Locks all keys of all groups (RF.LOCKALL), for a transaction that uses whole databases. It then
-//! fetches the keys that it names, and commits in two phases like any other.
+//! lists keys if it has to, fetches those that it names, and commits in two phases like any other.
 //!
 //! Every group is probed first. Otherwise one without a leader would keep all others locked until the
 //! transaction fails.
 
 use ringfort_cluster::GroupMap;
-use ringfort_commands::internal::exclusive::{LOCK_ALL, PROBE};
+use ringfort_commands::internal::exclusive::{LIST, LOCK_ALL, PROBE};
 use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::OwnedArgs;
 
-use super::{is_error, Coordinator, Participant, Protocol, Stage, Step};
+use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
 use crate::group::locks::TAKEN;
+
+/// A group leaves at most this many expired keys out of its sizes.
+const COUNTED_KEYS_MAX: usize = 4096;
+
+/// The calls of KEYS in a transaction.
+#[derive(Default)]
+pub(super) struct Listings {
+    /// Databases and patterns. `None` stands for every database.
+    wanted: Vec<(Option<u16>, Vec<u8>)>,
+    /// Each with its database.
+    replies: Vec<(u16, Vec<u8>)>,
+}
 
 impl Coordinator {
     /// Makes every group a participant. To be called before [`Coordinator::begin`].
-    pub fn make_exclusive(&mut self, map: &GroupMap) {
+    pub fn make_exclusive(&mut self, map: &GroupMap, listings: Vec<(Option<u16>, Vec<u8>)>) {
+        self.listings.wanted = listings;
         for &group in map.serving() {
             if let Err(at) = self
                 .participants
@@ -24,6 +37,8 @@ impl Coordinator {
                     .insert(at, Participant::new(group, OwnedArgs::new(["*"])));
             }
         }
+        // Exclusive transactions queue here, instead of each taking some groups and starting over.
+        self.participants[0].is_contended = true;
         (self.protocol, self.key_totals) = (Protocol::TwoPhase, Some(Vec::new()));
     }
 
@@ -45,11 +60,15 @@ impl Coordinator {
         }
         let contended = (self.participants.iter()).position(|it| it.is_contended && !it.is_locked);
         let step = self.lock_all_args(if contended.is_some() { b"WAIT" } else { b"TRY" });
-        self.broadcast(Stage::LockingGroups, Self::fetch_keys, |at, it| {
+        self.broadcast(Stage::LockingGroups, Self::list_next, |at, it| {
             let is_next = contended.map_or(!it.is_locked, |first| first == at);
             // The lock may be taken even if the reply is an error.
             it.is_locked |= is_next;
-            is_next.then(|| step.clone())
+            is_next.then(|| {
+                let mut step = step.clone();
+                step.extend(it.lock.as_args().from(1).take(COUNTED_KEYS_MAX));
+                step
+            })
         })
     }
 
@@ -70,6 +89,66 @@ impl Coordinator {
             }
         }
         self.when_all_replied(Self::lock_next_groups)
+    }
+
+    fn list_next(&mut self) -> Vec<Step> {
+        if self.failure.is_some() {
+            return self.abort();
+        }
+        while let Some((database, pattern)) = self.listings.wanted.pop() {
+            let Some(database) = database else {
+                let used = (0..)
+                    .zip(self.key_totals.iter().flatten())
+                    .filter(|it| *it.1 > 0);
+                self.listings
+                    .wanted
+                    .extend(used.map(|it| (Some(it.0), pattern.clone())));
+                continue;
+            };
+            let mut step = self.lock_all_args(LIST);
+            step.extend([database.to_string().as_bytes(), &pattern]);
+            return self.broadcast(Stage::Listing { database }, Self::list_next, |_, _| {
+                Some(step.clone())
+            });
+        }
+        if self.listings.replies.is_empty() {
+            return self.fetch_keys();
+        }
+        (self.stage, self.action) = (Stage::Executing, Some(CoordinatorAction::Listed));
+        Vec::new()
+    }
+
+    pub(super) fn listed(&mut self, at: usize, database: u16, reply: &[u8]) -> Vec<Step> {
+        match is_error(reply, "") {
+            true => self.fail(at, reply),
+            false => self.listings.replies.push((database, reply.to_vec())),
+        }
+        self.when_all_replied(Self::list_next)
+    }
+
+    /// The groups' replies to KEYS, each with its database.
+    pub fn take_listed(&mut self) -> Vec<(u16, Vec<u8>)> {
+        std::mem::take(&mut self.listings.replies)
+    }
+
+    /// Begins to fetch keys. In the groups of `planned`, their keys replace those that it began with.
+    pub fn fetch_instead(&mut self, planned: Vec<Participant>) -> Vec<Step> {
+        for new in planned {
+            match self
+                .participants
+                .binary_search_by_key(&new.group, |it| it.group)
+            {
+                Ok(at) => {
+                    self.participants[at] = Participant {
+                        is_locked: true,
+                        ..new
+                    }
+                }
+                // A group was divided meanwhile.
+                Err(_) => return self.give_up(CoordinatorAction::Retry),
+            }
+        }
+        self.fetch_keys()
     }
 
     fn lock_all_args(&self, mode: &[u8]) -> OwnedArgs {

@@ -1,4 +1,4 @@
-//! Flushes, swaps and DBSIZE in transactions between groups.
+//! Flushes, swaps, DBSIZE and KEYS in transactions between groups.
 
 use ringfort_cluster::GroupId;
 use ringfort_store::Rng;
@@ -40,6 +40,7 @@ fn random_line(rng: &mut Rng) -> String {
         24..=27 => format!("SETRANGE {key} {} x", 70_000 + rng.below(1000)),
         28 | 29 => format!("EXPIREAT {key} 9999999999"),
         30 => format!("DEL {key}"),
+        31..=33 => format!("KEYS {key}*"),
         _ => format!("APPEND {key} {}", rng.below(1000)),
     }
 }
@@ -141,4 +142,59 @@ fn a_flush_is_answered_when_all_groups_have_applied_it() {
     assert_eq!(ask(worker, &mut client, &["SET", &key, "old"]), "+OK ");
     assert_eq!(ask(worker, &mut client, &["FLUSHALL"]), "+OK ");
     assert!(worker.cx.groups[0].databases.keyspace(0).is_empty());
+}
+
+/// Regression: keys were listed before they were locked, so a key that was renamed in between had neither name.
+#[test]
+fn keys_in_a_transaction_never_sees_half_of_a_rename() {
+    let script: &[&[&str]] = &[&["EVAL", "return {redis.call('KEYS', '*')}", "0"]];
+    let multi: &[&[&str]] = &[&["MULTI"], &["KEYS", "*"], &["EXEC"]];
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let worker = &mut alone.worker;
+    let [mut lister, mut renamer] = [(); 2].map(|()| FakeClient::of(worker));
+    let mut keys = [0, 1].map(|it| key_in(worker, GroupId(it)));
+    ask(worker, &mut renamer, &["SET", &keys[0], "v"]);
+    for (commands, head_start) in (0..8).flat_map(|turns| [(script, turns), (multi, turns)]) {
+        commands.iter().for_each(|it| lister.send(worker, it));
+        (0..head_start).for_each(|_| _ = worker.flush());
+        renamer.send(worker, &["RENAME", &keys[0], &keys[1]]);
+        settle(worker);
+        let listed = ask(worker, &mut lister, &["PING"]);
+        assert!(
+            listed.contains("*1 *1 $"),
+            "after {head_start} turns: {listed}"
+        );
+        assert_eq!(ask(worker, &mut renamer, &["PING"]), "+OK +PONG ");
+        keys.swap(0, 1);
+    }
+}
+
+#[test]
+fn a_key_that_has_expired_and_is_set_again_counts_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let worker = &mut alone.worker;
+    let client = &mut FakeClient::of(worker);
+    ask_line(worker, client, "SET key old PX 1");
+    std::thread::sleep(std::time::Duration::from_millis(5));
+    worker.cx.refresh_clock();
+    for line in ["MULTI", "SET key new", "DBSIZE"] {
+        ask_line(worker, client, line);
+    }
+    assert_eq!(ask_line(worker, client, "EXEC"), "*2 +OK :1 ");
+}
+
+/// Regression: a join and a flush waited for each other until the flush timed out.
+#[test]
+fn a_group_does_not_freeze_between_the_lock_and_the_prepare_of_a_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let worker = &mut alone.worker;
+    FakeClient::of(worker).send(worker, &["FLUSHDB"]);
+    assert!((0..50).any(|_| {
+        worker.flush();
+        let locks = worker.cx.groups[0].locks.as_ref();
+        locks.is_some_and(|it| it.delays_regrouping() && !it.has_bound())
+    }));
 }
