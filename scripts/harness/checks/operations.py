@@ -1,18 +1,24 @@
 """An application runs through a rolling restart, and while three nodes grow to six and the first three are removed.
 
 It publishes data sets with SWAPDB and FLUSHDB (alone, in MULTI and in scripts), reads them at another node, pops jobs with a timeout of 1 ms,
-and keeps memory full with large values. Any error reply or wrong result fails the run. A continuous backup must have no gap, and
+searches, watches a missing key, and keeps memory full with large values. While there are three nodes, it also relies on the order of pipelines
+and on an atomic DEL. Any error reply or wrong result fails the run. A subscriber must get every keyspace event once, and a replica on Redis 8.8
+must apply every increment once, after a single full sync. A continuous backup must have no gap, and
 Redis 8.8 must find one whole data set in what it restores for several moments. It runs once as a store and once as a cache.
 
---short runs as a cache only, restarts one node, and replaces one. Search, keyspace events and Redis replicas are not covered.
+--short runs as a cache only, restarts one node, and replaces one.
 """
 
 import argparse
+import collections
 import contextlib
 import itertools
 import json
 import random
+import re
 import subprocess
+import sys
+import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
@@ -31,12 +37,14 @@ from harness.waiting import UNAVAILABLE, wait_until
 from server import Server
 
 # Only the filler's keys have a TTL.
-MEMORY = ("--maxmemory", "40mb", "--maxmemory-policy", "volatile-lru")
-PROFILES = {"store": ("everysec", MEMORY), "cache": ("none", (*MEMORY, "--profile", "cache"))}
+SETTINGS = ("--maxmemory", "40mb", "--maxmemory-policy", "volatile-lru", "--notify-keyspace-events", "E$", "--serve-replicas", "yes")
+PROFILES = {"store": ("everysec", SETTINGS), "cache": ("none", (*SETTINGS, "--profile", "cache"))}
 LIVE, NEXT = 1, 2
 PRICES = [f"price:{number}" for number in range(40)]
 PUBLISH = f"""redis.call('SELECT', {NEXT}) redis.call('FLUSHDB') for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1]) end
               redis.call('SWAPDB', {LIVE}, {NEXT}) redis.call('SELECT', {LIVE}) return redis.call('DBSIZE')"""
+FLAGS = [f"flag:{number}" for number in range(8)]
+DOCUMENTS = 5000
 PAGE_BYTES, PAGES = 20_000, 2500
 WAIT_SECONDS_MAX = 1.0
 STEP_SECONDS_MAX = 240
@@ -47,7 +55,9 @@ Command = Sequence[str | bytes | int]
 
 class Application:
     def __init__(self, nodes: list[Server]) -> None:
-        self.works = (self.publish, self.read, self.pop_job, self.fill)
+        self.works = (self.publish, self.read, self.pop_job, self.fill, self.search, self.lock, self.set_flags, self.read_flags, self.count)
+        self.is_fully_replicated = True
+        self.counted = 0
         self.nodes = nodes
         self.in_use: dict[int, Server] = {}
         self.started = self.published = 0
@@ -77,7 +87,10 @@ class Application:
         """The last reply of a pipeline."""
         began = time.monotonic()
         replies = client.pipeline(commands)
-        self.longest_wait = max(self.longest_wait, time.monotonic() - began)
+        waited = time.monotonic() - began
+        self.longest_wait = max(self.longest_wait, waited)
+        if waited > WAIT_SECONDS_MAX:
+            print(f"{time.strftime('%T', time.gmtime())}: {commands[-1][0]!s} has waited for {waited:.2f} s", file=sys.stderr)
         for command, reply in zip(commands, replies, strict=True):
             if any(isinstance(part, ReplyError) for part in (reply if isinstance(reply, list) else [reply])):
                 raise Failed(f"{command[0]!s}: {reply!r}")
@@ -102,6 +115,38 @@ class Application:
         oldest = self.published
         prices = self.ask(client, ("SELECT", LIVE), ("MGET", *PRICES))
         check_data_set(prices, oldest, self.started, "a reader")
+        names = self.ask(client, ("MULTI",), ("KEYS", "price:*"), ("EXEC",))[0]
+        if len(set(names)) != len(PRICES):
+            raise Failed(f"KEYS in MULTI has found {len(set(names))} prices")
+
+    def search(self, client: Client, draw: random.Random) -> None:
+        key, mark = f"doc:{draw.randrange(DOCUMENTS)}", DOCUMENTS + draw.getrandbits(48)
+        found = self.ask(client, ("HSET", key, "mark", mark), ("FT.SEARCH", "docs", f"@mark:[{mark} {mark}]", "NOCONTENT"))
+        total = self.ask(client, ("FT.SEARCH", "docs", "*", "LIMIT", 0, 0))
+        if (found, total) != ([1, key.encode()], [DOCUMENTS]):
+            raise Failed(f"the search for {key} has found {found}, among {total} documents")
+
+    def lock(self, client: Client, draw: random.Random) -> None:
+        key = f"lock:{draw.getrandbits(32)}"
+        self.ask(client, ("WATCH", key))
+        time.sleep(0.1)
+        if self.ask(client, ("MULTI",), ("SET", key, 1), ("DEL", key), ("EXEC",)) is None:
+            raise Failed("WATCH has aborted a transaction, although its key is unchanged")
+
+    def set_flags(self, client: Client, _draw: random.Random) -> None:
+        self.ask(client, *(("SET", key, 1) for key in FLAGS))
+        self.ask(client, ("DEL", *FLAGS))
+
+    def read_flags(self, client: Client, _draw: random.Random) -> None:
+        for _ in range(10):
+            are_missing = [flag is None for flag in self.ask(client, ("MGET", *FLAGS))]
+            if self.is_fully_replicated and are_missing != sorted(are_missing):
+                raise Failed(f"a pipeline was reordered, or a DEL was not atomic: {are_missing}")
+
+    def count(self, client: Client, _draw: random.Random) -> None:
+        """Each counter is incremented once."""
+        self.ask(client, *(("INCR", f"count:{self.counted + number}") for number in range(4)))
+        self.counted += 4
 
     def pop_job(self, client: Client, draw: random.Random) -> None:
         queue, other = (f"queue:{number}" for number in draw.sample(range(50), 2))
@@ -140,25 +185,59 @@ def settle(nodes: Sequence[Server]) -> None:
     wait_until("the cluster has settled", is_settled, STEP_SECONDS_MAX, pause_seconds=0.5, retry_on=UNAVAILABLE)
 
 
-def operate(cluster: Cluster, application: Application, added: Sequence[Server]) -> None:
+def redis(directory: Path, *flags: str) -> Server:
+    directory.mkdir(exist_ok=True)
+    port = servers.free_port()
+    return Server("redis", tools.need_redis_8(), ["--port", str(port), "--save", "", "--dir", str(directory), *flags], str(directory), port)
+
+
+@contextlib.contextmanager
+def observed(node: Server, application: Application, directory: str) -> Iterator[None]:
+    """A subscriber and a Redis replica at a node that stays up miss no increment of the block."""
+    replica = redis(Path(tempfile.mkdtemp(dir=directory)), "--replicaof", node.host, str(node.port))
+    with running(replica), replica.client() as copy, node.client() as subscriber:
+        def stream_id() -> list[bytes]:
+            return re.findall(rb"(?s)master_link_status:up.*master_replid:(\w+)", copy.call("INFO", "replication"))
+
+        wait_until("the replica has loaded its copy", stream_id, STEP_SECONDS_MAX, retry_on=UNAVAILABLE)
+        subscriber.call("SUBSCRIBE", "__keyevent@0__:incrby", "end")
+        first_id, first = stream_id(), application.counted + 4
+        yield
+        keys = [b"count:%d" % number for number in range(first, application.counted)]
+        wait_until("the replica has each increment once", lambda: set(copy.call("MGET", *keys)) == {b"1"}, 30, retry_on=UNAVAILABLE)
+        if stream_id() != first_id:
+            raise Failed("the replica has needed another full sync")
+        time.sleep(1)
+        with node.client() as client:
+            client.call("PUBLISH", "end", "end")
+        events = collections.Counter(iter(lambda: subscriber.read()[2], b"end"))
+        if wrong := {key: events[key] for key in keys if events[key] != 1}:
+            raise Failed(f"keyspace events were lost or repeated: {wrong}")
+
+
+def operate(cluster: Cluster, application: Application, added: Sequence[Server], directory: str) -> None:
     """Restarts, and later removes, as many nodes as it adds."""
     nodes = list(cluster.members)
     leaving = nodes[:len(added)]
     for node in leaving:
         application.move_to([other for other in nodes if other is not node])
-        node.stop()
-        node.start()
+        with observed(application.nodes[-1], application, directory):
+            node.stop()
+            node.start()
+            settle(nodes)
+    application.is_fully_replicated = False
+    with observed(nodes[-1], application, directory):
+        for node in added:
+            cluster.members.append(node)
+            node.start()
+        nodes += added
         settle(nodes)
-    for node in added:
-        cluster.members.append(node)
-        node.start()
-    nodes += added
-    settle(nodes)
-    for node in leaving:
-        nodes.remove(node)
-        application.move_to(nodes)
-        run_ringfort("node", "remove", f"{node.host}:{node.port}", "--http", http(nodes[-1]), seconds=STEP_SECONDS_MAX)
-    settle(nodes)
+    with observed(nodes[-1], application, directory):
+        for node in leaving:
+            nodes.remove(node)
+            application.move_to(nodes)
+            run_ringfort("node", "remove", f"{node.host}:{node.port}", "--http", http(nodes[-1]), seconds=STEP_SECONDS_MAX)
+        settle(nodes)
 
 
 @contextlib.contextmanager
@@ -183,9 +262,7 @@ def continuous_backup(vault: str, nodes: Sequence[Server]) -> Iterator[None]:
 def restored_prices(vault: str, directory: Path, moment: float) -> list[bytes | None]:
     directory.mkdir(exist_ok=True)
     run_ringfort("restore", vault, "--at", str(int(moment * 1000)), "--as-rdb", str(directory / "dump.rdb"))
-    port = servers.free_port()
-    redis = Server("redis", tools.need_redis_8(), ["--port", str(port), "--save", "", "--dir", str(directory)], str(directory), port)
-    with running(redis), redis.client() as client:
+    with running(redis(directory)) as server, server.client() as client:
         client.call("SELECT", LIVE)
         return list(client.call("MGET", *PRICES))
 
@@ -198,6 +275,8 @@ def run_profile(profile: str, options: argparse.Namespace, directory: str) -> fl
         added = [servers.ringfort(directory, durability, extra=[*flags, *join]) for _ in range(1 if options.short else 3)]
         application, history = Application(list(cluster.members)), []
         with cluster.client() as client:
+            application.ask(client, ("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "mark", "NUMERIC"))
+            application.ask(client, *(("HSET", f"doc:{number}", "mark", number) for number in range(DOCUMENTS)))
             for _ in range(PAGES):
                 application.fill(client, draw)
             application.publish(client, draw)
@@ -209,7 +288,7 @@ def run_profile(profile: str, options: argparse.Namespace, directory: str) -> fl
                 yield 0
 
         with continuous_backup(vault, [*cluster.members, *added]), Load(note_progress, 1, 0), Load(application.client, len(application.works), options.seed):
-            operate(cluster, application, added)
+            operate(cluster, application, added, directory)
     # A restore moves its cut so that no transaction is split.
     for at in [*draw.sample(range(2, len(history) - 2), RESTORED_MOMENTS - 1), len(history) - 2]:
         prices = restored_prices(vault, Path(directory, "restored"), history[at][0])
