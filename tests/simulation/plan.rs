@@ -411,7 +411,7 @@ impl Plan {
         }
         if own.one_in(3) {
             self.keep_three_nodes(own.one_in(3));
-        } else if self.sharing == Sharing::FromFounding && own.one_in(3) {
+        } else if self.sharing == Sharing::FromFounding && own.one_in(3) && !self.loses_quorums {
             self.regroup_three_nodes();
         }
     }
