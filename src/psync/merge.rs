@@ -126,7 +126,7 @@ impl Merge {
     fn release(&mut self, group: GroupId, next: &mut Vec<FedEntry>) -> Result<(), String> {
         while self.is_due(group) == Some(true) {
             let log = self.groups.get_mut(&group).expect("it has an entry");
-            let (index, fed) = log.waiting.pop_first().expect("it is due");
+            let (index, fed) = log.waiting.pop_first().expect("an entry is waiting");
             if log.has_joined && !fed.entry.data.is_empty() {
                 return Err(format!(
                     "a change of group {group} has arrived after its join"

@@ -53,7 +53,7 @@ impl Usage {
 }
 
 /// The moves of shards that wait for a division. The topology has one desired placement for each group, so it cannot store them.
-/// Planning anew after each division would choose other shards every time, and divide the pieces again.
+/// A plan made from scratch after each division would pick different shards, and split the new groups again.
 #[derive(Debug, Default)]
 pub struct PendingMoves {
     /// The nodes for which they were planned.

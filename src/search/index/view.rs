@@ -1,4 +1,4 @@
-//! The part of an index that lies in some slots. A query sees only the slots of the groups that it was asked for.
+//! Restricts an index to the documents of given slots. A query sees only the slots of the groups that it was asked for.
 
 use std::borrow::Cow;
 
