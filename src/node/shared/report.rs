@@ -28,6 +28,14 @@ impl Shared {
     /// Measures write latency and adapts the rate of shard moves to it; called about once a second.
     pub fn measure_writes(&self) {
         let p99_us = self.stats.measure_writes().unwrap_or(0);
+        let topology = self.topology.current();
+        let is_divided = || {
+            topology
+                .group_map()
+                .is_some_and(|it| it.serving().len() > self.workers().into())
+        };
+        self.move_pace
+            .set_divided(topology.is_fully_replicated() && is_divided());
         self.move_pace.heard_p99(p99_us, Instant::now());
     }
 

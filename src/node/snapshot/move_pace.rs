@@ -17,6 +17,9 @@ const DEGRADED_US: u64 = 3_000;
 /// They are healthy below these. In between, the rate does not change.
 const HEALTHY_FACTOR: u64 = 2;
 const HEALTHY_US: u64 = 1_500;
+/// Added to the baseline while a group is divided for a catch-up. Pipelines are then transactions, which a lower rate does not
+/// make faster: it only makes the division last longer.
+const DIVIDED_US: u64 = 30_000;
 /// After this many healthy seconds in a row, the rate rises by half, or fully if writes have stopped.
 const HEALTHY_SECONDS: u32 = 3;
 /// The bounds of the share of the configured rate that moves get, in thousandths.
@@ -41,6 +44,7 @@ struct State {
     last_sent: Option<Instant>,
     /// The p99 without moves, in microseconds; 0: not known.
     baseline_us: u64,
+    is_divided: bool,
     healthy_seconds: u32,
 }
 
@@ -53,6 +57,7 @@ impl Default for MovePace {
                 granted_until: Instant::now(),
                 last_sent: None,
                 baseline_us: 0,
+                is_divided: false,
                 healthy_seconds: 0,
             }),
         }
@@ -99,6 +104,11 @@ impl MovePace {
             .store(state.next_share(share, p99_us, moves), Relaxed);
     }
 
+    /// Whether groups are divided although every node holds every key.
+    pub fn set_divided(&self, is_divided: bool) {
+        self.state().is_divided = is_divided;
+    }
+
     pub fn sent_bytes(&self) -> u64 {
         self.sent_bytes.load(Relaxed)
     }
@@ -118,7 +128,7 @@ impl State {
     fn next_share(&mut self, share: u64, p99_us: u64, moves: bool) -> u64 {
         if !moves {
             self.healthy_seconds = 0;
-            if p99_us > 0 {
+            if p99_us > 0 && !self.is_divided {
                 self.baseline_us = match self.baseline_us {
                     0 => p99_us,
                     baseline => (7 * baseline + p99_us) / 8,
@@ -126,7 +136,7 @@ impl State {
             }
             return SHARE_MAX;
         }
-        let baseline = self.baseline_us;
+        let baseline = self.baseline_us + u64::from(self.is_divided) * DIVIDED_US;
         if p99_us > (DEGRADED_FACTOR * baseline).max(baseline + DEGRADED_US) {
             self.healthy_seconds = 0;
             return (share / 2).max(SHARE_MIN);
@@ -246,5 +256,17 @@ mod tests {
     fn the_slowest_move_completes_before_its_timeout() {
         let file = 100 << 30;
         assert!(file / MovePace::least(file) <= SECONDS_MAX);
+    }
+
+    #[test]
+    fn the_cost_of_a_division_does_not_slow_the_catch_up_that_ends_it() {
+        let (pace, now) = (MovePace::default(), Instant::now());
+        pace.heard_p99(500, now);
+        pace.set_divided(true);
+        pace.sent(1, 0, now);
+        pace.heard_p99(20_000, now);
+        assert_eq!(pace.share(), 1.0);
+        pace.heard_p99(200_000, now);
+        assert_eq!(pace.share(), 0.5);
     }
 }
