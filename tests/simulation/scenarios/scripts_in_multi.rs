@@ -45,3 +45,36 @@ fn a_script_without_declared_keys_runs_in_multi() {
         cluster.verify();
     });
 }
+
+/// The limit for KEYS in a script was once applied to a KEYS beside the script.
+#[test]
+fn keys_beside_a_script_lists_more_than_a_script_may() {
+    both_ways(|| {
+        const KEYS: usize = 51_000;
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        let mut client = cluster.connect(0);
+        for names in Vec::from_iter((0..KEYS).map(|it| it.to_string())).chunks(1000) {
+            let pairs = names.iter().flat_map(|it| [it.as_str(), ""]);
+            assert_eq!(
+                ask(
+                    &mut client,
+                    &Vec::from_iter(["MSET"].into_iter().chain(pairs))
+                ),
+                "+OK"
+            );
+        }
+        assert_eq!(ask(&mut client, &["MULTI"]), "+OK");
+        assert_eq!(
+            ask(
+                &mut client,
+                &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"]
+            ),
+            "+QUEUED"
+        );
+        assert_eq!(ask(&mut client, &["KEYS", "*"]), "+QUEUED");
+        assert_eq!(ask(&mut client, &["EXEC"]), "*2");
+        assert_eq!(next_reply(&mut client), ":1");
+        assert_eq!(next_reply(&mut client), format!("*{}", KEYS + 1));
+    });
+}
