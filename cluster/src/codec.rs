@@ -133,7 +133,7 @@ mod tests {
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 0..5),
         )
             .prop_map(|(group, term, index, name, list)| Sample {
-                group: GroupId(group),
+                group: GroupId(group.into()),
                 term: Term(term),
                 index: index.map(Index),
                 name,

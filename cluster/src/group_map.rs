@@ -1,13 +1,22 @@
 //! Which Raft group owns which slots, and how that has changed. Knows nothing of nodes.
 
+mod history;
+
+pub use history::MapBase;
+
 use crate::slot::{slot_of, ShardCountError, ShardMap, SLOTS};
 use crate::slot_set::SlotSet;
-use crate::types::{GroupId, Slot};
+use crate::types::{GroupId, MapVersion, Slot};
+use crate::{wide, ByGroup};
 use bincode::{Decode, Encode};
+use std::ops::Range;
 use std::sync::Arc;
 
-/// How many groups a cluster can ever have had. An id is never reused.
-pub const GROUP_IDS_MAX: u16 = SLOTS;
+/// No data group gets one of these ids: files and messages use some of them for other things. The ids after them are used
+/// only once a map has forgotten history, which needs semantics version 10.
+pub const RESERVED_IDS: Range<u32> = SLOTS as u32..1 << 16;
+
+static NO_SLOTS: SlotSet = SlotSet::EMPTY;
 
 /// A change of the groups.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -39,45 +48,51 @@ pub enum RegroupError {
     NotAPart(GroupId),
     #[error("group {0} can only join a group with a higher id")]
     NotUpwards(GroupId),
-    #[error("the cluster has used all {GROUP_IDS_MAX} group ids")]
+    #[error("no group id is free")]
     NoIdLeft,
     #[error("every slot must be in exactly one founding group")]
     NoPartition,
 }
 
-/// The groups with which a cluster was founded, and its changes in order. A cluster's maps differ only in how many of
-/// its changes they include. Cloning is cheap.
+/// The groups with which a cluster was founded, its present ones, and its recent changes in order. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMap {
     founding: u16,
-    version: u16,
+    version: MapVersion,
     /// If not 0, this many groups from `first` on share the slots evenly, so a slot's owner is computed. That saves a
     /// cache miss for each key.
     even: u16,
-    first: u16,
+    first: u32,
     table: Arc<Table>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Table {
     founding: Arc<[SlotSet]>,
-    changes: Vec<Regroup>,
-    /// By id.
-    groups: Vec<Group>,
+    /// Where `changes` begin, unless that is the founding.
+    base: Option<Arc<MapBase>>,
+    /// Each with the group that got slots.
+    changes: Vec<(Regroup, GroupId)>,
+    /// The groups that it remembers: the founding ones, and those that have had slots since the base.
+    groups: ByGroup<Group>,
     serving: Vec<GroupId>,
     /// By slot. Empty if the owners are computed.
     owners: Vec<GroupId>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Group {
     slots: SlotSet,
     /// The first version in which it has these slots.
-    since: u16,
+    since: MapVersion,
     /// The version of the last join that it was the target of, or 0.
-    joined_at: u16,
+    joined_at: MapVersion,
     /// The group that it was divided from, and one of the slots that it got.
     parent: Option<(GroupId, Slot)>,
+    /// See [`GroupMap::worker_key`].
+    worker_key: u16,
+    /// See [`GroupMap::predecessor_bits`].
+    predecessor_bits: u64,
 }
 
 impl GroupMap {
@@ -96,9 +111,7 @@ impl GroupMap {
     /// # Errors
     /// They do not partition the slots.
     pub fn of_slots(groups: &[SlotSet]) -> Result<Self, RegroupError> {
-        let all: SlotSet = groups.iter().flat_map(SlotSet::ranges).copied().collect();
-        let count: usize = groups.iter().map(SlotSet::len).sum();
-        match all == SlotSet::all() && count == all.len() && !groups.iter().any(SlotSet::is_empty) {
+        match is_partition(groups.iter()) && !groups.iter().any(SlotSet::is_empty) {
             true => Ok(Self::founded(groups.into())),
             false => Err(RegroupError::NoPartition),
         }
@@ -117,21 +130,10 @@ impl GroupMap {
         Ok(Self::of_table(table))
     }
 
-    /// The map of an earlier version.
-    #[must_use]
-    pub fn as_of(&self, version: u16) -> Self {
-        if version >= self.version {
-            return self.clone();
-        }
-        let changes = &self.table.changes[..usize::from(version.saturating_sub(self.founding))];
-        let founded = Self::founded(self.table.founding.clone());
-        founded.with_changes(changes).expect("they were valid")
-    }
-
     /// The number of founding groups plus the number of changes.
     #[inline]
     #[must_use]
-    pub const fn version(&self) -> u16 {
+    pub const fn version(&self) -> MapVersion {
         self.version
     }
 
@@ -141,23 +143,63 @@ impl GroupMap {
         self.founding
     }
 
-    /// How many ids have been used, including those of groups that have joined others.
+    /// The version of the map with which the cluster was founded.
     #[inline]
     #[must_use]
-    pub fn ids(&self) -> u16 {
-        self.table.groups.len() as u16
+    pub const fn founding_version(&self) -> MapVersion {
+        MapVersion(self.founding as u32)
     }
 
-    /// Whether a data group has or had this id.
+    /// The number after the highest id that has been used.
+    #[inline]
+    #[must_use]
+    pub fn end(&self) -> GroupId {
+        self.table.end()
+    }
+
+    /// The id that the next division gives its child, if one is free.
+    #[must_use]
+    pub fn next_id(&self) -> Option<GroupId> {
+        self.table.next_id()
+    }
+
+    /// How many more divisions are possible at least, even if nothing is forgotten.
+    #[must_use]
+    pub fn free_ids(&self) -> usize {
+        let tags = usize::from(SLOTS).saturating_sub(self.table.groups.len());
+        match self.table.base {
+            None => tags,
+            Some(_) if self.end().0 + u32::from(SLOTS) > 1 << wide::ID_BITS => 0,
+            Some(_) => tags.saturating_sub(1),
+        }
+    }
+
+    /// Whether a data group has or had this id. An id that was skipped counts as that of a forgotten group.
     #[inline]
     #[must_use]
     pub fn knows(&self, group: GroupId) -> bool {
-        group.0 < self.ids()
+        group < self.end() && !RESERVED_IDS.contains(&group.0)
     }
 
-    /// All groups that it [knows](Self::knows), in ascending order.
-    pub fn all(&self) -> impl Iterator<Item = GroupId> + Clone {
-        (0..self.ids()).map(GroupId)
+    /// The groups that it has not forgotten, in ascending order.
+    #[must_use]
+    pub fn remembered(&self) -> &[GroupId] {
+        self.table.groups.ids()
+    }
+
+    /// The remembered group that has this [tag](GroupId::tag). If there is none, the result is forgotten or unused.
+    #[inline]
+    #[must_use]
+    pub fn with_tag(&self, tag: u16) -> GroupId {
+        let mut large = self
+            .remembered()
+            .iter()
+            .rev()
+            .take_while(|it| it.0 >= RESERVED_IDS.end);
+        large
+            .find(|it| it.tag() == tag)
+            .copied()
+            .unwrap_or(GroupId(tag.into()))
     }
 
     /// The groups that have slots, in ascending order.
@@ -174,37 +216,23 @@ impl GroupMap {
         (self.even == 1).then_some(GroupId(self.first))
     }
 
-    /// The changes after the map of this version, each with the version that it leads to.
-    pub fn changes_since(&self, version: u16) -> impl Iterator<Item = (u16, &Regroup)> {
-        let skipped = usize::from(version.saturating_sub(self.founding));
-        (self.founding + 1..).zip(&self.table.changes).skip(skipped)
-    }
-
-    /// Whether there was a join after the map of this version.
-    #[must_use]
-    pub fn has_join_since(&self, version: u16) -> bool {
-        self.changes_since(version)
-            .any(|(_, it)| matches!(it, Regroup::Join { .. }))
-    }
-
-    /// The group that this one was divided from; `None` for a founding group.
+    /// The group that this one was divided from; `None` for a founding or forgotten group.
     #[must_use]
     pub fn parent(&self, group: GroupId) -> Option<GroupId> {
-        Some(self.table.groups.get(group.as_usize())?.parent?.0)
+        Some(self.table.groups.of(group)?.parent?.0)
     }
 
     /// The first of the slots that a group got from its parent.
     #[must_use]
     pub fn first_slot_of_child(&self, group: GroupId) -> Option<Slot> {
-        Some(self.table.groups.get(group.as_usize())?.parent?.1)
+        Some(self.table.groups.of(group)?.parent?.1)
     }
 
     /// On every node, a group's worker is this number modulo that node's number of workers. A new group stays on its
     /// parent's worker, whose log has its beginning.
     #[must_use]
     pub fn worker_key(&self, group: GroupId) -> u16 {
-        let lineage = std::iter::successors(Some(group), |it| self.parent(*it));
-        lineage.last().unwrap_or(group).0
+        self.table.groups.of(group).map_or(0, |it| it.worker_key)
     }
 
     /// The group that owns a slot.
@@ -213,9 +241,7 @@ impl GroupMap {
     pub fn group_of(&self, slot: Slot) -> GroupId {
         match self.even {
             0 => self.table.owners[slot.as_usize()],
-            even => GroupId(
-                self.first + (u32::from(slot.0) * u32::from(even) / u32::from(SLOTS)) as u16,
-            ),
+            even => GroupId(self.first + u32::from(slot.0) * u32::from(even) / u32::from(SLOTS)),
         }
     }
 
@@ -229,7 +255,8 @@ impl GroupMap {
     /// The slots of a group, which are none after it has joined another. `None` if the id is unused.
     #[must_use]
     pub fn slots(&self, group: GroupId) -> Option<&SlotSet> {
-        Some(&self.table.groups.get(group.as_usize())?.slots)
+        let slots = self.table.groups.of(group).map(|it| &it.slots);
+        slots.or_else(|| self.knows(group).then_some(&NO_SLOTS))
     }
 
     /// Whether a group has joined another one.
@@ -241,128 +268,46 @@ impl GroupMap {
 
     /// The version in which another group last joined this one; 0 if none has.
     #[must_use]
-    pub fn last_join_into(&self, group: GroupId) -> u16 {
+    pub fn last_join_into(&self, group: GroupId) -> MapVersion {
         self.table
             .groups
-            .get(group.as_usize())
-            .map_or(0, |it| it.joined_at)
+            .of(group)
+            .map_or(MapVersion::ZERO, |it| it.joined_at)
     }
 
     /// The slots with which a founding group began.
     #[must_use]
     pub fn founding_slots(&self, group: GroupId) -> Option<&SlotSet> {
-        self.table.founding.get(group.as_usize())
-    }
-
-    /// Whether a group had its current slots in the map of this version.
-    #[inline]
-    #[must_use]
-    pub fn is_unchanged_since(&self, group: GroupId, version: u16) -> bool {
-        version >= self.version
-            || (self.table.groups.get(group.as_usize())).is_none_or(|it| it.since <= version)
-    }
-
-    /// The groups that together own exactly the slots which `group` had in the map of this version, in ascending order.
-    /// `None` if a join has mixed these slots with others.
-    #[must_use]
-    pub fn successors(&self, group: GroupId, version: u16) -> Option<Vec<GroupId>> {
-        let is_division = |it: &(u16, &Regroup)| matches!(it.1, Regroup::Divide { .. });
-        let mut child = self.ids() - self.changes_since(version).filter(is_division).count() as u16;
-        let mut found = vec![group];
-        for change in self.changes_since(version) {
-            match (
-                is_division(&change),
-                found.iter().any(|it| change.1.concerns(*it)),
-            ) {
-                (true, true) => found.push(GroupId(child)),
-                (false, true) => return None,
-                (_, false) => {}
-            }
-            child += u16::from(is_division(&change));
-        }
-        Some(found)
-    }
-
-    /// The groups that have owned a slot, in order.
-    #[must_use]
-    pub fn owners_of(&self, slot: Slot) -> Vec<GroupId> {
-        let first = self.table.founding.iter().position(|it| it.contains(slot));
-        let (mut owners, mut ids) = (vec![GroupId(first.unwrap_or(0) as u16)], self.founding);
-        for change in &self.table.changes {
-            match change {
-                Regroup::Divide { slots, .. } => {
-                    owners.extend(slots.contains(slot).then_some(GroupId(ids)));
-                    ids += 1;
-                }
-                Regroup::Join { source, target } if owners.last() == Some(source) => {
-                    owners.push(*target)
-                }
-                Regroup::Join { .. } => {}
-            }
-        }
-        owners
-    }
-
-    /// The groups that may ever have had a slot of this one, including itself.
-    #[must_use]
-    pub fn predecessors(&self, group: GroupId) -> Vec<GroupId> {
-        let (mut found, mut child) = (vec![group], self.ids());
-        for change in self.table.changes.iter().rev() {
-            let (from, to) = match *change {
-                Regroup::Join { source, target } => (source, target),
-                Regroup::Divide { parent, .. } => {
-                    child -= 1;
-                    (parent, GroupId(child))
-                }
-            };
-            if found.contains(&to) && !found.contains(&from) {
-                found.push(from);
-            }
-        }
-        found
+        self.table.founding.get(group.0 as usize)
     }
 
     fn founded(founding: Arc<[SlotSet]>) -> Self {
-        let group = |slots: &SlotSet| Group {
-            slots: slots.clone(),
-            since: 0,
-            joined_at: 0,
-            parent: None,
-        };
-        Self::of_table(Table {
-            groups: founding.iter().map(group).collect(),
-            founding,
-            changes: Vec::new(),
-            serving: Vec::new(),
-            owners: Vec::new(),
-        })
+        Self::of_table(Table::new(founding, None))
     }
 
     /// Derives `serving` and `owners`.
     fn of_table(mut table: Table) -> Self {
-        let serving = (0..)
-            .map(GroupId)
-            .zip(&table.groups)
-            .filter(|it| !it.1.slots.is_empty());
+        let serving = table.groups.pairs().filter(|it| !it.1.slots.is_empty());
         table.serving = serving.clone().map(|it| it.0).collect();
         let (first, count) = (table.serving[0].0, table.serving.len() as u16);
         let even = ShardMap::new(count.into()).expect("every serving group has a slot");
         let is_even = (serving.clone().zip(even.iter())).all(|((id, group), at)| {
-            id.0 == first + at.0 && group.slots.as_range() == even.bounds(at)
+            id.0 == first + u32::from(at.0) && group.slots.as_range() == even.bounds(at)
         });
         table.owners = Vec::new();
         if !is_even {
             table.owners.resize(SLOTS.into(), GroupId::ZERO);
-            for (id, group) in serving {
+            for (id, group) in serving.clone() {
                 for &(first, last) in group.slots.ranges() {
                     table.owners[usize::from(first)..=usize::from(last)].fill(id);
                 }
             }
         }
+        drop(serving);
         let founding = table.founding.len() as u16;
         Self {
             founding,
-            version: founding + table.changes.len() as u16,
+            version: table.version(),
             even: if is_even { count } else { 0 },
             first,
             table: Arc::new(table),
@@ -371,51 +316,130 @@ impl GroupMap {
 }
 
 impl Table {
+    fn new(founding: Arc<[SlotSet]>, base: Option<Arc<MapBase>>) -> Self {
+        let group = |(slots, id): (&SlotSet, u16)| Group {
+            slots: slots.clone(),
+            since: MapVersion::ZERO,
+            joined_at: MapVersion::ZERO,
+            parent: None,
+            worker_key: id,
+            predecessor_bits: GroupId(id.into()).bit(),
+        };
+        let groups = match &base {
+            Some(base) => ByGroup::of_pairs(base.groups.iter().cloned()),
+            None => founding.iter().zip(0..).map(group).collect(),
+        };
+        Self {
+            founding,
+            base,
+            groups,
+            changes: Vec::new(),
+            serving: Vec::new(),
+            owners: Vec::new(),
+        }
+    }
+
     /// There are fewer joins than ids, so the version cannot overflow.
     fn apply(&mut self, change: &Regroup) -> Result<(), RegroupError> {
-        let since = (self.founding.len() + self.changes.len() + 1) as u16;
-        match *change {
+        let since = self.version().next();
+        let receiver = match *change {
             Regroup::Divide { parent, ref slots } => {
                 let all = self.slots_of(parent)?;
                 if slots.is_empty() || slots == all || !all.includes(slots) {
                     return Err(RegroupError::NotAPart(parent));
                 }
-                if self.groups.len() >= usize::from(GROUP_IDS_MAX) {
-                    return Err(RegroupError::NoIdLeft);
-                }
-                self.assign(parent, all.without(slots), since);
-                self.groups.push(Group {
+                let id = self.next_id().ok_or(RegroupError::NoIdLeft)?;
+                let from = self.assign(parent, all.without(slots), since);
+                let child = Group {
                     slots: slots.clone(),
                     since,
-                    joined_at: 0,
+                    joined_at: MapVersion::ZERO,
                     parent: slots.iter().next().map(|first| (parent, first)),
-                });
+                    worker_key: from.worker_key,
+                    predecessor_bits: from.predecessor_bits | id.bit(),
+                };
+                self.groups.insert(id, child);
+                id
             }
             Regroup::Join { source, target } => {
                 let both = self.slots_of(source)?.union(self.slots_of(target)?);
                 if source >= target {
                     return Err(RegroupError::NotUpwards(source));
                 }
-                self.assign(source, SlotSet::default(), since);
-                self.assign(target, both, since);
-                self.groups[target.as_usize()].joined_at = since;
+                let bits = self.assign(source, SlotSet::EMPTY, since).predecessor_bits;
+                let joined = self.assign(target, both, since);
+                joined.joined_at = since;
+                joined.predecessor_bits |= bits;
+                target
             }
-        }
-        self.changes.push(change.clone());
+        };
+        self.changes.push((change.clone(), receiver));
         Ok(())
     }
 
+    fn oldest_version(&self) -> MapVersion {
+        let founded = MapVersion(self.founding.len() as u32);
+        self.base.as_ref().map_or(founded, |it| it.version)
+    }
+
+    fn version(&self) -> MapVersion {
+        MapVersion(self.oldest_version().0 + self.changes.len() as u32)
+    }
+
+    /// The group with the highest id can join no other, so it is never forgotten.
+    #[inline]
+    fn end(&self) -> GroupId {
+        self.groups
+            .ids()
+            .last()
+            .map_or(GroupId::ZERO, |it| it.next())
+    }
+
+    fn next_id(&self) -> Option<GroupId> {
+        next_id(self.groups.ids(), self.founding.len(), self.base.as_deref())
+    }
+
     fn slots_of(&self, group: GroupId) -> Result<&SlotSet, RegroupError> {
-        let slots = self.groups.get(group.as_usize()).map(|it| &it.slots);
+        let slots = self.groups.of(group).map(|it| &it.slots);
         slots
             .filter(|it| !it.is_empty())
             .ok_or(RegroupError::NoSuchGroup(group))
     }
 
-    fn assign(&mut self, group: GroupId, slots: SlotSet, since: u16) {
-        let group = &mut self.groups[group.as_usize()];
+    fn assign(&mut self, group: GroupId, slots: SlotSet, since: MapVersion) -> &mut Group {
+        let group = &mut self.groups[group];
         (group.slots, group.since) = (slots, since);
+        group
     }
+}
+
+/// The lowest id after the `remembered` ones whose tag is free.
+pub(crate) fn next_id(
+    remembered: &[GroupId],
+    founding: usize,
+    base: Option<&MapBase>,
+) -> Option<GroupId> {
+    let end = remembered.last()?.next();
+    let narrow = (end.0 < RESERVED_IDS.start).then_some(end);
+    let Some(MapBase { next_ids, .. }) = base else {
+        return narrow;
+    };
+    let fixed = next_ids.get(next_ids.partition_point(|it| *it < end));
+    // In files, the meta group has the number after the founding groups.
+    let is_free = |id: &GroupId| {
+        usize::from(id.tag()) > founding && remembered.iter().all(|it| it.tag() != id.tag())
+    };
+    let later = (end.0.max(RESERVED_IDS.end)..1 << wide::ID_BITS).map(GroupId);
+    fixed
+        .copied()
+        .or(narrow)
+        .or_else(|| later.take(SLOTS.into()).find(is_free))
+}
+
+/// Whether every slot is in exactly one of these sets.
+fn is_partition<'a>(sets: impl Iterator<Item = &'a SlotSet> + Clone) -> bool {
+    let all: SlotSet = sets.clone().flat_map(SlotSet::ranges).copied().collect();
+    all == SlotSet::all() && sets.map(SlotSet::len).sum::<usize>() == all.len()
 }
 
 #[cfg(test)]

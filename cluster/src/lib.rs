@@ -1,6 +1,7 @@
 //! The sans-IO core of ringfort: no sockets, files, clocks, threads or randomness of its own.
 
 pub mod assignments;
+mod by_group;
 pub mod codec;
 pub mod control_codec;
 mod crc16;
@@ -19,9 +20,11 @@ pub mod slot_set;
 pub mod suspects;
 pub mod topology;
 pub mod types;
+pub mod wide;
 
+pub use by_group::ByGroup;
 pub use entry::{Batch, BatchBuilder, EntryError, Stamp};
-pub use group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
+pub use group_map::{GroupMap, Regroup};
 pub use meta::{MetaCommand, MetaError, MetaReply};
 pub use node_id::NodeId;
 pub use observed::ObservedClock;
@@ -32,4 +35,6 @@ pub use replica::{
 pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
 pub use slot_set::SlotSet;
 pub use topology::Topology;
-pub use types::{Epoch, GroupId, GroupNumber, Index, Monotonic, ReplicaId, ShardId, Slot, Term};
+pub use types::{
+    Epoch, GroupId, GroupNumber, Index, MapVersion, Monotonic, ReplicaId, ShardId, Slot, Term,
+};

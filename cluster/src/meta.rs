@@ -23,7 +23,7 @@ pub use resets::{Reset, ResetHistory};
 use crate::codec::{self, CodecError};
 use crate::group_map::Regroup;
 use crate::topology::{ClusterId, DesiredPlacement, Members, Node};
-use crate::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
+use crate::types::{Epoch, GroupId, MapVersion, ReplicaId, ShardId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -122,14 +122,17 @@ pub enum MetaCommand {
     /// Starts a division or a join, unless the group map is no longer at version `based_on`. A change that has begun is
     /// always completed, and only one is in progress at a time. The child of a division then moves to `destination`.
     BeginRegroup {
-        based_on: u16,
+        based_on: MapVersion,
         change: Regroup,
         destination: Option<DesiredPlacement>,
     },
     /// The target has applied the join that leads to this version of the group map.
-    EndJoin { version: u16 },
+    EndJoin { version: MapVersion },
     /// Dissolves a group that has joined another one, and has no transaction records left.
     Retire { group: GroupId },
+    /// Forgets the changes of the group map up to this version, and the sources of those joins. It stops at a source that is
+    /// not retired. Proposed from [`FORGETTING_SINCE`](crate::topology::FORGETTING_SINCE) on.
+    ForgetChanges { up_to: MapVersion },
 }
 
 /// The result of an accepted command.

@@ -15,6 +15,8 @@ pub type SlotBounds = (u16, u16);
 pub struct SlotSet(Vec<SlotBounds>);
 
 impl SlotSet {
+    pub const EMPTY: Self = Self(Vec::new());
+
     /// Every slot.
     #[must_use]
     pub fn all() -> Self {

@@ -20,18 +20,19 @@ pub use place::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_GROUP_MAX,
 };
 pub use shard_parts::ShardPart;
-pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
+pub use sharing::{PendingRegroup, Sharing, FORGETTING_SINCE, SHARING_SINCE};
 
 use crate::codec::{self, CodecError};
+use crate::group_map::MapBase;
 use crate::slot::Split;
 use crate::types::{Epoch, GroupId, ReplicaId};
-use crate::NodeId;
+use crate::{ByGroup, NodeId};
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The id of the meta group. No other group can have it, because there are at most 16,384 of them.
-pub const META_GROUP: GroupId = GroupId(u16::MAX);
+/// The id of the meta group. It is one of the [reserved](crate::group_map::RESERVED_IDS) ones.
+pub const META_GROUP: GroupId = GroupId(0xFFFF);
 
 /// Displays a group as `group 17` or `the meta group`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +83,8 @@ const SCHEMA_WITH_SPLITS: u16 = 2;
 const SCHEMA_WITH_SHARING: u16 = 3;
 /// The schema with splits, followed by an optional [`Sharing`] and the search indexes.
 const SCHEMA_WITH_INDEXES: u16 = 4;
+/// The base of the group map and the ids of the groups, followed by that schema.
+const SCHEMA_WITH_BASE: u16 = 5;
 
 /// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -109,8 +112,8 @@ pub struct Topology {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The removed nodes, each with the epoch of its removal.
     pub removed: BTreeMap<NodeId, Epoch>,
-    /// The placement of each data group, indexed by its id.
-    pub groups: Vec<GroupPlacement>,
+    /// The placement of each data group that the group map remembers.
+    pub groups: ByGroup<GroupPlacement>,
     /// The placement of the meta group.
     pub meta: GroupPlacement,
     pub settings: MetadataMap,
@@ -124,6 +127,8 @@ pub struct Topology {
     pub splitting: Option<Split>,
     /// `None` while every shard has its own group.
     pub sharing: Option<Sharing>,
+    /// Where the changes of `sharing` begin, once earlier ones are forgotten.
+    pub map_base: Option<MapBase>,
 }
 
 impl Topology {
@@ -145,14 +150,15 @@ impl Topology {
     pub fn place(&self, group: GroupId) -> Option<&GroupPlacement> {
         match group {
             META_GROUP => self.is_formed().then_some(&self.meta),
-            _ => self.groups.get(group.as_usize()),
+            _ if self.is_forgotten(group) => Some(&place::FORGOTTEN),
+            _ => self.groups.of(group),
         }
     }
 
     pub(crate) fn place_mut(&mut self, group: GroupId) -> Option<&mut GroupPlacement> {
         match group {
             META_GROUP => Some(&mut self.meta),
-            _ => self.groups.get_mut(group.as_usize()),
+            _ => self.groups.of_mut(group),
         }
     }
 
@@ -189,20 +195,24 @@ impl Topology {
     /// Never, for a state within the limits of this module.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let schema = match () {
+            () if self.map_base.is_some() => SCHEMA_WITH_BASE,
             () if !self.indexes.is_empty() => SCHEMA_WITH_INDEXES,
             () if self.sharing.is_some() => SCHEMA_WITH_SHARING,
             () if !self.splits.is_empty() || self.splitting.is_some() => SCHEMA_WITH_SPLITS,
             () => SCHEMA,
         };
         let mut bytes = codec::encode(&schema)?;
+        if let Some(base) = &self.map_base {
+            codec::encode_into(&(base, self.groups.ids()), &mut bytes)?;
+        }
         let cluster = (self.epoch, self.cluster_id, self.replicas, self.semantics);
-        let placement = (&self.nodes, &self.removed, &self.groups, &self.meta);
+        let placement = (&self.nodes, &self.removed, &*self.groups, &self.meta);
         let metadata = (&self.settings, &self.users, &self.functions);
         codec::encode_into(&(cluster, placement, metadata), &mut bytes)?;
         if schema != SCHEMA {
             codec::encode_into(&(&self.splits, self.splitting), &mut bytes)?;
         }
-        if schema == SCHEMA_WITH_INDEXES {
+        if schema >= SCHEMA_WITH_INDEXES {
             codec::encode_into(&(&self.sharing, &self.indexes), &mut bytes)?;
         } else if let Some(sharing) = &self.sharing {
             codec::encode_into(sharing, &mut bytes)?;
@@ -216,7 +226,11 @@ impl Topology {
     /// If the input has an unknown schema version, is corrupt, or describes an invalid state.
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
-        let bytes = &bytes[length..];
+        let (mut bytes, mut base) = (&bytes[length..], None);
+        if schema == SCHEMA_WITH_BASE {
+            let (decoded, length) = codec::decode_prefix::<(MapBase, Vec<GroupId>)>(bytes)?;
+            (bytes, base) = (&bytes[length..], Some(decoded));
+        }
         let mut indexes = MetadataMap::new();
         let ((cluster, placement, metadata), (splits, splitting), sharing) = match schema {
             SCHEMA => (codec::decode(bytes)?, (Vec::new(), None), None),
@@ -224,7 +238,7 @@ impl Topology {
                 let (first, length) = codec::decode_prefix(bytes)?;
                 (first, codec::decode(&bytes[length..])?, None)
             }
-            SCHEMA_WITH_SHARING | SCHEMA_WITH_INDEXES => {
+            SCHEMA_WITH_SHARING..=SCHEMA_WITH_BASE => {
                 let (first, length) = codec::decode_prefix(bytes)?;
                 let (second, more) = codec::decode_prefix(&bytes[length..])?;
                 let rest = &bytes[length + more..];
@@ -238,7 +252,14 @@ impl Topology {
             _ => return Err(TopologyError::Schema(schema)),
         };
         let (epoch, cluster_id, replicas, semantics) = cluster;
-        let (nodes, removed, groups, meta) = placement;
+        let (nodes, removed, places, meta): (_, _, Vec<GroupPlacement>, _) = placement;
+        let (map_base, groups) = match base {
+            Some((base, ids)) if ids.is_sorted() => {
+                (Some(base), ByGroup::of_pairs(ids.into_iter().zip(places)))
+            }
+            Some(_) => return Err(TopologyError::Unsound("order of groups")),
+            None => (None, places.into_iter().collect()),
+        };
         let (settings, users, functions) = metadata;
         let topology = Self {
             epoch,
@@ -256,6 +277,7 @@ impl Topology {
             splits,
             splitting,
             sharing,
+            map_base,
         };
         topology.check()?;
         Ok(topology)

@@ -1,14 +1,21 @@
 //! Newtypes for the ids and counters of replication, so that they cannot be mixed up.
 
+use crate::slot::SLOTS;
+use crate::wide;
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use serde::{Deserialize, Serialize};
 
 /// Declares an integer newtype with `Display` and the shared helpers.
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($int:ty)) => {
+        number!($(#[$doc])* $name($int), bincode::Encode::encode, bincode::Decode::decode);
+    };
+    ($(#[$doc:meta])* $name:ident($int:ty), $encode:path, $decode:path) => {
         $(#[$doc])*
         #[derive(
             Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-            bincode::Encode, bincode::Decode,
         )]
         pub struct $name(pub $int);
 
@@ -35,6 +42,27 @@ macro_rules! number {
             }
         }
 
+        impl bincode::Encode for $name {
+            fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+                $encode(&self.0, encoder)
+            }
+        }
+
+        impl<C> bincode::Decode<C> for $name {
+            fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+                $decode(decoder).map(Self)
+            }
+        }
+
+        bincode::impl_borrow_decode!($name);
+
+        impl From<$name> for $int {
+            #[inline]
+            fn from(number: $name) -> Self {
+                number.0
+            }
+        }
+
         impl std::fmt::Display for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 self.0.fmt(f)
@@ -49,12 +77,16 @@ number!(
 );
 number!(
     /// One Raft group, which replicates one or more shards in one log.
-    GroupId(u16)
+    GroupId(u32), wide::encode, wide::decode
 );
 number!(
     /// A group's number in the WAL, in snapshots and in backups. It differs from the [`GroupId`] for the meta group, and for
     /// the first group that was divided off.
-    GroupNumber(u16)
+    GroupNumber(u32), wide::encode, wide::decode
+);
+number!(
+    /// A version of the group map: the number of founding groups plus the number of divisions and joins.
+    MapVersion(u32), wide::encode, wide::decode
 );
 number!(
     /// One of the 16,384 key buckets of Redis Cluster.
@@ -106,10 +138,10 @@ impl ShardId {
 }
 
 impl GroupId {
-    /// The group's number as an offset into a table of all groups.
+    /// Its short name, below 16,384. The groups that one map remembers have different tags.
     #[must_use]
-    pub const fn as_usize(self) -> usize {
-        self.0 as usize
+    pub const fn tag(self) -> u16 {
+        self.0 as u16 % SLOTS
     }
 
     /// The group's bit in a set of 64, in which several groups may share one.
@@ -143,6 +175,6 @@ mod tests {
     #[test]
     fn the_last_number_has_itself_as_next() {
         assert_eq!(Epoch(u64::MAX).next(), Epoch(u64::MAX));
-        assert_eq!(GroupId(u16::MAX).next(), GroupId(u16::MAX));
+        assert_eq!(GroupId(u32::MAX).next(), GroupId(u32::MAX));
     }
 }

@@ -29,7 +29,9 @@ fn next(held: &Held, nodes: &[Candidate]) -> Held {
 }
 
 fn nothing(shards: u16) -> Held {
-    (0..shards).map(|shard| (GroupId(shard), vec![])).collect()
+    (0..shards)
+        .map(|shard| (GroupId(shard.into()), vec![]))
+        .collect()
 }
 
 fn loads(held: &Held) -> BTreeMap<NodeId, usize> {

@@ -14,12 +14,16 @@ pub struct BackupStart {
     /// Number of groups with which the cluster was founded. This is also the group number of the
     /// meta group. The group with this id, which a division creates, has the group number 16384.
     pub shards: u32,
-    /// Number of completed divisions, each of which has added a group.
+    /// Number of completed divisions, each of which has added a group. It includes the ids that were skipped.
     #[serde(default)]
     pub splits: u32,
-    /// The groups that have joined others and no longer exist. Omitted while every shard has its own group.
+    /// The groups that have joined others and no longer exist. Omitted while every shard has its own group. Once a group has an id
+    /// above 65535, it is `[65536]`, and only `groups` tells which are retired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retired: Option<Vec<u16>>,
+    pub retired: Option<Vec<u32>>,
+    /// The groups that exist, in ascending order. Any lower id that is missing is retired. Earlier versions omit it.
+    #[serde(default)]
+    pub groups: Vec<u32>,
     pub databases: u32,
     /// The node's clock, in Unix milliseconds.
     pub clock_ms: u64,

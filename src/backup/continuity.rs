@@ -262,7 +262,7 @@ impl<'a> LogCheck<'a> {
             .filter(|it| *it != META_GROUP.0)
             .max();
         let may_appear =
-            |group: u16| Some(group) > newest || base.replayed.iter().any(|it| it.group == group);
+            |group: u32| Some(group) > newest || base.replayed.iter().any(|it| it.group == group);
         self.pending.retain(|checkpoint| {
             // It is kept for the groups whose splits are still to come.
             let mut listed = checkpoint.reached.keys().filter(|it| may_appear(**it));

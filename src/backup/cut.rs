@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use TransactionStep::{Commit, Finish, Forget, Prepare};
 
-    fn fed(turn: u64, (group, index): (u16, u64)) -> FedEntry {
+    fn fed(turn: u64, (group, index): (u32, u64)) -> FedEntry {
         FedEntry {
             turn,
             group: GroupId(group),
@@ -146,9 +146,9 @@ mod tests {
     }
 
     /// Its turn, its group and index, and the steps of transactions in it.
-    type ShownEntry<'a> = (u64, (u16, u64), &'a [(u8, TransactionStep)]);
+    type ShownEntry<'a> = (u64, (u32, u64), &'a [(u8, TransactionStep)]);
 
-    fn found(begins: &[(u16, u64)], alone: &[u16], entries: &[ShownEntry]) -> Vec<(u16, u64)> {
+    fn found(begins: &[(u32, u64)], alone: &[u32], entries: &[ShownEntry]) -> Vec<(u32, u64)> {
         let cut = begins
             .iter()
             .map(|(group, index)| (GroupId(*group), *index));

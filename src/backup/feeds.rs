@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ringfort_api::{BackupStart, FeedView};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, SLOTS};
 use ringfort_node::changefeed::feed_rpc::numbered_group;
 use ringfort_node::changefeed::feed_wire::{BadFeed, FedHead, FedHeads, FeedSum};
 
@@ -64,19 +64,49 @@ pub fn positions<'a>(
 
 /// The shards that any of these nodes knows of. A node applies a split before its topology has it.
 pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
-    let counts = starts.iter().map(|start| start.shards + start.splits);
-    let listed = (0..counts.max().unwrap_or(0) as u16).map(GroupId);
+    let listed = starts
+        .iter()
+        .flat_map(|start| match start.groups.is_empty() {
+            true => (0..start.shards.saturating_add(start.splits).min(SLOTS.into())).collect(),
+            false => start.groups.clone(),
+        });
     let held = feeds_of(starts).flat_map(|(start, feed)| positions(start, feed));
     let held = held.map(|(group, _)| group).filter(|it| *it != META_GROUP);
-    &listed.chain(held).collect::<BTreeSet<_>>() - &retired_in(starts)
+    let retired = retired_in(starts);
+    listed
+        .map(GroupId)
+        .chain(held)
+        .filter(|it| !retired.contains(it))
+        .collect()
 }
 
-/// The groups that any of these nodes knows to be retired.
-pub fn retired_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
-    let retired = starts
-        .iter()
-        .flat_map(|start| start.retired.iter().flatten());
-    retired.copied().map(GroupId).collect()
+/// The groups that some node knows to be retired. There can be too many to list.
+#[derive(Clone, Default)]
+pub struct RetiredGroups {
+    /// From nodes of earlier versions.
+    listed: BTreeSet<u32>,
+    /// [`BackupStart::groups`] of the others.
+    existing: BTreeSet<Vec<u32>>,
+}
+
+impl RetiredGroups {
+    pub fn contains(&self, group: &GroupId) -> bool {
+        let is_missing =
+            |ids: &Vec<u32>| ids.binary_search(&group.0).is_err_and(|at| at < ids.len());
+        *group != META_GROUP
+            && (self.listed.contains(&group.0) || self.existing.iter().any(is_missing))
+    }
+}
+
+pub fn retired_in(starts: &[BackupStart]) -> RetiredGroups {
+    let old = starts.iter().filter(|it| it.groups.is_empty());
+    RetiredGroups {
+        listed: old
+            .flat_map(|it| it.retired.iter().flatten())
+            .copied()
+            .collect(),
+        existing: starts.iter().map(|it| it.groups.clone()).collect(),
+    }
 }
 
 /// The feeds of all these nodes.

@@ -67,13 +67,13 @@ pub struct Manifest {
     pub(super) replayed: Vec<ReplayedGroup>,
     /// The founding groups that had joined others and were retired when it began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) retired: Vec<u16>,
+    pub(super) retired: Vec<u32>,
 }
 
 /// A shard without a snapshot: its keys are in that of the shard from which it split off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReplayedGroup {
-    pub group: u16,
+    pub group: u32,
     /// As in [`GroupBackup`]. `None` if it split off after the moment of the backup.
     pub until: Option<u64>,
     pub logged: u64,
@@ -83,7 +83,7 @@ pub(super) struct ReplayedGroup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupBackup {
     /// As all nodes number it; 65535 is the one that decides about the cluster.
-    pub group: u16,
+    pub group: u32,
     /// No other node had a copy.
     pub alone: bool,
     /// The snapshot's last entry, and the last one at the moment of the backup.
@@ -233,7 +233,7 @@ impl Manifest {
         store: &dyn BackupStore,
         head: &StoreHead,
     ) -> Result<(), BackupError> {
-        let mut shards = (0..head.shards).map(|shard| GroupId(shard as u16));
+        let mut shards = (0..head.shards).map(|shard| GroupId(shard));
         let is_listed =
             |group: GroupId| self.snapshot_of(group).is_some() || self.retired.contains(&group.0);
         let is_sorted = self.groups.is_sorted_by(|a, b| a.group < b.group);

@@ -23,7 +23,7 @@ use ringfort_node::changefeed::feed_wire::FeedSum;
 
 use super::feeds::{
     feeds_of, positions, read_feed, retired_in, shards_in, ClusterClock, Heard, Nodes, ReadFeed,
-    SeenEntries,
+    RetiredGroups, SeenEntries,
 };
 use super::format::{claim, GroupBackup, Manifest, ReplayedGroup};
 use super::lease::{Activity, StoreLease};
@@ -201,6 +201,7 @@ struct Running<'a> {
     missing: BTreeSet<GroupId>,
     /// The groups that were retired when it began.
     retired: BTreeSet<GroupId>,
+    reported_retired: RetiredGroups,
     groups: Vec<GroupBackup>,
     written_bytes: u64,
 }
@@ -385,6 +386,7 @@ impl Gathering<'_> {
             log_bytes: self.log.written_bytes(),
             missing,
             retired: self.sources.retired.clone(),
+            reported_retired: self.sources.reported_retired.clone(),
             groups: Vec::new(),
             written_bytes: 0,
         });
@@ -668,7 +670,9 @@ impl Gathering<'_> {
         }
         let others = self.sources.last.iter();
         let others = others.filter(|(group, _)| {
-            manifest.snapshot_of(**group).is_none() && !running.retired.contains(group)
+            manifest.snapshot_of(**group).is_none()
+                && !running.retired.contains(group)
+                && !running.reported_retired.contains(group)
         });
         let replayed = others.map(|(group, logged)| ReplayedGroup {
             group: group.0,
@@ -681,9 +685,7 @@ impl Gathering<'_> {
         });
         manifest.replayed = replayed.collect();
         let retired = running.retired.iter().map(|it| it.0);
-        manifest.retired = retired
-            .filter(|it| u32::from(*it) < self.founding)
-            .collect();
+        manifest.retired = retired.filter(|it| *it < self.founding).collect();
         manifest.choose_format(self.founding, self.sources.shares_groups);
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;

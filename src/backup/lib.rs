@@ -33,7 +33,7 @@ mod transfer;
 pub use caching::CachingStore;
 pub use catalog::{survey, RestorePoint, Survey};
 pub use cluster_nodes::{ClusterNodes, FeedTransport};
-pub use feeds::{feeds_of, positions, retired_in, shards_in, LogRead, Nodes};
+pub use feeds::{feeds_of, positions, shards_in, LogRead, Nodes};
 pub use format::{timestamp_text, BackupView};
 pub use gather::{back_up, BackupEvent, BackupOptions, BackupReport, Follow};
 pub use point_in_time::{restore, PointInTime};

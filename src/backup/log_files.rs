@@ -13,7 +13,7 @@ use super::{BackupError, BackupStore};
 
 pub(super) const LOG: &str = "log";
 /// The header is stored as an entry of this group, which no cluster has. Versions that know no header skip it.
-const HEADER_GROUP: GroupId = GroupId(u16::MAX - 1);
+const HEADER_GROUP: GroupId = GroupId(0xFFFE);
 
 /// The first entry of a file, in JSON. Files of older versions have none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -153,7 +153,7 @@ pub fn restore<'v>(
         .filter(|it| it.sharing.is_some());
     let founding = shared.and_then(Topology::group_map).map_or_else(
         || GroupMap::new(catalog.head.shards),
-        |map| Ok(map.as_of(0)),
+        |map| Ok(map.as_founded()),
     );
     let mut point_in_time = PointInTime {
         store,
@@ -249,15 +249,18 @@ impl PointInTime<'_> {
 
     /// The groups whose snapshots may cover the slot of a key.
     fn snapshots_with(&self, key: &[u8]) -> Result<BTreeSet<GroupId>, BackupError> {
-        if !self.shares_groups && self.backup.groups.len() == usize::from(self.founding.ids()) + 1 {
+        if !self.shares_groups
+            && self.backup.groups.len() == usize::from(self.founding.founding()) + 1
+        {
             return Ok([self.founding.group_of_key(key)].into());
         }
         // A change begins in the topology before any group has applied it.
         let map = self.topology()?.next_group_map();
         let map = map.unwrap_or_else(|| self.founding.clone());
-        let owners = map.owners_of(slot_of(key)).into_iter();
-        Ok(owners
-            .filter(|it| self.backup.snapshot_of(*it).is_some())
+        let may_own = map.owners_of(slot_of(key));
+        let groups = self.backup.groups.iter().map(|it| GroupId(it.group));
+        Ok(groups
+            .filter(|it| *it != META_GROUP && may_own(*it))
             .collect())
     }
 
@@ -585,7 +588,7 @@ mod tests {
             backup.bytes = bytes;
             backup
         };
-        let parts = |groups: &[(u16, u64, u64)]| {
+        let parts = |groups: &[(u32, u64, u64)]| {
             let store = DirectoryStore::new("/nowhere".into());
             let mut backup = Manifest::new("1", (1, 2), 1);
             backup.groups = groups.iter().map(|of| group(of.0, of.1)).collect();
@@ -612,7 +615,7 @@ mod tests {
             };
             let parts = point_in_time.parts().into_iter();
             let numbers = |part: BTreeSet<GroupId>| part.into_iter().map(|id| id.0).collect();
-            parts.map(numbers).collect::<Vec<Vec<u16>>>()
+            parts.map(numbers).collect::<Vec<Vec<u32>>>()
         };
         const MOST: u64 = TOGETHER_BYTES;
         assert_eq!(parts(&[(0, 0, 6), (1, 0, 7)]), [[0, 1]]);

@@ -27,7 +27,7 @@ pub(super) fn resumable(
         Err(BackupError::Damaged { .. }) => return Ok(None),
         Err(error) => return Err(error),
     };
-    let continues = |(group, last): (&u16, &u64)| {
+    let continues = |(group, last): (&u32, &u64)| {
         let copies = || {
             feeds_of(starts).filter_map(|(start, feed)| {
                 let (_, index) = positions(start, feed).find(|(id, _)| id.0 == *group)?;

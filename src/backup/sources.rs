@@ -12,12 +12,12 @@ use std::sync::Arc;
 use ringfort_api::{BackupStart, FeedView};
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::heal::is_first_after_restart;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{ByGroup, GroupId, SLOTS};
 use ringfort_node::changefeed::feed_rpc::group_number;
 use ringfort_node::changefeed::feed_wire::{FedEntries, FedHead};
 use ringfort_node::changefeed::split_record::SplitRecord;
 
-use super::feeds::{feeds_of, positions, retired_in, ReadFeed, SeenEntries};
+use super::feeds::{feeds_of, positions, retired_in, ReadFeed, RetiredGroups, SeenEntries};
 use super::joins::Joins;
 use super::snapshots::SnapshotToFetch;
 use super::BackupError;
@@ -70,6 +70,8 @@ pub(super) struct Sources {
     pub shares_groups: bool,
     /// Groups that are no longer followed. They stay in `last`, so that checkpoints show where their logs end.
     pub retired: BTreeSet<GroupId>,
+    /// What the nodes have last reported, which includes groups that were never seen here.
+    pub reported_retired: RetiredGroups,
 }
 
 /// What a reader has brought that belongs in the log.
@@ -92,7 +94,15 @@ impl Sources {
             }
         }
         self.shares_groups |= starts.iter().any(|start| start.retired.is_some());
-        for group in retired_in(starts) {
+        self.reported_retired = retired_in(starts);
+        let founding = (0..starts.first().map_or(0, |it| it.shards.min(SLOTS.into()))).map(GroupId);
+        let seen = self
+            .last
+            .keys()
+            .chain(self.applied.keys())
+            .copied()
+            .chain(founding);
+        for group in BTreeSet::from_iter(seen.filter(|it| self.reported_retired.contains(it))) {
             let (last, applied) = (self.last.get(&group), self.applied.get(&group));
             // What follows its freeze changes no key.
             let is_complete = self.joins.has_frozen(group)
@@ -355,16 +365,9 @@ impl Sources {
         self.readers
             .entry(reader)
             .and_modify(|it| it.next += seen.heads.len() as u64);
-        // A vector, because it is needed for every entry. The meta group wraps to place 0.
-        let place_of = |group: GroupId| usize::from(group.0.wrapping_add(1));
-        let known = self.groups.keys().map(|group| place_of(*group) + 1).max();
-        let mut reached = vec![None; known.unwrap_or(0)];
-        for group in groups {
-            reached[place_of(group)] = Some(self.last[&group]);
-        }
+        let mut reached = ByGroup::of_pairs(groups.into_iter().map(|it| (it, self.last[&it])));
         for head in &seen.heads {
-            let place = place_of(head.group);
-            match reached.get_mut(place).and_then(Option::as_mut) {
+            match reached.of_mut(head.group) {
                 Some(last) if !is_new(head, *last)? => continue,
                 Some(last) if head.index.0 > *last + 1 => {
                     new.gaps.insert(head.group);
@@ -372,12 +375,12 @@ impl Sources {
                 }
                 Some(last) => *last = head.index.0,
                 None => {
-                    let last_of = |group| reached.get(place_of(group)).copied().flatten();
+                    let last_of = |group| reached.of(group).copied();
                     if !self.adopt_child(head, seen, last_of) {
                         continue;
                     }
-                    reached.resize(reached.len().max(place + 1), None);
-                    reached[place] = Some(head.index.0);
+
+                    reached.insert(head.group, head.index.0);
                     new.has_split = true;
                 }
             }
@@ -390,10 +393,7 @@ impl Sources {
                 _ => new.places.push(head.place.clone()),
             }
         }
-        for (place, last) in reached.into_iter().enumerate() {
-            let group = GroupId((place as u16).wrapping_sub(1));
-            self.last.extend(last.map(|last| (group, last)));
-        }
+        self.last.extend(reached.pairs().map(|it| (it.0, *it.1)));
         for group in &new.gaps {
             let search = self.search_mut(*group);
             search.tried.insert(run);
@@ -420,7 +420,10 @@ impl Sources {
         let source = self.groups.get(&split.parent).copied();
         // A feed that is read again may announce a child that had retired before the backup began.
         let is_due = |last| {
-            last == split.index.0 || last > split.index.0 && !self.retired.contains(&split.child)
+            last == split.index.0
+                || last > split.index.0
+                    && !self.retired.contains(&split.child)
+                    && !self.reported_retired.contains(&split.child)
         };
         let Some(source) = source.filter(|_| last_of(split.parent).is_some_and(is_due)) else {
             return false;

@@ -35,7 +35,7 @@ impl LogSpan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     pub at_ms: u64,
-    pub reached: BTreeMap<u16, u64>,
+    pub reached: BTreeMap<u32, u64>,
     /// The newest log file at that time.
     pub last_file: Option<String>,
 }
@@ -47,10 +47,10 @@ pub(super) struct SpanRecord {
     pub span: LogSpan,
     /// The last index of each group, from which another writer can resume. Empty if none may.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub reached: BTreeMap<u16, u64>,
+    pub reached: BTreeMap<u32, u64>,
     /// The same for a span that cannot be resumed. Older versions leave both empty then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    ended: BTreeMap<u16, u64>,
+    ended: BTreeMap<u32, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_file: Option<String>,
 }

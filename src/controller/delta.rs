@@ -126,7 +126,7 @@ mod tests {
     /// Each group with its size. Those of size 0 have no usage.
     fn report(sizes: &[(u16, u64)]) -> (NodeReport, NodeUsage) {
         let group = |&(group_id, bytes): &(u16, u64)| GroupReport {
-            group: GroupId(group_id),
+            group: GroupId(group_id.into()),
             replica: ReplicaId(1),
             term: Term(1),
             bytes,
@@ -134,7 +134,7 @@ mod tests {
             leads: None,
         };
         let usage = |&(group_id, evictable_bytes): &(u16, u64)| GroupUsage {
-            group: GroupId(group_id),
+            group: GroupId(group_id.into()),
             evictable_bytes,
             ..GroupUsage::default()
         };

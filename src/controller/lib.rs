@@ -84,6 +84,8 @@ pub struct ControllerLimits {
     pub hold_leader_us: u64,
     /// An operator's rebalance ends after this long, even if the cluster is not balanced.
     pub rebalance_us_max: u64,
+    /// The group map remembers at least this many divisions and joins, and forgets at least as many at a time.
+    pub changes_kept: u32,
 }
 
 impl Default for ControllerLimits {
@@ -97,6 +99,7 @@ impl Default for ControllerLimits {
             orders_max: 64,
             hold_leader_us: 600_000_000,
             rebalance_us_max: 3_600_000_000,
+            changes_kept: 64,
         }
     }
 }

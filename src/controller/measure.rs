@@ -5,7 +5,7 @@ use super::{Controller, GroupReport, Heard};
 use crate::placement::{Capacity, Footprint, GroupStats, Limit, LoadRange, Resource, Usage};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::types::{GroupId, Index, Monotonic};
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{ByGroup, MapVersion, NodeId};
 use std::collections::BTreeMap;
 
 /// History is kept in periods of this length: the last six for sizes, and three for loads.
@@ -31,9 +31,9 @@ const NODE_BYTES_MAX: u64 = 1 << 60;
 /// What is remembered between measurements.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    groups: Vec<Option<GroupHistory>>,
+    groups: ByGroup<Option<GroupHistory>>,
     period: u64,
-    map_version: u16,
+    map_version: MapVersion,
     /// False at first: a new controller must not undo its predecessor's balance by bytes.
     is_even: bool,
     loaded_since: Option<Monotonic>,
@@ -79,23 +79,24 @@ impl Controller {
             ..Usage::default()
         };
         for (group, load) in self.group_loads(now) {
-            if let Some(stats) = usage.groups.get_mut(group.as_usize()) {
+            if let Some(stats) = usage.groups.of_mut(group) {
                 let rate = load.commands_per_sec();
                 (stats.load.low, stats.load.high) = (rate, rate);
             }
         }
         if let Some(map) = topology.sharing.as_ref().and_then(|_| topology.group_map()) {
-            let joined = (0..)
-                .map(GroupId)
-                .zip(&mut usage.groups)
-                .filter(|it| map.has_joined(it.0));
+            let groups = map.remembered().iter().zip(usage.groups.iter_mut());
+            let joined = groups.filter(|it| map.has_joined(*it.0));
             joined.for_each(|(_, stats)| *stats = GroupStats::default());
         }
         // A group on a node that is up will be reported shortly.
-        usage.is_provisional = sources.iter().zip(&topology.groups).any(|(source, place)| {
-            let mut replicas = place.replicas.values();
-            source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
-        });
+        usage.is_provisional = sources
+            .iter()
+            .zip(topology.groups.iter())
+            .any(|(source, place)| {
+                let mut replicas = place.replicas.values();
+                source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
+            });
         // The keys of a join are counted twice or not at all for a moment.
         usage.is_provisional |= topology.pending_join().is_some();
         self.capacity
@@ -106,8 +107,8 @@ impl Controller {
     }
 
     /// For each group its leader, or else its largest replica.
-    fn sources(&self, now: Monotonic, topology: &Topology) -> Vec<Option<Source>> {
-        let mut sources = vec![None; topology.groups.len()];
+    fn sources(&self, now: Monotonic, topology: &Topology) -> ByGroup<Option<Source>> {
+        let mut sources = topology.groups.map(|_, _| None);
         for (&node, heard) in &self.reports {
             let groups = &heard.report.groups;
             for group in groups.iter().filter(|it| has_data(it)) {
@@ -120,7 +121,7 @@ impl Controller {
                     bytes: group.bytes.saturating_add(child.map_or(0, |it| it.bytes)),
                     node,
                 };
-                if let Some(best) = sources.get_mut(group.group.as_usize()) {
+                if let Some(best) = sources.of_mut(group.group) {
                     *best = Some(source).max(*best);
                 }
             }
@@ -129,7 +130,7 @@ impl Controller {
     }
 
     /// A group that no node reports is assumed to be of average size.
-    fn sizes(&self, sources: &[Option<Source>]) -> Vec<GroupStats> {
+    fn sizes(&self, sources: &ByGroup<Option<Source>>) -> ByGroup<GroupStats> {
         let known = || {
             sources
                 .iter()
@@ -137,15 +138,15 @@ impl Controller {
                 .map(|it| it.bytes.min(SHARD_BYTES_MAX))
         };
         let mean = known().sum::<u64>() / known().count().max(1) as u64;
-        let stats = |source: &Option<Source>| GroupStats {
+        let stats = |_, source: &Option<Source>| GroupStats {
             data: footprint(source.map_or(mean, |it| it.bytes), 0),
             ..GroupStats::default()
         };
-        let mut groups: Vec<GroupStats> = sources.iter().map(stats).collect();
+        let mut groups = sources.map(stats);
         for (&node, heard) in &self.reports {
             for replica in heard.usage.iter().flat_map(|it| &it.groups) {
-                let at = replica.group.as_usize();
-                let source = sources.get(at).copied().flatten();
+                let at = replica.group;
+                let source = sources.of(at).copied().flatten();
                 if let Some(source) = source.filter(|it| it.node == node) {
                     groups[at].data = footprint(source.bytes, replica.evictable_bytes);
                     groups[at].databases = (replica.databases.iter())
@@ -158,9 +159,13 @@ impl Controller {
         groups
     }
 
-    fn capacities(&self, topology: &Topology, groups: &[GroupStats]) -> BTreeMap<NodeId, Capacity> {
+    fn capacities(
+        &self,
+        topology: &Topology,
+        groups: &ByGroup<GroupStats>,
+    ) -> BTreeMap<NodeId, Capacity> {
         let mut given: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in topology.groups.pairs() {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 given.entry(replica.node).or_default().push(group);
             }
@@ -174,7 +179,7 @@ impl Controller {
 }
 
 /// `given`: the groups of which the topology has a replica on the node.
-fn capacity(heard: &Heard, given: Vec<GroupId>, group_ids: &[GroupStats]) -> Capacity {
+fn capacity(heard: &Heard, given: Vec<GroupId>, stats: &ByGroup<GroupStats>) -> Capacity {
     let Some(usage) = &heard.usage else {
         return Capacity::default();
     };
@@ -194,10 +199,7 @@ fn capacity(heard: &Heard, given: Vec<GroupId>, group_ids: &[GroupStats]) -> Cap
         limit(Resource::Memory, bytes, base, used)
     });
     let disk = usage.disk.map(|disk| {
-        let used: u64 = held
-            .iter()
-            .map(|it| group_ids[it.as_usize()].data.bytes)
-            .sum();
+        let used: u64 = held.iter().map(|it| stats[*it].data.bytes).sum();
         let spare = disk.free_bytes.saturating_sub(disk.reserved_bytes) / DISK_BYTES_PER_BYTE;
         // Rounded, so that every block written does not cause a new decision.
         let spare = spare & !((1 << (spare.max(1).ilog2().saturating_sub(6))) - 1);
@@ -229,27 +231,31 @@ impl History {
     ) {
         let period = now.0 / PERIOD_US;
         let passed = period.saturating_sub(std::mem::replace(&mut self.period, period));
-        self.groups.resize(sources.len(), None);
+        self.groups = topology
+            .groups
+            .map(|group, _| self.groups.of_mut(group)?.take());
         // A parent's history includes its child's data, so it is discarded until the child is reported.
         // The history of a join's target is discarded too.
         let version = std::mem::replace(&mut self.map_version, topology.map_version());
         if let Some(map) = topology
             .group_map()
-            .filter(|it| it.version() > it.founding())
+            .filter(|it| it.version() > it.founding_version())
         {
             for &group in map.serving() {
-                if let Some(parent) = map
-                    .parent(group)
-                    .filter(|_| self.groups[group.as_usize()].is_none())
-                {
-                    self.groups[parent.as_usize()] = None;
+                if let Some(parent) = map.parent(group).filter(|_| self.groups[group].is_none()) {
+                    self.groups.of_mut(parent).and_then(Option::take);
                 }
                 if map.last_join_into(group) > version {
-                    self.groups[group.as_usize()] = None;
+                    self.groups[group] = None;
                 }
             }
         }
-        for ((stats, past), source) in usage.groups.iter_mut().zip(&mut self.groups).zip(sources) {
+        for ((stats, past), source) in usage
+            .groups
+            .iter_mut()
+            .zip(self.groups.iter_mut())
+            .zip(sources)
+        {
             stats.peak_bytes = stats.data.bytes;
             if source.is_some() {
                 let past = past.get_or_insert(GroupHistory {

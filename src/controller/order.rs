@@ -8,7 +8,7 @@ use ringfort_cluster::replica::{
 };
 use ringfort_cluster::topology::REPLICAS_MAX;
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic, ReplicaId, Term};
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{MapVersion, NodeId};
 
 /// The maximum number of promotions, and of demotions, in one order.
 const VOTES_MAX: usize = REPLICAS_MAX as usize * 2;
@@ -43,7 +43,7 @@ pub enum Task {
     /// Log the division in progress, which creates this group.
     Split(GroupId),
     /// Freeze for the join in progress, which leads to this version of the group map.
-    Freeze(u16),
+    Freeze(MapVersion),
 }
 
 /// The operation that an order has started.

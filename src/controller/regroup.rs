@@ -1,5 +1,5 @@
 //! Drives divisions and joins: orders the one that is under way when its replicas are ready, and ends it when one has
-//! applied it. Begins joins while placement is at rest, and retires their sources.
+//! applied it. Begins joins while placement is at rest, and retires and forgets their sources.
 
 use super::load_divisions::LoadDivisions;
 use super::writer::{SATURATED_PERCENT, SPARE_PERCENT};
@@ -7,9 +7,9 @@ use super::{Controller, ControllerAction, Order, Seen, Task, Traffic};
 use crate::placement::{divide, halve, next_join};
 use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::topology::{Topology, SHARING_SINCE};
+use ringfort_cluster::topology::{Topology, FORGETTING_SINCE, SHARING_SINCE};
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic, ReplicaId};
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{MapVersion, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Commands that were planned before a node knew of the split get at least this long to finish.
@@ -34,7 +34,7 @@ pub enum RegroupProgress {
     /// It has durably applied the division that creates this child.
     Applied(GroupId),
     /// Of the join that leads to this version of the group map.
-    Join(u16, JoinStage),
+    Join(MapVersion, JoinStage),
     /// It has no part in a change, and this group without slots is no longer needed.
     Unused(GroupId),
     /// It has no part in a change, and waits for a division of this group before it sends a snapshot.
@@ -88,7 +88,7 @@ pub(super) struct RegroupState {
 
 #[derive(Debug)]
 struct Pending {
-    version: u16,
+    version: MapVersion,
     /// The epoch of a topology that has the change, and when the controller first saw it.
     epoch: Epoch,
     since: Monotonic,
@@ -141,6 +141,7 @@ impl Controller {
             .chain(
                 self.retire(topology)
                     .into_iter()
+                    .chain(self.forget_changes(topology))
                     .map(ControllerAction::Propose),
             )
             .collect()
@@ -171,7 +172,7 @@ impl Controller {
         source: GroupId,
         target: GroupId,
     ) -> Option<ControllerAction> {
-        let version = topology.map_version() + 1;
+        let version = topology.map_version().next();
         let at = |stage| RegroupProgress::Join(version, stage);
         let is_frozen = (topology.nodes.keys())
             .any(|it| self.progress_of(*it, now) == Some(at(JoinStage::Frozen)));
@@ -331,6 +332,31 @@ impl Controller {
             .into_iter()
             .map(|group| MetaCommand::Retire { group })
             .collect()
+    }
+
+    /// A source is forgotten only after every node with data has dropped it, because a restart may need its files.
+    fn forget_changes(&self, topology: &Topology) -> Option<MetaCommand> {
+        let kept = self.limits.changes_kept;
+        if topology.sharing.as_ref()?.changes.len() < 2 * kept as usize
+            || topology.semantics < FORGETTING_SINCE.into()
+        {
+            return None;
+        }
+        let mut held = BTreeSet::new();
+        for &node in topology.nodes.keys().filter(|it| topology.holds_data(**it)) {
+            let report = &self.reports.get(&node)?.report;
+            // A node that is still starting reports no replicas.
+            if report.epoch < topology.epoch || report.groups.is_empty() {
+                return None;
+            }
+            held.extend(report.groups.iter().map(|it| it.group));
+            held.extend(report.suspect.iter().map(|it| it.0));
+        }
+        let map = topology.group_map()?;
+        let unneeded =
+            map.forgettable_version(|it| held.contains(&it) || !topology.groups[it].is_retired());
+        let up_to = unneeded.min(MapVersion(map.version().0 - kept));
+        (up_to.0 >= map.oldest_version().0 + kept).then_some(MetaCommand::ForgetChanges { up_to })
     }
 
     fn progress_of(&self, node: NodeId, now: Monotonic) -> Option<RegroupProgress> {

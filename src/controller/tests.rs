@@ -604,7 +604,7 @@ fn orders_under_way_are_bounded_and_few_of_them_move_leaders() {
         ..ControllerLimits::default()
     };
     let mut under_way = UnderWay::default();
-    let mut begin = |group: u16, task: Task| {
+    let mut begin = |group: u32, task: Task| {
         let order = Order {
             group: GroupId(group),
             ..order(task, 0)
@@ -636,13 +636,13 @@ proptest! {
             2 => Task::TransferLeader(ids[0]),
             _ => Task::ChangeVoters { promote: ids.clone(), demote: vec![] },
         };
-        let sent = Order { group: GroupId(group_id), term: Term(term), ..order(task, based_on) };
+        let sent = Order { group: GroupId(group_id.into()), term: Term(term), ..order(task, based_on) };
         prop_assert_eq!(Order::decode(&sent.encode().unwrap()), Ok(sent));
         let leads = LedGroup {
             members: Members::new(&ids, &[]), changed: Epoch(based_on), changing: kind == 0, caught_up: ids,
         };
         let group = GroupReport {
-            group: GroupId(group_id), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
+            group: GroupId(group_id.into()), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
         };
         let sent = NodeReport { lost: vec![(GROUP, ReplicaId(4))], ..report(3, vec![group]) };
         prop_assert_eq!(NodeReport::decode(&sent.encode().unwrap()), Ok(sent));

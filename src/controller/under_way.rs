@@ -18,6 +18,7 @@ enum About {
     Semantics,
     Split,
     Regroup,
+    History,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +96,7 @@ fn about(command: &MetaCommand) -> Option<About> {
             Some(About::Split)
         }
         MetaCommand::BeginRegroup { .. } => Some(About::Regroup),
+        MetaCommand::ForgetChanges { .. } => Some(About::History),
         MetaCommand::Retire { group } => Some(About::Group(*group)),
         MetaCommand::MarkLost {
             group: group_id,

@@ -296,10 +296,13 @@ impl StateKeeper {
         let path = self.dir.join(NAME);
         let encoded = topology.encode().map_err(io::Error::other);
         let encoded = encoded.map_err(|error| DirectoryError::io("write", &path, error))?;
-        let next = PersistentNodeState {
+        let mut next = PersistentNodeState {
             topology: Some(encoded),
             ..self.lock().state.clone()
         };
+        // No topology from this one on gives a forgotten group a replica.
+        next.tombstones
+            .retain(|group, _| !topology.is_forgotten(*group));
         self.put(next)
     }
 

@@ -90,7 +90,7 @@ pub use ringfort_store::rdb::for_older_redis;
 use metrics::slowlog::Slow;
 use recovery::{Directory, NodeStorage};
 use reply::io::ReplyRouter;
-use request::reader::GroupLocations;
+use request::locations::GroupLocations;
 use snapshot::writer::WorkerSnapshots;
 
 /// The most outstanding commands per connection. Beyond this, the connection is not read.

@@ -179,11 +179,11 @@ impl Merge {
 mod tests {
     use ringfort_cluster::entry::RegroupStep;
     use ringfort_cluster::replica::EntryKind;
-    use ringfort_cluster::{Index, LogEntry, SlotSet, Stamp};
+    use ringfort_cluster::{Index, LogEntry, MapVersion, SlotSet, Stamp};
 
     use super::*;
 
-    fn write(group: u16, index: u64) -> FedEntry {
+    fn write(group: u32, index: u64) -> FedEntry {
         let entry = LogEntry {
             index: Index(index),
             term: Term(1),
@@ -197,7 +197,7 @@ mod tests {
         }
     }
 
-    fn join(source: u16, target: u16, index: u64) -> FedEntry {
+    fn join(source: u32, target: u32, index: u64) -> FedEntry {
         let (mut fed, step) = (
             write(target, index),
             RegroupStep::Join {
@@ -206,7 +206,7 @@ mod tests {
             },
         );
         fed.entry.data = RegroupEntry {
-            version: 3,
+            version: MapVersion(3),
             slots: SlotSet::all(),
             step,
         }
@@ -214,11 +214,11 @@ mod tests {
         fed
     }
 
-    fn after(reached: &[(u16, u64)]) -> Merge {
+    fn after(reached: &[(u32, u64)]) -> Merge {
         Merge::after(&reached.iter().map(|it| (GroupId(it.0), it.1)).collect())
     }
 
-    fn push(merge: &mut Merge, entries: &[FedEntry]) -> Vec<(u16, u64)> {
+    fn push(merge: &mut Merge, entries: &[FedEntry]) -> Vec<(u32, u64)> {
         let next = merge.push(entries.to_vec()).unwrap();
         next.iter()
             .map(|it| (it.group.0, it.entry.index.0))

@@ -17,6 +17,7 @@ mod edited_str;
 mod entry;
 mod freeing;
 mod ghost;
+pub mod group_ids;
 pub mod hash;
 mod intset;
 pub mod json;

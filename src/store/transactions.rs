@@ -2,6 +2,7 @@
 //! participants may still query. They live in a keyspace of their own, so they are replicated like
 //! any key and count in snapshots, digests and memory. Knows no commands and no locks.
 
+use crate::group_ids;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
@@ -35,18 +36,19 @@ impl TransactionId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnRecord {
     /// The effects are applied if the group `decider` commits. The commands define their encoding.
-    Prepared { decider: u16, effects: Bytes },
+    Prepared { decider: u32, effects: Bytes },
     /// The commands are applied if all `participants` stage theirs. The commands define the
     /// encoding of `step`.
-    Staged { participants: Vec<u16>, step: Bytes },
+    Staged { participants: Vec<u32>, step: Bytes },
     /// It was committed here. The other groups may not know yet.
-    Committed { others: Vec<u16> },
+    Committed { others: Vec<u32> },
 }
 
 /// The first byte of a prepare record.
 const PREPARED: u8 = b'P';
 /// The first byte of a stage record. The participants and the pins follow, each list after its
-/// length (u32), and then the step. A pin is a database (u16) and the hash of a key (u64).
+/// length (u32), and then the step. That of the participants counts 16-bit words.
+/// A pin is a database (u16) and the hash of a key (u64).
 const STAGED: u8 = b'S';
 const PIN_BYTES: usize = 10;
 /// The key of the fence, in the `wall` keyspace.
@@ -56,7 +58,7 @@ const VOIDED: &[u8] = b"voided";
 /// A larger record is shared with its readers instead of copied.
 const LARGE_BYTES: usize = 64 << 10;
 /// The kind and the decider.
-const HEAD_BYTES: usize = 3;
+const HEAD_BYTES_MAX: usize = 7;
 
 /// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
@@ -116,8 +118,7 @@ impl Databases {
         match record {
             TxnRecord::Committed { others } => {
                 let mut bytes = vec![b'C'];
-                let others = others.iter().flat_map(|group| group.to_le_bytes());
-                bytes.extend(others);
+                bytes.extend(group_ids::words(others).flatten());
                 self.shares
                     .set_bytes(&id.0, bytes, true, Deadline::None, ANY_TIME);
             }
@@ -136,14 +137,14 @@ impl Databases {
     pub fn put_staged(
         &mut self,
         id: TransactionId,
-        participants: &[u16],
+        participants: &[u32],
         written: &[(u16, &[u8])],
         put: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut bytes = Vec::with_capacity(256);
         bytes.push(STAGED);
-        bytes.extend((participants.len() as u32).to_le_bytes());
-        bytes.extend(participants.iter().flat_map(|group| group.to_le_bytes()));
+        bytes.extend((group_ids::words(participants).count() as u32).to_le_bytes());
+        bytes.extend(group_ids::words(participants).flatten());
         bytes.extend((written.len() as u32).to_le_bytes());
         for &(database, key) in written {
             let keyspace = self.keyspace_mut(database);
@@ -269,10 +270,10 @@ pub struct PreparedRecord(Vec<u8>);
 
 impl PreparedRecord {
     /// `put` appends the effects, which are `effects_bytes` long.
-    pub fn new(decider: u16, effects_bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Self {
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + effects_bytes);
+    pub fn new(decider: u32, effects_bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Self {
+        let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX + effects_bytes);
         bytes.push(PREPARED);
-        bytes.extend(decider.to_le_bytes());
+        bytes.extend(group_ids::words(&[decider]).flatten());
         put(&mut bytes);
         Self(bytes)
     }
@@ -281,29 +282,24 @@ impl PreparedRecord {
 impl TxnRecord {
     /// `P`, the decider and the effects, or `C` and the other groups. Numbers are little-endian.
     fn decode(bytes: Bytes) -> Option<TxnRecord> {
-        let (kind, rest) = bytes.split_first()?;
+        let (kind, mut rest) = bytes.split_first()?;
         if *kind == b'C' {
-            let others = shards_in(rest);
+            let others = group_ids::read(rest).collect();
             return Some(TxnRecord::Committed { others });
         }
         if *kind == STAGED {
             let (participants, rest) = split_list(rest, 2)?;
             return Some(TxnRecord::Staged {
-                participants: shards_in(participants),
+                participants: group_ids::read(participants).collect(),
                 step: bytes.slice_ref(split_list(rest, PIN_BYTES)?.1),
             });
         }
-        let (decider, _) = rest.split_first_chunk()?;
+
         Some(TxnRecord::Prepared {
-            decider: u16::from_le_bytes(*decider),
-            effects: bytes.slice(HEAD_BYTES..),
+            decider: group_ids::take(&mut rest)?,
+            effects: bytes.slice_ref(rest),
         })
     }
-}
-
-fn shards_in(bytes: &[u8]) -> Vec<u16> {
-    let pairs = bytes.chunks_exact(2);
-    pairs.map(|it| u16::from_le_bytes([it[0], it[1]])).collect()
 }
 
 /// Splits off a list that starts with the number of its elements.

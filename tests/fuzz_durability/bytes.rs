@@ -93,7 +93,7 @@ pub fn a_log(seed: u64) -> Files {
                     kind,
                     data,
                 };
-                wal.push(GroupNumber(group as u16), Index(last[group] - 1), &entry);
+                wal.push(GroupNumber(group as u32), Index(last[group] - 1), &entry);
             }
             if random.one_in(10) {
                 let (vote, commit) = (ReplicaId(1), Index(0));
@@ -102,7 +102,7 @@ pub fn a_log(seed: u64) -> Files {
                     vote,
                     commit,
                 };
-                wal.push_hard_state(GroupNumber(worker as u16), state);
+                wal.push_hard_state(GroupNumber(worker as u32), state);
             }
             wal.write().unwrap();
             if random.one_in(3) {
@@ -110,7 +110,7 @@ pub fn a_log(seed: u64) -> Files {
             }
             if life == 1 && turn == 40 {
                 // So that later segments have old records behind their own.
-                let covered = |group: GroupNumber| Index(last[usize::from(group.0)]);
+                let covered = |group: GroupNumber| Index(last[group.0 as usize]);
                 wal.old_segments().release(&covered);
                 wal.release(&covered);
             }

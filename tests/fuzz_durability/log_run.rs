@@ -183,7 +183,7 @@ impl Run {
             let start = start.unwrap_or(required);
             for gone in &chain.attempts[..start] {
                 for (group, _, entry) in &gone.content.entries {
-                    let covered = self.groups[usize::from(group.0)].covered;
+                    let covered = self.groups[group.0 as usize].covered;
                     assert!(
                         entry.index.0 <= covered,
                         "an entry that no snapshot covers is gone"
@@ -260,12 +260,12 @@ impl Run {
             for (group, commit) in
                 named.chain(content.hard_states.iter().map(|(s, h)| (s, h.commit.0)))
             {
-                let known = &mut commits[usize::from(group.0)];
+                let known = &mut commits[group.0 as usize];
                 *known = commit.max(*known);
             }
         }
         for (at, group) in self.groups.iter_mut().enumerate() {
-            let id = GroupNumber(at as u16);
+            let id = GroupNumber(at as u32);
             assert_eq!(
                 actual[at].above(group.covered),
                 expected[at].above(group.covered),
@@ -395,7 +395,7 @@ impl Run {
             if at % workers != worker || random.one_in(3) {
                 continue;
             }
-            let id = GroupNumber(at as u16);
+            let id = GroupNumber(at as u32);
             if random.one_in(8) {
                 // A new leader may replace what is not committed.
                 group.term += 1;
@@ -463,13 +463,13 @@ impl Run {
             }
         }
         let covered = self.groups.clone();
-        let covered = |group: GroupNumber| Index(covered[usize::from(group.0)].covered);
+        let covered = |group: GroupNumber| Index(covered[group.0 as usize].covered);
         for wal in wals {
             let bytes = wal.bytes();
             let holders = wal.oldest_holders(&covered);
             assert!(holders
                 .iter()
-                .all(|holder| usize::from(holder.0) < self.groups.len()));
+                .all(|holder| (holder.0 as usize) < self.groups.len()));
             wal.old_segments().release(&covered);
             let freed = wal.release(&covered);
             assert!(freed == 0 || wal.bytes() < bytes);

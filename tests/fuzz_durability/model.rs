@@ -139,7 +139,7 @@ pub fn replay<'a>(groups: u16, records: impl Iterator<Item = &'a RecordContent>)
     let mut logs = vec![GroupLog::default(); usize::from(groups)];
     for record in records {
         for (group, _, entry) in &record.entries {
-            logs[usize::from(group.0)].put(entry);
+            logs[group.0 as usize].put(entry);
         }
     }
     logs

@@ -109,7 +109,7 @@ fn tag_in_shard(shards: u16, number: usize) -> String {
 /// Tags with different prefixes are in different slots, and so do not order a pipeline.
 fn prefixed_tag_in_shard(prefix: &str, shards: u16, number: usize) -> String {
     let map = GroupMap::new(shards.into()).expect("a few shards");
-    let wanted = GroupId((number % usize::from(shards)) as u16);
+    let wanted = GroupId((number % usize::from(shards)) as u32);
     let tags = (0..).map(|tag| format!("{prefix}{tag}"));
     let mut tags = tags.filter(|tag| map.group_of_key(tag.as_bytes()) == wanted);
     // A single shard stands in for all, with another slot for each.

@@ -100,7 +100,10 @@ impl Simulation {
             false => "GET /readyz?caught-up",
         };
         let restarts = self.newest_topology().map(|it| it.restart_epochs());
-        let has_reset = restarts.iter().flatten().any(|it| *it > Epoch::ZERO);
+        let has_reset = restarts
+            .unwrap_or_default()
+            .iter()
+            .any(|it| *it > Epoch::ZERO);
         for machine in Vec::from_iter(self.processes().map(|it| it.machine)) {
             if has_reset {
                 self.check_reset_is_reported(machine)?;

@@ -60,7 +60,8 @@ fn run_here(
     (input, core): (Value, Option<usize>),
     run: impl FnOnce(Value) -> Value + Send + 'static,
 ) -> ! {
-    for (resource, limit) in [(Resource::Cpu, CPU_SECONDS_MAX), (Resource::Core, 0)] {
+    let seconds = CPU_SECONDS_MAX + crate::number("RINGFORT_SIM_CHANGES").unwrap_or(0);
+    for (resource, limit) in [(Resource::Cpu, seconds), (Resource::Core, 0)] {
         let (current, maximum) = (Some(limit), Some(2 * limit));
         // It fails only if the limit is lower already.
         let _ = setrlimit(resource, Rlimit { current, maximum });

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::{GroupId, Membership, ReplicaId};
+use ringfort_cluster::{GroupId, Membership, ReplicaId, Topology};
 
 type GroupReplica = (GroupId, ReplicaId);
 
@@ -25,8 +25,10 @@ impl Losses {
         self.unsound.insert(replica);
     }
 
-    pub fn retired(&mut self, group: GroupId) {
-        self.retired.insert(group);
+    pub fn note_retired(&mut self, topology: &Topology) {
+        let groups = self.memberships.keys();
+        self.retired
+            .extend(groups.filter(|it| topology.place(**it).is_some_and(|it| it.is_retired())));
     }
 
     /// Records a membership, unless a newer one is known.

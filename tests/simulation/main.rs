@@ -98,6 +98,7 @@ const MUST_HAPPEN: &[&str] = &[
     "durability changes",
     "Division",
     "GroupJoin",
+    "reused places",
     "histories checked",
     "seeds of three nodes in one group",
     "EVALSHA answered",

@@ -100,6 +100,7 @@ impl SimNode {
         let system = Machine::new(disk, format!("boot {}", self.boot), context.rng.next_u64());
         let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
         system.forces_two_phase_commit.set(is_forced);
+        system.ages_groups.set(context.plan.ages_groups);
         context.probe.state().logs.remove(&machine);
         self.process = Some(Process::start(machine, system, self.clock, flags));
     }

@@ -19,7 +19,7 @@ const OPERATE_EVERY: Micros = 600 * MILLISECOND;
 
 impl Simulation {
     /// Has the leader of the meta group propose a command. The outcome shows in the topology.
-    fn command(&mut self, command: MetaCommand) {
+    pub fn command(&mut self, command: MetaCommand) {
         self.context
             .log(|| format!("the operator asks for {command:?}"));
         let leader = self
@@ -40,13 +40,7 @@ impl Simulation {
         };
         self.split_a_shard(&topology);
         self.regroup(&topology);
-        for (group, _) in (0..)
-            .map(GroupId)
-            .zip(&topology.groups)
-            .filter(|it| it.1.is_retired())
-        {
-            self.context.losses.retired(group);
-        }
+        self.context.losses.note_retired(&topology);
         for machine in 0..self.nodes.len() {
             let node = &self.nodes[machine];
             // A replica id that was assigned and never used stays with a removed node until the
@@ -109,7 +103,7 @@ impl Simulation {
             .zip(topology.shard_map())
             .expect("it is formed");
         let group = map.serving()[context.rng.index(map.serving().len())];
-        let desired = |group: GroupId| &topology.groups[group.as_usize()].desired;
+        let desired = |group: GroupId| &topology.groups[group].desired;
         // A join across workers can fail commands, so the controller begins none.
         let is_harmless = |other: GroupId| {
             (1..=context.plan.workers_max as u16)

@@ -150,6 +150,8 @@ pub struct Plan {
     /// separate those ranges.
     pub splits: u16,
     pub sharing: Sharing,
+    /// Retired groups are forgotten at once. If shards share groups from the start, ids and map versions soon exceed 16 bits.
+    pub ages_groups: bool,
     /// String keys that are checked for linearizability.
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
@@ -311,6 +313,7 @@ impl Plan {
             flushes_all: false,
             evicts_at_maxmemory: false,
             sharing: Sharing::Never,
+            ages_groups: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             replicas: VOTERS,
@@ -342,7 +345,21 @@ impl Plan {
         if bug.is_none() && !plan.loses_quorums {
             plan.draw_further_workloads(&mut SimRng::new(seed ^ 0x5EA2));
         }
+        if bug.is_none() {
+            plan.draw_age(&mut SimRng::new(seed ^ 0xA6ED));
+        }
         plan
+    }
+
+    fn draw_age(&mut self, rng: &mut SimRng) {
+        let is_forced = std::env::var_os("RINGFORT_SIM_AGED").is_some();
+        self.ages_groups = rng.one_in(2) || is_forced;
+        let regroups = matches!(self.sharing, Sharing::FromFounding | Sharing::Later);
+        if self.ages_groups && regroups && (rng.one_in(3) || is_forced) {
+            // A group is retired 15 seconds after its join, and faults must meet what follows.
+            self.calm_at += 35 * SECOND;
+            (self.think_us, self.fault_every) = (3 * self.think_us, 3 * self.fault_every);
+        }
     }
 
     /// No deliberate bug needs these.
@@ -533,6 +550,7 @@ impl Plan {
     pub fn scripted(seed: u64, sharing: Sharing) -> Self {
         Self {
             is_scripted: true,
+            ages_groups: false,
             faults: Vec::new(),
             founders: VOTERS,
             spares: 1,

@@ -7,6 +7,7 @@ mod bloom;
 mod capacity;
 mod clocks;
 mod compression;
+mod forgotten_groups;
 mod idle_groups;
 mod json;
 mod leader_placement;

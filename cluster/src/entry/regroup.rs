@@ -6,7 +6,7 @@ use crate::codec;
 use crate::slot::SPLITS_SINCE;
 use crate::slot_set::{SlotBounds, SlotSet};
 use crate::topology::SHARING_SINCE;
-use crate::types::{GroupId, ReplicaId};
+use crate::types::{GroupId, MapVersion, ReplicaId};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ type SplitWire = (SlotBounds, Option<(GroupId, SlotBounds, ReplicaId)>);
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RegroupEntry {
     /// The version of the group map in which the group has `slots`. It is 0 while every shard has its own group.
-    pub version: u16,
+    pub version: MapVersion,
     pub slots: SlotSet,
     pub step: RegroupStep,
 }
@@ -55,7 +55,7 @@ pub struct ChildGroup {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Ownership {
     /// See [`RegroupEntry::version`].
-    pub version: u16,
+    pub version: MapVersion,
     pub slots: SlotSet,
     /// The target of a join, while this replica has the frozen keys.
     pub frozen_for: Option<GroupId>,
@@ -66,7 +66,7 @@ impl Ownership {
     #[must_use]
     pub fn unversioned(slots: SlotSet) -> Self {
         Self {
-            version: 0,
+            version: MapVersion::ZERO,
             slots,
             frozen_for: None,
         }
@@ -76,7 +76,9 @@ impl Ownership {
     #[must_use]
     pub fn covers(&self, entry: &RegroupEntry) -> bool {
         match entry.version {
-            0 => self.version > 0 || entry.slots.includes(&self.slots),
+            MapVersion::ZERO => {
+                self.version > MapVersion::ZERO || entry.slots.includes(&self.slots)
+            }
             version => version <= self.version,
         }
     }
@@ -107,7 +109,7 @@ impl RegroupEntry {
     pub fn encode(&self, stamp: Stamp, semantics: u16) -> Bytes {
         let range = |slots: &SlotSet| slots.as_range().expect("a shard is one range");
         let (name, since, argument) = match self.version {
-            0 => {
+            MapVersion::ZERO => {
                 let child = self.child().map(|it| (it.id, range(&it.slots), it.leader));
                 (
                     SPLIT,
@@ -157,7 +159,7 @@ impl RegroupEntry {
             })
         };
         Some(Self {
-            version: 0,
+            version: MapVersion::ZERO,
             slots: slots.into(),
             step: child.map_or(RegroupStep::Assign, divide),
         })
@@ -192,7 +194,7 @@ mod tests {
             ),
         ] {
             let entry = RegroupEntry {
-                version,
+                version: MapVersion(version),
                 slots: (0, 8_999).into(),
                 step,
             };

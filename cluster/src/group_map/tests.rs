@@ -3,14 +3,14 @@
 use super::*;
 use crate::sim::SimRng;
 
-fn divide(parent: u16, ranges: &[(u16, u16)]) -> Regroup {
+fn divide(parent: u32, ranges: &[(u16, u16)]) -> Regroup {
     Regroup::Divide {
         parent: GroupId(parent),
         slots: ranges.iter().copied().collect(),
     }
 }
 
-fn join(source: u16, target: u16) -> Regroup {
+fn join(source: u32, target: u32) -> Regroup {
     Regroup::Join {
         source: GroupId(source),
         target: GroupId(target),
@@ -23,7 +23,7 @@ fn founding_groups_have_the_slots_of_the_founding_shards() {
         let (groups, shards) = (GroupMap::new(count).unwrap(), ShardMap::new(count).unwrap());
         assert!((0..SLOTS)
             .map(Slot)
-            .all(|it| groups.group_of(it).0 == shards.shard_of(it).0));
+            .all(|it| groups.group_of(it) == shards.shard_of(it).own_group()));
         assert_eq!(u32::from(groups.version()), count);
     }
 }
@@ -75,9 +75,9 @@ fn a_map_knows_where_the_slots_of_every_earlier_version_went() {
         while maps.len() < 12 {
             let map = maps.last().unwrap();
             let mut draw = |below: u16| rng.below(below.into()) as u16;
-            let (group, first) = (draw(map.ids()), draw(SLOTS));
+            let (group, first) = (draw(map.end().tag()).into(), draw(SLOTS));
             let changes = [
-                join(group, draw(map.ids())),
+                join(group, draw(map.end().tag()).into()),
                 divide(group, &[(first, first + 9), (first + 20, first + 29)]),
             ];
             maps.extend(map.with_changes(&changes[usize::from(draw(2))..][..1]).ok());
@@ -94,8 +94,8 @@ fn a_map_knows_where_the_slots_of_every_earlier_version_went() {
                 );
                 let owner = last.group_of(slots.iter().next().unwrap());
                 let owners = last.owners_of(slots.iter().next().unwrap());
-                assert!(owners.contains(&group) && owners.last() == Some(&owner));
-                assert!(owner >= group && last.predecessors(owner).contains(&group));
+                assert!(owners(group) && owners(owner) && !owners(owner.next()));
+                assert!(owner >= group && last.predecessor_bits(owner) & group.bit() != 0);
                 match last.successors(group, old.version()) {
                     Some(groups) => {
                         let now = groups

@@ -90,7 +90,7 @@ pub fn restarted(base: &Topology, ballot: Epoch) -> Topology {
     next.epoch = ballot;
     next.meta.restart(&nodes, ReplicaId(ballot.0), ballot);
     // Invariant 7: the old group may have allocated ids that none of these nodes has stored.
-    for place in &mut next.groups {
+    for place in next.groups.iter_mut() {
         place.next_replica = ReplicaId(place.next_replica.0.saturating_add(IDS_PASSED_OVER));
     }
     next

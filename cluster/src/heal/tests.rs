@@ -6,6 +6,7 @@ use crate::meta::{HealCommand, MetaCommand, Recovery, Reset, ResetHistory};
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology, META_GROUP};
 use crate::types::{GroupId, Monotonic};
+use crate::ByGroup;
 
 const GROUP: GroupId = GroupId(0);
 const DISKLESS: ResetPolicy = ResetPolicy {
@@ -54,7 +55,7 @@ fn cluster(group: GroupPlacement) -> Topology {
         replicas: 3,
         semantics: HEAL_SEMANTICS,
         nodes: (1..=5).map(|id| (NodeId(id), node(id))).collect(),
-        groups: vec![group],
+        groups: ByGroup::from_iter([group]),
         meta: place(&[1, 2, 3], &[4, 5]),
         users: [("app".into(), b"rules".to_vec())].into(),
         ..Topology::default()
@@ -362,11 +363,14 @@ fn the_topology_names_the_epoch_of_a_restart_once_all_nodes_use_it() {
     for semantics in [8, 9] {
         let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
         leader.topology.semantics = semantics;
-        assert_eq!(leader.topology.restart_epochs(), []);
+        assert_eq!(*leader.topology.restart_epochs(), []);
         leader.lose(&[1]);
         leader.run(1_000).unwrap();
         let expected = Vec::from_iter((semantics == 9).then_some(leader.topology.epoch));
-        assert_eq!(leader.topology.restart_epochs(), expected);
+        assert_eq!(
+            leader.topology.restart_epochs(),
+            ByGroup::from_iter(expected)
+        );
     }
 }
 
@@ -377,12 +381,15 @@ fn the_child_of_a_split_in_progress_restarts_with_its_parent() {
     leader.topology.semantics = 9;
     let (parent, at) = (GROUP, crate::Slot(8192));
     leader.topology.splitting = Some(crate::slot::Split {
-        parent: crate::ShardId(parent.0),
+        parent: parent.only_shard(),
         at,
     });
     leader.lose(&[1]);
     leader.run(1_000).unwrap();
-    assert_eq!(leader.topology.restart_epochs(), [leader.topology.epoch; 2]);
+    assert_eq!(
+        *leader.topology.restart_epochs(),
+        [leader.topology.epoch; 2]
+    );
 }
 
 // ---- the record of resets ----------------------------------------------------------------------------

@@ -77,9 +77,10 @@ impl Topology {
                 destination,
             } => self.begin_regroup(*based_on, change, destination.as_ref())?,
             MetaCommand::EndJoin { version } => {
-                *version == self.map_version() + 1 && self.end_join()
+                *version == self.map_version().next() && self.end_join()
             }
             MetaCommand::Retire { group } => self.retire(*group)?,
+            MetaCommand::ForgetChanges { up_to } => self.forget_changes(*up_to)?,
         };
         if changed {
             self.epoch = self.epoch.next();

@@ -95,7 +95,7 @@ impl Topology {
     fn abandon(&mut self, groups: &[(GroupId, ReplicaId)]) -> bool {
         let mut changed = false;
         for (group, next) in groups {
-            let place = self.groups.get_mut(group.as_usize());
+            let place = self.groups.of_mut(*group);
             let place = place.filter(|place| place.next_replica == *next);
             for replica in place.into_iter().flat_map(|it| it.replicas.values_mut()) {
                 changed |= !std::mem::replace(&mut replica.lost, true);
@@ -115,14 +115,14 @@ impl Topology {
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
         let is_due = |(group, next, _): &&(GroupId, ReplicaId, _)| {
-            let place = self.groups.get(group.as_usize());
+            let place = self.groups.of(*group);
             place
                 .is_some_and(|it| it.next_replica == *next && it.is_abandoned() && !it.is_retired())
         };
         let due: BTreeMap<_, _> = groups.iter().filter(is_due).map(|it| (it.0, it)).collect();
         self.note_restarts(&due.keys().copied().collect::<Vec<_>>())?;
         for (group, next, nodes) in due.values() {
-            let place = &mut self.groups[group.as_usize()];
+            let place = &mut self.groups[*group];
             place.restart(nodes, *next, place.changed.next());
         }
         self.count_reset(self.shards_in(due.keys().copied()));

@@ -1,14 +1,14 @@
-//! The commands that let shards share groups, begin a division or a join, end a join and retire its source.
+//! The commands that let shards share groups, begin a division or a join, end a join, and retire and forget its source.
 //! `controller::regroup` drives the steps in between.
 
 use super::apply::ApplyResult;
 use super::MetaError;
 use crate::group_map::Regroup;
 use crate::topology::{
-    DesiredPlacement, GroupPlacement, PendingRegroup, Sharing, Topology, REPLICAS_MAX,
-    SHARING_SINCE,
+    DesiredPlacement, GroupPlacement, PendingRegroup, Sharing, Topology, FORGETTING_SINCE,
+    REPLICAS_MAX, SHARING_SINCE,
 };
-use crate::types::GroupId;
+use crate::types::{GroupId, MapVersion};
 
 impl Topology {
     pub(super) fn share_groups(&mut self) -> ApplyResult {
@@ -31,7 +31,7 @@ impl Topology {
 
     pub(super) fn begin_regroup(
         &mut self,
-        based_on: u16,
+        based_on: MapVersion,
         change: &Regroup,
         destination: Option<&DesiredPlacement>,
     ) -> ApplyResult {
@@ -44,7 +44,7 @@ impl Topology {
             it.is_sound() && it.nodes().count() <= usize::from(REPLICAS_MAX)
         };
         if !destination.is_none_or(is_valid) {
-            return Err(MetaError::InvalidDesiredPlacement(GroupId(map.ids())));
+            return Err(MetaError::InvalidDesiredPlacement(map.end()));
         }
         let mut next = self.clone();
         next.sharing.as_mut().ok_or(MetaError::SharingOff)?.pending = Some(PendingRegroup {
@@ -76,13 +76,31 @@ impl Topology {
         if !self.group_map().is_some_and(|map| map.has_joined(group)) {
             return Err(MetaError::HasSlots(group));
         }
-        let place = &mut self.groups[group.as_usize()];
+        let Some(place) = self.groups.of_mut(group) else {
+            return Ok(false);
+        };
         let retired = GroupPlacement {
             next_replica: place.next_replica,
             changed: place.changed,
             ..GroupPlacement::default()
         };
         Ok(std::mem::replace(place, retired) != *place)
+    }
+
+    pub(super) fn forget_changes(&mut self, up_to: MapVersion) -> ApplyResult {
+        let map = self.group_map().ok_or(MetaError::NotFormed)?;
+        let version = up_to.min(map.forgettable_version(|it| !self.groups[it].is_retired()));
+        let sharing = self.sharing.as_mut().ok_or(MetaError::SharingOff)?;
+        if version <= map.oldest_version() || self.semantics < FORGETTING_SINCE.into() {
+            return Ok(false);
+        }
+        sharing
+            .changes
+            .drain(..(version.0 - map.oldest_version().0) as usize);
+        self.map_base = Some(map.base_at(version));
+        let map = self.group_map().expect("the base is from a valid map");
+        self.groups.retain(|group, _| !map.is_forgotten(group));
+        Ok(true)
     }
 
     /// These groups restart empty. The old replicas may have completed the join that is under way, so it cannot be undone.

@@ -5,21 +5,30 @@
 use super::MetaError;
 use crate::topology::{metadata_fits, Topology};
 use crate::types::{Epoch, GroupId};
+use crate::{ByGroup, SLOTS};
 
-/// The value is one number per group, up to the last one that has restarted.
+/// The value is one number per group, up to the last one that has restarted. Once groups are forgotten, it is
+/// `group:epoch` for each one that has.
 const RESTARTS: &str = "ringfort.restart-epochs";
 /// The first semantics version whose nodes take these epochs into account.
 const RESTARTS_SINCE: u32 = 9;
 
 impl Topology {
-    /// For each group, the epoch of its last empty restart. Zero or missing for a group that has never restarted.
+    /// For each group, the epoch of its last empty restart. Zero or missing for a group that has never restarted. Forgotten
+    /// groups are listed until the next restart of any group.
     #[must_use]
-    pub fn restart_epochs(&self) -> Vec<Epoch> {
+    pub fn restart_epochs(&self) -> ByGroup<Epoch> {
         let text = self.settings.get(RESTARTS);
         let text = text.map(|it| String::from_utf8_lossy(it));
         let text = text.unwrap_or_default();
-        let numbers = text.split(' ').map_while(|it| it.parse().ok());
-        numbers.map(Epoch).collect()
+        let parse = |(item, position): (&str, u32)| {
+            let (group, epoch) = match item.split_once(':') {
+                Some((group, epoch)) => (group.parse().ok()?, epoch),
+                None => (position, item),
+            };
+            Some((GroupId(group), Epoch(epoch.parse().ok()?)))
+        };
+        ByGroup::of_pairs(text.split(' ').zip(0..).map_while(parse))
     }
 
     /// Records that the command being applied restarts these groups. Changes nothing on an error.
@@ -33,10 +42,19 @@ impl Topology {
             .pending_child()
             .filter(|(parent, _)| groups.contains(parent));
         for group in groups.iter().copied().chain(child.map(|it| it.1)) {
-            epochs.resize(epochs.len().max(group.as_usize() + 1), Epoch::ZERO);
-            epochs[group.as_usize()] = self.epoch.next();
+            epochs.insert(group, self.epoch.next());
         }
-        let numbers: Vec<String> = epochs.iter().map(|it| it.0.to_string()).collect();
+        let numbers: Vec<String> = if self.map_base.is_some() {
+            epochs.retain(|group, epoch| *epoch > Epoch::ZERO && !self.is_forgotten(group));
+            epochs
+                .pairs()
+                .map(|(group, epoch)| format!("{group}:{epoch}"))
+                .collect()
+        } else {
+            let ids = 0..=epochs.ids().last().map_or(0, |it| it.0.min(SLOTS.into()));
+            ids.map(|id| epochs.entry(GroupId(id)).to_string())
+                .collect()
+        };
         let mut next = self.settings.clone();
         next.insert(RESTARTS.into(), numbers.join(" ").into_bytes());
         if !metadata_fits(&next) {

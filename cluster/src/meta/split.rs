@@ -31,12 +31,12 @@ impl Topology {
     /// The child has the members that the parent had when it applied the split. Those are the recorded ones: the split is ordered
     /// for the recorded membership, and the parent's leader refuses to change it until it has seen this command.
     pub(super) fn end_split(&mut self, child: GroupId) -> ApplyResult {
-        if child.as_usize() < self.groups.len() {
+        if Some(&child) <= self.groups.ids().last() {
             return Ok(false);
         }
         let pending = self.pending_child().filter(|it| it.1 == child);
         let (parent, _) = pending.ok_or(MetaError::NoSuchGroup(child))?;
-        let mut place = self.groups[parent.as_usize()].clone();
+        let mut place = self.groups[parent].clone();
         let members = place.members.all();
         place.replicas.retain(|id, _| members.contains(id));
         // Even if the parent was reset, the child's replicas must not start as the members of an empty group.
@@ -49,7 +49,7 @@ impl Topology {
         {
             place.desired = desired;
         }
-        self.groups.push(place);
+        self.groups.insert(child, place);
         self.splits.extend(self.splitting.take());
         Ok(true)
     }
@@ -81,7 +81,7 @@ mod tests {
             .changed)
     }
 
-    fn end(topology: &mut Topology, child: u16) -> Result<bool, MetaError> {
+    fn end(topology: &mut Topology, child: u32) -> Result<bool, MetaError> {
         let child = GroupId(child);
         Ok(topology.apply(&MetaCommand::EndSplit { child })?.changed)
     }

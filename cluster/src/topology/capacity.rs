@@ -86,11 +86,8 @@ impl Topology {
             let groups = self.groups.len();
             return vec![u64::from(SLOTS) / groups.max(1) as u64; groups];
         };
-        let width = |group| {
-            map.slots(crate::GroupId(group))
-                .map_or(0, crate::SlotSet::len)
-        };
-        (0..map.ids()).map(|it| width(it) as u64).collect()
+        let width = |group: &_| map.slots(*group).map_or(0, crate::SlotSet::len) as u64;
+        map.remembered().iter().map(width).collect()
     }
 
     fn stored_number<T: std::str::FromStr>(&self, name: &str) -> Option<T> {

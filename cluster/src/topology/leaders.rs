@@ -3,20 +3,26 @@
 
 use super::Topology;
 use crate::types::{GroupId, Term};
-use crate::NodeId;
+use crate::{ByGroup, NodeId};
 
 /// The last known leader of every group.
 #[derive(Debug, Clone, Default)]
 pub struct Leaders {
-    heard: Vec<Option<(Term, NodeId)>>,
+    heard: ByGroup<Option<(Term, NodeId)>>,
 }
 
 impl Leaders {
     /// Records that `node` leads `shard` in `term`, unless that term or a later one is already known. Returns whether
     /// the leader changed. Groups that are not in the topology are ignored, so peers cannot make the table grow.
     pub fn heard(&mut self, topology: &Topology, group: GroupId, term: Term, node: NodeId) -> bool {
-        self.heard.resize(topology.groups.len(), None);
-        let Some(known) = self.heard.get_mut(group.as_usize()) else {
+        if self.heard.len() != topology.groups.len()
+            || self.heard.ids().last() != topology.groups.ids().last()
+        {
+            self.heard = topology
+                .groups
+                .map(|group, _| self.heard.of(group).copied().flatten());
+        }
+        let Some(known) = self.heard.of_mut(group) else {
             return false;
         };
         if known.is_some_and(|(newest, _)| newest >= term) {
@@ -29,7 +35,7 @@ impl Leaders {
 
     /// The known leaders, for passing on to other nodes.
     pub fn known(&self) -> impl Iterator<Item = (GroupId, Term, NodeId)> + '_ {
-        let known = (0..).map(GroupId).zip(&self.heard);
+        let known = self.heard.pairs();
         known.filter_map(|(group, heard)| heard.map(|(term, node)| (group, term, node)))
     }
 
@@ -37,16 +43,17 @@ impl Leaders {
     /// slot map of cluster clients never has a gap. `None` only if the group does not exist or has lost all its voters.
     #[must_use]
     pub fn leader(&self, topology: &Topology, group: GroupId) -> Option<NodeId> {
-        let heard = |group: GroupId| self.heard.get(group.as_usize()).copied().flatten();
+        let heard = |group: GroupId| self.heard.of(group).copied().flatten();
         // A new group is first led by its parent's leader.
         let parent = || {
-            (group.0 >= topology.founding_groups()).then(|| topology.group_map()?.parent(group))?
+            (group.0 >= topology.founding_groups().into())
+                .then(|| topology.group_map()?.parent(group))?
         };
         let known = heard(group).or_else(|| heard(parent()?));
         if let Some((_, node)) = known.filter(|(_, node)| topology.nodes.contains_key(node)) {
             return Some(node);
         }
-        let place = topology.groups.get(group.as_usize())?;
+        let place = topology.groups.of(group)?;
         let voters = place.members.voters.iter();
         let mut nodes = voters.filter_map(|&voter| place.node_of(voter));
         nodes.find(|node| topology.nodes.contains_key(node))

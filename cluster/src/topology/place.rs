@@ -4,6 +4,7 @@ use crate::types::{Epoch, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 /// The maximum number of replicas of a group at one time, including those being added or removed.
 pub const REPLICAS_OF_GROUP_MAX: usize = 24;
@@ -140,6 +141,12 @@ impl DesiredPlacement {
                 .any(|id| self.voters.binary_search(id).is_ok())
     }
 }
+
+/// That of a forgotten group: it is retired, and all its replica ids count as removed.
+pub(super) static FORGOTTEN: LazyLock<GroupPlacement> = LazyLock::new(|| GroupPlacement {
+    next_replica: ReplicaId(u64::MAX),
+    ..GroupPlacement::default()
+});
 
 impl GroupPlacement {
     /// A new group with a single voter on `node`.

@@ -27,7 +27,7 @@ impl ShardId {
     /// Its group in [`Topology::by_shard`].
     #[must_use]
     pub const fn own_group(self) -> GroupId {
-        GroupId(self.0)
+        GroupId(self.0 as u32)
     }
 }
 
@@ -35,7 +35,7 @@ impl GroupId {
     /// The shard of a group of [`Topology::by_shard`].
     #[must_use]
     pub const fn only_shard(self) -> ShardId {
-        ShardId(self.0)
+        ShardId(self.0 as u16)
     }
 }
 
@@ -56,14 +56,14 @@ impl Topology {
         let Some((shards, groups)) = self.shard_map().zip(self.group_map()) else {
             return Vec::new();
         };
-        let mut seen = vec![0; groups.ids().into()];
+        let mut seen = self.groups.map(|_, _| 0);
         let part = |(first, last): (u16, u16)| {
             let (group, slots) = (groups.group_of(Slot(first)), u64::from(last - first) + 1);
-            seen[group.as_usize()] += slots;
+            seen[group] += slots;
             let all = groups.slots(group).map_or(1, SlotSet::len) as u64;
             ShardPart {
                 group,
-                before: seen[group.as_usize()] - slots,
+                before: seen[group] - slots,
                 slots,
                 all,
             }
@@ -78,10 +78,11 @@ impl Topology {
     /// This cluster as if every shard had a group of its own, on the nodes of its present group.
     #[must_use]
     pub fn by_shard(&self) -> Self {
-        let place = |group: GroupId| self.groups[group.as_usize()].clone();
+        let place = |group: GroupId| self.groups[group].clone();
         Self {
             groups: self.groups_of_shards().into_iter().map(place).collect(),
             sharing: None,
+            map_base: None,
             ..self.clone()
         }
     }

@@ -2,15 +2,18 @@
 //! the group with its own id, and a split of a shard also divides its group.
 
 use super::{DesiredPlacement, GroupPlacement, Topology};
-use crate::group_map::{GroupMap, Regroup};
+use crate::group_map::{next_id, GroupMap, Regroup, RESERVED_IDS};
 use crate::slot::{ShardMap, Split};
 use crate::slot_set::SlotSet;
-use crate::types::{GroupId, ShardId};
+use crate::types::{GroupId, MapVersion, ShardId};
 use crate::Slot;
 use bincode::{Decode, Encode};
 
 /// The first semantics version in which shards can share a group.
 pub const SHARING_SINCE: u16 = 9;
+
+/// The first one in which retired groups are forgotten, so that a cluster can use more than 16,384 ids.
+pub const FORGETTING_SINCE: u16 = 10;
 
 /// The history of the groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -18,7 +21,7 @@ pub struct Sharing {
     pub founding_shards: u16,
     /// The slots of each founding group. Empty if every founding shard had a group.
     pub founding_groups: Vec<SlotSet>,
-    /// The completed changes in order, including the splits from before shards shared groups.
+    /// The completed changes after [`Topology::map_base`], including the splits from before shards shared groups.
     pub changes: Vec<Regroup>,
     pub pending: Option<PendingRegroup>,
 }
@@ -53,9 +56,13 @@ impl Topology {
             Some(sharing) => GroupMap::of_slots(&sharing.founding_groups).ok()?,
             None => GroupMap::new(self.founding_shards().into()).ok()?,
         };
+        let oldest = match &self.map_base {
+            Some(base) => founded.at_base(base)?,
+            None => founded,
+        };
         match &self.sharing {
-            Some(sharing) => founded.with_changes(&sharing.changes).ok(),
-            None => founded.with_changes(&self.divisions_by_splits()?).ok(),
+            Some(sharing) => oldest.with_changes(&sharing.changes).ok(),
+            None => oldest.with_changes(&self.divisions_by_splits()?).ok(),
         }
     }
 
@@ -79,12 +86,41 @@ impl Topology {
 
     /// The version of [`Topology::group_map`].
     #[must_use]
-    pub fn map_version(&self) -> u16 {
+    pub fn map_version(&self) -> MapVersion {
         let changes = self
             .sharing
             .as_ref()
             .map_or(self.splits.len(), |it| it.changes.len());
-        self.founding_groups() + changes as u16
+        let oldest = self.map_base.as_ref().map(|it| it.version.0);
+        MapVersion(oldest.unwrap_or(self.founding_groups().into()) + changes as u32)
+    }
+
+    /// See [`GroupMap::is_forgotten`].
+    #[must_use]
+    pub fn is_forgotten(&self, group: GroupId) -> bool {
+        Some(&group) < self.groups.ids().last()
+            && !RESERVED_IDS.contains(&group.0)
+            && self.groups.of(group).is_none()
+    }
+
+    /// See [`GroupMap::next_id`].
+    #[must_use]
+    pub fn next_group_id(&self) -> Option<GroupId> {
+        next_id(
+            self.groups.ids(),
+            self.founding_groups().into(),
+            self.map_base.as_ref(),
+        )
+    }
+
+    /// Lets a new cluster with shared groups continue at this version and id, like one that has had many changes. The
+    /// simulator uses it to reach large numbers.
+    pub fn skip_to(&mut self, version: MapVersion, next_id: GroupId) {
+        self.map_base = self.group_map().map(|map| {
+            let mut base = map.base_at(map.version());
+            (base.version, base.next_ids) = (version, vec![next_id]);
+            base
+        });
     }
 
     /// How many shards the cluster was founded with.
@@ -119,7 +155,7 @@ impl Topology {
     #[must_use]
     pub fn groups_of_shards(&self) -> Vec<GroupId> {
         if self.sharing.is_none() {
-            return (0..).map(GroupId).take(self.groups.len()).collect();
+            return self.groups.ids().to_vec();
         }
         let Some((shards, groups)) = self.shard_map().zip(self.group_map()) else {
             return Vec::new();
@@ -128,12 +164,6 @@ impl Topology {
         firsts
             .map(|(first, _)| groups.group_of(Slot(first)))
             .collect()
-    }
-
-    /// Whether a division could give its child an id.
-    #[must_use]
-    pub fn has_free_group_id(&self) -> bool {
-        self.groups.len() < usize::from(crate::GROUP_IDS_MAX)
     }
 
     /// Whether every node is to hold every key, in shared groups. Such a cluster keeps the order of pipelines and the
@@ -171,9 +201,9 @@ impl Topology {
     pub fn pending_child(&self) -> Option<(GroupId, GroupId)> {
         let parent = match self.pending_regroup().map(|it| &it.change) {
             Some(Regroup::Divide { parent, .. }) => *parent,
-            _ => GroupId(self.splitting?.parent.0),
+            _ => self.splitting?.parent.own_group(),
         };
-        Some((parent, GroupId(self.groups.len() as u16)))
+        Some((parent, self.next_group_id()?))
     }
 
     /// The source and the target of the join that is under way.
@@ -192,10 +222,7 @@ impl Topology {
 
     /// The groups that have replicas, without the meta group. Those that have just joined others have no slots.
     pub fn data_groups(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> + Clone {
-        (0..)
-            .map(GroupId)
-            .zip(&self.groups)
-            .filter(|(_, place)| !place.is_retired())
+        self.groups.pairs().filter(|(_, place)| !place.is_retired())
     }
 
     /// The divisions that the completed splits were, while every shard had its own group.
@@ -231,11 +258,12 @@ impl Topology {
                 .is_some_and(|it| it.includes(&bounds.into()))
         };
         let mut bounds = shards.iter().filter_map(|it| shards.bounds(it));
-        usize::from(groups.ids()) == self.groups.len()
+        groups.remembered() == self.groups.ids()
+            && (self.sharing.is_some() || self.map_base.is_none())
             && groups
                 .serving()
                 .iter()
-                .all(|it| !self.groups[it.as_usize()].is_retired())
+                .all(|it| !self.groups[*it].is_retired())
             && (self.sharing.is_none() || self.splitting.is_none() && bounds.all(is_whole))
     }
 }
@@ -243,7 +271,7 @@ impl Topology {
 /// The division of a shard's own group by a split. `last` is the shard's last slot.
 fn division(split: Split, last: u16) -> Regroup {
     Regroup::Divide {
-        parent: GroupId(split.parent.0),
+        parent: split.parent.own_group(),
         slots: (split.at.0, last).into(),
     }
 }

@@ -15,7 +15,7 @@ fn one_node(shards: usize) -> Topology {
         replicas: 3,
         semantics: 1,
         nodes: [(NodeId(1), node(1))].into(),
-        groups: vec![GroupPlacement::beginning_on(NodeId(1)); shards],
+        groups: std::iter::repeat_n(GroupPlacement::beginning_on(NodeId(1)), shards).collect(),
         meta: GroupPlacement::beginning_on(NodeId(1)),
         ..Topology::default()
     }
@@ -46,7 +46,7 @@ fn the_largest_topology_fits() {
         lost: false,
     };
     let ids: Vec<ReplicaId> = (1..=14).map(ReplicaId).collect();
-    for place in &mut topology.groups {
+    for place in topology.groups.iter_mut() {
         place.next_replica = ReplicaId(15);
         place.replicas = ids.iter().map(|&id| (id, held.clone())).collect();
         place.members = Members::new(&ids[..7], &ids[7..]);
@@ -64,7 +64,7 @@ fn a_topology_that_cannot_be_is_refused_with_the_reason() {
     type Damage = (fn(&mut Topology), &'static str);
     let cases: [Damage; 9] = [
         (|t| t.epoch = Epoch::ZERO, "unformed"),
-        (|t| t.groups.clear(), "number of shards"),
+        (|t| t.groups = Default::default(), "number of shards"),
         (|t| t.replicas = 0, "number of replicas"),
         (|t| t.semantics = u32::MAX, "semantics"),
         (

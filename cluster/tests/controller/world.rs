@@ -303,7 +303,7 @@ impl ControllerWorld {
     }
 
     pub fn shards(&self) -> impl Iterator<Item = GroupId> {
-        (0..self.shards as u16).map(GroupId)
+        (0..self.shards).map(GroupId)
     }
 
     /// Who leads a shard now.

@@ -19,7 +19,7 @@ const LIMIT: u64 = 100 * MB;
 fn filled(nodes: u128, percent: u64, resource: Resource) -> PlacementWorld {
     let mut world = grown_to(nodes, 60);
     world.set_sizes(&[percent * MB * nodes as u64 / 180; 60]);
-    for group in &mut world.usage().groups {
+    for group in world.usage().groups.iter_mut() {
         group.databases = vec![(1, group.data)];
     }
     (1..=nodes).for_each(|id| limit(&mut world, id, resource, LIMIT));
@@ -132,7 +132,7 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
         replica,
     };
     world.apply(&allot).unwrap();
-    world.usage().groups[group.as_usize()].data = Footprint {
+    world.usage().groups[group].data = Footprint {
         bytes: 2 * LIMIT,
         pinned_bytes: 0,
     };
@@ -225,7 +225,7 @@ fn a_cache_evicts_before_a_replica_is_copied() {
         if reserved.is_empty() {
             break;
         }
-        for group in &mut world.usage().groups {
+        for group in world.usage().groups.iter_mut() {
             group.data.bytes -= group.data.bytes / 50;
         }
         settle(&mut world);
@@ -258,7 +258,7 @@ fn moves_that_wait_for_each_other_are_called_off() {
     let without = |world: &PlacementWorld, missing: u128| {
         let mut places = world.topology.groups.iter();
         let at = places.position(|it| it.replica_on(NodeId(missing)).is_none());
-        GroupId(at.unwrap() as u16)
+        GroupId(at.unwrap() as u32)
     };
     let desired = |ids: [u128; 3]| DesiredPlacement::new(&ids.map(NodeId), &[]);
     let placements = vec![
@@ -317,7 +317,7 @@ fn a_shard_does_not_move_while_it_splits_and_its_child_is_spread_afterwards() {
     let (shard, at) = (GroupId(0), Slot(4096));
     world
         .apply(&MetaCommand::BeginSplit {
-            shard: ringfort_cluster::ShardId(shard.0),
+            shard: shard.only_shard(),
             at,
         })
         .unwrap();
@@ -384,7 +384,7 @@ fn placement_always_comes_to_rest_within_the_limits() {
             let shortage = settle(&mut world);
             let is_up = |node: &&Node| !world.down.contains(&node.id);
             if shortage.shards.is_empty() && world.topology.staying().filter(is_up).count() >= 3 {
-                for place in &world.topology.groups {
+                for place in world.topology.groups.iter() {
                     assert!(place
                         .desired
                         .nodes()

@@ -63,7 +63,7 @@ fn leaders(world: &PlacementWorld) -> BTreeMap<GroupId, NodeId> {
 fn sizes(world: &PlacementWorld) -> BTreeMap<GroupId, u64> {
     let shards = 0..world.topology.groups.len() as u16;
     shards
-        .map(|shard| (GroupId(shard), 1_000 + u64::from(shard)))
+        .map(|shard| (GroupId(shard.into()), 1_000 + u64::from(shard)))
         .collect()
 }
 
@@ -119,7 +119,7 @@ fn check(world: &mut PlacementWorld, change: &PlannedChange) {
     }
     assert_eq!(expected, after, "told otherwise");
     assert_eq!(forecast.copies(), world.tally.copies - begun, "copies made");
-    let voters = |shard: GroupId| &world.topology.groups[shard.as_usize()].desired.voters;
+    let voters = |shard: GroupId| &world.topology.groups[shard].desired.voters;
     let gone: Vec<GroupId> = (led.iter())
         .filter(|(&shard, node)| !voters(shard).contains(node))
         .map(|(&shard, _)| shard)

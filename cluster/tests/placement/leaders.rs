@@ -212,7 +212,7 @@ fn a_large_cluster_is_formed_and_loses_a_zone() {
     for (node, (held, _)) in loads.iter().filter(|(node, _)| !lost.contains(node)) {
         assert!((16..=16).contains(held), "node {} holds {held}", node.0);
     }
-    for place in &world.topology.groups {
+    for place in world.topology.groups.iter() {
         let zones: BTreeSet<u128> = place.desired.nodes().map(|id| id.0 % 5).collect();
         assert!(zones.len() == 3 && !zones.contains(&2));
     }
@@ -228,7 +228,7 @@ proptest! {
         let shards = count as u32 * per_node;
         let mut world = grown_to(count, shards);
         for (group, to) in by_hand {
-            let group = GroupId(group % shards as u16);
+            let group = GroupId(u32::from(group) % shards);
             let nodes: Vec<NodeId> = world.topology.place(group).expect("a group").desired.nodes().collect();
             transfer(&mut world, group, nodes[to % nodes.len()]);
         }

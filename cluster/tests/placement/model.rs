@@ -154,10 +154,10 @@ impl PlacementWorld {
     /// Splits a shard at once. Its child starts with the same members and leader.
     #[allow(dead_code, reason = "not every user of the model tries this")]
     pub fn split(&mut self, shard: GroupId, at: Slot) {
-        let child = GroupId(self.topology.groups.len() as u16);
+        let child = GroupId(self.topology.groups.len() as u32);
         for command in [
             MetaCommand::BeginSplit {
-                shard: ringfort_cluster::ShardId(shard.0),
+                shard: shard.only_shard(),
                 at,
             },
             MetaCommand::EndSplit { child },
@@ -190,7 +190,7 @@ impl PlacementWorld {
 
     fn bytes_of(&self, group: GroupId) -> u64 {
         let usage = self.observed.usage.as_ref();
-        let stats = usage.and_then(|usage| usage.groups.get(group.as_usize()));
+        let stats = usage.and_then(|usage| usage.groups.of(group));
         stats.map_or(0, |it| it.data.bytes)
     }
 
@@ -198,7 +198,7 @@ impl PlacementWorld {
     pub fn bytes_held(&self) -> BTreeMap<NodeId, u64> {
         let mut held: BTreeMap<NodeId, u64> =
             self.topology.nodes.keys().map(|id| (*id, 0)).collect();
-        for (group, place) in (0..).map(GroupId).zip(&self.topology.groups) {
+        for (group, place) in self.topology.groups.pairs() {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 *held.entry(replica.node).or_default() += self.bytes_of(group);
             }
@@ -406,7 +406,7 @@ impl PlacementWorld {
 
     /// How many nodes are to hold a shard that were not before.
     fn new_places(&self, (group, desired): &(GroupId, DesiredPlacement)) -> usize {
-        let place = self.topology.groups.get(group.as_usize());
+        let place = self.topology.groups.of(*group);
         let is_new = |node: &NodeId| {
             place.is_some_and(|place| !place.desired.nodes().any(|old| old == *node))
         };

@@ -90,7 +90,7 @@ impl Player {
             "show" => self.show(if word(1) == "meta" {
                 META_GROUP
             } else {
-                GroupId(number(1) as u16)
+                GroupId(number(1) as u32)
             }),
             "loads" => self.loads(),
             _ => panic!("no such command: {line}"),

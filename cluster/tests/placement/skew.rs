@@ -97,7 +97,8 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
     let mut world = grown_to(3, 4);
     for _ in 0..22 {
         let map = world.topology.shard_map().unwrap();
-        let ranges = (0..map.shards()).map(|id| (GroupId(id), map.range(ShardId(id)).unwrap()));
+        let ranges =
+            (0..map.shards()).map(|id| (GroupId(id.into()), map.range(ShardId(id)).unwrap()));
         let (shard, range) = ranges.max_by_key(|it| it.1.len()).unwrap();
         world.split(shard, Slot(range.start() + range.len() as u16 / 2));
     }
@@ -109,7 +110,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
         let held = world
             .topology
             .held_by(node)
-            .filter_map(|it| map.range(ShardId(it.0.get())));
+            .filter_map(|it| map.range(it.0.only_shard()));
         let slots: usize = held.map(|range| range.len()).sum();
         assert!(
             leads >= 1 && slots.abs_diff(4096) <= 512,
@@ -119,7 +120,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
 }
 
 fn leader_of(world: &PlacementWorld, shard: usize) -> NodeId {
-    let leader = world.groups[&GroupId(shard as u16)].leader.unwrap();
+    let leader = world.groups[&GroupId(shard as u32)].leader.unwrap();
     world.topology.groups[shard].node_of(leader).unwrap()
 }
 

@@ -152,7 +152,7 @@ struct LeavingNodes {
 
 impl Nodes for LeavingNodes {
     fn begin(&self) -> Result<Vec<BackupStart>, BackupError> {
-        let start = |node, run, groups: &[(u32, u64)], retired: Option<Vec<u16>>| BackupStart {
+        let start = |node, run, groups: &[(u32, u64)], retired: Option<Vec<u32>>| BackupStart {
             splits: 1,
             retired,
             ..self.inner.start(node, run, groups)

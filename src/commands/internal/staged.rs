@@ -12,7 +12,7 @@
 //! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
-use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
+use ringfort_store::{group_ids, Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
 use super::exclusive::DatabaseWrite;
@@ -69,7 +69,7 @@ pub const SETTLED: &[u8] = b"+SETTLED\r\n";
 pub const FORGOTTEN: &str = "RF.FORGOTTEN a shard of the transaction has restarted empty";
 
 /// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
-pub const TENTATIVE: u16 = u16::MAX;
+pub const TENTATIVE: u32 = 0xFFFF;
 
 /// The index of the first item of an RF.STAGE.
 const ITEMS_AT: usize = 3;
@@ -91,16 +91,16 @@ pub struct StageHead {
     /// The transaction has locked its keys earlier, and fails if it has lost them.
     pub is_locked: bool,
     pub wants_replies: bool,
-    pub participants: SmallVec<[u16; 8]>,
+    pub participants: SmallVec<[u32; 8]>,
 }
 
 impl StageHead {
-    /// The fence and the time (u64 each), a byte of flags, and the participants (u16 each), all
+    /// The fence and the time (u64 each), a byte of flags, and the participants ([`group_ids`]), all
     /// little-endian.
     pub fn encode(&self) -> Vec<u8> {
         let mut head = [self.fence, self.ran_at.0].map(u64::to_le_bytes).concat();
         head.push(u8::from(self.is_locked) | u8::from(self.wants_replies) << 1);
-        head.extend(self.participants.iter().flat_map(|it| it.to_le_bytes()));
+        head.extend(group_ids::words(&self.participants).flatten());
         head
     }
 
@@ -108,15 +108,12 @@ impl StageHead {
         let (fence, rest) = step.get(2)?.split_first_chunk()?;
         let (ran_at, rest) = rest.split_first_chunk()?;
         let (flags, shards) = rest.split_first()?;
-        let shards = shards.chunks_exact(2);
         Some(Self {
             fence: u64::from_le_bytes(*fence),
             ran_at: Timestamp(u64::from_le_bytes(*ran_at)),
             is_locked: flags & 1 != 0,
             wants_replies: flags & 2 != 0,
-            participants: shards
-                .map(|it| u16::from_le_bytes([it[0], it[1]]))
-                .collect(),
+            participants: group_ids::read(shards).collect(),
         })
     }
 }
@@ -397,7 +394,7 @@ mod tests {
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
 
-    fn stage(group: &mut TestGroup, fence: u64, participants: &[u16], items: &str) -> Vec<u8> {
+    fn stage(group: &mut TestGroup, fence: u64, participants: &[u32], items: &str) -> Vec<u8> {
         let head = StageHead {
             fence,
             ran_at: Timestamp(0),

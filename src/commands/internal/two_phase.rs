@@ -191,12 +191,12 @@ pub fn id_of(args: &Args) -> Option<TransactionId> {
 }
 
 /// The arguments of RF.PREPARE.
-pub fn prepare_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs {
+pub fn prepare_args(id: TransactionId, decider: u32, effects: Effects) -> OwnedArgs {
     effects.into_step("RF.PREPARE", id, decider.to_string())
 }
 
 /// The arguments of RF.TAKE.
-pub fn take_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs {
+pub fn take_args(id: TransactionId, decider: u32, effects: Effects) -> OwnedArgs {
     effects.into_step("RF.TAKE", id, decider.to_string())
 }
 
@@ -204,11 +204,11 @@ pub fn take_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs
 /// after a semicolon.
 pub fn commit_args(
     id: TransactionId,
-    others: &[u16],
+    others: &[u32],
     receipts: Receipts,
     effects: Effects,
 ) -> OwnedArgs {
-    let others: Vec<String> = others.iter().map(u16::to_string).collect();
+    let others: Vec<String> = others.iter().map(u32::to_string).collect();
     let mut head = others.join(",").into_bytes();
     if !receipts.0.is_empty() {
         head.push(b';');
@@ -394,7 +394,7 @@ impl<'a> PreparedStep<'a> {
         Args::new(self.bytes, &self.spans[EFFECTS_AT..])
     }
 
-    fn pack(args: &Args, decider: u16) -> PreparedRecord {
+    fn pack(args: &Args, decider: u32) -> PreparedRecord {
         let words = args.from(EFFECTS_AT);
         let bytes = words.clone().map(|word| 4 + word.len()).sum();
         PreparedRecord::new(decider, bytes, |out| put_words(words, out))
@@ -431,7 +431,7 @@ fn commit(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
     let mut head = call.arg(2).splitn(2, |&byte| byte == b';');
     let others = head.next().unwrap_or_default().split(|&byte| byte == b',');
     let receipts = Receipts(head.next().unwrap_or_default());
-    let others: Result<Vec<u16>, _> = others.filter(|text| !text.is_empty()).map(number).collect();
+    let others: Result<Vec<u32>, _> = others.filter(|text| !text.is_empty()).map(number).collect();
     let others = others?;
     check(databases, &call.args)?;
     if !receipts.are_admitted(databases) {

@@ -71,7 +71,11 @@ impl Leadership {
 impl ControlPlane {
     pub(super) fn limits(&self) -> ControllerLimits {
         let live = self.shared.settings.live();
-        ControllerLimits::default().replacing_after(live.replace_after_seconds * 1_000_000)
+        let mut limits = ControllerLimits::default();
+        if ringfort_node::os::ages_groups() {
+            limits.changes_kept = 1;
+        }
+        limits.replacing_after(live.replace_after_seconds * 1_000_000)
     }
 
     fn leader_policy(&self) -> LeaderPolicy {

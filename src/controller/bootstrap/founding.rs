@@ -85,20 +85,20 @@ pub fn share_groups(topology: &mut Topology, workers: u16) {
             None => sets.push((desired, vec![bounds])),
         }
     }
-    let mut founding_groups = Vec::new();
-    topology.groups.clear();
+    let (mut founding_groups, mut places) = (Vec::new(), Vec::new());
     for (desired, bounds) in sets {
         // Consecutive ids are on different workers.
         let parts = bounds.len().min(workers.max(1).into());
         for part in 0..parts {
             let bounds = &bounds[part * bounds.len() / parts..(part + 1) * bounds.len() / parts];
             founding_groups.push(bounds.iter().copied().collect());
-            topology.groups.push(GroupPlacement {
+            places.push(GroupPlacement {
                 desired: desired.clone(),
                 ..GroupPlacement::default()
             });
         }
     }
+    topology.groups = places.into_iter().collect();
     topology.sharing = Some(Sharing {
         founding_shards: shards.shards(),
         founding_groups,
@@ -248,7 +248,7 @@ mod tests {
             assert_eq!(moves, [], "{what}");
             assert!(has_voters_for(&topology, count as usize), "{what}");
             assert!(topology.meta.members.voters.len() >= 3, "{what}");
-            for place in &topology.groups {
+            for place in topology.groups.iter() {
                 assert_eq!(place.members.voters.len(), voters, "{what}");
                 assert_eq!(
                     place.replicas.len(),

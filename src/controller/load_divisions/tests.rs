@@ -159,7 +159,7 @@ impl World {
             Some(_) if self.draining == Some(id) => Some(RegroupProgress::Draining),
             Some((_, child)) => Some(RegroupProgress::Ready(child)),
             None => (self.topology.pending_join()).map(|_| {
-                RegroupProgress::Join(self.topology.map_version() + 1, crate::JoinStage::Ready)
+                RegroupProgress::Join(self.topology.map_version().next(), crate::JoinStage::Ready)
             }),
         };
         let usage = NodeUsage {
@@ -273,7 +273,7 @@ fn a_source_is_not_frozen_while_a_voter_of_the_target_lacks_it() {
         world.run(2);
         begin(&mut world.topology, Regroup::Join { source, target });
         if source_has_left {
-            let place = &mut world.topology.groups[source.as_usize()];
+            let place = &mut world.topology.groups[source];
             let id = place.replica_on(NodeId(3)).unwrap();
             place.replicas.remove(&id);
             place.members.voters.retain(|it| *it != id);

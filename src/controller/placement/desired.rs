@@ -135,7 +135,7 @@ pub fn continue_plan(
 fn adopt_largest_move(by_shard: &mut Topology, wishes: &[(GroupId, DesiredPlacement)]) -> bool {
     let mut moves: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (shard, to) in wishes {
-        let from = &by_shard.groups[shard.as_usize()].desired;
+        let from = &by_shard.groups[*shard].desired;
         if from != to {
             moves
                 .entry([from, to].map(|it| Vec::from_iter(it.nodes())))
@@ -147,7 +147,7 @@ fn adopt_largest_move(by_shard: &mut Topology, wishes: &[(GroupId, DesiredPlacem
         .into_values()
         .min_by_key(|it| (Reverse(it.len()), it[0].0));
     for (shard, to) in largest.iter().flatten() {
-        by_shard.groups[shard.as_usize()].desired = (*to).clone();
+        by_shard.groups[**shard].desired = (*to).clone();
     }
     largest.is_some()
 }
@@ -160,7 +160,7 @@ fn division_for_room(
 ) -> Option<MetaCommand> {
     let (topology, ledger) = (health.topology, Ledger::new(health.topology, health.usage?));
     let is_too_large = |(group, wish): &&(GroupId, DesiredPlacement)| {
-        let place = &topology.groups[group.as_usize()];
+        let place = &topology.groups[*group];
         wish.nodes().filter(|it| health.is_alive(*it)).any(|node| {
             let replica = place.replica_on(node);
             !replica.is_some_and(|id| place.members.all().contains(&id))
@@ -216,7 +216,7 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
 fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas);
-    let shards = || (0..).map(GroupId).zip(&topology.groups);
+    let shards = || topology.groups.pairs();
     let (sets, shortage) = match health.usage {
         Some(usage) => propose_bounded(topology, usage, &candidates, replicas, search),
         None => {

@@ -312,7 +312,7 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
 }
 
 fn groups(topology: &Topology) -> impl Iterator<Item = (GroupId, BTreeSet<NodeId>)> + '_ {
-    let groups = (0..).map(GroupId).zip(&topology.groups);
+    let groups = topology.groups.pairs();
     groups.map(|(group, place)| (group, place.desired.nodes().collect()))
 }
 
@@ -341,7 +341,7 @@ fn moves(before: &Topology, after: &Topology, size: impl Fn(GroupId) -> u64) -> 
 
 fn leaders_that_go(after: &Topology, leaders: &BTreeMap<GroupId, NodeId>) -> Vec<GroupId> {
     let goes = |&(group, node): &(&GroupId, &NodeId)| {
-        let place = after.groups.get(group.as_usize());
+        let place = after.groups.of(*group);
         place.is_some_and(|place| !place.desired.voters.contains(node))
     };
     let leaders = leaders.iter().filter(goes);

@@ -2,7 +2,7 @@
 //! different nodes is then divided, and groups with the same nodes and worker are joined.
 
 use super::{Footprint, GroupSeen, GroupStats, Health, LoadRange, Usage};
-use ringfort_cluster::group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
+use ringfort_cluster::group_map::{GroupMap, Regroup};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::slot_set::SlotSet;
 use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, ShardPart, Topology};
@@ -16,11 +16,7 @@ impl Usage {
     #[must_use]
     pub fn by_shard(&self, parts: &[ShardPart]) -> Self {
         let stats = |part: &ShardPart| {
-            let whole = self
-                .groups
-                .get(part.group.as_usize())
-                .cloned()
-                .unwrap_or_default();
+            let whole = self.groups.of(part.group).cloned().unwrap_or_default();
             let data = |it: Footprint| Footprint {
                 bytes: part.of(it.bytes),
                 pinned_bytes: part.of(it.pinned_bytes).min(part.of(it.bytes)),
@@ -66,7 +62,7 @@ impl PendingMoves {
     pub(super) fn of(wishes: &[(GroupId, DesiredPlacement)], health: &Health) -> Self {
         let (topology, groups) = (health.topology, health.topology.groups_of_shards());
         let moves = wishes.iter().filter_map(|(shard, to)| {
-            let from = &topology.groups[groups[shard.as_usize()].as_usize()].desired;
+            let from = &topology.groups[groups[shard.only_shard().as_usize()]].desired;
             (from != to).then(|| (*shard, from.clone(), to.clone()))
         });
         Self {
@@ -81,7 +77,7 @@ impl PendingMoves {
             for (shard, from, to) in &self.moves {
                 if let Some(place) = by_shard
                     .groups
-                    .get_mut(shard.as_usize())
+                    .of_mut(*shard)
                     .filter(|it| it.desired == *from)
                 {
                     place.desired = to.clone();
@@ -113,19 +109,19 @@ pub(super) fn follow_shards(
     };
     let mut classes: BTreeMap<GroupId, Vec<(DesiredPlacement, Vec<ShardId>)>> = BTreeMap::new();
     for (shard, group) in shards.iter().zip(topology.groups_of_shards()) {
-        let wish = wishes.remove(&GroupId(shard.0));
-        let wish = wish.unwrap_or_else(|| topology.groups[group.as_usize()].desired.clone());
+        let wish = wishes.remove(&shard.own_group());
+        let wish = wish.unwrap_or_else(|| topology.groups[group].desired.clone());
         let classes = classes.entry(group).or_default();
         match classes.iter_mut().find(|it| it.0 == wish) {
             Some(class) => class.1.push(shard),
             None => classes.push((wish, vec![shard])),
         }
     }
-    let has_ids = topology.has_free_group_id();
+    let has_ids = topology.next_group_id().is_some();
     let (mut desired, mut division) = (Vec::new(), None);
     for (group, mut classes) in classes {
         // The parent keeps the shards that stay, or else the most.
-        let present = &topology.groups[group.as_usize()].desired;
+        let present = &topology.groups[group].desired;
         classes.sort_by_key(|(wish, shards)| (wish != present, Reverse(shards.len())));
         if classes.len() == 1 || !has_ids {
             desired.push((group, classes.swap_remove(0).0));
@@ -157,7 +153,7 @@ pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
 /// Like [`halve`], for one of this many equal parts.
 #[must_use]
 pub fn divide(topology: &Topology, group: GroupId, parts: usize) -> Option<MetaCommand> {
-    let has_ids = topology.has_free_group_id();
+    let has_ids = topology.next_group_id().is_some();
     let shards = topology
         .shard_map()
         .filter(|_| topology.sharing.is_some() && has_ids && !topology.is_regrouping())?;
@@ -217,7 +213,7 @@ pub fn next_join(
     // From the highest id down, so that one group takes in all others, and each key is moved once.
     let mut targets = BTreeMap::new();
     for &source in map.serving().iter().rev() {
-        let (place, key) = (&topology.groups[source.as_usize()], map.worker_key(source));
+        let (place, key) = (&topology.groups[source], map.worker_key(source));
         if seen
             .get(&source)
             .is_some_and(|seen| is_settled(place, seen))
@@ -242,7 +238,7 @@ pub fn next_join(
 
 /// Whether enough ids would be left after a join to give every shard a group of its own.
 fn can_spare_an_id(topology: &Topology, map: &GroupMap) -> bool {
-    usize::from(GROUP_IDS_MAX - map.ids()) + map.serving().len() > topology.shard_count()
+    map.free_ids() + map.serving().len() > topology.shard_count()
 }
 
 /// Rearranges the placements of a new cluster's shards so that there are few distinct ones, and at most one for each node

@@ -6,7 +6,7 @@ use super::steps::ObservedGroup;
 use super::{GroupStats, Health, LoadRange, PlacementLimits, PlacementStep};
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::types::{GroupId, ReplicaId};
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{ByGroup, NodeId};
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,7 +26,7 @@ const QUIET_PART: u64 = 8;
 /// How many groups each node leads, and their load. The meta group is not counted, because its load is negligible.
 pub(super) struct LeaderCounts<'a> {
     /// By group. Empty if the load is unknown.
-    stats: &'a [GroupStats],
+    stats: Option<&'a ByGroup<GroupStats>>,
     /// The total load of the counted leaders.
     load: u64,
     /// Every group has a leader that is not about to move, so all load is accounted for.
@@ -53,8 +53,8 @@ struct Leads {
 
 impl<'a> LeaderCounts<'a> {
     pub fn count(groups: &[ObservedGroup], health: &Health<'a>) -> Self {
-        let stats = health.usage.map_or(&[][..], |usage| &usage.groups);
-        let load_of = |group_id: GroupId| stats.get(group_id.as_usize()).map(|it| it.load);
+        let stats = health.usage.map(|usage| &usage.groups);
+        let load_of = |group_id: GroupId| stats?.of(group_id).map(|it| it.load);
         let mut nodes: BTreeMap<NodeId, Leads> = (health.topology.nodes.values())
             .map(|node| {
                 let leads = Leads {
@@ -87,7 +87,12 @@ impl<'a> LeaderCounts<'a> {
         Self {
             stats,
             load: nodes.values().map(|leads| leads.load.mean()).sum(),
-            is_steady: counted == stats.len() as u64 && groups.iter().all(|it| !it.seen.changing),
+            is_steady: stats.is_some()
+                && health
+                    .topology
+                    .group_map()
+                    .is_some_and(|it| it.serving().len() as u64 == counted)
+                && groups.iter().all(|it| !it.seen.changing),
             live_weight: staying
                 .clone()
                 .filter(|it| it.alive)
@@ -143,7 +148,7 @@ impl<'a> LeaderCounts<'a> {
     }
 
     pub fn load_of(&self, group: GroupId) -> LoadRange {
-        let stats = self.stats.get(group.as_usize());
+        let stats = self.stats.and_then(|it| it.of(group));
         stats.map(|it| it.load).unwrap_or_default()
     }
 

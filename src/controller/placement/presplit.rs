@@ -17,9 +17,9 @@ pub fn assume_split(
     usage: Option<&mut Usage>,
 ) {
     let (shard, at, child) = (
-        GroupId(split.parent.0),
+        split.parent.own_group(),
         split.at,
-        GroupId(topology.groups.len() as u16),
+        GroupId(topology.groups.len() as u32),
     );
     let begun = topology.apply(&MetaCommand::BeginSplit {
         shard: split.parent,
@@ -38,11 +38,7 @@ pub fn assume_split(
     let Some(usage) = usage else {
         return;
     };
-    let mut stats = usage
-        .groups
-        .get(shard.as_usize())
-        .cloned()
-        .unwrap_or_default();
+    let mut stats = usage.groups.of(shard).cloned().unwrap_or_default();
     let databases = stats.databases.iter_mut().map(|(_, data)| data);
     for Footprint {
         bytes,
@@ -58,6 +54,6 @@ pub fn assume_split(
     ] {
         *amount /= 2;
     }
-    usage.groups.resize(child.as_usize() + 1, stats.clone());
-    usage.groups[shard.as_usize()] = stats;
+    usage.groups.insert(child, stats.clone());
+    usage.groups.insert(shard, stats);
 }

@@ -90,7 +90,7 @@ impl<'a> Ledger<'a> {
     /// Counts the replicas that exist or are being copied.
     pub fn new(topology: &Topology, usage: &'a Usage) -> Self {
         let mut ledger = Self::empty(usage);
-        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in topology.groups.pairs() {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 ledger.add(replica.node, group);
             }
@@ -141,7 +141,7 @@ impl<'a> Ledger<'a> {
 
     fn book(&mut self, node: NodeId, group: GroupId, apply: fn(u64, u64) -> u64) {
         for Account { limit, total, .. } in self.nodes.get_mut(&node).into_iter().flatten() {
-            let demand = self.usage.groups[group.as_usize()].demand(limit.resource);
+            let demand = self.usage.groups[group].demand(limit.resource);
             total.bytes = apply(total.bytes, demand.bytes);
             total.pinned_bytes = apply(total.pinned_bytes, demand.pinned_bytes);
         }
@@ -151,7 +151,7 @@ impl<'a> Ledger<'a> {
     /// counted, and its copy.
     fn outgrown(&self, node: NodeId, group: GroupId) -> Option<Resource> {
         let is_outgrown = |Account { limit, total, .. }: &&Account| {
-            let own = self.usage.groups[group.as_usize()].demand(limit.resource);
+            let own = self.usage.groups[group].demand(limit.resource);
             let others = total.pinned_bytes.saturating_sub(own.pinned_bytes);
             own.bytes > 0 && others + own.bytes > limit.bytes
         };
@@ -162,7 +162,7 @@ impl<'a> Ledger<'a> {
     /// The allocated replicas whose copies cannot start, because they no longer fit.
     pub fn stalled(&self, topology: &Topology) -> Shortage {
         let mut shortage = Shortage::default();
-        for (group, place) in (0..).map(GroupId).zip(&topology.groups) {
+        for (group, place) in topology.groups.pairs() {
             let Members {
                 voters, learners, ..
             } = &place.members;
@@ -171,7 +171,7 @@ impl<'a> Ledger<'a> {
                 replicas.filter(|(id, _)| !voters.contains(id) && !learners.contains(id));
             for resource in allotted.filter_map(|(_, it)| self.outgrown(it.node, group)) {
                 shortage.shards.insert(group.only_shard());
-                shortage.bytes += self.usage.groups[group.as_usize()].data.bytes;
+                shortage.bytes += self.usage.groups[group].data.bytes;
                 shortage.resources.insert(resource);
             }
         }
@@ -181,7 +181,7 @@ impl<'a> Ledger<'a> {
     /// Whether a group that the node is to get had better arrive in smaller pieces: it does not fit, or it would leave the
     /// node too little to evict for the writes that arrive meanwhile.
     pub fn is_too_large(&self, node: NodeId, group: GroupId, is_allotted: bool) -> bool {
-        let stats = &self.usage.groups[group.as_usize()];
+        let stats = &self.usage.groups[group];
         let mut limits = self.accounts(node).iter().map(|it| it.limit);
         let lacking = match is_allotted {
             true => self.outgrown(node, group),
@@ -196,7 +196,7 @@ impl<'a> Ledger<'a> {
 
     /// What the node lacks for another replica, if anything.
     pub fn obstacle(&self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<Resource> {
-        let stats = &self.usage.groups[group.as_usize()];
+        let stats = &self.usage.groups[group];
         let fits = |account: &&Account| {
             let (resource, total) = (account.limit.resource, account.total);
             let demand = stats.demand(resource);
@@ -255,7 +255,7 @@ impl<'a> Admissions<'a> {
 
     fn incoming(&self, node: NodeId, resource: Resource) -> impl Iterator<Item = Footprint> + '_ {
         let shards = self.incoming.get(&node).into_iter().flatten();
-        shards.map(move |group| self.usage.groups[group.as_usize()].demand(resource))
+        shards.map(move |group| self.usage.groups[*group].demand(resource))
     }
 
     /// Whether the node has room for a new replica, or can make it by eviction.
@@ -268,14 +268,14 @@ impl<'a> Admissions<'a> {
         accounts.all(|Account { limit, total, .. }| {
             let others = self.incoming(node, limit.resource);
             let evictable: u64 = others.map(|it| it.bytes - it.pinned_bytes).sum();
-            let own = self.usage.groups[group.as_usize()].demand(limit.resource);
+            let own = self.usage.groups[group].demand(limit.resource);
             own.bytes == 0 || total.pinned_bytes + evictable + own.bytes <= limit.bytes
         })
     }
 
     /// Reserves room for a replica, and returns whether that room is free already.
     pub fn reserve(&mut self, node: NodeId, group: GroupId) -> bool {
-        let place = &self.topology.groups[group.as_usize()];
+        let place = &self.topology.groups[group];
         if place.replica_on(node).is_none() {
             self.ledger().add(node, group);
         } else if self.ledger().outgrown(node, group).is_some() {
@@ -283,7 +283,7 @@ impl<'a> Admissions<'a> {
             return false;
         }
         self.incoming.entry(node).or_default().push(group);
-        let stats = &self.usage.groups[group.as_usize()];
+        let stats = &self.usage.groups[group];
         let limits = self.usage.nodes.get(&node).into_iter();
         limits.flat_map(|it| &it.limits).all(|limit| {
             let incoming: u64 = self.incoming(node, limit.resource).map(|it| it.bytes).sum();
@@ -299,7 +299,7 @@ impl<'a> Admissions<'a> {
             let resources = limits.flat_map(|it| &it.limits).map(|it| it.resource);
             let resources = resources.filter(|it| *it != Resource::Disk);
             for group in shards.into_iter().filter(|it| is_missing(node, *it)) {
-                let stats = &self.usage.groups[group.as_usize()];
+                let stats = &self.usage.groups[group];
                 // A sixteenth more, for the writes that the shard takes meanwhile.
                 let room = |it| (it, stats.demand(it).bytes / 16 * 17);
                 let bytes: Vec<_> = resources.clone().map(room).collect();

@@ -3,14 +3,14 @@
 
 use bincode::{Decode, Encode};
 use ringfort_cluster::types::GroupId;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{ByGroup, NodeId};
 use std::collections::BTreeMap;
 
 /// What the groups use and what the nodes have room for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// One for each group of the topology, in order.
-    pub groups: Vec<GroupStats>,
+    /// One for each group of the topology.
+    pub groups: ByGroup<GroupStats>,
     /// Nodes that have not reported are missing.
     pub nodes: BTreeMap<NodeId, Capacity>,
     /// The sizes are not in proportion to the groups' slots, so replicas are balanced by bytes.

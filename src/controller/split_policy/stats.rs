@@ -6,7 +6,7 @@ use ringfort_cluster::slot::{ShardMap, SPLITS_SINCE};
 use ringfort_cluster::topology::ShardPart;
 use ringfort_cluster::topology::{GroupPlacement, Topology};
 use ringfort_cluster::types::{Monotonic, ShardId, Term};
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{ByGroup, NodeId};
 use std::collections::BTreeSet;
 
 /// A cluster as the split policy sees it.
@@ -63,13 +63,13 @@ impl Controller {
             return None;
         }
         let given_up = self.given_up(now, topology);
-        let mut shards = vec![ShardStats::default(); topology.groups.len()];
+        let mut shards = topology.groups.map(|_, _| ShardStats::default());
         // Prefer the leader of the newest term. Without one, any replica's size is better than none.
-        let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
+        let mut best: ByGroup<Option<(bool, Term)>> = shards.map(|_, _| None);
         for (node, heard) in &self.reports {
             for group in &heard.report.groups {
-                let at = group.group.as_usize();
-                let place = topology.groups.get(at);
+                let at = group.group;
+                let place = topology.groups.of(at);
                 let Some(place) = place.filter(|it| it.node_of(group.replica) == Some(*node))
                 else {
                     continue;
@@ -85,12 +85,12 @@ impl Controller {
             }
         }
         for (shard, load) in self.group_loads(now) {
-            if let Some(stats) = shards.get_mut(shard.as_usize()) {
+            if let Some(stats) = shards.of_mut(shard) {
                 stats.commands_per_sec = load.commands_per_sec();
             }
         }
         let of_shard = |part: ShardPart| {
-            let group = shards[part.group.as_usize()];
+            let group = shards[part.group];
             ShardStats {
                 bytes: part.of(group.bytes),
                 commands_per_sec: part.of(group.commands_per_sec),

@@ -9,7 +9,7 @@ use crate::{DiskWorker, RealDisk};
 
 pub(super) fn meta(group: u16, index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        group: GroupNumber(group),
+        group: GroupNumber(group.into()),
         index: Index(index),
         term: Term(3),
         membership: Membership {

@@ -5,7 +5,7 @@ use crate::SimDisk;
 use ringfort_cluster::topology::{Node, NodePorts};
 
 const ME: NodeId = NodeId(7);
-const META: GroupId = GroupId(u16::MAX);
+const META: GroupId = GroupId(0xFFFF);
 
 fn dir() -> &'static Path {
     Path::new("/data")

@@ -1,17 +1,16 @@
 //! Tracks the latest hard state of every group across successive records.
 
-use ringfort_cluster::{GroupNumber, HardState, Index};
+use ringfort_cluster::{ByGroup, GroupNumber, HardState, Index};
 
 #[derive(Debug, Default)]
 pub(super) struct HardStates {
-    by_group: Vec<Option<HardState>>,
-    known: usize,
+    by_group: ByGroup<HardState, GroupNumber>,
 }
 
 impl HardStates {
     /// Replaces the term and the vote. The commit index only increases.
     pub fn set(&mut self, group: GroupNumber, state: HardState) {
-        let slot = self.slot(group);
+        let slot = self.by_group.entry(group);
         let commit = state.commit.max(slot.commit);
         *slot = HardState { commit, ..state };
     }
@@ -19,35 +18,21 @@ impl HardStates {
     /// Keeps the commit index from a run of entries after their segment is freed. Without it, their loss could not be
     /// detected.
     pub fn raise_commit(&mut self, group: GroupNumber, commit: Index) {
-        let slot = self.slot(group);
+        let slot = self.by_group.entry(group);
         slot.commit = slot.commit.max(commit);
     }
 
     /// The group's next replica starts from nothing.
     pub fn forget(&mut self, group: GroupNumber) {
-        let slot = self.by_group.get_mut(usize::from(group.0));
-        if slot.and_then(Option::take).is_some() {
-            self.known -= 1;
-        }
+        self.by_group.remove(group);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (GroupNumber, HardState)> + '_ {
-        let groups = (0..=u16::MAX).map(GroupNumber).zip(&self.by_group);
-        groups.filter_map(|(group, state)| state.map(|state| (group, state)))
+        self.by_group.pairs().map(|it| (it.0, *it.1))
     }
 
     pub fn len(&self) -> usize {
-        self.known
-    }
-
-    fn slot(&mut self, group: GroupNumber) -> &mut HardState {
-        let at = usize::from(group.0);
-        if at >= self.by_group.len() {
-            self.by_group.resize(at + 1, None);
-        }
-        let slot = &mut self.by_group[at];
-        self.known += usize::from(slot.is_none());
-        slot.get_or_insert_default()
+        self.by_group.len()
     }
 }
 

@@ -2,7 +2,7 @@
 //! reads them in place. Knows nothing of segments and files.
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{GroupNumber, HardState, Index, LogEntry, ReplicaId, Term};
+use ringfort_cluster::{wide, GroupNumber, HardState, Index, LogEntry, ReplicaId, Term};
 
 use super::layout::{
     u32_at, u64_at, RecordHeader, RecordKind, RECORD_ALIGN, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
@@ -197,8 +197,9 @@ impl RecordBuilder {
         }
         let at = self.bytes.len();
         let mut header = [0; ITEM_HEADER_BYTES];
-        header[0] = kind;
-        header[2..4].copy_from_slice(&group.0.to_le_bytes());
+        let (group, kind) = wide::pack(group.0, kind);
+        header[..2].copy_from_slice(&kind);
+        header[2..4].copy_from_slice(&group);
         header[8..16].copy_from_slice(&first.to_le_bytes());
         header[16..24].copy_from_slice(&second.to_le_bytes());
         header[24..32].copy_from_slice(&third.to_le_bytes());
@@ -304,10 +305,11 @@ impl<'a> Items<'a> {
 fn item_at(body: &[u8], at: usize) -> Option<(RecordItem<'_>, usize)> {
     let rest = body.get(at..)?;
     let header = rest.get(..ITEM_HEADER_BYTES)?;
-    let group = GroupNumber(u16::from_le_bytes([header[2], header[3]]));
+    let (group, kind) = wide::unpack([header[2], header[3]], [header[0], header[1]]);
+    let group = GroupNumber(group);
     let count = u32_at(header, 4);
     let (first, second, third) = (u64_at(header, 8), u64_at(header, 16), u64_at(header, 24));
-    match header[0] {
+    match kind {
         ITEM_HARD_STATE => {
             let state = HardState {
                 term: Term(first),
@@ -385,7 +387,7 @@ mod tests {
         builder.push(GroupNumber(9), Index(0), &entry(4, 1, b""));
         let (body, items) = body(&mut builder);
         let items: Vec<RecordItem> = Items::parse(&body, items).unwrap().iter().collect();
-        let runs: Vec<(u16, u64, u64, u32)> = items
+        let runs: Vec<(u32, u64, u64, u32)> = items
             .iter()
             .map(|item| match item {
                 RecordItem::Entries(run) => (run.group.0, run.term.0, run.first.0, run.count),

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupNumber, Index};
+use ringfort_cluster::{ByGroup, GroupNumber, Index};
 
 use super::error::WalError;
 use super::headroom::Headroom;
@@ -42,23 +42,18 @@ pub(super) fn is_leftover(name: &str) -> bool {
 /// The highest index of each group that a segment contains.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
-    by_group: Vec<Index>,
+    by_group: ByGroup<Index, GroupNumber>,
 }
 
 impl Holdings {
     pub fn note(&mut self, group: GroupNumber, index: Index) {
-        let at = usize::from(group.0);
-        if at >= self.by_group.len() {
-            self.by_group.resize(at + 1, Index(0));
-        }
-        self.by_group[at] = self.by_group[at].max(index);
+        let held = self.by_group.entry(group);
+        *held = index.max(*held);
     }
 
     /// Marks the group's entries in this segment as obsolete.
     pub fn forget(&mut self, group: GroupNumber) {
-        if let Some(held) = self.by_group.get_mut(usize::from(group.0)) {
-            *held = Index(0);
-        }
+        self.by_group.remove(group);
     }
 
     /// The groups that have entries here beyond the index that `covered` returns.
@@ -66,8 +61,8 @@ impl Holdings {
         &'a self,
         covered: &'a dyn Fn(GroupNumber) -> Index,
     ) -> impl Iterator<Item = GroupNumber> + 'a {
-        let groups = (0..=u16::MAX).map(GroupNumber).zip(self.by_group.iter());
-        groups
+        self.by_group
+            .pairs()
             .filter(|(group, held)| held.0 > 0 && **held > covered(*group))
             .map(|(group, _)| group)
     }

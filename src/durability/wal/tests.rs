@@ -54,7 +54,7 @@ fn state(term: u64, vote: u64) -> HardState {
 }
 
 /// Group, term, index, data.
-type Seen = Vec<(u16, u64, u64, Vec<u8>)>;
+type Seen = Vec<(u32, u64, u64, Vec<u8>)>;
 
 fn try_read(
     disk: &SharedDisk,
@@ -101,7 +101,7 @@ fn fresh() -> (SimDisk, SharedDisk, Wal) {
 }
 
 /// One record with one entry.
-fn put(wal: &mut Wal, group: u16, term: u64, index: u64, len: usize) -> RecordPosition {
+fn put(wal: &mut Wal, group: u32, term: u64, index: u64, len: usize) -> RecordPosition {
     wal.begin();
     wal.push(
         GroupNumber(group),
@@ -112,7 +112,7 @@ fn put(wal: &mut Wal, group: u16, term: u64, index: u64, len: usize) -> RecordPo
 }
 
 /// Writes 2,000-byte entries until the log is in its `sequence`-th segment; says the last index.
-fn fill_to(wal: &mut Wal, group: u16, first: u64, sequence: u64) -> u64 {
+fn fill_to(wal: &mut Wal, group: u32, first: u64, sequence: u64) -> u64 {
     (first..)
         .find(|index| put(wal, group, 1, *index, 2_000).sequence == sequence)
         .unwrap()

@@ -181,7 +181,7 @@ pub(super) async fn snapshot(
             Ok(Ok(Some(file))) => {
                 let body = SnapshotBody {
                     node: context.node.clone(),
-                    shard: GroupNumber(shard as u16),
+                    shard: GroupNumber(shard),
                     file,
                     offset: 0,
                     reading: None,
@@ -204,8 +204,8 @@ pub(super) async fn snapshot(
 fn find(node: &Node, shard: u32, at_least: u64) -> Result<Option<Outgoing>, HttpRefusal> {
     let backups = node.backups();
     let backups = backups.ok_or_else(|| unavailable("this node is loading its data"))?;
-    match u16::try_from(shard).map(GroupNumber) {
-        Ok(shard) if backups.has(shard) => backups.snapshot(shard, at_least).map_err(unavailable),
+    match GroupNumber(shard) {
+        shard if backups.has(shard) => backups.snapshot(shard, at_least).map_err(unavailable),
         _ => Err(
             OperatorError::new(Refusal::NotFound, "this node has no replica of that shard").into(),
         ),

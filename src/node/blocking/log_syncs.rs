@@ -152,3 +152,10 @@ fn send(host: &mut impl BlockingHost, node: NodeId, message: SyncMessage) {
         links.cx.flush_wanted = true;
     }
 }
+
+impl super::Blocking {
+    /// Drops what it knows of other groups' followers.
+    pub(crate) fn retain_groups(&mut self, keeps: &impl Fn(GroupId) -> bool) {
+        self.syncs.followers.retain(|of, _| keeps(of.0));
+    }
+}

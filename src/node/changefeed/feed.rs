@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use ringfort_cluster::{GroupId, Index, LogEntry};
+use ringfort_cluster::{ByGroup, GroupId, Index, LogEntry};
 
 use super::backups::BackupSource;
 use super::feed_memory::FeedMemory;
@@ -124,39 +124,8 @@ struct Retained {
     /// Entries that are not in a piece yet.
     open: FeedMemory,
     open_count: u64,
-    reached: ReachedEntries,
-}
-
-/// Each group's last entry. A vector, because it is updated for every entry.
-#[derive(Default)]
-struct ReachedEntries(Vec<Option<Index>>);
-
-impl ReachedEntries {
-    /// The meta group has the highest number, and wraps to index 0.
-    fn index_of(group: GroupId) -> usize {
-        usize::from(group.0.wrapping_add(1))
-    }
-
-    fn get(&self, group: GroupId) -> Option<Index> {
-        self.0.get(Self::index_of(group)).copied().flatten()
-    }
-
-    fn set(&mut self, group: GroupId, index: Index) {
-        let place = Self::index_of(group);
-        if place >= self.0.len() {
-            self.0.resize(place + 1, None);
-        }
-        self.0[place] = Some(index);
-    }
-
-    fn all(&self) -> Vec<(GroupId, Index)> {
-        let places = self.0.iter().enumerate();
-        let reached = places.filter_map(|(place, index)| {
-            let group = GroupId((place as u16).wrapping_sub(1));
-            index.map(|index| (group, index))
-        });
-        reached.collect()
-    }
+    /// Each group's last entry.
+    reached: ByGroup<Index>,
 }
 
 impl Retained {
@@ -183,7 +152,7 @@ impl Retained {
         self.take(&turn.bytes[at..], turn.reached.len() - count);
         turn.bytes.clear();
         for (group, index) in turn.reached.drain(..) {
-            self.reached.set(group, index);
+            self.reached.insert(group, index);
         }
         if self.open.len() >= PIECE_BYTES {
             self.close_piece();
@@ -233,7 +202,7 @@ impl Feed {
             run: retained.run,
             first: retained.first(),
             next: retained.next,
-            reached: retained.reached.all(),
+            reached: retained.reached.pairs().map(|it| (it.0, *it.1)).collect(),
         })
     }
 
@@ -359,8 +328,8 @@ impl FeedWriter {
         let mut retained = feed.retained.locked();
         let before = std::mem::take(&mut retained.reached);
         for (group, applied) in held {
-            let fed = before.get(group).unwrap_or(applied);
-            retained.reached.set(group, fed.max(applied));
+            let fed = before.of(group).copied().unwrap_or(applied);
+            retained.reached.insert(group, fed.max(applied));
         }
         if self.is_on {
             return false;
@@ -459,7 +428,7 @@ mod tests {
         FeedPosition { run, from }
     }
 
-    fn groups(entries: &[FedEntry]) -> Vec<(u64, u16)> {
+    fn groups(entries: &[FedEntry]) -> Vec<(u64, u32)> {
         let pair = |fed: &FedEntry| (fed.turn, fed.group.0);
         entries.iter().map(pair).collect()
     }

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
+use ringfort_cluster::group_map::RESERVED_IDS;
 use ringfort_cluster::GroupId;
 use ringfort_cluster::GroupNumber;
 
@@ -150,19 +151,25 @@ pub(crate) fn try_begin(
             })
             .collect(),
     });
+    let groups: Vec<u32> = topology.data_groups().map(|it| it.0 .0).collect();
+    let end = groups.last().map_or(0, |it| it + 1);
     Some(BackupStart {
         cluster: topology.cluster_id.to_string(),
         node: node.node_id().to_string(),
         version: RINGFORT_VERSION.into(),
         shards: founding.into(),
-        splits: (topology.groups.len() - usize::from(founding)) as u32,
-        retired: topology.sharing.as_ref().map(|_| {
-            (0..)
-                .zip(&topology.groups)
-                .filter(|it| it.1.is_retired())
-                .map(|it| it.0)
-                .collect()
-        }),
+        splits: end - u32::from(founding),
+        retired: topology
+            .sharing
+            .as_ref()
+            .map(|_| match end > RESERVED_IDS.end {
+                // Readers with 16-bit ids refuse this, instead of confusing groups.
+                true => vec![RESERVED_IDS.end],
+                false => (0..end)
+                    .filter(|it| groups.binary_search(it).is_err())
+                    .collect(),
+            }),
+        groups,
         databases: node.settings.startup().databases,
         clock_ms: wall_clock().0,
         feeds: feeds.collect(),
@@ -172,12 +179,12 @@ pub(crate) fn try_begin(
 /// The number by which [`BackupStart`] and snapshot requests name a group: that of its files, which
 /// no split changes.
 pub fn group_number(group: GroupId, founding: u32) -> u32 {
-    file_number(group, founding as u16).0.into()
+    file_number(group, founding as u16).0
 }
 
 /// The reverse of [`group_number`].
 pub fn numbered_group(number: u32, founding: u32) -> GroupId {
-    group_of_file(GroupNumber(number as u16), founding as u16)
+    group_of_file(GroupNumber(number), founding as u16)
 }
 
 /// A single entry may exceed a response. It is then read alone, and returned in parts.
@@ -202,10 +209,10 @@ pub(super) fn snapshot_part(
     index: u64,
     offset: u64,
 ) -> Option<FeedResponse> {
-    if !u16::try_from(group).is_ok_and(|group| source.has(GroupNumber(group))) {
+    if !source.has(GroupNumber(group)) {
         return Some(FeedResponse::Lost);
     }
-    let group = GroupNumber(group as u16);
+    let group = GroupNumber(group);
     let pinned = source.pinned(group, at_least).filter(|_| offset > 0);
     let file = match pinned {
         Some(file) => file,

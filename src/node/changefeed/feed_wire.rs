@@ -1,9 +1,11 @@
 //! The format of feed entries, on the wire and in backup files. Numbers are little-endian.
 //!
 //! ```text
-//! entry    turn u64 | group u16 | kind u8 | 0 | len u32 | index u64 | term u64 | len bytes
+//! entry    turn u64 | group u16 | kind u16 | len u32 | index u64 | term u64 | len bytes
 //! file     entries | crc u32
 //! ```
+//!
+//! The top 12 bits of `kind` are the high bits of the group.
 //!
 //! A split appears as an entry too; see [`split_record`](super::split_record).
 //!
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{GroupId, Index, LogEntry, Term};
+use ringfort_cluster::{wide, GroupId, Index, LogEntry, Term};
 
 use super::feed::FedEntry;
 
@@ -42,8 +44,9 @@ pub fn put_entry(turn: u64, group: GroupId, entry: &LogEntry, out: &mut Vec<u8>)
     };
     let mut head = [0; HEAD_BYTES];
     head[..8].copy_from_slice(&turn.to_le_bytes());
-    head[8..10].copy_from_slice(&group.0.to_le_bytes());
-    head[10] = kind;
+    let (group, kind) = wide::pack(group.0, kind);
+    head[8..10].copy_from_slice(&group);
+    head[10..12].copy_from_slice(&kind);
     head[12..16].copy_from_slice(&(entry.data.len() as u32).to_le_bytes());
     head[16..24].copy_from_slice(&entry.index.0.to_le_bytes());
     head[24..].copy_from_slice(&entry.term.0.to_le_bytes());
@@ -135,7 +138,7 @@ fn head_at(bytes: &[u8], at: usize) -> Result<FedHead, BadFeed> {
         return Err(BadFeed::CutOff(at));
     }
     Ok(FedHead {
-        group: GroupId(u16::from_le_bytes(field(head, 8))),
+        group: GroupId(wide::unpack(field(head, 8), field(head, 10)).0),
         index: Index(u64::from_le_bytes(field(head, 16))),
         term: Term(u64::from_le_bytes(field(head, 24))),
         place: at..end,
@@ -159,7 +162,7 @@ impl FedEntries {
 
     fn read(&mut self) -> Result<FedEntry, BadFeed> {
         let head = head_at(&self.bytes, self.at)?;
-        let kind = match self.bytes[self.at + 10] {
+        let kind = match wide::unpack([0; 2], field(&self.bytes, self.at + 10)).1 {
             0 => EntryKind::Commands,
             1 => EntryKind::Empty,
             2 => EntryKind::Membership,
@@ -196,7 +199,7 @@ mod tests {
     fn fed(number: u64, kind: EntryKind) -> FedEntry {
         FedEntry {
             turn: number,
-            group: GroupId(number as u16),
+            group: GroupId(number as u32 * 50_000),
             entry: LogEntry {
                 index: Index(number << 40),
                 term: Term(number),

@@ -4,8 +4,8 @@ use ringfort_cluster::entry::Batch;
 use ringfort_cluster::entry::Ownership;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::SlotSet;
 use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
+use ringfort_cluster::{MapVersion, SlotSet};
 use ringfort_commands::internal::exclusive::changes_databases;
 
 use ringfort_commands::audit::is_flush;
@@ -71,13 +71,13 @@ impl GroupImage {
     }
 
     /// The source and the version of the join in an entry, if this image must be [given](GroupImage::give_keys) its keys first.
-    pub fn lacks_keys_for(&self, entry: &LogEntry) -> Option<(GroupId, u16)> {
+    pub fn lacks_keys_for(&self, entry: &LogEntry) -> Option<(GroupId, MapVersion)> {
         let join = split_in(entry)?;
         Some((self.0.lacks_keys_for(&join)?, join.version))
     }
 
     /// See [`GroupReplica::take_frozen_keys`].
-    pub fn take_frozen_keys(&mut self, version: u16) -> Option<Databases> {
+    pub fn take_frozen_keys(&mut self, version: MapVersion) -> Option<Databases> {
         self.0.take_frozen_keys(version)
     }
 
@@ -149,7 +149,7 @@ impl GroupImage {
     }
 
     /// The prepared and staged transactions, each with the groups that know its outcome.
-    pub fn undecided(&self) -> Vec<(TransactionId, Vec<u16>)> {
+    pub fn undecided(&self) -> Vec<(TransactionId, Vec<u32>)> {
         let records = self.0.databases.txn_records().into_iter();
         let undecided = records.filter_map(|(id, record)| match record {
             TxnRecord::Prepared { decider, .. } => Some((id, vec![decider])),

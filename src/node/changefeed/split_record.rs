@@ -4,11 +4,11 @@
 //! It is an empty entry of the child, with the index and term at which the child begins:
 //!
 //! ```text
-//! data     "split of" | parent u16     (little-endian)
+//! data     "split of" | parent, in the encoding of `wide`
 //! ```
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{GroupId, Index, LogEntry, Term};
+use ringfort_cluster::{wide, GroupId, Index, LogEntry, Term};
 
 use super::feed::FedEntry;
 
@@ -28,8 +28,8 @@ impl SplitRecord {
     /// `None` for an entry of a log.
     pub fn of(fed: &FedEntry) -> Option<Self> {
         let entry = &fed.entry;
-        let parent = entry.data.strip_prefix(PREFIX)?.try_into().ok()?;
-        let parent = GroupId(u16::from_le_bytes(parent));
+        let mut rest = entry.data.strip_prefix(PREFIX)?;
+        let parent = GroupId(wide::take(&mut rest).filter(|_| rest.is_empty())?);
         (entry.kind == EntryKind::Empty && parent < fed.group).then_some(Self {
             parent,
             child: fed.group,
@@ -40,11 +40,13 @@ impl SplitRecord {
 
     /// The entry, which belongs to the child.
     pub fn to_entry(self) -> LogEntry {
+        let mut data = PREFIX.to_vec();
+        wide::put(&mut data, self.parent.0);
         LogEntry {
             index: self.index,
             term: self.term,
             kind: EntryKind::Empty,
-            data: [PREFIX, &self.parent.0.to_le_bytes()].concat().into(),
+            data: data.into(),
         }
     }
 }

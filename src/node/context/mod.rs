@@ -36,14 +36,14 @@ const CACHED_GROUPS_MAX: usize = 128;
 pub struct Context {
     /// The worker's number on this node.
     pub number: u16,
-    /// Maps requests to groups, and groups to workers. Only `worker::splits` replaces it.
+    /// Maps requests to groups, and groups to workers. Only `worker::places` replaces it.
     pub reader: Arc<RequestReader>,
     pub shared: Arc<NodeState>,
     pub live: LiveView,
     pub(crate) view: ViewReader,
     pub(crate) clock: WorkerClock,
     pub rng: Rng,
-    /// A group's index is called its place. Splits add places.
+    /// A group's index is called its place. Divisions add places, or reuse those of forgotten groups.
     pub groups: Vec<GroupReplica>,
     /// The places of the groups for which `worker::splits` has work.
     pub(crate) splitting: Vec<usize>,
@@ -152,7 +152,7 @@ impl Context {
     /// The place of a group, if it lives on this worker.
     pub fn place_of_group(&self, group: GroupId) -> Option<usize> {
         let place = self.knows(group).then(|| self.place_here(group))?;
-        place.filter(|&place| place < self.groups.len())
+        place.filter(|&place| self.groups.get(place).is_some_and(|it| it.id == group))
     }
 
     /// Like [`Context::place_of_group`], if this node has an active replica of the group.
@@ -192,7 +192,7 @@ impl Context {
             self.shared.joins.saved_version(target) < group.ownership().version
                 && self.has_recorded(target)
         };
-        map.ids() > map.founding()
+        map.version() > map.founding_version()
             && (self.groups.iter()).any(|it| it.recovered_from() == Some(group.id))
             || self.log.wal.is_some() && group.taken_by().is_some_and(is_unsaved)
     }

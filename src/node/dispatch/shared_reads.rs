@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::MapVersion;
 use ringfort_commands::{Flags, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::{LiveView, PipelineOrder};
@@ -52,7 +53,7 @@ const UNTIMED_BYTES_MAX: usize = 512;
 #[derive(Clone, Copy)]
 pub struct ReadView<'a> {
     pub(crate) groups: &'a [GroupReplica],
-    pub(crate) map_version: u16,
+    pub(crate) map_version: MapVersion,
     pub(crate) healing: &'a Healing,
     pub(crate) forwarding: &'a Forwarding,
     pub(crate) outboxes: Outboxes<'a>,
@@ -286,7 +287,7 @@ impl ReadingThread {
 
     /// The order that a connection's commands have to keep. None if all keep theirs anyway.
     #[inline]
-    pub(crate) fn pipeline_order(&mut self, map_version: u16) -> Option<PipelineOrder> {
+    pub(crate) fn pipeline_order(&mut self, map_version: MapVersion) -> Option<PipelineOrder> {
         self.live.refresh();
         let topology = &self.shared.topology;
         let order = match topology.is_fully_replicated() && !topology.is_undivided_in(map_version) {

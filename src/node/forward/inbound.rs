@@ -1,6 +1,7 @@
 //! The leader's side: accepts or refuses the commands that other nodes forward, and sends replies.
 
-use ringfort_cluster::{codec, Epoch, GroupId, SLOTS};
+use ringfort_cluster::group_map::RESERVED_IDS;
+use ringfort_cluster::{codec, Epoch, GroupId, MapVersion};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::Spread;
@@ -23,7 +24,7 @@ pub fn accept(
     worker: &mut impl ForwardHost,
     from: PeerWorker,
     ForwardedCommand { head, args }: ForwardedCommand,
-    map_version: u16,
+    map_version: MapVersion,
 ) -> Option<Forwarded> {
     let (forwarding, links) = worker.forwarding();
     let (cx, origins) = (links.cx, &mut forwarding.origins);
@@ -43,7 +44,8 @@ pub fn accept(
     };
     let is_valid = |line: &CommandLine<OwnedArgs>| {
         let (command, args) = (line.command, &line.args);
-        head.group.0 < cx.reader.map.ids().max(map_version).min(SLOTS)
+        (cx.reader.map.knows(head.group)
+            || map_version > cx.reader.map.version() && !RESERVED_IDS.contains(&head.group.0))
             && usize::from(head.database) < cx.databases()
             && command.runs_on_groups
             && command.command.name != ONCE
@@ -81,7 +83,7 @@ pub fn accept(
 pub fn run_handed_over(
     worker: &mut impl ForwardHost,
     command: &Forwarded,
-    map_version: u16,
+    map_version: MapVersion,
     restarted_at: Epoch,
 ) {
     let (cx, group) = (worker.cx(), command.group);
@@ -114,7 +116,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, group: GroupId) {
             let node = forwarding.origins.get(caller).node;
             // The command may have been refused because its sender has an older group map.
             let map = &links.cx.reader.map;
-            if map.version() > map.founding() && peers.can_forward(node) {
+            if map.version() > map.founding_version() && peers.can_forward(node) {
                 peers.push_forward(node, RECORD_HEAD_BYTES, |frame| put_map_version(frame, map));
             }
             peers.push_reply(node, request, &ForwardOutcome::NotLeader(leader));

@@ -1,6 +1,6 @@
 //! Recognizes a command that was routed before its group was divided or joined, and now concerns another group.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::exclusive::LOCK_ALL;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
@@ -22,7 +22,7 @@ pub const SPLIT_APART: &str =
 #[inline]
 pub fn is_misrouted(cx: &Context, call: &Invocation, group: GroupId, target: &ReplyTo) -> bool {
     let map = &cx.reader.map;
-    !map.is_unchanged_since(group, map.founding())
+    !map.is_unchanged_since(group, map.founding_version())
         // The node's own commands are planned and added to a turn in one step.
         && !target.waiter.is_nobody()
         && (is_stranded_script(cx, call, target) || concerns_others(cx, call, group, target))
@@ -63,7 +63,9 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
     };
     match (command.name, command.spread, target.waiter) {
         (LOCK_ALL, ..) => {
-            let version = canonical_int(args.at(3)).and_then(|it| u16::try_from(it).ok());
+            let version = canonical_int(args.at(3))
+                .and_then(|it| u32::try_from(it).ok())
+                .map(MapVersion);
             return version.is_some_and(|it| !cx.reader.map.is_unchanged_since(group, it));
         }
         ("RF.LOCK", ..) => args.from(4).for_each(visit),

@@ -130,6 +130,10 @@ impl ForwardView for LinkContext<'_> {
         self.cx.shared.topology.restarted_at(group)
     }
 
+    fn group_of_request(&self, request: u64) -> GroupId {
+        group_of_request(request, &self.cx.reader.map)
+    }
+
     fn is_retired(&self, group: GroupId) -> bool {
         self.cx.is_retired(group)
     }
@@ -344,7 +348,7 @@ pub fn on_slow_report(worker: &mut impl ForwardHost, request: u64, commands: Vec
 
 /// The worker that sent a request, if it is another worker of this node.
 fn other_owner(cx: &Context, request: u64) -> Option<u16> {
-    let group = group_of_request(request);
+    let group = group_of_request(request, &cx.reader.map);
     let owner = (cx.reader.map.knows(group)).then(|| cx.worker_of(group));
     owner.filter(|&owner| owner != cx.number)
 }
@@ -355,8 +359,8 @@ fn run_actions(worker: &mut impl ForwardHost) {
             ForwardAction::Send { to, request } => send(worker, to, request),
             ForwardAction::Own { to, head, args } => send_own(worker, to, &head, args),
             ForwardAction::Probe(to, request) => {
+                let group = group_of_request(request, &worker.cx().reader.map);
                 if let Some(peers) = worker.forwarding().1.to(to) {
-                    let group = group_of_request(request);
                     peers.push_own_frame(to, |frame| put_probe(frame, request, group));
                 }
             }

@@ -51,6 +51,10 @@ impl Origins {
         refused.is_some_and(|&refused| round <= refused)
     }
 
+    pub fn retain_groups(&mut self, keeps: impl Fn(GroupId) -> bool) {
+        self.refused.retain(|of, _| keeps(of.2));
+    }
+
     /// An origin has disconnected, and may count its rounds from the start when it comes back.
     pub fn forget_rounds(&mut self, receiver: u16, origin: u16) {
         self.refused

@@ -26,7 +26,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{ByGroup, Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Rng, WriteOutcome};
@@ -38,7 +38,7 @@ use super::wire::{is_command_too_large, Head, Unblock};
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
-use crate::request::identity::{group_of_request, IN_DOUBT, SKIPPED};
+use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use session::SESSION_IDLE_MS;
@@ -100,6 +100,8 @@ pub trait ForwardView {
     fn is_retired(&self, _group: GroupId) -> bool {
         false
     }
+    /// The group to which this node has sent a request.
+    fn group_of_request(&self, request: u64) -> GroupId;
     /// Records the latency of a write that a leader has answered.
     fn count_write(&self, _took_us: u64) {}
     /// Whether this is another node and the link to it is up.
@@ -224,8 +226,7 @@ pub enum ForwardAction {
 #[derive(Default)]
 pub struct Forwarding {
     session: u64,
-    /// By group.
-    groups: Vec<session::GroupSession>,
+    groups: ByGroup<session::GroupSession>,
     doubts: BTreeMap<GroupId, doubt::Doubt>,
     unlogged_reads: reads::UnloggedReads,
     families: splits::Families,
@@ -599,7 +600,7 @@ impl Forwarding {
         reply: &[u8],
         view: &impl ForwardView,
     ) -> Option<Forwarded> {
-        let group = group_of_request(request);
+        let group = view.group_of_request(request);
         if let Some(leader) = self.take_settling(group, request) {
             self.on_settled(group, leader, reply, view);
             return None;

@@ -9,6 +9,7 @@ use ringfort_store::Rng;
 use super::origins::Origins;
 use super::retry::{ForwardAction, ForwardView, Forwarding};
 use super::unblock::{UnblockReason, WaiterId};
+use crate::request::identity::tag_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Seq, Waiter};
 
@@ -113,6 +114,10 @@ impl ForwardView for Known {
 
     fn remote_replicas(&self, _group: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         self.replicas.as_deref()
+    }
+
+    fn group_of_request(&self, request: u64) -> GroupId {
+        GroupId(tag_of_request(request).into())
     }
 
     fn restarted_at(&self, _group: GroupId) -> ringfort_cluster::Epoch {

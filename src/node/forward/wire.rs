@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! frame     record ... | 5 u8 | notifications (see `notify/wire.rs`), to the end of the frame
-//! command   1 u8 | request u64 | round u32 | group u16 | database u16 | protocol u8 | flags u8
+//! command   1 u8 | request u64 | round u32 | group wide | database u16 | protocol u8 | flags u8
 //!                | count u32 | count x ( length u32 | bytes )
 //! reply     2 u8 | request u64 | status u8 | leader u128 | length u32 | bytes
 //! go away   3 u8
 //! release   4 u8
-//! unblock   6 u8 | request u64 | group u16 | reason u8
+//! unblock   6 u8 | request u64 | group wide | reason u8
 //! command   7 u8 | session u64 | as above, from the request on
-//! probe     8 u8 | request u64 | group u16
-//! map       9 u8 | version u16
+//! probe     8 u8 | request u64 | group wide
+//! map       9 u8 | version wide
 //! restart   10 u8 | epoch u64 | command
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
@@ -19,7 +19,8 @@
 //! sync      20 u8 | length u32 | a `SyncMessage` in bincode, from semantics version 10 on
 //! ```
 //!
-//! Numbers are little-endian. `eviction` and `denial` and records 7 and 8 exist from semantics
+//! Numbers are little-endian, and [`wide`] ones take two or six bytes.
+//! `eviction` and `denial` and records 7 and 8 exist from semantics
 //! version 8 on. `request/identity.rs` says what a request with a session
 //! consists of. A `probe` asks who leads a group, and is always answered by a refusal.
 //!
@@ -41,7 +42,7 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
 //! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
 
-use ringfort_cluster::{Epoch, GroupId, GroupMap, NodeId};
+use ringfort_cluster::{wide, Epoch, GroupId, GroupMap, MapVersion, NodeId};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 
 use super::codec::{put_sized, take_array, take_sized};
@@ -115,7 +116,7 @@ pub enum ForwardRecord<'a> {
         request: u64,
         group: GroupId,
     },
-    MapVersion(u16),
+    MapVersion(MapVersion),
     GoAway,
     Release,
     Notifications(&'a [u8]),
@@ -204,9 +205,9 @@ impl Notification for GapMarker {
 /// Appends nothing before the first split, because older nodes do not know this record.
 #[inline]
 pub fn put_map_version(out: &mut Vec<u8>, map: &GroupMap) {
-    if map.version() > map.founding() {
+    if map.version() > map.founding_version() {
         out.push(MAP_VERSION);
-        out.extend(map.version().to_le_bytes());
+        wide::put(out, map.version().0);
     }
 }
 
@@ -223,7 +224,7 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
     }
     out.extend(head.request.to_le_bytes());
     out.extend(head.round.to_le_bytes());
-    out.extend(head.group.0.to_le_bytes());
+    wide::put(out, head.group.0);
     out.extend(head.database.to_le_bytes());
     out.push(u8::from(head.proto == Proto::Resp3));
     out.push(head.report_from.0 << 1 | u8::from(head.untouched));
@@ -265,14 +266,14 @@ pub fn put_slow(out: &mut Vec<u8>, request: u64, commands: &[u8]) {
 pub fn put_unblock(out: &mut Vec<u8>, unblock: Unblock) {
     out.push(UNBLOCK);
     out.extend(unblock.request.to_le_bytes());
-    out.extend(unblock.group.0.to_le_bytes());
+    wide::put(out, unblock.group.0);
     out.push(unblock.reason as u8);
 }
 
 pub fn put_probe(out: &mut Vec<u8>, request: u64, group: GroupId) {
     out.push(PROBE);
     out.extend(request.to_le_bytes());
-    out.extend(group.0.to_le_bytes());
+    wide::put(out, group.0);
 }
 
 pub fn put_go_away(out: &mut Vec<u8>) {
@@ -326,7 +327,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
         }
         PROBE => ForwardRecord::Probe {
             request: u64::from_le_bytes(take_array(bytes)?),
-            group: GroupId(u16::from_le_bytes(take_array(bytes)?)),
+            group: GroupId(wide::take(bytes)?),
         },
         REPLY => {
             let request = u64::from_le_bytes(take_array(bytes)?);
@@ -339,13 +340,13 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
             };
             ForwardRecord::Reply { request, outcome }
         }
-        MAP_VERSION => ForwardRecord::MapVersion(u16::from_le_bytes(take_array(bytes)?)),
+        MAP_VERSION => ForwardRecord::MapVersion(MapVersion(wide::take(bytes)?)),
         GO_AWAY => ForwardRecord::GoAway,
         RELEASE => ForwardRecord::Release,
         NOTIFICATIONS => ForwardRecord::Notifications(std::mem::take(bytes)),
         UNBLOCK => ForwardRecord::Unblock(Unblock {
             request: u64::from_le_bytes(take_array(bytes)?),
-            group: GroupId(u16::from_le_bytes(take_array(bytes)?)),
+            group: GroupId(wide::take(bytes)?),
             reason: match take_array(bytes)? {
                 [0] => UnblockReason::Timeout,
                 [1] => UnblockReason::Unblocked,
@@ -381,7 +382,7 @@ fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<Forw
     };
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
-    let group = GroupId(u16::from_le_bytes(take_array(bytes)?));
+    let group = GroupId(wide::take(bytes)?);
     let database = u16::from_le_bytes(take_array(bytes)?);
     let [proto, flags] = take_array(bytes)?;
     let head = Head {

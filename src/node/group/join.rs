@@ -2,7 +2,7 @@
 
 use ringfort_cluster::entry::{Ownership, RegroupEntry};
 use ringfort_cluster::replica::Message;
-use ringfort_cluster::{GroupId, Index, Monotonic, Term};
+use ringfort_cluster::{GroupId, Index, MapVersion, Monotonic, Term};
 use ringfort_store::{Databases, Timestamp};
 
 use super::GroupReplica;
@@ -16,7 +16,7 @@ pub(super) struct JoinState {
     /// A restart replays a join, and needs the source's files for that.
     has_unsaved_join: bool,
     /// The [version](Ownership::version) in its durable snapshot.
-    saved_version: u16,
+    saved_version: MapVersion,
     /// The target that has this replica's keys, in this run or in its replay.
     taken_by: Option<GroupId>,
     held: Option<Box<HeldJoin>>,
@@ -27,7 +27,7 @@ pub(super) struct JoinState {
 /// Raft messages with a join, and the later ones, while this node's replica of the source is not frozen.
 pub(crate) struct HeldJoin {
     pub source: GroupId,
-    pub version: u16,
+    pub version: MapVersion,
     /// The place of the join in the log, and the term of the messages.
     pub index: Index,
     pub term: Term,
@@ -45,7 +45,7 @@ impl GroupReplica {
     }
 
     /// Takes the keys that are frozen for the join to this version. The group goes on without keys.
-    pub fn take_frozen_keys(&mut self, version: u16) -> Option<Databases> {
+    pub fn take_frozen_keys(&mut self, version: MapVersion) -> Option<Databases> {
         let target = self
             .frozen_for()
             .filter(|_| self.ownership().version == version)?;
@@ -93,7 +93,7 @@ impl GroupReplica {
         self.split.join.has_unsaved_join
     }
 
-    pub(crate) fn saved_version(&self) -> u16 {
+    pub(crate) fn saved_version(&self) -> MapVersion {
         self.split.join.saved_version
     }
 

@@ -36,7 +36,9 @@ use bytes::Bytes;
 use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, GroupId, GroupNumber, Index, LogEntry, Replica, Stamp, Term};
+use ringfort_cluster::{
+    BatchBuilder, GroupId, GroupNumber, Index, LogEntry, MapVersion, Replica, Stamp, Term,
+};
 use ringfort_commands::{Call, CommandError, Registered};
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::Args;
@@ -218,7 +220,7 @@ impl GroupReplica {
             split: split::SplitState::default(),
         };
         if let Some(owned) = split::ownership_in(&group.databases) {
-            group.set_routed_slots(Some((owned.slots, 0)));
+            group.set_routed_slots(Some((owned.slots, MapVersion::ZERO)));
             group.note_saved();
         }
         group

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use ringfort_cluster::entry::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::{EntryKind, Membership, Message};
-use ringfort_cluster::{codec, Batch, GroupId, Index, LogEntry, Monotonic, SlotSet, Term};
+use ringfort_cluster::{
+    codec, Batch, GroupId, Index, LogEntry, MapVersion, Monotonic, SlotSet, Term,
+};
 use ringfort_commands::transactions::guards::BRANCHES_SINCE;
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
@@ -19,7 +21,7 @@ pub(super) struct SplitState {
     /// What its data says, or else `founding`.
     owned: Ownership,
     /// The slots by which its worker routes commands to it, if any, and the version of the last join into it.
-    routed: Option<(SlotSet, u16)>,
+    routed: Option<(SlotSet, MapVersion)>,
     /// The slots that it will keep, while its keys are being sorted.
     keeps: SlotSet,
     /// The committed entries from a change of its slots on, until the worker is ready for it.
@@ -40,7 +42,7 @@ impl Default for SplitState {
         Self {
             founding: SlotSet::all(),
             owned: Ownership::unversioned(SlotSet::all()),
-            routed: Some((SlotSet::all(), 0)),
+            routed: Some((SlotSet::all(), MapVersion::ZERO)),
             keeps: SlotSet::all(),
             delayed: Vec::new(),
             delayed_bytes: 0,
@@ -80,7 +82,11 @@ pub fn ownership_in(databases: &Databases) -> Option<Ownership> {
 }
 
 fn store_ownership(databases: &mut Databases, owned: &Ownership) {
-    match owned.slots.as_range().filter(|_| owned.version == 0) {
+    match owned
+        .slots
+        .as_range()
+        .filter(|_| owned.version == MapVersion::ZERO)
+    {
         Some((first, last)) => databases.set_slots(first, last),
         None => databases.set_slot_record(&codec::encode(owned).expect("it was in an entry")),
     }
@@ -106,7 +112,7 @@ impl GroupReplica {
 
     /// Sets the slots that the worker's map gives it, and the version of the last join into it; `None` if the map does
     /// not have it yet.
-    pub(crate) fn set_routed_slots(&mut self, slots: Option<(SlotSet, u16)>) {
+    pub(crate) fn set_routed_slots(&mut self, slots: Option<(SlotSet, MapVersion)>) {
         self.split.routed = slots;
         self.slots_changed();
     }
@@ -124,7 +130,7 @@ impl GroupReplica {
         let is_partial = slots != SlotSet::all();
         let scope = || -> KeyScope { Arc::new(move |key| slots.contains_key(key)) };
         self.databases.set_scope(is_partial.then(scope));
-        let is_routed = |(slots, joined_at): &(SlotSet, u16)| {
+        let is_routed = |(slots, joined_at): &(SlotSet, MapVersion)| {
             *slots == owned.slots && *joined_at <= owned.version
         };
         self.standing.is_misaligned =
@@ -225,7 +231,7 @@ impl GroupReplica {
             slots,
             frozen_for: None,
         };
-        let has_branches = batch.semantics() >= BRANCHES_SINCE && split.version > 0;
+        let has_branches = batch.semantics() >= BRANCHES_SINCE && split.version > MapVersion::ZERO;
         let branch = has_branches.then_some(2 * u32::from(split.version));
         let mut next = owned(split.slots.clone());
         match split.step {

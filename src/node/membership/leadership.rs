@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ringfort_cluster::GroupId;
 
-use super::group_numbers::GroupTable;
+use super::group_numbers::{GroupTable, Reset};
 
 #[derive(Default)]
 pub struct Leadership {
@@ -20,6 +20,14 @@ struct Role {
     leads: AtomicBool,
     is_alone: AtomicBool,
     is_held: AtomicBool,
+}
+
+impl Reset for Role {
+    fn reset(&self) {
+        [&self.leads, &self.is_alone, &self.is_held]
+            .into_iter()
+            .for_each(Reset::reset);
+    }
 }
 
 impl Leadership {

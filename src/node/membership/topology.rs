@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::topology::{Node, NodePorts, Topology, PEER_PORT_NONE};
-use ringfort_cluster::{Epoch, GroupId, MetaError, NodeId, ReplicaId, SLOTS};
+use ringfort_cluster::{Epoch, GroupId, MapVersion, MetaError, NodeId, ReplicaId};
 use tokio::sync::Notify;
 
 use ringfort_commands::scripting::Scripts;
@@ -50,11 +50,11 @@ pub struct TopologyCell {
     /// See [`Topology::is_fully_replicated`].
     is_fully_replicated: AtomicBool,
     /// The version of the map if it has one group and no change is under way, or else 0.
-    undivided_version: AtomicU16,
+    undivided_version: AtomicU32,
     /// See [`TopologyCell::map_version`].
-    map_version: AtomicU16,
+    map_version: AtomicU32,
     /// The version of the map once the change that is under way has ended.
-    next_version: AtomicU16,
+    next_version: AtomicU32,
     /// How often one of these two has grown.
     map_changes: AtomicU32,
     /// See [`TopologyCell::restarted_at`].
@@ -87,7 +87,7 @@ impl TopologyCell {
     /// Stores a topology if it is newer and of the same cluster. Returns whether it did.
     pub fn offer(&self, topology: Arc<Topology>) -> bool {
         let (epoch, version) = (topology.epoch.0, topology.map_version());
-        let next_version = version + u16::from(topology.is_regrouping());
+        let next_version = MapVersion(version.0 + u32::from(topology.is_regrouping()));
         let is_taken = (self.newest)
             .update(|newest| self.accept(newest, &topology).then_some((topology, epoch)));
         if is_taken {
@@ -107,8 +107,8 @@ impl TopologyCell {
 
     /// Whether the map of this version is current and has one group, which is not being divided.
     #[inline]
-    pub(crate) fn is_undivided_in(&self, map_version: u16) -> bool {
-        self.undivided_version.load(Ordering::Relaxed) == map_version
+    pub(crate) fn is_undivided_in(&self, map_version: MapVersion) -> bool {
+        self.undivided_version.load(Ordering::Relaxed) == map_version.0
     }
 
     /// Whether `topology` replaces `newest`. If so, applies its settings before any thread sees it.
@@ -132,7 +132,7 @@ impl TopologyCell {
             }
         }
         self.scripts.advance(generation_in(topology));
-        for (group, epoch) in (0..SLOTS).map(GroupId).zip(topology.restart_epochs()) {
+        for (group, epoch) in topology.restart_epochs().pairs() {
             (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }
         self.is_fully_replicated
@@ -141,7 +141,7 @@ impl TopologyCell {
             .group_map()
             .filter(|it| it.sole().is_some() && !topology.is_regrouping());
         self.undivided_version
-            .store(sole.map_or(0, |it| it.version()), Ordering::Relaxed);
+            .store(sole.map_or(0, |it| it.version().0), Ordering::Relaxed);
         self.semantics
             .store(semantics_of(topology), Ordering::Release);
         true
@@ -165,13 +165,13 @@ impl TopologyCell {
 
     /// The newest version of the group map that is known to be in effect. A split takes effect when
     /// its group commits it, and the topology records that only later.
-    pub fn map_version(&self) -> u16 {
-        self.map_version.load(Ordering::Acquire)
+    pub fn map_version(&self) -> MapVersion {
+        MapVersion(self.map_version.load(Ordering::Acquire))
     }
 
     /// A local replica or another node has shown that this version is in effect.
     #[inline]
-    pub fn note_map_version(&self, version: u16) {
+    pub fn note_map_version(&self, version: MapVersion) {
         self.raise(&self.map_version, version);
     }
 
@@ -182,7 +182,7 @@ impl TopologyCell {
     }
 
     #[inline]
-    fn raise(&self, known: &AtomicU16, to: u16) {
+    fn raise(&self, known: &AtomicU32, MapVersion(to): MapVersion) {
         if known.load(Ordering::Acquire) < to {
             known.fetch_max(to, Ordering::AcqRel);
             self.map_changes.fetch_add(1, Ordering::AcqRel);

@@ -3,7 +3,7 @@
 //! The sizes come from the leaders, because a follower learns of a commit only with the next
 //! message, and this node may hold no replica of a group.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_protocol::replies::{integer, is_null};
 use ringfort_protocol::Reply;
 
@@ -19,14 +19,13 @@ pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
     host.cx_mut().io.hold_next(&target);
     let request = Forwarded::new(&call.invocation, GroupId(0), target);
     let (caller, time) = (call.invocation.caller, RoundsTime::default());
-    let map_version = 0;
     start(
         host,
         Draw {
             request,
             caller,
             time,
-            map_version,
+            map_version: MapVersion::ZERO,
         },
     );
 }
@@ -36,7 +35,7 @@ struct Draw {
     caller: Caller,
     time: RoundsTime,
     /// The version of the group map when the sizes were asked for.
-    map_version: u16,
+    map_version: MapVersion,
 }
 
 fn start(host: &mut impl Dispatcher, mut it: Draw) {

@@ -2,11 +2,12 @@
 //! runs into the reply for a client.
 //!
 //! A cursor holds the group in its top 16 bits, followed by the top 48 bits of the hash at which to
-//! resume. Keyspaces are walked in hash order, and segment boundaries never use the dropped bits.
+//! resume. Keyspaces are walked in hash order, and segment boundaries never use the dropped bits. For a
+//! group from 16,384 on, the top bits are `01`, and 28 bits of the group and 34 of the hash follow.
 
 pub(crate) mod rounds;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{wide, GroupId};
 use ringfort_commands::scan::{parse_cursor, ScanOptions, COUNT_MAX};
 use ringfort_commands::CommandError;
 use ringfort_protocol::replies::{Frame, ReplyReader};
@@ -21,6 +22,8 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
 const HASH_BITS: u32 = 48;
+const WIDE: u64 = 1 << 62;
+const WIDE_HASH_BITS: u32 = WIDE.ilog2() - wide::ID_BITS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
@@ -34,14 +37,24 @@ impl Cursor {
     }
 
     fn decode(number: u64) -> Self {
+        let (number, bits) = match number.checked_sub(WIDE) {
+            Some(rest) => (rest, WIDE_HASH_BITS),
+            None => (number, HASH_BITS),
+        };
         Self {
-            group: GroupId((number >> HASH_BITS) as u16),
-            hash: number << (64 - HASH_BITS),
+            group: GroupId((number >> bits) as u32),
+            hash: number << (64 - bits),
         }
     }
 
     fn encode(self) -> u64 {
-        (u64::from(self.group.0) << HASH_BITS) | (self.hash >> (64 - HASH_BITS))
+        let group = u64::from(self.group.0);
+        let (base, bits) = if group < WIDE >> HASH_BITS {
+            (0, HASH_BITS)
+        } else {
+            (WIDE, WIDE_HASH_BITS)
+        };
+        base + (group << bits | self.hash >> (64 - bits))
     }
 }
 
@@ -102,14 +115,15 @@ fn parse_arguments(cx: &Context, invocation: &Invocation) -> Result<(u64, usize)
 /// Scans this worker's groups, and passes the scan on when it reaches those of another worker.
 fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
     host.flush();
-    let end = GroupId(host.cx().reader.map.ids());
+    let end = host.cx().reader.map.end();
     let is_first = |scan: &Scan| {
-        parse_cursor(scan.request.args.as_args().at(1)).is_ok_and(|it| it == scan.cursor.encode())
+        parse_cursor(scan.request.args.as_args().at(1))
+            .is_ok_and(|it| Cursor::decode(it) == scan.cursor)
     };
     while scan.cursor.group < end {
         let (cx, group) = (host.cx(), scan.cursor.group);
         // The client's node must know of a join before it skips the source: it may have scanned the target already.
-        if cx.reader.map.has_joined(group) {
+        if cx.reader.map.serving().binary_search(&group).is_err() {
             if is_first(&scan) || scan.led_only {
                 let mut later = cx.reader.map.serving().iter().copied();
                 scan.cursor = Cursor::start_of(later.find(|it| *it > group).unwrap_or(end));
@@ -246,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_cursor_round_trips() {
-        for group in [0, 1, 63, 16_383].map(GroupId) {
+        for group in [0, 1, 63, 16_383, 16_384, (1 << 28) - 1].map(GroupId) {
             for hash in [0, 1 << 16, 0xABCD_EF01_2345_0000, u64::MAX << 16] {
                 let cursor = Cursor { group, hash };
                 assert_eq!(Cursor::decode(cursor.encode()), cursor);

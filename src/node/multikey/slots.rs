@@ -128,9 +128,11 @@ impl SlotQuery for SlotCounts {
             let mut ranges = map.slots(group).into_iter().flat_map(|it| it.ranges());
             ranges.any(|&(first, last)| last >= query.first && first <= query.last)
         };
-        self.group = (self.group.0..map.ids())
-            .map(GroupId)
-            .find(|&group| is_requested(group))?;
+        self.group = map
+            .serving()
+            .iter()
+            .copied()
+            .find(|&group| group >= self.group && is_requested(group))?;
         Some(self.group)
     }
 

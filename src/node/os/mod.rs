@@ -59,3 +59,13 @@ pub(crate) fn forces_two_phase_commit() -> bool {
     }
     false
 }
+
+/// Whether the simulator makes a cluster start near the end of the 16-bit ids, and forget retired groups early.
+#[inline(always)]
+pub fn ages_groups() -> bool {
+    #[cfg(feature = "testing")]
+    if simulated::with(|machine| machine.ages_groups.get()) == Some(true) {
+        return true;
+    }
+    false
+}

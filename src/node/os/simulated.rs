@@ -31,6 +31,7 @@ pub struct Machine {
     /// Its coordinators use two-phase commit, as they do for large transactions and during an
     /// upgrade.
     pub forces_two_phase_commit: Cell<bool>,
+    pub ages_groups: Cell<bool>,
     pub(super) boot_id: String,
     pub(super) monotonic_us: Cell<u64>,
     pub(super) wall_us: Cell<u64>,
@@ -47,6 +48,7 @@ impl Machine {
             disk,
             reached: RefCell::default(),
             forces_two_phase_commit: Cell::new(false),
+            ages_groups: Cell::new(false),
             boot_id,
             monotonic_us: Cell::new(0),
             wall_us: Cell::new(0),

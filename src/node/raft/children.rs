@@ -3,7 +3,7 @@
 
 use ringfort_cluster::entry::{ChildGroup, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::Message;
-use ringfort_cluster::{Index, Monotonic, Term};
+use ringfort_cluster::{Index, MapVersion, Monotonic, Term};
 use ringfort_controller::RegroupProgress;
 
 use super::{leadership, RaftHost, RaftParts};
@@ -17,7 +17,10 @@ const EARLY_MESSAGES_MAX: usize = 64;
 
 /// What becomes of the child's data if the group at `place` applies this split now.
 pub(crate) fn disposition(cx: &Context, place: usize, split: &RegroupEntry) -> ChildDisposition {
-    let Some(child) = split.child() else {
+    let Some(child) = split
+        .child()
+        .filter(|it| !cx.reader.map.is_forgotten(it.id) || cx.has_recorded(it.id))
+    else {
         return ChildDisposition::Dropped;
     };
     let Some(slot) = cx.place_of_group(child.id).map(|at| &cx.groups[at]) else {
@@ -41,7 +44,7 @@ pub(crate) fn pending_split(cx: &Context) -> Option<(usize, RegroupEntry)> {
     let (topology, map) = (cx.shared.topology.current(), &cx.reader.next_map);
     let (parent, id) = topology
         .pending_child()
-        .filter(|_| topology.map_version() + 1 == map.version())?;
+        .filter(|_| topology.map_version().next() == map.version())?;
     let place = cx.held_place(parent)?;
     let child = ChildGroup {
         id,
@@ -52,7 +55,7 @@ pub(crate) fn pending_split(cx: &Context) -> Option<(usize, RegroupEntry)> {
         version: if topology.sharing.is_some() {
             map.version()
         } else {
-            0
+            MapVersion::ZERO
         },
         slots: map.slots(parent)?.clone(),
         step: RegroupStep::Divide(child),

@@ -304,7 +304,7 @@ fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
     };
     // Workers count separately, so ties rotate by group: not all start with the same node.
     let rank = |at: &usize| {
-        let rotation = (at + group.id.as_usize()) % eligible.len();
+        let rotation = (at + group.id.0 as usize) % eligible.len();
         let node = eligible[*at].1;
         (
             !conditions.is_well(node),

@@ -22,7 +22,7 @@ pub(crate) fn pending_freeze(cx: &Context) -> Option<(usize, RegroupEntry)> {
     let topology = cx.shared.topology.current();
     let (source, target) = topology.pending_join()?;
     let entry = RegroupEntry {
-        version: topology.map_version() + 1,
+        version: topology.map_version().next(),
         slots: SlotSet::default(),
         step: RegroupStep::Freeze { target },
     };
@@ -37,7 +37,7 @@ pub(crate) fn pending_join(cx: &Context, place: usize) -> Option<(RegroupEntry, 
         &cx.reader.next_map,
     );
     let (source, target) = topology.pending_join().filter(|it| it.1 == group.id)?;
-    let version = topology.map_version() + 1;
+    let version = topology.map_version().next();
     if topology.pending_regroup()?.drops_keys || group.ownership().version >= version {
         return None;
     }
@@ -70,7 +70,7 @@ pub(crate) fn pending_join(cx: &Context, place: usize) -> Option<(RegroupEntry, 
 /// This worker's part in the pending join.
 pub(crate) fn progress(cx: &Context, snapshots: &WorkerSnapshots) -> Option<RegroupProgress> {
     let topology = cx.shared.topology.current();
-    let ((source, target), version) = (topology.pending_join()?, topology.map_version() + 1);
+    let ((source, target), version) = (topology.pending_join()?, topology.map_version().next());
     let of_source = cx
         .held_place(source)
         .map(|place| &cx.groups[place])

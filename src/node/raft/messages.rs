@@ -100,7 +100,7 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
         return tracing::debug!(node = %from, %group, "Raft message for an unknown group; dropped");
     }
     let is_swapped = planted!(MessageOfAnotherGroup) && group.0 < 2 && cx.rng.below(20) == 0;
-    let group = GroupId(group.0 ^ u16::from(is_swapped));
+    let group = GroupId(group.0 ^ u32::from(is_swapped));
     if let Some(place) = cx.place_here(group) {
         return deliver(host, place, from, packet, now);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ClusterId, Node, Topology};
-use ringfort_cluster::{GroupId, NodeId, ReplicaId};
+use ringfort_cluster::{GroupId, MapVersion, NodeId, ReplicaId};
 use ringfort_controller::bootstrap::{
     initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
 };
@@ -221,7 +221,7 @@ fn found_again(
         share_groups(&mut again, startup.workers as u16);
     }
     again.record_reset_of_all(wall_clock().0);
-    if again.groups.len() == before.groups.len()
+    if again.groups.ids() == before.groups.ids()
         && again.places().count() == before.places().count()
     {
         for ((_, old), at) in before.places().zip(0..) {
@@ -303,6 +303,9 @@ fn new_topology(
     topology.weigh_by_memory();
     if startup.cluster.shares_groups && directory.old_data().is_none() {
         share_groups(&mut topology, startup.workers as u16);
+        if crate::os::ages_groups() {
+            topology.skip_to(MapVersion(65_531), GroupId(16_383));
+        }
     }
     // Both are part of the initial state, not a change to it.
     topology.epoch = INITIAL_EPOCH;

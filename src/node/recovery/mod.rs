@@ -163,6 +163,7 @@ fn recover(
     }
     check_settings(directory.last.as_ref(), startup, topology)?;
     let inputs = RecoveryInputs::new(&directory, startup, topology, limits)?;
+    inputs.drop_forgotten()?;
     let mut groups: Vec<GroupReplica> = inputs.numbers().map(|it| inputs.empty(it)).collect();
     let mut lost = directory.lost.clone();
     let (snapshots, log) = if startup.durability == Durability::None {

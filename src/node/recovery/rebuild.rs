@@ -53,7 +53,9 @@ impl<'a> Rebuild<'a> {
         // A group that was split off after the log began is not listed, but has written to it.
         let is_affected = |number: &GroupNumber| {
             let mut lineage = std::iter::successors(Some(*number), |it| self.inputs.parent(*it));
-            (log.groups.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
+            (log.groups.as_ref()).is_none_or(|listed| {
+                lineage.any(|it| listed.contains(&it) || self.inputs.is_forgotten(it))
+            })
         };
         let mut numbers: Vec<GroupNumber> = self.inputs.numbers().filter(is_affected).collect();
         numbers.retain(|number| self.keeps(*number));

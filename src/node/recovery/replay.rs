@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ringfort_cluster::entry::RegroupEntry;
-use ringfort_cluster::{GroupId, GroupNumber, HardState, Index, LogEntry};
+use ringfort_cluster::{GroupId, GroupNumber, HardState, Index, LogEntry, MapVersion};
 use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
 use ringfort_store::Databases;
@@ -77,6 +77,8 @@ impl<'a> GroupReplay<'a> {
             RecordItem::Entries(run) if self.absent.contains(&run.group) => {
                 self.orphans.insert(run.group);
             }
+            RecordItem::Entries(run)
+                if self.inputs.is_some_and(|it| it.is_forgotten(run.group)) => {}
             RecordItem::Entries(run) => self.entries(run)?,
             // Every log starts with the hard states of all groups, including absent ones.
             RecordItem::HardState { group, state } => {
@@ -146,7 +148,7 @@ impl<'a> GroupReplay<'a> {
     }
 
     /// The position of a source that has its keys for the join to this version.
-    fn frozen(&self, source: GroupId, version: u16) -> Option<usize> {
+    fn frozen(&self, source: GroupId, version: MapVersion) -> Option<usize> {
         let number = file_number(source, self.inputs?.map.founding());
         let at = *self
             .positions
@@ -290,6 +292,9 @@ impl<'a> GroupReplay<'a> {
         let Some(inputs) = self.inputs else {
             return unknown;
         };
+        if inputs.map.is_forgotten(child) {
+            return (ChildDisposition::Dropped, 0);
+        }
         let number = file_number(child, inputs.map.founding());
         let found = self
             .positions

@@ -65,22 +65,47 @@ impl<'a> RecoveryInputs<'a> {
     }
 
     /// The numbers of all groups, in the order of [`Loaded::groups`](super::Loaded::groups).
-    pub fn numbers(&self) -> impl Iterator<Item = GroupNumber> {
-        let (founding, all) = (self.map.founding(), self.map.ids());
-        let groups = (0..founding).chain([META_GROUP.0]).chain(founding..all);
-        groups.map(move |id| file_number(GroupId(id), founding))
+    pub fn numbers(&self) -> impl Iterator<Item = GroupNumber> + '_ {
+        let (founding, later) = self.map.remembered().split_at(self.map.founding().into());
+        let groups = founding.iter().chain(&[META_GROUP]).chain(later);
+        groups.map(|id| file_number(*id, self.map.founding()))
     }
 
     /// The position of a number among these. It is past their end if no group has the number.
     pub fn position(&self, number: GroupNumber) -> usize {
         match self.group(number) {
-            META_GROUP => number.0.into(),
-            group => group.as_usize() + usize::from(group.0 >= self.map.founding()),
+            META_GROUP => self.map.founding().into(),
+            group => self
+                .map
+                .remembered()
+                .binary_search(&group)
+                .map_or(usize::MAX, |at| {
+                    at + usize::from(at >= self.map.founding().into())
+                }),
         }
     }
 
     pub fn group(&self, number: GroupNumber) -> GroupId {
         group_of_file(number, self.map.founding())
+    }
+
+    pub fn is_forgotten(&self, number: GroupNumber) -> bool {
+        self.map.is_forgotten(self.group(number))
+    }
+
+    /// Durably drops the replicas of groups that the cluster has forgotten while this node was away.
+    pub fn drop_forgotten(&self) -> Result<(), StartError> {
+        let mut replicas = self.state.state().replicas;
+        replicas.retain(|group, _| self.map.is_forgotten(*group));
+        if replicas.is_empty() {
+            return Ok(());
+        }
+        let saved = self.state.change(|state| {
+            replicas
+                .into_iter()
+                .for_each(|it| state.give_up(it.0, it.1))
+        });
+        saved.map_err(StartError::from)
     }
 
     /// The number of the group that this one was split off.

@@ -33,13 +33,14 @@ impl RecoveredSnapshots {
         found.sizes.resize(groups.len(), SnapshotSize::default());
         for file in find_snapshots(disk, dir).map_err(StartError::from)? {
             let (number, path) = (file.group, &file.path);
-            let Some(group) = groups.get_mut(inputs.position(number)) else {
+            let at = inputs.position(number);
+            if at >= groups.len() && !inputs.is_forgotten(number) {
                 return Err(StartError(format!(
                     "{} is a snapshot of group {number}, which does not exist: move the file out \
                      of the data directory",
                     path.display()
                 )));
-            };
+            }
             if inputs.replica(number).is_none() {
                 // The removal must be durable before the log records it (`RecordItem::Forget`).
                 let removed = disk.remove(path).and_then(|()| disk.sync_dir(dir));
@@ -52,7 +53,7 @@ impl RecoveredSnapshots {
             };
             match load_group(disk, &file, inputs) {
                 Ok(loaded) => {
-                    (*group, found.sizes[inputs.position(number)]) = loaded;
+                    (groups[at], found.sizes[at]) = loaded;
                     found.files.insert(number, file);
                 }
                 // The file is removed later, once the discard is durable.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::Merge;
 use ringfort_protocol::replies::{elements, integer, is_null, Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
@@ -121,7 +121,7 @@ impl SnapshotRead {
 pub struct PartTargets {
     pub(super) worker: u16,
     pub(super) collector: u32,
-    pub(super) map_version: u16,
+    pub(super) map_version: MapVersion,
     pub(super) caller: Caller,
 }
 

@@ -12,7 +12,7 @@ mod slow_routing;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::tally::ScriptDenial;
 use ringfort_store::KeyEvents;
 use slab::Slab;
@@ -46,7 +46,7 @@ pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNB
 pub struct ReplyRouter {
     pub worker: u16,
     /// The version of the worker's group map.
-    pub(crate) map_version: u16,
+    pub(crate) map_version: MapVersion,
     /// One group has all keys, and no division is announced. All commands of a connection then keep their order.
     pub(crate) is_one_group: bool,
     connections: Vec<Connection>,
@@ -180,7 +180,7 @@ impl ReplyRouter {
         let ticks = crate::os::clock::tick_counter();
         Self {
             worker,
-            map_version: 0,
+            map_version: MapVersion::ZERO,
             is_one_group: false,
             anchored: AnchoredReads::default(),
             connections: Vec::new(),

@@ -180,7 +180,7 @@ mod tests {
             is_write: true,
             signals,
             tag,
-            group: Some(GroupId(slot / 10)),
+            group: Some(GroupId(u32::from(slot / 10))),
             slots: [slot].into_iter().collect(),
             ..Footprint::default()
         }

@@ -2,7 +2,7 @@
 //! has to find out the outcome (docs/design.md, "A write is applied exactly once").
 
 use ringfort_cluster::slot::SLOTS;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_store::WriteId;
 
 // Neither is RESP, so no script can return one. Only senders with a session get them.
@@ -16,7 +16,7 @@ const GROUP_BITS: u32 = SLOTS.ilog2();
 pub const SEQUENCE_PER_MS: u64 = 256;
 pub const SEQUENCE_MAX: u64 = u64::MAX >> GROUP_BITS;
 
-/// A forwarded command. Its request id consists of its group and its sequence number. The session is
+/// A forwarded command. Its request id consists of its group's tag and its sequence number. The session is
 /// added to the latter, so that a late reply from before a restart matches no request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionRequest {
@@ -29,7 +29,7 @@ impl SessionRequest {
     pub fn new(id: WriteId, group: GroupId) -> Self {
         Self {
             session: id.session,
-            request: id.sequence.wrapping_add(id.session) << GROUP_BITS | u64::from(group.0),
+            request: id.sequence.wrapping_add(id.session) << GROUP_BITS | u64::from(group.tag()),
         }
     }
 
@@ -40,14 +40,16 @@ impl SessionRequest {
             sequence: (self.request >> GROUP_BITS).wrapping_sub(self.session) & SEQUENCE_MAX,
         }
     }
-
-    pub fn group(self) -> GroupId {
-        group_of_request(self.request)
-    }
 }
 
 /// The group of a request that this node has sent.
 #[inline]
-pub fn group_of_request(request: u64) -> GroupId {
-    GroupId(request as u16 % SLOTS)
+pub fn group_of_request(request: u64, map: &GroupMap) -> GroupId {
+    map.with_tag(tag_of_request(request))
+}
+
+/// The [tag](GroupId::tag) of its group.
+#[inline]
+pub fn tag_of_request(request: u64) -> u16 {
+    request as u16 % SLOTS
 }

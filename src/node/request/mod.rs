@@ -4,6 +4,7 @@ pub mod caller;
 pub mod identity;
 pub(crate) mod invocation;
 pub mod line;
+pub(crate) mod locations;
 pub(crate) mod look_ahead;
 pub(crate) mod reader;
 pub(crate) mod rewrite;

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{slot_of, GroupId, GroupMap, Slot};
+use ringfort_cluster::{slot_of, GroupId, GroupMap, MapVersion, Slot};
 use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
+
+use super::locations::GroupLocations;
 
 /// Prepares requests for one worker. It is immutable; a split replaces it.
 pub struct RequestReader {
@@ -20,48 +22,10 @@ pub struct RequestReader {
     /// The worker's number.
     pub(crate) number: u16,
     pub workers: u16,
-    locations: GroupLocations,
+    pub(crate) locations: GroupLocations,
     pub(crate) hash_seed: HashSeed,
     /// From `rename-command`.
     pub(crate) names: Option<Arc<CommandNames>>,
-}
-
-/// The worker and the place of each group. The founding groups and then the meta group are dealt out
-/// in turn. A group that was split off stays on its parent's worker, whose log has its beginning.
-pub(crate) struct GroupLocations {
-    groups: Vec<GroupLocation>,
-    meta: GroupLocation,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct GroupLocation {
-    pub worker: u16,
-    place: u16,
-}
-
-impl GroupLocations {
-    pub fn new(map: &GroupMap, workers: u16) -> Self {
-        let mut counts = vec![0; workers.into()];
-        let mut add = |worker: u16| {
-            let place = counts[usize::from(worker)];
-            counts[usize::from(worker)] += 1;
-            GroupLocation { worker, place }
-        };
-        let mut groups: Vec<_> = (0..map.founding()).map(|it| add(it % workers)).collect();
-        let meta = add(map.founding() % workers);
-        for parent in (map.founding()..map.ids()).filter_map(|it| map.parent(GroupId(it))) {
-            groups.push(add(groups[parent.as_usize()].worker));
-        }
-        Self { groups, meta }
-    }
-
-    #[inline]
-    pub fn of(&self, number: GroupId) -> GroupLocation {
-        match number {
-            META_GROUP => self.meta,
-            _ => self.groups[number.as_usize()],
-        }
-    }
 }
 
 /// A request's command and, if it has exactly one key, what is known about that key.
@@ -74,7 +38,7 @@ pub struct PreparedCommand {
     pub(crate) slot: u16,
     pub(crate) group: GroupId,
     /// The version of the map that `group` is from.
-    pub(crate) map_version: u16,
+    pub(crate) map_version: MapVersion,
     /// Whether that group is on this worker. Only then are the fields below valid.
     pub(crate) is_here: bool,
     pub(crate) group_place: u16,
@@ -121,6 +85,14 @@ impl PreparedCommand {
     }
 }
 
+fn finer(map: &GroupMap, next_map: &GroupMap) -> GroupMap {
+    if next_map.end() > map.end() {
+        next_map.clone()
+    } else {
+        map.clone()
+    }
+}
+
 impl RequestReader {
     pub(crate) fn new(
         (map, next_map): (GroupMap, GroupMap),
@@ -131,11 +103,7 @@ impl RequestReader {
     ) -> Self {
         Self {
             locations: GroupLocations::new(&next_map, workers),
-            fine_map: if next_map.ids() > map.ids() {
-                next_map.clone()
-            } else {
-                map.clone()
-            },
+            fine_map: finer(&map, &next_map),
             map,
             next_map,
             number,
@@ -146,9 +114,19 @@ impl RequestReader {
     }
 
     /// The same reader with other maps.
-    pub(crate) fn with_maps(&self, maps: (GroupMap, GroupMap)) -> Self {
-        let names = self.names.clone();
-        Self::new(maps, self.number, self.workers, self.hash_seed, names)
+    pub(crate) fn with_maps(
+        &self,
+        (map, next_map): (GroupMap, GroupMap),
+        locations: GroupLocations,
+    ) -> Self {
+        Self {
+            fine_map: finer(&map, &next_map),
+            map,
+            next_map,
+            locations,
+            names: self.names.clone(),
+            ..*self
+        }
     }
 
     /// The index of a group among those of its worker.
@@ -214,7 +192,7 @@ impl RequestReader {
             let slot = slot_of(key);
             (prepared.slot, prepared.group) = (slot.0, self.map.group_of(slot));
             prepared.has_group = true;
-            let location = self.locations.groups[prepared.group.as_usize()];
+            let location = self.locations.of(prepared.group);
             if location.worker == self.number {
                 prepared.hash = hash_key(self.hash_seed, key);
                 (prepared.group_place, prepared.is_here) = (location.place, true);

@@ -1,6 +1,6 @@
 //! The return address of a command: which worker gets its reply, and who waits for it there.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_protocol::Proto;
 
 use super::caller::Caller;
@@ -31,7 +31,7 @@ pub enum Waiter {
     Part {
         collector: u32,
         part: u32,
-        map_version: u16,
+        map_version: MapVersion,
     },
     /// A worker of another node, with the round and number of its forwarded request.
     Remote {

@@ -98,7 +98,7 @@ impl Comparison {
 impl WorkerSnapshots {
     /// Handles a digest request for a group of this worker.
     pub fn answer_digest(&mut self, cx: &mut Context, request: DigestRequest) -> DigestAnswer {
-        let is_data_group = request.group.0 < cx.reader.map.ids();
+        let is_data_group = cx.reader.map.knows(request.group);
         let Some(place) = cx.held_place(request.group).filter(|_| is_data_group) else {
             return DigestAnswer::failed("this node has no replica of the shard");
         };

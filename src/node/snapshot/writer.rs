@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::replica::SnapshotPlace;
-use ringfort_cluster::GroupNumber;
+use ringfort_cluster::{GroupMap, GroupNumber, Index};
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
@@ -206,7 +206,7 @@ impl WorkerSnapshots {
         if self.log_bytes(wal) <= self.log_bytes_max(cx) && !self.is_short_of_space {
             return;
         }
-        let oldest = wal.oldest_holders(&|it| cx.shared.snapshots.covered(cx.group_of_file(it)));
+        let oldest = wal.oldest_holders(&|it| covered(&cx.shared, &cx.reader.map, it));
         for place in (oldest.into_iter()).filter_map(|it| cx.place_here(cx.group_of_file(it))) {
             self.queue(cx, place);
         }
@@ -292,10 +292,9 @@ impl WorkerSnapshots {
 
     /// Frees the log segments that durable snapshots cover.
     pub(crate) fn release_log(&self, cx: &mut Context) {
-        let founding = cx.reader.map.founding();
         let covered = |number: GroupNumber| match planted!(LogFreedTooEarly) {
-            true => ringfort_cluster::Index(u64::MAX),
-            false => cx.shared.snapshots.covered(group_of_file(number, founding)),
+            true => Index(u64::MAX),
+            false => covered(&cx.shared, &cx.reader.map, number),
         };
         if let Some(old) = &self.old {
             old.release(&covered);
@@ -505,6 +504,15 @@ pub(crate) fn reload(group: &mut GroupReplica) {
     }
     // Nothing has changed, so there are no keyspace events.
     drop(databases.take_key_events(None));
+}
+
+/// The index up to which the log of a group is no longer needed.
+fn covered(shared: &NodeState, map: &GroupMap, number: GroupNumber) -> Index {
+    let group = group_of_file(number, map.founding());
+    match map.is_forgotten(group) && shared.cluster_state().replica(group).is_none() {
+        true => Index(u64::MAX),
+        false => shared.snapshots.covered(group),
+    }
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ impl SnapshotStatus {
     }
 
     pub fn covered(&self, group: GroupId) -> Index {
-        Index(self.groups.entry(group).0.load(Acquire))
+        Index(self.groups.get(group).map_or(0, |it| it.0.load(Acquire)))
     }
 
     pub fn set_covered(&self, group: GroupId, index: Index) {

@@ -52,8 +52,8 @@ impl Kind {
 struct Batch {
     kind: Kind,
     members: Vec<TransactionRequest>,
-    /// See [`TransactionRequest::sealed_at`].
-    sealed_at: Option<GroupId>,
+    /// See [`TransactionRequest::seal_tag`].
+    seal_tag: Option<u16>,
     weight: usize,
     /// The hashes of its members' claims.
     keys: Vec<u64>,
@@ -87,9 +87,9 @@ impl Batches {
         }
         let keys = members.iter().flat_map(|it| &it.claims).map(|it| it.hash);
         let weight_max = kind.mset.map_or(WEIGHT_MAX, |_| MSETS_WEIGHT_MAX);
-        let sealed_at = members.iter().find_map(TransactionRequest::sealed_at);
+        let seal_tag = members.iter().find_map(TransactionRequest::seal_tag);
         let has_room = |batch: &Batch| {
-            let has_one_seal = batch.sealed_at.zip(sealed_at).is_none_or(|(a, b)| a == b);
+            let has_one_seal = batch.seal_tag.zip(seal_tag).is_none_or(|(a, b)| a == b);
             batch.kind == kind && batch.weight + weight <= weight_max && has_one_seal
         };
         let mut numbers = keys
@@ -101,7 +101,7 @@ impl Batches {
         let batch = self.waiting.entry(number).or_insert_with(|| Batch {
             kind,
             members: Vec::new(),
-            sealed_at: None,
+            seal_tag: None,
             weight: 0,
             keys: Vec::new(),
             since: now,
@@ -112,7 +112,7 @@ impl Batches {
             }
         }
         batch.weight += weight;
-        batch.sealed_at = batch.sealed_at.or(sealed_at);
+        batch.seal_tag = batch.seal_tag.or(seal_tag);
         batch.members.append(&mut members);
     }
 

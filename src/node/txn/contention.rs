@@ -61,7 +61,7 @@ pub(super) struct Contention {
     /// By the hash of its claim.
     hot: HashMap<u64, HotKey>,
     /// Those that are not 0, by group.
-    fences: BTreeMap<GroupId, u64>,
+    pub(super) fences: BTreeMap<GroupId, u64>,
 }
 
 impl Contention {
@@ -148,11 +148,11 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
     };
     let call = Invocation { line, ..*call };
     let mut request = TransactionRequest::new(cx, &call, target);
-    let place = (request.sealed_at()).and_then(|group| cx.place_of_group(group));
+    let place = (request.sealed_at(cx)).and_then(|group| cx.place_of_group(group));
     request.accepted_by = place.map(|place| cx.groups[place].replica.id());
     // The group that records its reply must take part in it, and a blind write needs no leader's help.
     let takes_part = |group| named_keys(&call).iter().any(|it| cx.group_of(it) == group);
-    if (request.sealed_at()).is_some_and(|group| !takes_part(group) || request.is_blind_write()) {
+    if (request.sealed_at(cx)).is_some_and(|group| !takes_part(group) || request.is_blind_write()) {
         return cx.complete_error(target, INVALID);
     }
     batches::add(host, vec![request]);

@@ -16,7 +16,7 @@ mod parallel;
 mod sealing;
 mod two_phase;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::two_phase::{finish_args, Effects};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
@@ -205,7 +205,7 @@ pub struct Coordinator {
     /// The group that records the replies of its delegated writes, if it has any.
     pub sealed_at: Option<GroupId>,
     /// The version of the group map by which its keys were assigned to the participants.
-    pub map_version: u16,
+    pub map_version: MapVersion,
     /// If it is exclusive: the number of keys in each database of the groups that are locked.
     pub key_totals: Option<Vec<usize>>,
     listings: exclusive::Listings,
@@ -232,7 +232,7 @@ impl Coordinator {
             releases_readers: false,
             ran_at: Timestamp(0),
             sealed_at: None,
-            map_version: 0,
+            map_version: MapVersion::ZERO,
             key_totals: None,
             listings: Default::default(),
             layout: None,
@@ -267,7 +267,7 @@ impl Coordinator {
     }
 
     /// The coordinator of an orphan. `first` is participant 0; `prepared`, the ids in its record, have logged effects.
-    fn of_orphan(id: TransactionId, first: GroupId, prepared: &[u16]) -> Self {
+    fn of_orphan(id: TransactionId, first: GroupId, prepared: &[u32]) -> Self {
         let groups = std::iter::once(first)
             .chain(prepared.iter().copied().map(GroupId))
             .enumerate();
@@ -280,7 +280,7 @@ impl Coordinator {
     }
 
     /// Takes over a transaction that `group` has committed and `others` may not have finished.
-    pub fn after_commit(id: TransactionId, group: GroupId, others: &[u16]) -> (Self, Vec<Step>) {
+    pub fn after_commit(id: TransactionId, group: GroupId, others: &[u32]) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, group, others);
         let steps = coordinator.finish();
         (coordinator, steps)

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_cluster::{GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
@@ -78,6 +78,12 @@ pub struct Transactions {
 }
 
 impl Transactions {
+    /// Drops what it knows of other groups.
+    pub(crate) fn retain_groups(&mut self, keeps: &impl Fn(GroupId) -> bool) {
+        self.contention.fences.retain(|group, _| keeps(*group));
+        self.copies.missed.retain(|group, _| keeps(*group));
+    }
+
     /// Whether nothing waits for the end of a turn.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
@@ -144,12 +150,12 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
         return fail_members(request, SKIPPED.to_vec(), is_outdated).carry_out(host);
     }
     let has_left = |group: &GroupId| {
-        let has_split = !cx.reader.map.is_unchanged_since(*group, 0);
+        let has_split = !cx.reader.map.is_unchanged_since(*group, MapVersion::ZERO);
         has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) != *group)
     };
-    if request.sealed_at().as_ref().is_some_and(has_left) {
+    if request.sealed_at(cx).as_ref().is_some_and(has_left) {
         // The group that would record its delegated writes has lost their keys in a split.
-        let is_delegated = |it: &TransactionRequest| it.sealed_at().is_some();
+        let is_delegated = |it: &TransactionRequest| it.seal_tag().is_some();
         return fail_members(request, SKIPPED.to_vec(), is_delegated).carry_out(host);
     }
     let is_stranded =
@@ -393,7 +399,7 @@ fn after_abort(
         }
         // Their senders send them again, unless they have given them up.
         CoordinatorAction::Settled => {
-            return fail_members(request, SKIPPED.to_vec(), |it| it.sealed_at().is_some());
+            return fail_members(request, SKIPPED.to_vec(), |it| it.seal_tag().is_some());
         }
         CoordinatorAction::Unknown => return fail(request, UNKNOWN),
         CoordinatorAction::RetryIfRecent
@@ -481,7 +487,7 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
     let mut replies = ReplyReader::new(reply);
     let is_split = request.is_packed_batch() && replies.array().is_some();
     for caller in request.callers() {
-        if reply == UNKNOWN && caller.sealed_at().is_some() {
+        if reply == UNKNOWN && caller.seal_tag().is_some() {
             io.complete(caller.target, IN_DOUBT);
             continue;
         }

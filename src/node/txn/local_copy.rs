@@ -23,7 +23,7 @@ pub(super) struct LocalCopies {
     waiting: Vec<LocalCopy>,
     /// By group, the index that the last refused step needed. No step waits for that replica until it
     /// gets there: it may need a snapshot, and each wait blocks the locked keys on all nodes.
-    missed: BTreeMap<GroupId, Index>,
+    pub(super) missed: BTreeMap<GroupId, Index>,
 }
 
 impl LocalCopies {

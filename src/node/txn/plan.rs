@@ -57,7 +57,7 @@ pub(super) fn start(
     request: &mut TransactionRequest,
 ) -> (Coordinator, Vec<Step>) {
     let cluster = Cluster::of(cx);
-    let sealed_at = request.sealed_at();
+    let sealed_at = request.sealed_at(cx);
     let may_forward = !request.is_blind_write() && sealed_at.is_none();
     let mut coordinator = match by_commands(cx, id, request) {
         Some(coordinator) if coordinator.participants.len() == 1 && may_forward => {

@@ -27,6 +27,7 @@ use super::multi::may_read_more;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
+use crate::request::identity::tag_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
@@ -257,15 +258,20 @@ impl TransactionRequest {
     }
 
     /// The group whose sessions record its delegated writes, if it has any. All were sent to it.
-    pub(super) fn sealed_at(&self) -> Option<GroupId> {
+    pub(super) fn sealed_at(&self, cx: &Context) -> Option<GroupId> {
+        self.seal_tag().map(|it| cx.reader.map.with_tag(it))
+    }
+
+    /// The tag of that group.
+    pub(super) fn seal_tag(&self) -> Option<u16> {
         let mut targets = self.callers().iter().map(|it| it.target);
-        targets.find_map(|it| it.waiter.session_request().map(|it| it.group()))
+        targets.find_map(|it| Some(tag_of_request(it.waiter.session_request()?.request)))
     }
 
     /// Whether it is a delegated write whose accepting replica has been removed. The group may then
     /// have restarted empty, and lost the fence that would stop the write.
     pub(super) fn has_lost_its_replica(&self, cx: &Context) -> bool {
-        let Some((group, replica)) = self.sealed_at().zip(self.accepted_by) else {
+        let Some((group, replica)) = self.sealed_at(cx).zip(self.accepted_by) else {
             return false;
         };
         let topology = cx.shared.topology.current();

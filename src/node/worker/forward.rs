@@ -2,7 +2,7 @@
 //! subsystem, and tells the subsystems when a link goes up or down.
 
 use ringfort_cluster::replica::support::Peer;
-use ringfort_cluster::{codec, GroupId, NodeId};
+use ringfort_cluster::{codec, GroupId, MapVersion, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
@@ -50,7 +50,7 @@ impl ForwardHost for Worker {
 
 /// Processes a frame from another node. Returns false if it contains a malformed record.
 pub fn on_frame(worker: &mut Worker, from: PeerWorker, frame: &[u8]) -> bool {
-    let mut version = 0;
+    let mut version = MapVersion::ZERO;
     records(frame).all(|it| {
         it.and_then(|it| on_record(worker, from, it, &mut version))
             .is_some()
@@ -62,7 +62,7 @@ fn on_record(
     worker: &mut Worker,
     from: PeerWorker,
     record: ForwardRecord,
-    version: &mut u16,
+    version: &mut MapVersion,
 ) -> Option<()> {
     let node = from.node;
     match record {

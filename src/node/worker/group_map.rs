@@ -1,25 +1,19 @@
 //! Replaces a worker's group map when groups have been divided or joined, and sends the commands that were routed by
 //! the old map to where their keys are now.
 
-use std::sync::Arc;
-
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::{GroupId, GroupMap, MapVersion};
 use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::Databases;
 
 use super::Worker;
 use crate::blocking;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
-use crate::membership::group_numbers::file_number;
 use crate::multikey::spread::{each_stream, groups_by, send_parts, split_and_join, TargetGroups};
 use crate::multikey::{scan, snapshot_reads};
 use crate::raft::leadership;
-use crate::raft::topology::nodes_of;
-use crate::recovery::empty_group;
 use crate::reply::collector::{Join, NEWER};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -48,11 +42,10 @@ impl Worker {
         if !is_announced && !has_split {
             return;
         }
-        self.cx.reader = Arc::new(old.with_maps((map.clone(), next_map.clone())));
+        self.replace_maps(map.clone(), next_map.clone());
         self.cx.io.map_version = map.version();
         if is_announced {
-            (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(GroupId(it)));
-            if next_map.ids() > old.next_map.ids() {
+            if next_map.end() > old.next_map.end() {
                 self.forwarding.on_split_announced();
             }
             self.note_commands_in_flight();
@@ -75,32 +68,6 @@ impl Worker {
         }
         // A snapshot may have shown a split that this worker could not place until now.
         self.take_up_map();
-    }
-
-    /// Adds the place of a group that is being split off, if it belongs to this worker.
-    fn add_place(&mut self, number: GroupId) {
-        let cx = &mut self.cx;
-        let Some(place) = cx.place_here(number) else {
-            return;
-        };
-        assert_eq!(place, cx.groups.len(), "places are added in order");
-        let (map, first) = (&cx.reader.next_map, &cx.groups[0]);
-        let databases = Databases::new(
-            cx.databases(),
-            cx.reader.hash_seed,
-            *first.databases.limits(),
-        );
-        let file_id = file_number(number, map.founding());
-        let mut group = empty_group(map, file_id, databases);
-        group.use_semantics(first.semantics());
-        if let Some(placement) = cx.shared.topology.current().place_or_parents(group.id) {
-            group.standing.nodes = nodes_of(placement, &[]);
-        }
-        self.evictor.set_access_rules(&mut group);
-        self.shared.backups.add_group(file_id);
-        // Groups are large, and most workers never get another one.
-        cx.groups.reserve_exact(1);
-        cx.groups.push(group);
     }
 
     /// Tells the groups which slots the map gives them.
@@ -135,10 +102,11 @@ impl Worker {
             group.databases.slots().is_some() && Some(group.slots()) == map.slots(group.id);
         let version = match group.ownership().version {
             // A join is in effect only once its target has applied it.
-            _ if group.frozen_for().is_some() => 0,
-            0 if is_set
-                && group.standing.is_misaligned
-                && self.cx.shared.topology.current().sharing.is_none() =>
+            _ if group.frozen_for().is_some() => MapVersion::ZERO,
+            MapVersion::ZERO
+                if is_set
+                    && group.standing.is_misaligned
+                    && self.cx.shared.topology.current().sharing.is_none() =>
             {
                 map.version()
             }

@@ -2,7 +2,7 @@
 //! applies the entries.
 
 use ringfort_cluster::entry::RegroupEntry;
-use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_cluster::{GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::staged::{ABORTED, FORGOTTEN};
 use ringfort_commands::internal::two_phase;
 use ringfort_store::Databases;
@@ -21,8 +21,8 @@ const SAVE_AFTER_US: u64 = 2_000_000;
 
 #[derive(Default)]
 pub(super) struct Joins {
-    /// The places of the groups that have joined others and are not retired, and when this worker learned of that.
-    sources: Vec<(usize, Monotonic)>,
+    /// This worker's groups that have joined others and are not retired, and when this worker learned of that.
+    sources: Vec<(GroupId, Monotonic)>,
     last_applied: Monotonic,
 }
 
@@ -55,7 +55,7 @@ impl Worker {
             }
         }
         let cx = &self.cx;
-        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.groups[it.0].id));
+        (self.splits.joins.sources).retain(|it| !cx.is_retired(it.0));
     }
 
     /// Tells the other workers that the slots or the frozen keys at `place` may have changed.
@@ -66,9 +66,9 @@ impl Worker {
 
     /// The worker's map has a group at `place` that has joined another one.
     pub(super) fn note_source(&mut self, place: usize) {
-        let sources = &mut self.splits.joins.sources;
-        if !self.cx.is_retired(self.cx.groups[place].id) && sources.iter().all(|it| it.0 != place) {
-            sources.push((place, self.cx.refresh_monotonic()));
+        let (sources, group) = (&mut self.splits.joins.sources, self.cx.groups[place].id);
+        if !self.cx.is_retired(group) && sources.iter().all(|it| it.0 != group) {
+            sources.push((group, self.cx.refresh_monotonic()));
         }
     }
 
@@ -79,7 +79,7 @@ impl Worker {
             self.cx.monotonic().since_us(it.1) >= RETIRE_AFTER_US || planted!(RetiredAtOnce)
         });
         let mut groups = old
-            .map(|it| &self.cx.groups[it.0])
+            .map(|it| &self.cx.groups[self.cx.place(it.0)])
             .filter(|it| it.standing.is_held && it.slots().is_empty());
         groups
             .find(|it| !it.databases.has_txn_records() || planted!(RetiredAtOnce))
@@ -134,7 +134,7 @@ impl Worker {
         self.cx.groups[place].lacks_keys_for(entry).is_none()
     }
 
-    fn take_keys(&mut self, place: usize, version: u16) -> Option<Databases> {
+    fn take_keys(&mut self, place: usize, version: MapVersion) -> Option<Databases> {
         self.cx.groups[place].frozen_for()?;
         self.snapshots.interrupt(&mut self.cx, place);
         let keys = self.cx.groups[place].take_frozen_keys(version);
@@ -145,7 +145,7 @@ impl Worker {
         keys
     }
 
-    fn deliver_keys(&mut self, target: GroupId, version: u16, keys: Option<Databases>) {
+    fn deliver_keys(&mut self, target: GroupId, version: MapVersion, keys: Option<Databases>) {
         let place = self.cx.place(target);
         let group = &mut self.cx.groups[place];
         // A snapshot may have replaced the join meanwhile.
@@ -167,7 +167,7 @@ impl Worker {
     }
 
     /// The target at `place` has durably applied the join to this version.
-    pub(super) fn on_joined(&mut self, place: usize, source: GroupId, version: u16) {
+    pub(super) fn on_joined(&mut self, place: usize, source: GroupId, version: MapVersion) {
         let group = &mut self.cx.groups[place];
         tracing::info!(group = group.id.0, source = source.0, "groups joined");
         if self.cx.log.wal.is_none() {

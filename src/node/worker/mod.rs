@@ -21,6 +21,7 @@ mod memory;
 mod multikey;
 mod node_commands;
 mod offload;
+mod places;
 mod raft;
 mod requests;
 mod sampling;
@@ -255,6 +256,8 @@ impl Worker {
     pub(crate) fn start_at_stored_semantics(parts: WorkerParts) -> Self {
         let mut worker = Self::new(parts);
         worker.cx.io.map_version = worker.cx.reader.map.version();
+        let reader = worker.cx.reader.clone();
+        worker.replace_maps(reader.map.clone(), reader.next_map.clone());
         worker.align_groups();
         worker.take_up_map();
         worker.cx.active.adopt(worker.cx.groups.len());

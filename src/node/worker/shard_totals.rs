@@ -1,6 +1,6 @@
 //! Publishes the totals of a worker's shards, for INFO and the metrics.
 
-use ringfort_cluster::{Epoch, Topology};
+use ringfort_cluster::{ByGroup, Epoch, Topology};
 use ringfort_commands::report::DatabaseSize;
 use ringfort_store::{CompressedTotals, Keyspace, Observer, Timestamp};
 
@@ -15,7 +15,7 @@ pub(crate) struct Published {
     /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
     pub commands_seen: u64,
     /// The number of shards in each group, as of this epoch.
-    shard_counts: Vec<u64>,
+    shard_counts: ByGroup<u64>,
     epoch: Epoch,
     /// By place, as of the last totals.
     leads: Vec<bool>,
@@ -112,16 +112,14 @@ impl Published {
         stats: &WorkerStats,
     ) {
         if std::mem::replace(&mut self.epoch, topology.epoch) != topology.epoch {
-            self.shard_counts = vec![0; topology.groups.len()];
+            self.shard_counts = topology.groups.map(|_, _| 0);
             for group in topology.groups_of_shards() {
-                self.shard_counts[group.as_usize()] += 1;
+                self.shard_counts[group] += 1;
             }
         }
         let count = |is_counted: &dyn Fn(&GroupReplica) -> bool| -> u64 {
             let counted = shards.iter().filter(|it| is_counted(it));
-            counted
-                .filter_map(|it| self.shard_counts.get(it.id.as_usize()))
-                .sum()
+            counted.filter_map(|it| self.shard_counts.of(it.id)).sum()
         };
         let votes = |shard: &GroupReplica| shard.membership.votes(shard.replica.id());
         stats.groups.set(count(&|_| true));

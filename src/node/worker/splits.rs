@@ -5,7 +5,7 @@
 //! [adopts](super::group_map) the new map in one step, between two turns.
 
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
-use ringfort_cluster::{HardState, Index, Monotonic, SlotSet, Stamp};
+use ringfort_cluster::{HardState, Index, MapVersion, Monotonic, SlotSet, Stamp};
 use ringfort_controller::{JoinStage, RegroupProgress};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
@@ -188,7 +188,7 @@ impl Worker {
         let version = if topology.sharing.is_some() {
             map.version()
         } else {
-            0
+            MapVersion::ZERO
         };
         let is_behind = |slots: &&SlotSet| {
             *slots != group.slots() || map.last_join_into(group.id) > group.ownership().version
@@ -310,7 +310,7 @@ impl Worker {
             RegroupStep::Freeze { .. } | RegroupStep::Join { .. } => {}
             RegroupStep::Assign | RegroupStep::Divide(_) => {
                 let child = split.child().map(|it| it.id.0);
-                if version > 0 {
+                if version > MapVersion::ZERO {
                     self.cx.groups[place].note_divided(index);
                 }
                 let (first, last) = (
@@ -318,8 +318,11 @@ impl Worker {
                     slots.ranges().last().map(|it| it.1),
                 );
                 tracing::info!(%group, first, last, child, "split applied");
-                // Until the first join, the version of a map is its number of groups.
-                let next = child.map_or(0, |child| version.max(child + 1));
+                let next = child.map_or(MapVersion::ZERO, |child| match version {
+                    // While every shard has its own group, the version of a map is its number of groups.
+                    MapVersion::ZERO => MapVersion(child + 1),
+                    version => version,
+                });
                 self.cx.shared.topology.note_map_version(next);
             }
         }

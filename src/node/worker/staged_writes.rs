@@ -2,6 +2,7 @@
 //! Each thread builds its own entries and submits them once per turn. A batch that cannot simply
 //! join its group's turn takes the general path, write by write.
 
+use ringfort_cluster::MapVersion;
 use ringfort_settings::PipelineOrder;
 
 use super::Worker;
@@ -28,7 +29,7 @@ const BACKOFF_WRITES: u32 = 1_000;
 pub struct ThreadTurn {
     worker: u16,
     /// The version of the group map by which the writes were staged.
-    map_version: u16,
+    map_version: MapVersion,
     /// By the place of the group.
     groups: Vec<StagedWrites>,
     /// The places that have staged writes.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout, Instant};
 
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::{GroupId, GroupMap, MapVersion};
 use ringfort_node::blocking::wait_replicas::{query, ReplicationStatus};
 use ringfort_node::Local;
 use ringfort_node::{Acknowledged, Client, ConnKey};
@@ -34,7 +34,7 @@ pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknow
     while local.worker.lock().cx.io.outbox(conn).is_waiting() {
         sleep(POLL_MIN).await;
     }
-    let (mut known, mut version) = (Known::new(), 0);
+    let (mut known, mut version) = (Known::new(), MapVersion::ZERO);
     let mut pause = POLL_MIN;
     let reply = loop {
         let map = local.worker.lock().cx.reader.map.clone();
@@ -78,9 +78,7 @@ fn left(deadline: Option<Instant>) -> Duration {
 /// counts the replicas.
 fn groups(map: &GroupMap, wrote: u64) -> Vec<GroupId> {
     // Its keys may have been written in another group.
-    let is_written = |group: &GroupId| {
-        wrote == 0 || (map.predecessors(*group).iter()).any(|it| wrote & it.bit() != 0)
-    };
+    let is_written = |group: &GroupId| wrote == 0 || wrote & map.predecessor_bits(*group) != 0;
     map.serving().iter().copied().filter(is_written).collect()
 }
 

@@ -155,7 +155,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         ..header
     };
     let worker = match planted!(SnapshotToWrongWorker) {
-        true => wanted.group.0,
+        true => wanted.group.tag(),
         false => wanted.worker(&local.worker.lock().cx),
     };
     let target = DialTarget {

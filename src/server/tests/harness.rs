@@ -212,7 +212,7 @@ impl TestNode {
     /// The shards that it leads.
     pub fn led(&self) -> Vec<u16> {
         (0..SHARDS)
-            .filter(|&group| self.shared().leadership.leads(GroupId(group)))
+            .filter(|&group| self.shared().leadership.leads(GroupId(group.into())))
             .collect()
     }
 

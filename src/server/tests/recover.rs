@@ -107,7 +107,7 @@ fn recover_one_of_three(mut members: Vec<TestNode>) {
             && why.reason.contains("was removed from the cluster")
             && why.reason.contains("start it with an empty --dir")
     });
-    assert!((0..SHARDS as u16)
+    assert!((0..SHARDS as u32)
         .map(ringfort_cluster::GroupId)
         .chain([ringfort_cluster::topology::META_GROUP])
         .all(|group_id| !members[0].shared().leadership.leads(group_id)));

@@ -61,7 +61,7 @@ fn after_a_power_cut_of_all_nodes_they_wait_for_each_other_and_serve_what_was_th
             for member in &members[..2] {
                 let shared = member.shared();
                 assert_eq!(shared.topology.doubts().suspect.len(), suspects.len());
-                assert!((0..SHARDS as u16)
+                assert!((0..SHARDS as u32)
                     .map(ringfort_cluster::GroupId)
                     .chain([ringfort_cluster::topology::META_GROUP])
                     .all(|shard| !shared.leadership.leads(shard)));

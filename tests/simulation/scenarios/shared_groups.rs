@@ -1,5 +1,6 @@
 //! The number of Raft groups follows the nodes and workers, while the shards stay as they are.
 
+use ringfort_cluster::MapVersion;
 use std::io::Write;
 
 use serde_json::{json, Value};
@@ -106,7 +107,11 @@ fn groups_divide_for_a_new_node_and_join_again_when_it_has_left() {
         sleep(30 * SECOND);
         assert_eq!(groups(&cluster), 4);
         let version = with(|it| it.newest_topology()).unwrap().map_version();
-        assert_eq!(version, 1 + 3, "three divisions, and nothing else");
+        assert_eq!(
+            version,
+            MapVersion(1 + 3),
+            "three divisions, and nothing else"
+        );
 
         let leave = format!("POST /v1/nodes/{}/drain", with(|it| it.nodes[3].id()));
         assert_eq!(

@@ -3,8 +3,8 @@
 use super::*;
 use crate::meta::{HealCommand, MetaCommand};
 use crate::topology::{ClusterId, Node, NodePorts, ReplicaIdState};
-use crate::types::{ReplicaId, ShardId, Slot};
-use crate::NodeId;
+use crate::types::{MapVersion, ReplicaId, ShardId, Slot};
+use crate::{ByGroup, NodeId};
 
 const JOIN: Regroup = Regroup::Join {
     source: GroupId(0),
@@ -63,8 +63,8 @@ fn joining() -> Topology {
     topology
 }
 
-fn reset(topology: &mut Topology, group: u16) {
-    let next = topology.groups[usize::from(group)].next_replica;
+fn reset(topology: &mut Topology, group: u32) {
+    let next = topology.groups[GroupId(group)].next_replica;
     apply(
         topology,
         &MetaCommand::Heal(HealCommand::Abandon(vec![(GroupId(group), next)])),
@@ -84,13 +84,20 @@ fn a_join_keeps_the_shards_and_its_source_is_retired_afterwards() {
     let mut topology = joining();
     let (retire, end) = (
         MetaCommand::Retire { group: GroupId(0) },
-        MetaCommand::EndJoin { version: 6 },
+        MetaCommand::EndJoin {
+            version: MapVersion(6),
+        },
     );
     assert_eq!(
         topology.apply(&retire),
         Err(MetaError::HasSlots(GroupId(0)))
     );
-    assert!(!apply(&mut topology, &MetaCommand::EndJoin { version: 5 }));
+    assert!(!apply(
+        &mut topology,
+        &MetaCommand::EndJoin {
+            version: MapVersion(5)
+        }
+    ));
     assert!(apply(&mut topology, &end) && !apply(&mut topology, &end));
     assert_eq!(topology.groups_of_shards(), [1, 1, 2, 3, 4].map(GroupId));
 
@@ -114,7 +121,12 @@ fn a_late_copy_of_a_command_begins_nothing() {
     };
     let late = begin(&topology, other);
     assert!(!apply(&mut topology, &late), "one change at a time");
-    apply(&mut topology, &MetaCommand::EndJoin { version: 6 });
+    apply(
+        &mut topology,
+        &MetaCommand::EndJoin {
+            version: MapVersion(6),
+        },
+    );
     assert!(!apply(&mut topology, &late));
 }
 
@@ -157,4 +169,105 @@ fn a_target_that_restarts_empty_does_not_get_the_old_keys_of_the_source() {
     assert!(!topology.pending_regroup().unwrap().drops_keys);
     reset(&mut topology, 1);
     assert!(topology.pending_regroup().unwrap().drops_keys);
+}
+
+/// Divides the last shard off its group, and joins the rest of that group to it. Returns the source.
+fn divide_and_join(topology: &mut Topology) -> GroupId {
+    let (source, target) = (
+        *topology.groups.ids().last().unwrap(),
+        topology.next_group_id().unwrap(),
+    );
+    let division = Regroup::Divide {
+        parent: source,
+        slots: (15_000, 16_383).into(),
+    };
+    assert!(apply(topology, &begin(topology, division)));
+    // The id of the child must not depend on what is remembered.
+    apply(
+        topology,
+        &MetaCommand::ForgetChanges {
+            up_to: topology.map_version().previous(),
+        },
+    );
+    assert!(apply(topology, &MetaCommand::EndSplit { child: target }));
+    assert!(apply(
+        topology,
+        &begin(topology, Regroup::Join { source, target })
+    ));
+    assert!(apply(
+        topology,
+        &MetaCommand::EndJoin {
+            version: topology.map_version().next()
+        }
+    ));
+    source
+}
+
+fn divisible() -> Topology {
+    let mut topology = shared();
+    apply(
+        &mut topology,
+        &MetaCommand::BeginSplit {
+            shard: ShardId(4),
+            at: Slot(15_000),
+        },
+    );
+    topology
+}
+
+#[test]
+fn only_retired_groups_are_forgotten_and_they_still_count_as_retired() {
+    let mut topology = divisible();
+    let (before, group) = (topology.map_version(), divide_and_join(&mut topology));
+    let forget = MetaCommand::ForgetChanges {
+        up_to: MapVersion(u32::MAX),
+    };
+    apply(&mut topology, &forget);
+    assert!(!topology.is_forgotten(group));
+    assert!(apply(&mut topology, &MetaCommand::Retire { group }) && apply(&mut topology, &forget));
+    let map = topology.group_map().unwrap();
+    assert!(
+        topology.is_forgotten(group) && map.has_joined(group) && map.owners_of(Slot(16_000))(group)
+    );
+    assert!(map.has_join_since(before) && !map.is_unchanged_since(group, before));
+    assert_eq!(map.successors(group, before), None);
+    assert_eq!(
+        topology.replica_state(group, ReplicaId(1)),
+        ReplicaIdState::Removed
+    );
+    assert!(!apply(&mut topology, &MetaCommand::Retire { group }));
+}
+
+#[test]
+fn large_ids_skip_the_tags_that_are_in_use() {
+    let mut topology = divisible();
+    topology.skip_to(MapVersion(65_530), GroupId(16_383));
+    topology.sharing.as_mut().unwrap().changes.clear();
+    let sources = [(); 4].map(|()| divide_and_join(&mut topology).0);
+    assert_eq!(sources, [4, 16_383, 65_541, 65_542]);
+    // One round of tags later, those two are still remembered.
+    topology.skip_to(topology.map_version(), GroupId(81_919));
+    assert_eq!(
+        crate::group_map::next_id(
+            &[65_541, 65_542, 81_919].map(GroupId),
+            4,
+            topology.map_base.as_ref()
+        ),
+        Some(GroupId(81_927))
+    );
+}
+
+#[test]
+fn the_restart_of_a_group_with_a_large_id_is_recorded() {
+    let mut topology = divisible();
+    reset(&mut topology, 2);
+    let first = topology.epoch;
+    topology.skip_to(MapVersion(70_000), GroupId(1_000_000));
+    topology.sharing.as_mut().unwrap().changes.clear();
+    divide_and_join(&mut topology);
+    reset(&mut topology, 1_000_000);
+    assert_eq!(
+        topology.restart_epochs(),
+        ByGroup::of_pairs([(GroupId(2), first), (GroupId(1_000_000), topology.epoch)])
+    );
 }

@@ -63,7 +63,7 @@ impl MessageReader {
             None => return Err(damaged()),
         };
         let fields = self.fields(kind)?;
-        let group = u16::try_from(fields[GROUP]).map_err(|_| damaged())?;
+        let group = u32::try_from(fields[GROUP]).map_err(|_| damaged())?;
         let group = GroupId(group);
         let Some(msg_type) = msg_type else {
             let replica = ReplicaId(fields[FROM]);

@@ -16,7 +16,7 @@ fn read(frame: Bytes) -> Result<Vec<Packet>, WireError> {
     MessageReader::new(frame)?.collect()
 }
 
-fn heartbeat(group: u16, context: u64) -> (GroupId, Epoch, Message) {
+fn heartbeat(group: u32, context: u64) -> (GroupId, Epoch, Message) {
     let message = Message {
         msg_type: MessageType::MsgHeartbeat,
         from: 1 + 3 * u64::from(group),
@@ -119,12 +119,12 @@ proptest! {
         let mut frame = FrameBuilder::new();
         let mut expected = Vec::new();
         for (group, epoch, message) in sent {
-            let (group, epoch) = (GroupId(group), Epoch(epoch));
+            let (group, epoch) = (GroupId(group.into()), Epoch(epoch));
             frame.push(group, epoch, &message).unwrap();
             let (from, to) = (ReplicaId(message.from), ReplicaId(message.to));
             expected.push(Packet::Message(Envelope { group, epoch, from, to }, message));
         }
-        let (group, replica) = (GroupId(gone.0), ReplicaId(gone.1));
+        let (group, replica) = (GroupId(gone.0.into()), ReplicaId(gone.1));
         frame.push_gone(group, replica).unwrap();
         expected.push(Packet::Gone { group, replica });
         let bytes = frame.bytes();

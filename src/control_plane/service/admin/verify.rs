@@ -10,8 +10,8 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use ringfort_cluster::topology::PlacedReplica;
-use ringfort_cluster::ShardId;
 use ringfort_cluster::{GroupId, Index, NodeId, ReplicaId};
+use ringfort_cluster::{MapVersion, ShardId};
 use ringfort_node::api::{OperatorAnswer, VerifiedShard};
 use ringfort_node::os::tasks::{join_all, join_bounded};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestRequest};
@@ -58,7 +58,7 @@ impl ControlPlane {
         let _permit = self.verifying.try_acquire().map_err(busy)?;
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         // By group: its result, and the version of the map before it was compared.
-        let mut results: BTreeMap<GroupId, (VerifiedShard, u16)> = BTreeMap::new();
+        let mut results: BTreeMap<GroupId, (VerifiedShard, MapVersion)> = BTreeMap::new();
         loop {
             let topology = self.topology();
             let map = topology
@@ -91,7 +91,7 @@ impl ControlPlane {
             results.extend(
                 checked
                     .into_iter()
-                    .map(|it| (GroupId(it.shard as u16), (it, map.version()))),
+                    .map(|it| (GroupId(it.shard), (it, map.version()))),
             );
         }
     }
@@ -133,7 +133,7 @@ impl ControlPlane {
 
     fn replicas_to_check(&self, group: GroupId) -> Vec<ReplicaCheck> {
         let (topology, down) = (self.topology(), self.down.borrow());
-        let Some(place) = topology.groups.get(group.as_usize()) else {
+        let Some(place) = topology.groups.of(group) else {
             return Vec::new();
         };
         let check = |(id, placed): (&ReplicaId, &PlacedReplica)| ReplicaCheck {

@@ -311,7 +311,7 @@ impl ControlPlane {
             let replica = survey.topology.place(group)?.next_replica;
             Some((
                 group,
-                survivors[group.as_usize() % survivors.len()],
+                survivors[group.0 as usize % survivors.len()],
                 replica,
             ))
         });

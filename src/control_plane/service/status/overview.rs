@@ -191,7 +191,7 @@ impl<'a> Overview<'a> {
     /// Every shard, with its part of its group and that group's placement.
     pub fn shards(&self) -> impl Iterator<Item = (ShardId, ShardPart, &'a GroupPlacement)> + '_ {
         let (groups, parts) = (&self.topology.groups, (0..).map(ShardId).zip(&self.parts));
-        parts.map(|(shard, part)| (shard, *part, &groups[part.group.as_usize()]))
+        parts.map(|(shard, part)| (shard, *part, &groups[part.group]))
     }
 
     pub fn place_of(&self, shard: ShardId) -> Option<&'a GroupPlacement> {
@@ -375,7 +375,7 @@ impl<'a> Overview<'a> {
         let desired: BTreeSet<NodeId> = place.desired.voters.iter().copied().collect();
         ShardView {
             shard: u32::from(shard.0),
-            group: u32::from(part.group.0),
+            group: part.group.0,
             slots,
             leader: leader.map(|leader| leader.node.to_string()),
             term: leader.map_or(0, |leader| leader.report.term.0),

@@ -48,7 +48,7 @@ fn observed(topology: &Topology) -> Observed {
 
 /// The nodes that each shard should be on.
 fn nodes_by_shard(topology: &Topology) -> Vec<Vec<NodeId>> {
-    let groups = topology.by_shard().groups.into_iter();
+    let groups = topology.by_shard().groups.to_vec().into_iter();
     groups.map(|it| it.desired.nodes().collect()).collect()
 }
 
@@ -197,7 +197,7 @@ fn join_all(
         topology.apply(&begin).unwrap();
         topology
             .apply(&MetaCommand::EndJoin {
-                version: based_on + 1,
+                version: based_on.next(),
             })
             .unwrap();
         Some(change)
@@ -245,7 +245,10 @@ fn both_healthy_nodes_send_pieces_once_the_first_has_arrived() {
         topology.apply(&MetaCommand::EndSplit { child }).unwrap();
     }
     let moved = |first_missing: u16| {
-        let (mut observed, missing) = (observed(&topology), GroupId(first_missing)..GroupId(8));
+        let (mut observed, missing) = (
+            observed(&topology),
+            GroupId(first_missing.into())..GroupId(8),
+        );
         for (_, seen) in observed.groups.range_mut(missing.clone()) {
             seen.caught_up.pop_last();
             seen.is_small = false;

@@ -94,7 +94,7 @@ fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
 /// The stored desired placements, without the moves that have not started and cannot: either their target has filled up
 /// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
 fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(GroupId, Vec<NodeId>)> {
-    let places = || (0..).map(GroupId).zip(&topology.groups);
+    let places = || topology.groups.pairs();
     let fits = |ledger: &Ledger, node, group| {
         let obstacle = ledger.obstacle(node, group, Purpose::Repair);
         obstacle.is_none()
@@ -268,9 +268,12 @@ impl Board<'_> {
 
     /// Whether every shard is on exactly the nodes that are proposed for it.
     fn is_settled(&self, topology: &Topology) -> bool {
-        self.sets.iter().zip(&topology.groups).all(|(set, place)| {
-            let is_there = |&node: &usize| place.replica_on(self.ids[node]).is_some();
-            set.len() == place.replicas.len() && set.iter().all(is_there)
-        })
+        self.sets
+            .iter()
+            .zip(topology.groups.iter())
+            .all(|(set, place)| {
+                let is_there = |&node: &usize| place.replica_on(self.ids[node]).is_some();
+                set.len() == place.replicas.len() && set.iter().all(is_there)
+            })
     }
 }

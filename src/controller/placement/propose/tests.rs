@@ -23,7 +23,7 @@ fn nodes(range: std::ops::Range<usize>) -> Vec<Candidate> {
 
 fn nothing_held(shards: u16) -> Held {
     (0..shards)
-        .map(|shard| (GroupId(shard), Vec::new()))
+        .map(|shard| (GroupId(shard.into()), Vec::new()))
         .collect()
 }
 

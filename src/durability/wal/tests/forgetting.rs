@@ -22,7 +22,7 @@ fn replayed(disk: &SharedDisk, last_stop: LastStop) -> (Recovered, Vec<(u64, u64
 
 fn put_state(wal: &mut Wal, group: u16, state: HardState) {
     wal.begin();
-    wal.push_hard_state(GroupNumber(group), state);
+    wal.push_hard_state(GroupNumber(group.into()), state);
     wal.write().unwrap();
 }
 

@@ -134,7 +134,7 @@ fn segments_are_freed_oldest_first_so_that_replaced_entries_stay_dead() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, filled + 1, 3);
     wal.sync().unwrap();
-    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(group.0)]);
+    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][group.0 as usize]);
     assert_eq!(wal.release(&covered), 0);
     assert_eq!(
         wal.oldest_holders(&covered),
@@ -168,7 +168,7 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
     put(&mut wal, 1, 2, 1, 100);
     fill_to(&mut wal, 3, 1, 5);
     wal.sync().unwrap();
-    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][usize::from(group.0)]);
+    let covered = |group: GroupNumber| Index([0, 1, 0, u64::MAX][group.0 as usize]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (0, 0)
@@ -177,7 +177,7 @@ fn a_new_log_is_freed_only_after_the_old_ones() {
         wal.oldest_holders(&covered),
         [GroupNumber(1), GroupNumber(2)]
     );
-    let covered = |group: GroupNumber| Index([0, 2, 1, u64::MAX][usize::from(group.0)]);
+    let covered = |group: GroupNumber| Index([0, 2, 1, u64::MAX][group.0 as usize]);
     assert_eq!(
         (wal.old_segments().release(&covered), wal.release(&covered)),
         (1, 3)
@@ -218,7 +218,7 @@ fn another_number_of_workers_takes_over_the_old_logs() {
             .collect();
         for (worker, wal) in wals.iter_mut().enumerate() {
             for group in (0..6).filter(|group| group % workers as usize == worker) {
-                put(wal, group as u16, u64::from(workers), first, 50);
+                put(wal, group as u32, u64::from(workers), first, 50);
             }
             // Not before all groups of all workers are covered: the old logs hold them all.
             assert_eq!(wal.release(&all), 0);
@@ -226,7 +226,7 @@ fn another_number_of_workers_takes_over_the_old_logs() {
         disk.process_crash();
     }
     let (recovered, seen) = read(&shared, dir());
-    for group in 0..6u16 {
+    for group in 0..6u32 {
         let of_group: Vec<(u64, u64)> = seen
             .iter()
             .filter(|e| e.0 == group)

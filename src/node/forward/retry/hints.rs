@@ -4,7 +4,6 @@
 use ringfort_cluster::{GroupId, NodeId};
 
 use super::{ForwardView, Forwarding, Sent};
-use crate::request::identity::group_of_request;
 
 /// Limits how often a group follows leader hints: two nodes can name each other for a while.
 const REDIRECTS_PER_TICK: u32 = 3;
@@ -74,7 +73,7 @@ impl Forwarding {
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
-        let group = group_of_request(request);
+        let group = view.group_of_request(request);
         if let Some(to) = self.take_settling(group, request) {
             return self.on_settling_refused(group, to, leader, view);
         }

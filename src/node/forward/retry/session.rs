@@ -52,11 +52,7 @@ struct Needed {
 impl Forwarding {
     #[inline]
     pub(super) fn group_session(&mut self, group: GroupId) -> &mut GroupSession {
-        let at = group.as_usize();
-        if at >= self.groups.len() {
-            self.groups.resize_with(at + 1, GroupSession::default);
-        }
-        &mut self.groups[at]
+        self.groups.entry(group)
     }
 
     pub(super) fn request_of(&self, group: GroupId, sequence: u64) -> SessionRequest {
@@ -83,12 +79,13 @@ impl Forwarding {
 
     /// The header of a command of the session itself.
     pub(super) fn own_head(&self, request: SessionRequest, view: &impl ForwardView) -> Head {
+        let group = view.group_of_request(request.request);
         Head {
             request: request.request,
             session: request.session,
-            round: self.round(request.group()),
-            restarted_at: view.restarted_at(request.group()),
-            group: request.group(),
+            round: self.round(group),
+            restarted_at: view.restarted_at(group),
+            group,
             database: 0,
             proto: Proto::Resp2,
             untouched: false,
@@ -125,14 +122,16 @@ impl Forwarding {
     #[cold]
     pub(super) fn acknowledge(&mut self, only: Option<GroupId>, view: &impl ForwardView) {
         let all = only
-            .map_or(0..self.groups.len() as u16, |it| it.0..it.0 + 1)
-            .map(GroupId);
+            .as_ref()
+            .map_or(self.groups.ids(), std::slice::from_ref)
+            .iter()
+            .copied();
         let is_due = |group: &GroupId| {
-            let bytes = self.groups[group.as_usize()].answered_bytes;
+            let bytes = self.groups[*group].answered_bytes;
             bytes >= scaled(ACK_BYTES) && !self.has_waiting(*group)
         };
         let none_needed = |group: GroupId| {
-            let below = self.groups[group.as_usize()].sequence + 1;
+            let below = self.groups[group].sequence + 1;
             let blocking_below = below;
             Needed {
                 below,
@@ -145,8 +144,7 @@ impl Forwarding {
         for sent in self.sent.values().filter(|_| only.is_none()) {
             let group = sent.held.group();
             let is_old = |sequence| sequence / SEQUENCE_PER_MS < kept_alive_ms;
-            if sent.record.is_some_and(is_old)
-                && self.groups[group.as_usize()].acknowledged_ms < kept_alive_ms
+            if sent.record.is_some_and(is_old) && self.groups[group].acknowledged_ms < kept_alive_ms
             {
                 due.insert(group, none_needed(group));
             }

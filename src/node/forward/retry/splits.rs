@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{GroupId, GroupMap, Regroup};
+use ringfort_cluster::{GroupId, GroupMap, MapVersion, Regroup};
 
 use super::{ForwardView, Forwarding, Held};
 use crate::reply::io::Forwarded;
@@ -30,18 +30,32 @@ impl Forwarding {
     }
 
     /// The worker's map has changed from `version` to `map`.
-    pub fn on_split(&mut self, map: &GroupMap, version: u16, is_here: impl Fn(GroupId) -> bool) {
-        let mut child = GroupId(map.as_of(version).ids());
-        for (_, change) in map.changes_since(version) {
-            let (from, to) = match *change {
-                Regroup::Join { source, target } => (source, target),
+    pub fn on_split(
+        &mut self,
+        map: &GroupMap,
+        version: MapVersion,
+        is_here: impl Fn(GroupId) -> bool,
+    ) {
+        if map.has_gap_after(version) {
+            // Keys may have moved between any of its groups.
+            let known = self
+                .groups
+                .ids()
+                .iter()
+                .chain(self.held.keys())
+                .chain(map.serving());
+            let own = Vec::from_iter(known.copied().filter(|it| is_here(*it)));
+            own.iter().for_each(|it| self.unite_families(own[0], *it));
+        }
+        for &(ref change, to) in map.changes_since(version) {
+            let from = match *change {
+                Regroup::Join { source, .. } => source,
                 Regroup::Divide { parent, .. } => {
-                    child = child.next();
                     let leader = self.hints.get(&parent).and_then(|hint| hint.leader);
                     if is_here(parent) {
-                        self.hints.entry(child.previous()).or_default().leader = leader;
+                        self.hints.entry(to).or_default().leader = leader;
                     }
-                    (parent, child.previous())
+                    parent
                 }
             };
             if is_here(from) && is_here(to) && !planted!(SplitOvertakes) {
@@ -49,6 +63,19 @@ impl Forwarding {
             }
         }
         self.needs_retry = true;
+    }
+
+    /// Drops what it knows of other groups, unless they still have commands.
+    pub fn retain_groups(&mut self, keeps: &impl Fn(GroupId) -> bool) {
+        let keeps = |group| {
+            keeps(group)
+                || self.held.contains_key(&group)
+                || self.sent.values().any(|it| it.held.group() == group)
+        };
+        self.groups.retain(|group, _| keeps(group));
+        self.refusals.retain(|group, _| keeps(*group));
+        self.hints.retain(|group, _| keeps(*group));
+        self.origins.retain_groups(keeps);
     }
 
     fn unite_families(&mut self, one: GroupId, other: GroupId) {

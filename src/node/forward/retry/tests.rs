@@ -1,6 +1,7 @@
 //! Single decisions of a sender with a session. `forward/tests.rs` has the randomized model.
 
 use super::*;
+use crate::request::identity::tag_of_request;
 use crate::request::target::{Seq, Waiter};
 
 const LEADER: NodeId = NodeId(2);
@@ -47,6 +48,10 @@ impl ForwardView for View {
 
     fn remote_replicas(&self, _: GroupId) -> Option<&[(ReplicaId, NodeId)]> {
         self.remote_replicas.as_deref()
+    }
+
+    fn group_of_request(&self, request: u64) -> GroupId {
+        GroupId(tag_of_request(request).into())
     }
 
     fn restarted_at(&self, _: GroupId) -> Epoch {

@@ -1,7 +1,7 @@
 //! What the entries of divisions and joins do to one group.
 
 use ringfort_cluster::slot_set::SlotBounds;
-use ringfort_cluster::{ReplicaId, Stamp, SLOTS};
+use ringfort_cluster::{MapVersion, ReplicaId, Stamp, SLOTS};
 
 use super::*;
 use crate::group::tests::Lone;
@@ -45,13 +45,13 @@ fn key_count(lone: &mut Lone) -> usize {
 fn split(lone: &mut Lone, child: Option<ChildGroup>) -> LogEntry {
     log(
         lone,
-        0,
+        MapVersion(0),
         LOWER.into(),
         child.map_or(RegroupStep::Assign, RegroupStep::Divide),
     )
 }
 
-fn log(lone: &mut Lone, version: u16, slots: SlotSet, step: RegroupStep) -> LogEntry {
+fn log(lone: &mut Lone, version: MapVersion, slots: SlotSet, step: RegroupStep) -> LogEntry {
     let entry = RegroupEntry {
         version,
         slots,
@@ -118,7 +118,7 @@ fn a_frozen_group_keeps_its_keys_unchanged_whatever_it_applies() {
     let mut source = filled();
     log(
         &mut source,
-        3,
+        MapVersion(3),
         SlotSet::default(),
         RegroupStep::Freeze { target: GroupId(1) },
     );
@@ -127,10 +127,10 @@ fn a_frozen_group_keeps_its_keys_unchanged_whatever_it_applies() {
     source.end_turn();
     source.persist();
     assert!(
-        source.group.take_frozen_keys(4).is_none(),
+        source.group.take_frozen_keys(MapVersion(4)).is_none(),
         "they are for another join"
     );
-    let keys = source.group.take_frozen_keys(3).unwrap();
+    let keys = source.group.take_frozen_keys(MapVersion(3)).unwrap();
     assert_eq!(keys.keyspace(0).len(), KEYS);
     let value = keys.keyspace(0).peek_str(b"key:0", Timestamp(0));
     assert_eq!(value.unwrap().unwrap().to_vec(), b"value");
@@ -143,10 +143,15 @@ fn a_frozen_group_keeps_its_keys_unchanged_whatever_it_applies() {
 #[test]
 fn a_join_undoes_a_division_and_is_applied_once() {
     let mut group = filled();
-    let entry = log(&mut group, 2, LOWER.into(), RegroupStep::Divide(child()));
+    let entry = log(
+        &mut group,
+        MapVersion(2),
+        LOWER.into(),
+        RegroupStep::Divide(child()),
+    );
     assert_eq!(split_in(&entry).unwrap().child(), Some(&child()));
     let mut keys = group.group.take_child().unwrap().databases;
-    assert_eq!(ownership_in(&keys).unwrap().version, 2);
+    assert_eq!(ownership_in(&keys).unwrap().version, MapVersion(2));
 
     let join = RegroupStep::Join {
         source: GroupId(1),
@@ -154,10 +159,15 @@ fn a_join_undoes_a_division_and_is_applied_once() {
     };
     group.group.give_keys(keys.take_keys());
     for _ in 0..2 {
-        log(&mut group, 3, SlotSet::all(), join.clone());
+        log(&mut group, MapVersion(3), SlotSet::all(), join.clone());
         assert_eq!(key_count(&mut group), KEYS);
     }
-    log(&mut group, 2, LOWER.into(), RegroupStep::Divide(child()));
+    log(
+        &mut group,
+        MapVersion(2),
+        LOWER.into(),
+        RegroupStep::Divide(child()),
+    );
     assert!(group.group.take_child().is_none());
     assert!(group.group.databases.holds_all_keys());
 }

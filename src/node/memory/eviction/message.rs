@@ -1,15 +1,15 @@
 //! Eviction messages between nodes (semantics version 8 and later). They may be lost.
 //!
 //! ```text
-//! reads     1 u8 | group u16 | database u16 | n x ( hash u64 | access 5 bytes )
-//! evict     2 u8 | group u16 | database u16 | flags u8 | n x ( access 5 bytes | length u32 | key )
-//! fetch     3 u8 | group u16 | database u16 | from u64
-//! history   4 u8 | group u16 | database u16 | next u64 | n x ( hash u64 | access 5 bytes )
+//! reads     1 u8 | group wide | database u16 | n x ( hash u64 | access 5 bytes )
+//! evict     2 u8 | group wide | database u16 | flags u8 | n x ( access 5 bytes | length u32 | key )
+//! fetch     3 u8 | group wide | database u16 | from u64
+//! history   4 u8 | group wide | database u16 | next u64 | n x ( hash u64 | access 5 bytes )
 //! ```
 //!
 //! Numbers are little-endian. Flags: 1, only keys with a TTL; 2, spare keys that were used since.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{wide, GroupId};
 use ringfort_commands::evict_args;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
@@ -115,8 +115,10 @@ impl EvictionMessage {
             Body::FetchHistory(from) => (FETCH_HISTORY, &from.to_le_bytes(), &[]),
             Body::History(next, reports) => (HISTORY, &next.to_le_bytes(), reports),
         };
-        let (group, database) = (self.group.0.to_le_bytes(), self.database.to_le_bytes());
-        let mut bytes = [&[kind][..], &group, &database, head].concat();
+        let mut bytes = vec![kind];
+        wide::put(&mut bytes, self.group.0);
+        bytes.extend(self.database.to_le_bytes());
+        bytes.extend(head);
         if let Body::Evict(victims) = &self.body {
             bytes.extend(&victims.encoded);
         }
@@ -132,7 +134,7 @@ impl EvictionMessage {
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes;
         let [kind] = take_array(bytes)?;
-        let group = u16::from_le_bytes(take_array(bytes)?);
+        let group = wide::take(bytes)?;
         let database = u16::from_le_bytes(take_array(bytes)?);
         let body = match kind {
             READS => Body::Reads(take_reports(bytes)?),

@@ -83,8 +83,8 @@ struct ClientScan {
     led_only: bool,
     /// The COUNT option.
     count: usize,
-    /// The number of group ids when the call began.
-    groups: u16,
+    /// The end of the group ids when the call began.
+    end: GroupId,
     progress: Progress,
     time: RoundsTime,
 }
@@ -109,7 +109,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         request: Forwarded::new(invocation, GroupId(0), target),
         led_only: invocation.caller.led_only,
         count,
-        groups: cx.reader.map.ids(),
+        end: cx.reader.map.end(),
         progress,
         time: RoundsTime::default(),
     };
@@ -163,7 +163,10 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
 /// The last group is scanned. But a split may have moved keys to a new one, which comes after it.
 fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
     let reader = &host.cx().reader;
-    let pending = reader.next_map.parent(GroupId(reader.map.ids()));
+    let pending = reader
+        .map
+        .next_id()
+        .and_then(|it| reader.next_map.parent(it));
     let Some(parent) = pending.filter(|_| !scan.led_only) else {
         return answer(host.cx_mut(), &scan);
     };
@@ -179,7 +182,7 @@ fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
 fn answer(cx: &mut Context, scan: &ClientScan) {
     let (progress, nanos) = (&scan.progress, scan.time.nanos());
     let cursor = match progress.cursor {
-        0 if cx.reader.map.ids() > scan.groups => Cursor::start_of(GroupId(scan.groups)).encode(),
+        0 if cx.reader.map.end() > scan.end => Cursor::start_of(scan.end).encode(),
         cursor => cursor,
     };
     cx.scan_runs = (scan.count, progress.taken);
@@ -199,7 +202,13 @@ fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
         let first = map.slots(group)?.iter().next()?;
         view.leader(first.0).map(|node| &node.id)
     };
-    let (current, later) = (Cursor::decode(cursor).group, (1..map.ids()).map(GroupId));
+    let current = Cursor::decode(cursor).group;
+    let gap_before = |pair: &[GroupId]| Some(pair[0].next()).filter(|it| *it < pair[1]);
+    let later = map
+        .serving()
+        .windows(2)
+        .flat_map(|pair| gap_before(pair).into_iter().chain([pair[1]]));
+    let later = map.serving().first().copied().into_iter().chain(later);
     // A run ends at a group that has joined another one, and the next skips all such groups in a row.
     let changes = later.filter(|it| *it > current && leader(*it) != leader(it.previous()));
     let starts = changes.map(|group| Cursor::start_of(group).encode());

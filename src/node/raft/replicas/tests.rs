@@ -55,7 +55,7 @@ impl Alone {
     }
 }
 
-fn snapshots(dir: &Path) -> Vec<u16> {
+fn snapshots(dir: &Path) -> Vec<u32> {
     let disk: SharedDisk = Arc::new(RealDisk);
     let found = find_snapshots(&disk, &dir.join("snapshots")).unwrap();
     found.iter().map(|file| file.group.0).collect()

@@ -68,7 +68,7 @@ fn grown(topology: &Topology, groups: &[GroupId], voters: &[u64]) -> Topology {
     for group in groups {
         let place = match *group {
             META_GROUP => &mut grown.meta,
-            local => &mut grown.groups[local.as_usize()],
+            local => &mut grown.groups[local],
         };
         let first = place.replicas[&FIRST].clone();
         for (id, node) in [(2, 98), (3, 99)] {

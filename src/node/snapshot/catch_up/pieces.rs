@@ -42,7 +42,7 @@ impl WantedSnapshot {
         shard.meta.is_none()
             && shard.databases.bytes() > bytes_max
             && !shard.slots().is_empty()
-            && topology.has_free_group_id()
+            && topology.next_group_id().is_some()
             && is_one_shard() != Some(true)
     }
 

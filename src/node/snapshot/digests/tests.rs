@@ -385,7 +385,7 @@ fn replacing_the_data_cancels_a_walk_but_not_an_awaited_mark() {
 fn only_a_local_data_group_has_a_digest() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "everysec");
-    for group in [2, 700, u16::MAX].map(GroupId) {
+    for group in [2, 700, 0xFFFF].map(GroupId) {
         let answer = alone.worker.snapshots.answer_digest(
             &mut alone.worker.cx,
             DigestRequest {

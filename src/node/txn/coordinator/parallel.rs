@@ -31,7 +31,7 @@ impl Coordinator {
     pub fn unresolved(
         id: TransactionId,
         group: GroupId,
-        participants: &[u16],
+        participants: &[u32],
     ) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, group, participants);
         if participants.ends_with(&[TENTATIVE]) {

@@ -127,7 +127,7 @@ impl Coordinator {
     pub(super) fn commit(&mut self, receipts: Receipts) -> Vec<Step> {
         let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
-        let others: Vec<u16> = prepared.map(|it| it.group.0).collect();
+        let others: Vec<u32> = prepared.map(|it| it.group.0).collect();
         let step = commit_args(self.id, &others, receipts, effects);
         self.send_to_decider(Stage::Committing, step)
     }

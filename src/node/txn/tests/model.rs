@@ -103,9 +103,9 @@ impl Model {
                 let args = OwnedArgs::new(["MSET", &own, &number, &last, &number]);
                 let effect = Effect { database: 0, args };
                 let effects = || Effects::new(vec![effect.clone()]);
-                groups.map(|group| Participant::with_effects(GroupId(group as u16), effects()))
+                groups.map(|group| Participant::with_effects(GroupId(group as u32), effects()))
             }
-            false => groups.map(|group| Participant::new(GroupId(group as u16), lock())),
+            false => groups.map(|group| Participant::new(GroupId(group as u32), lock())),
         };
         parts.iter_mut().for_each(|it| it.is_contended = waits);
         let mut coordinator = Coordinator::new(TransactionId(id), parts.into(), Protocol::TwoPhase);
@@ -133,7 +133,7 @@ impl Model {
                 .extend(steps.drain(..).map(|(part, args)| InFlight {
                     of: at,
                     part,
-                    group: parts[part].group.as_usize(),
+                    group: parts[part].group.0 as usize,
                     args,
                 }));
             let Some(action) = running.coordinator.take_action() else {
@@ -298,13 +298,13 @@ impl Model {
             let (coordinator, steps) = match share {
                 TxnRecord::Committed { .. } if is_alive => continue,
                 TxnRecord::Committed { others } => {
-                    Coordinator::after_commit(id, GroupId(at as u16), &others)
+                    Coordinator::after_commit(id, GroupId(at as u32), &others)
                 }
                 TxnRecord::Prepared { decider, .. } => {
-                    Coordinator::in_doubt(id, GroupId(decider), GroupId(at as u16))
+                    Coordinator::in_doubt(id, GroupId(decider), GroupId(at as u32))
                 }
                 TxnRecord::Staged { participants, .. } => {
-                    Coordinator::unresolved(id, GroupId(at as u16), &participants)
+                    Coordinator::unresolved(id, GroupId(at as u32), &participants)
                 }
             };
             self.run(None, coordinator, steps);

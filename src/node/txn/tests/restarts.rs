@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, GroupId};
+use ringfort_cluster::{Epoch, GroupId, MapVersion};
 use ringfort_commands::internal::staged::StageHead;
 use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
 use ringfort_protocol::OwnedArgs;
@@ -163,7 +163,7 @@ fn a_write_from_another_worker_is_refused_if_its_group_has_restarted_meanwhile()
         let worker = &mut alone.worker;
         let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, GroupId(1)), "old"]));
         restart_group_1(worker, 5);
-        inbound::run_handed_over(worker, &write, 2, Epoch(known_restart));
+        inbound::run_handed_over(worker, &write, MapVersion(2), Epoch(known_restart));
         run_turns(worker, 3);
         assert_eq!(has_keys(worker, 1), is_applied);
     }

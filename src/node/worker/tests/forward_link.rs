@@ -99,7 +99,7 @@ fn head(rng: &mut Rng) -> Head {
         request: rng.next_u64(),
         session: 0,
         round: rng.below(3) as u32,
-        group: GroupId(rng.below(4) as u16),
+        group: GroupId(rng.below(4) as u32),
         database: [0, 0, 0, 1, 15, 16, u16::MAX][rng.below(7)],
         proto: [Proto::Resp2, Proto::Resp3][rng.below(2)],
         untouched: rng.below(2) == 0,
@@ -160,7 +160,7 @@ fn damaged_frames_do_no_harm() {
                 &mut frame,
                 Unblock::new(
                     rng.next_u64(),
-                    GroupId(rng.below(5) as u16),
+                    GroupId(rng.below(5) as u32),
                     UnblockReason::Gone,
                 ),
             ),

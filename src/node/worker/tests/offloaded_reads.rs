@@ -151,7 +151,7 @@ fn sort_that_stores_nothing_is_a_read() {
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     fill(worker, &mut caller, &["LPUSH", "l"], |n| vec![member(n)]);
-    let place = worker.cx.group_of(b"l").as_usize();
+    let place = worker.cx.place(worker.cx.group_of(b"l"));
     for command in ["SORT", "SORT_RO"] {
         let before = worker.cx.groups[place].applied();
         let words = [command, "l", "ALPHA"];

@@ -147,7 +147,7 @@ pub fn verified(group: GroupId, replicas: &[ReplicaCheck]) -> VerifiedShard {
     let index = counts.into_iter().max_by_key(|&(_, count)| count);
     let index = index.map_or(Index::ZERO, |(index, _)| index);
     VerifiedShard {
-        shard: u32::from(group.0),
+        shard: group.0,
         index: index.0,
         replicas: replicas.iter().map(|it| replica_view(it, index)).collect(),
     }

@@ -205,7 +205,7 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
         let place = topology.place(*group).unwrap();
         place.node_of(place.members.voters[0]) == Some(NodeId(1))
     };
-    let led = (0..SHARDS).map(GroupId).filter(led_by_first).count() as u32;
+    let led = (0..SHARDS.into()).map(GroupId).filter(led_by_first).count() as u32;
     assert!(led > 0);
     let view = cluster_view(&topology, &reports, &[1]);
     assert_eq!(view_of(&view, 1).state, NodeState::Down);
@@ -322,7 +322,7 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
         (view_of(&view, 4).holds, view_of(&view, 4).wished),
         (0, to_make)
     );
-    let shards = (0..SHARDS).map(GroupId);
+    let shards = (0..SHARDS.into()).map(GroupId);
     let first = shards.clone().find(|shard| {
         let desired = &topology.place(*shard).unwrap().desired;
         desired.nodes().any(|id| id == NodeId(4))
@@ -337,7 +337,7 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
     assert_eq!(view.moves.bytes_left, 100 * u64::from(to_make));
     let all = overview(&topology, &reports, &[]);
     let moving = shards
-        .filter(|shard| all.shard_views(shard.as_usize(), 1)[0].moving)
+        .filter(|shard| all.shard_views(shard.0 as usize, 1)[0].moving)
         .count();
     assert_eq!(moving as u32, to_make);
 }
