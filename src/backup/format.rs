@@ -233,7 +233,7 @@ impl Manifest {
         store: &dyn BackupStore,
         head: &StoreHead,
     ) -> Result<(), BackupError> {
-        let mut shards = (0..head.shards).map(|shard| GroupId(shard));
+        let mut shards = (0..head.shards).map(GroupId);
         let is_listed =
             |group: GroupId| self.snapshot_of(group).is_some() || self.retired.contains(&group.0);
         let is_sorted = self.groups.is_sorted_by(|a, b| a.group < b.group);

@@ -72,11 +72,6 @@ fn a_cluster_regroups_for_ever_in_bounded_space() {
                 cluster.start_node_with(restarts % 3, &[]);
                 client = cluster.connect(restarts % 3);
                 until("the cluster is whole", || cluster.is_whole());
-                println!(
-                    "map version {}, newest group {}",
-                    map().version(),
-                    map().serving()[0]
-                );
             }
         }
         assert!(map().has_forgotten());
