@@ -4,6 +4,7 @@
 mod capacity;
 mod check;
 mod leaders;
+mod masters;
 mod members;
 mod node;
 mod place;
@@ -13,6 +14,7 @@ mod sharing;
 pub(crate) use check::metadata_fits;
 pub use check::TopologyError;
 pub use leaders::Leaders;
+pub use masters::MASTERS_SINCE;
 pub use node::{
     Node, NodeError, NodePorts, HOST_BYTES_MAX, PEER_PORT_NONE, VERSION_BYTES_MAX, ZONE_BYTES_MAX,
 };

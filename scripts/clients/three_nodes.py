@@ -272,9 +272,7 @@ def read_back(member, program):
 def benchmark(group):
     """redis-benchmark's default tests through the plain port of each node, and as a cluster from the first on."""
     runs = [(member.name, ["-p", str(member.port)]) for member in group.members]
-    leaders = [member for member in group.members if led(member)]
-    # It refuses a cluster in which only one node has slots.
-    runs.append(("the cluster port", [*["--cluster"] * (len(leaders) > 1), "-p", str(leaders[0].cluster_port)]))
+    runs.append(("the cluster port", ["--cluster", "-p", str(group.members[0].cluster_port)]))
     for name, words in runs:
         command = [os.environ.get("REDIS_BENCHMARK", "redis-benchmark"), *words, "-a", PASSWORD, "-q", "-n", BENCHMARK_REQUESTS, "-P", "16"]
         for beginning in range(1, BEGINNINGS_MAX + 1):

@@ -1,17 +1,37 @@
 """Chooses key names by the shard they hash to and the node that leads it. Assumes the default number of shards."""
 
+import json
 import random
+import urllib.request
+from typing import Any
 
 import groups
 from fault_nodes import SHARDS, SLOTS, slot
-from resp import Client
 
 from harness.errors import Failed
+from harness.waiting import UNAVAILABLE, wait_until
 
 
 def shard(key: str) -> int:
     """The shard of a key without a hash tag."""
     return int(slot(key)) * SHARDS // SLOTS
+
+
+def shard_leaders(http_address: str) -> list[tuple[int, int, dict[str, Any]]]:
+    """The first slot, the last slot and the leading node of each shard, once all have one."""
+    found: list[tuple[int, int, dict[str, Any]]] = []
+
+    def get(path: str) -> Any:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{http_address}{path}", timeout=5) as response:
+            return json.load(response)
+
+    def are_led() -> bool:
+        nodes, shards = {it["id"]: it for it in get("/v1/cluster")["nodes"]}, get("/v1/shards")
+        found[:] = [(it["slots"][0], it["slots"][1], nodes[it["leader"]]) for it in shards if it["leader"] in nodes]
+        return len(found) == len(shards)
+
+    wait_until("every shard has a leader", are_led, 30, retry_on=UNAVAILABLE)
+    return found
 
 
 class Keys:
@@ -23,10 +43,9 @@ class Keys:
         self._last_shard: dict[int, int] = {}
         self._leaders = [0] * SLOTS
         if self.nodes > 1:
-            ports = [member.cluster_port for member in group.members]
-            with Client(ports[0]) as client:
-                for first, last, (_, port, *_), *_ in client.call("CLUSTER", "SLOTS"):
-                    self._leaders[first:last + 1] = [ports.index(port)] * (last + 1 - first)
+            ports = [member.port for member in group.members]
+            for first, last, leader in shard_leaders(f"127.0.0.1:{group.members[0].http_port}"):
+                self._leaders[first:last + 1] = [ports.index(leader["port"])] * (last + 1 - first)
         self.leading = sorted(set(self._leaders))
         if len(self.leading) not in (1, self.nodes):
             raise Failed("a node leads no shard")

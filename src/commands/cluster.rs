@@ -38,6 +38,13 @@ fn check_port(session: &Session, host: &dyn Host) -> CommandResult {
     }
 }
 
+/// The view for a client that asks for the slot map.
+fn shown_view(session: &mut Session, host: &dyn Host) -> std::sync::Arc<RedisClusterView> {
+    let view = host.cluster_view();
+    session.slot_map_generation = view.generation;
+    view
+}
+
 fn asking(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     // Clients never see a slot in migration, so there are no -ASK redirects.
     check_port(session, host)?;
@@ -76,20 +83,20 @@ fn nodes(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) ->
     check_port(session, host)?;
     reply.verbatim(
         "txt",
-        show::nodes(&host.cluster_view(), session.is_tls).as_bytes(),
+        show::nodes(&shown_view(session, host), session.is_tls).as_bytes(),
     );
     Ok(())
 }
 
 fn slots(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    show::slots(&host.cluster_view(), session.is_tls, reply);
+    show::slots(&shown_view(session, host), session.is_tls, reply);
     Ok(())
 }
 
 fn shards(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    show::shards(&host.cluster_view(), session.is_tls, reply);
+    show::shards(&shown_view(session, host), session.is_tls, reply);
     Ok(())
 }
 
@@ -107,7 +114,7 @@ fn links(session: &mut Session, host: &dyn Host, _: &Call, _: &mut Reply) -> Com
     Ok(())
 }
 
-/// Replicas are hidden from clients: every node appears as a master without replicas.
+/// The lines of CLUSTER NODES that name a node as their master.
 fn replicas(
     session: &mut Session,
     host: &dyn Host,
@@ -116,7 +123,12 @@ fn replicas(
 ) -> CommandResult {
     check_port(session, host)?;
     check_node(host, call)?;
-    reply.array(0);
+    let nodes = show::nodes(&host.cluster_view(), session.is_tls);
+    let lines = nodes
+        .lines()
+        .filter(|it| it.split(' ').nth(3).map(str::as_bytes) == Some(call.arg(2)));
+    reply.array(lines.clone().count());
+    lines.for_each(|it| reply.bulk(it.as_bytes()));
     Ok(())
 }
 

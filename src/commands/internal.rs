@@ -33,6 +33,10 @@ pub const NAMES_SINCE: u16 = 9;
 /// The first semantics version at which RF.COPIES takes `SYNC`, and followers sync on request.
 pub const SYNC_SINCE: u16 = 10;
 
+/// The commands with which the cluster port covers a part of a group's slots.
+pub const SLOT_KEYS: &str = "RF.SLOTKEYS";
+pub const PURGE: &str = "RF.PURGE";
+
 /// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
     since: "7.2.0",
@@ -181,6 +185,33 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::INTERNAL),
         semantics: 6,
         run: Run::Write(evict),
+        ..Command::BASE
+    },
+    Command {
+        name: PURGE,
+        since: "8.2.0",
+        family: CommandFamily::Generic,
+        complexity: "O(N), N: keys",
+        summary: "Removes keys for a flush of some slots, without keyspace events.",
+        arity: Arity::AtLeast(2),
+        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM_DELETE)],
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: 10,
+        run: Run::Write(remove),
+        spread: Spread::ByKey(Merge::Sum),
+        ..Command::BASE
+    },
+    Command {
+        name: SLOT_KEYS,
+        since: "8.2.0",
+        family: CommandFamily::Generic,
+        complexity: "O(N), N: keys in the page",
+        summary: "Counts or lists the keys of some slots, one page at a time.",
+        arity: Arity::AtLeast(3),
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: 10,
+        run: Run::Leader,
+        spread: Spread::Everywhere(Merge::Concat),
         ..Command::BASE
     },
     Command {
@@ -368,7 +399,11 @@ fn has_any(
 }
 
 fn remove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    reply.int(i64::from(keyspace.remove(call.arg(1), call.now)));
+    let removed = call
+        .args
+        .from(1)
+        .filter(|key| keyspace.remove(key, call.now));
+    reply.int(removed.count() as i64);
     Ok(())
 }
 

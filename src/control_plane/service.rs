@@ -17,6 +17,7 @@ mod report;
 mod rpc;
 mod samples;
 mod sentinel_master;
+mod slot_map;
 mod status;
 mod traffic;
 
@@ -143,6 +144,8 @@ struct ControlPlane {
     to_leader: KeptConnection,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
+    /// When the slot map is replaced, if it is outdated.
+    slot_map_changes_at: Cell<Option<Instant>>,
     /// When a meta leader last accepted this node's report.
     reported_at: Cell<Instant>,
     /// The meta leader according to other nodes.
@@ -176,6 +179,7 @@ impl ControlPlane {
             leaders_version: Cell::new(ringfort_node::wall_clock_us()),
             to_leader: KeptConnection::default(),
             down: RefCell::default(),
+            slot_map_changes_at: Cell::default(),
             reported_at: Cell::new(Instant::now()),
             leader_hint: Cell::default(),
             leadership: RefCell::default(),

@@ -1,9 +1,11 @@
 //! Turns the operator's settings and the nodes' traffic into the nodes that should lead. Placement
 //! chooses the transfers.
 
+use super::cluster_writes::ClusterWrites;
 use super::writer::{ClusterTraffic, Traffic, WriterState, WriterTracker};
 use super::Controller;
 use crate::placement::LeaderPreference;
+use ringfort_cluster::topology::MASTERS_SINCE;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::types::Monotonic;
 use ringfort_cluster::NodeId;
@@ -15,7 +17,7 @@ pub const LEADER_POLICY_SINCE: u32 = 8;
 /// The operator's settings for leaders. The default spreads them by weight.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderPolicy {
-    /// Move the leaders to a node that receives nearly all writes.
+    /// Move the leaders to a node that receives nearly all writes, or to the masters that cluster clients write to.
     pub follow_writes: bool,
     /// Keep the leaders in this zone while it has a node that can lead.
     pub zone: Option<String>,
@@ -28,6 +30,8 @@ pub struct LeaderReasons {
     pub zone: Option<(String, bool)>,
     /// The node that receives nearly all writes.
     pub writer: Option<(NodeId, WriterState)>,
+    /// Cluster clients send most writes, so the masters of their slots lead.
+    pub follows_masters: bool,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +39,7 @@ pub(super) struct PolicyState {
     policy: LeaderPolicy,
     impaired: BTreeSet<NodeId>,
     pub tracker: WriterTracker,
+    pub cluster_writes: ClusterWrites,
     /// As of the last tick.
     pub preference: LeaderPreference,
     reasons: LeaderReasons,
@@ -100,12 +105,26 @@ impl Controller {
         let state = &mut self.leaders;
         let may_lead = |node| follows && eligible.contains(&node);
         state.tracker.update(&traffic, may_lead, now);
+        match follows
+            && zone.is_empty()
+            && topology.semantics >= MASTERS_SINCE.into()
+            && state.tracker.preferred().is_none_or(|it| !it.attracts)
+        {
+            true => state.cluster_writes.update(&traffic, topology, now),
+            false => state.cluster_writes = ClusterWrites::default(),
+        }
+        let masters = state.cluster_writes.leaders();
         state.reasons = LeaderReasons {
+            follows_masters: !masters.is_empty(),
             zone: policy.zone.map(|name| (name, !zone.is_empty())),
             writer: state.tracker.state(),
         };
         let writer = state.tracker.preferred();
-        state.preference = LeaderPreference { zone, writer };
+        state.preference = LeaderPreference {
+            zone,
+            writer,
+            masters,
+        };
     }
 }
 

@@ -14,6 +14,7 @@
 pub mod bootstrap;
 mod capacity;
 mod clocks;
+mod cluster_writes;
 mod delta;
 mod disk_room;
 mod inputs;

@@ -132,6 +132,7 @@ impl Controller {
             self.regroup.pending = None;
             self.divide_for_transfer(now, topology)
                 .or(for_load)
+                .or_else(|| self.divide_for_masters(now, topology))
                 .or_else(|| self.divide_for_disk(now, topology))
                 .or_else(|| self.begin_join(now, topology, seen))
                 .map(ControllerAction::Propose)
@@ -224,6 +225,12 @@ impl Controller {
             })
     }
 
+    /// The masters change while replicas move, so this waits as a join does.
+    fn divide_for_masters(&self, now: Monotonic, topology: &Topology) -> Option<MetaCommand> {
+        (now.since_us(self.regroup.at_rest_since?) >= SHORT_REST_US)
+            .then(|| self.leaders.cluster_writes.division(topology))?
+    }
+
     /// To be called on every tick.
     fn divide_for_load(
         &mut self,
@@ -266,7 +273,8 @@ impl Controller {
             let (place, seen) = (topology.place(*group)?, seen.groups.get(group)?);
             let leader = place.node_of(seen.leader)?;
             // The pieces would stay on a node to which the leaders follow the writes.
-            let is_writer = preference.writer.is_some_and(|it| it.node == leader);
+            let is_writer = preference.writer.is_some_and(|it| it.node == leader)
+                || !preference.masters.is_empty();
             let mut voters = place.desired.voters.iter().filter(|it| may_lead(it));
             Some(
                 !is_writer
@@ -311,7 +319,10 @@ impl Controller {
             |node| self.is_up(node, now),
             workers,
             &self.regroup.load.divided(),
-            |source, target| self.disks_allow_join(source, target),
+            |source, target| {
+                let master = |it| self.leaders.cluster_writes.master_of(it);
+                master(source) == master(target) && self.disks_allow_join(source, target)
+            },
         );
         self.regroup.searched = change.is_none().then_some((topology.epoch, now));
         Some(MetaCommand::BeginRegroup {

@@ -37,7 +37,7 @@ pub struct Traffic {
     /// From all clients except those of the cluster port. The commands include the writes.
     pub plain_commands: u32,
     pub plain_writes: u32,
-    /// From clients of the cluster port, which go wherever the leaders are.
+    /// From clients of the cluster port, which go to the masters of their slots.
     pub cluster_commands: u32,
     pub cluster_writes: u32,
     /// The utilization of the busiest worker's main thread.
@@ -59,7 +59,7 @@ pub enum WriterState {
 pub(super) struct ClusterTraffic {
     pub nodes: BTreeMap<NodeId, Traffic>,
     pub commands: u64,
-    writes: u64,
+    pub writes: u64,
 }
 
 struct WriteThreshold {

@@ -56,7 +56,7 @@ pub use dispatch::shared_reads::{ReadingThread, Requester};
 pub use forward::unblock::UnblockReason;
 pub use handle::NodeHandle;
 pub use membership::topology::{described_node, peers_of, removal};
-pub use multikey::slots::{SlotCounts, SlotQuery, SlotWalk};
+pub use multikey::slots::{ask_position, has_reached, SlotCounts, SlotQuery, SlotWalk};
 pub use os::background::STACK_BYTES;
 pub use os::clock::{measure_wall_clock, monotonic_clock, steady_clock, wall_clock, wall_clock_us};
 pub use os::process::stop_the_process;
@@ -128,9 +128,14 @@ impl LoadedNode {
             .keys_loaded
             .store(loaded.keys, std::sync::atomic::Ordering::Relaxed);
         let nobody = Default::default();
-        let view =
-            membership::view::of_topology(known, &Leaders::default(), loaded.node_id, &nobody);
-        shared.view.publish(Arc::new(view));
+        let view = membership::view::of_topology(
+            known,
+            &Leaders::default(),
+            loaded.node_id,
+            &nobody,
+            &nobody,
+        );
+        shared.view.publish(view);
         let workers = startup.workers as u16;
         let maps = (known.group_map().zip(known.next_group_map()))
             .ok_or_else(|| StartError("the stored topology has no shards".into()))?;

@@ -16,6 +16,7 @@ mod registers;
 mod replies;
 mod searches;
 mod short_lived;
+mod slot_maps;
 mod swarm;
 mod twins;
 mod unchecked;
@@ -26,7 +27,7 @@ use std::collections::VecDeque;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{GroupId, GroupMap};
 
-use crate::cluster::{CACHE_DATABASE, MEMCACHED_PORT, PLAIN_PORT};
+use crate::cluster::{CACHE_DATABASE, CLUSTER_PORT, MEMCACHED_PORT, PLAIN_PORT};
 use crate::context::{Context, Event};
 use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
@@ -41,6 +42,8 @@ use registers::{RegisterCalls, Registers};
 pub use replies::{encode, Outcome, Reply};
 use searches::{SearchCall, Searches};
 use short_lived::{ShortLived, ShortLivedCall};
+pub use slot_maps::own_slots;
+use slot_maps::{SlotMapCall, SlotMapClient};
 use swarm::SwarmStep;
 pub use swarm::{contents, Swarm};
 use twins::TwinsCall;
@@ -81,6 +84,7 @@ enum Call {
     Rescue,
     Search(SearchCall),
     Database(DatabaseCall),
+    SlotMap(SlotMapCall),
     ShortLived(ShortLivedCall),
     Counter {
         is_increment: bool,
@@ -142,6 +146,8 @@ enum Role {
     Searcher,
     /// Uses its own databases.
     Databases,
+    /// Uses the cluster port, with a slot map that may be stale.
+    ClusterClient,
     /// Sends drawn commands on its own keys. With its number among these clients.
     Swarm(usize),
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
@@ -184,6 +190,7 @@ pub struct Clients {
     short_lived: ShortLived,
     searches: Searches,
     databases: OwnDatabases,
+    slot_maps: SlotMapClient,
     pub swarm: Swarm,
     /// The hash tag of each shard.
     tags: Vec<String>,
@@ -206,6 +213,7 @@ impl Clients {
             short_lived: ShortLived::default(),
             searches: Searches::default(),
             databases: OwnDatabases::default(),
+            slot_maps: SlotMapClient::default(),
             swarm: Swarm::new(plan.swarm_clients, &mut SimRng::new(plan.seed ^ 0x5AA8)),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
@@ -239,7 +247,8 @@ impl Clients {
             .chain(plan.has_monotonic_reader.then_some(Role::MonotonicReader))
             .chain((0..plan.swarm_clients).map(Role::Swarm))
             .chain(std::iter::repeat_n(Role::Searcher, plan.searchers))
-            .chain(plan.has_databases.then_some(Role::Databases));
+            .chain(plan.has_databases.then_some(Role::Databases))
+            .chain(plan.has_cluster_client.then_some(Role::ClusterClient));
         roles
             .filter(|_| !plan.is_scripted)
             .for_each(|role| clients.add(role, context));
@@ -315,7 +324,7 @@ impl Clients {
             Role::JobTaker(_) | Role::ExpiryReader | Role::MonotonicReader => {
                 context.plan.think_us / 4
             }
-            Role::Counter => context.plan.think_us / 2,
+            Role::Counter | Role::ClusterClient => context.plan.think_us / 2,
             Role::OnceWriter(_) => 200 * MILLISECOND,
             // Consumers block only if they keep up with it.
             Role::Producer => context.plan.think_us * context.plan.producer_slowness,
@@ -455,6 +464,7 @@ impl Clients {
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::MonotonicReader, _) => monotonic::next(tags, rng),
+            (Role::ClusterClient, _) => self.slot_maps.next(unique, rng),
             (Role::Databases, _) => self.databases.next(context.plan.flushes_all, unique, rng),
             // A change of the functions or the definitions fails while the meta group has no leader.
             (Role::Swarm(client), _) => {
@@ -484,6 +494,8 @@ impl Clients {
         let is_memcached = self.clients[client].role == Role::Memcached;
         let port = if is_memcached {
             MEMCACHED_PORT
+        } else if self.clients[client].role == Role::ClusterClient {
+            CLUSTER_PORT
         } else {
             PLAIN_PORT
         };
@@ -645,6 +657,10 @@ impl Clients {
                 );
                 next.map(|next| follow_up = next)
             }
+            Call::SlotMap(call) if client.socket == Some(socket) => {
+                self.slot_maps.record(call, socket, &outcome, context)
+            }
+            Call::SlotMap(_) => Ok(()),
             Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {
                 connection.record_counter(*is_increment, &outcome, context)

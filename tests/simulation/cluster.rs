@@ -17,6 +17,7 @@ use crate::plan::Sharing;
 pub const DATA_DIR: &str = "/simulated-ringfort";
 pub const CLIENT_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub const PLAIN_PORT: u16 = 6379;
+pub const CLUSTER_PORT: u16 = 7379;
 pub const HTTP_PORT: u16 = 8379;
 pub const MEMCACHED_PORT: u16 = 11211;
 pub const SENTINEL_PORT: u16 = 26379;
@@ -90,6 +91,7 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
         ("threads", (workers * threads_per_worker).to_string()),
         ("threads-min", threads_per_worker.to_string()),
         ("memcached-port", MEMCACHED_PORT.to_string()),
+        ("cluster-databases", "16".into()),
         (
             "auto-split",
             if plan.splits_automatically {
@@ -109,7 +111,7 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
         true => ("sentinel-port", SENTINEL_PORT.to_string()),
         false => ("http-port", "0".into()),
     });
-    if !plan.has_databases {
+    if !plan.has_databases && !plan.has_cluster_client {
         flags.push(("databases", "2".into()));
     }
     if plan.is_cache() {

@@ -99,6 +99,8 @@ const MUST_HAPPEN: &[&str] = &[
     "Division",
     "GroupJoin",
     "reused places",
+    "MGETs merged",
+    "keys listed by slot map",
     "histories checked",
     "seeds of three nodes in one group",
     "EVALSHA answered",

@@ -204,6 +204,8 @@ pub struct Plan {
     pub has_databases: bool,
     /// It also sends FLUSHALL, so no other client has keys.
     pub flushes_all: bool,
+    /// A client of the cluster port has those databases instead.
+    pub has_cluster_client: bool,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
     /// Clients that send commands drawn from the command table.
@@ -311,6 +313,7 @@ impl Plan {
             searchers: 0,
             has_databases: false,
             flushes_all: false,
+            has_cluster_client: false,
             evicts_at_maxmemory: false,
             sharing: Sharing::Never,
             ages_groups: false,
@@ -380,6 +383,7 @@ impl Plan {
             (self.clients, self.memcached_clients, self.cache_policy) = (0, 0, None);
             (self.has_databases, self.flushes_all, self.think_us) = (true, true, self.think_us / 4);
         }
+        self.has_cluster_client = !self.has_databases && !self.evicts_at_maxmemory && rng.one_in(2);
     }
 
     fn keep_only_strings(&mut self) {
@@ -523,6 +527,8 @@ impl Plan {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
+            // It is redirected, and told of new maps.
+            has_cluster_client: false,
             loses_quorums: false,
             faults: Vec::new(),
             // Every replica must have started.

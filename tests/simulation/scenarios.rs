@@ -6,6 +6,7 @@ mod blocked_clients;
 mod bloom;
 mod capacity;
 mod clocks;
+mod cluster_clients;
 mod compression;
 mod forgotten_groups;
 mod idle_groups;

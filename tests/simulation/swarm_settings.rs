@@ -51,7 +51,8 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "dir shards databases durability workers threads wal-segment-bytes wal-max-bytes \
          snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
          accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
-         join bootstrap-expect sentinel-port http-port replicas zone auto-split share-groups",
+         join bootstrap-expect sentinel-port http-port replicas zone auto-split share-groups \
+         cluster-databases",
     ),
     (
         "it names an address or a secret, of which each node has one",
@@ -92,7 +93,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
     ),
     (
         "no workload uses what it governs",
-        "memcached-item-size-max cluster-databases follower-read-staleness-ms \
+        "memcached-item-size-max follower-read-staleness-ms \
          tracking-table-max-keys requirepass user acl-password-hash rename-command \
          enable-debug-command stream-idmp-duration stream-idmp-maxsize \
          latency-tracking-info-percentiles",

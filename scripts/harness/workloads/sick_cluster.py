@@ -12,11 +12,12 @@ from resp import Client
 import server as servers
 from harness import tools
 from harness.cluster import process_of
+from harness.key_placement import shard_leaders
 from harness.waiting import UNAVAILABLE, wait_until
 
 FAULTS = ("kill", "hang", "cut", "one-way-cut", "full-disk", "slow-sync", "packet-loss")
 NODES = range(3)
-PORT, CLUSTER_PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 7379, 8379, 16379, 26379
+PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 8379, 16379, 26379
 DISK_SIZE = "600m"
 LOSS_PERCENT = 20
 
@@ -46,9 +47,7 @@ class SickCluster:
 
     def leader(self) -> int:
         """The leader of the first slot."""
-        with Client(CLUSTER_PORT, host=self.hosts[0]) as client:
-            _, _, (host, *_), *_ = client.call("CLUSTER", "SLOTS")[0]
-        return self.hosts.index(host.decode())
+        return self.hosts.index(shard_leaders(f"{self.hosts[0]}:{HTTP_PORT}")[0][2]["host"])
 
     def inject(self, fault: str, node: int, master: int) -> None:
         others = [other for other in NODES if other != node]

@@ -7,20 +7,17 @@ use ringfort_protocol::Reply;
 
 use super::view::{RedisClusterView, SlotRange, ViewNode};
 
-/// CLUSTER SLOTS: each range with its leader.
-///
-/// Clients such as redis-py forget the nodes that this reply omits, and could never replace an only leader. So if one
-/// node leads all slots, the other live nodes are listed as its replicas.
+/// CLUSTER SLOTS: each range with its master, and any [replicas](RedisClusterView::master_of).
 pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
     let ranges: Vec<(SlotRange, &ViewNode)> = view.ranges().collect();
-    let is_replica = |node: &&ViewNode| ranges.len() == 1 && node.is_up && node.ranges.is_empty();
+    let is_replica = |node: &&ViewNode| view.master_of(node).is_some();
     let replicas: Vec<&ViewNode> = view.nodes().iter().filter(is_replica).collect();
     reply.array(ranges.len());
-    for (range, leader) in &ranges {
+    for (range, master) in &ranges {
         reply.array(3 + replicas.len());
         reply.int(i64::from(range.first));
         reply.int(i64::from(range.last));
-        for node in std::iter::once(leader).chain(&replicas) {
+        for node in std::iter::once(master).chain(&replicas) {
             reply.array(4);
             reply.bulk(node.host.as_bytes());
             reply.int(i64::from(node.port_for(is_tls)));
@@ -31,11 +28,15 @@ pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
     }
 }
 
-/// CLUSTER SHARDS: each node with the slots it leads. What Redis calls a shard, a master with its replicas, is a node
+/// CLUSTER SHARDS: each master with its slots. What Redis calls a shard, a master with its replicas, is a node
 /// here.
 pub fn shards(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
-    reply.array(view.nodes().len());
-    for node in view.nodes() {
+    let (masters, replicas): (Vec<_>, Vec<_>) = view
+        .nodes()
+        .iter()
+        .partition(|it| view.master_of(it).is_none());
+    reply.array(masters.len());
+    for node in masters {
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(node.ranges.len() * 2);
@@ -44,12 +45,20 @@ pub fn shards(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
             reply.int(i64::from(range.last));
         }
         reply.bulk(b"nodes");
-        reply.array(1);
-        shard_node(node, is_tls, reply);
+        let replicas = if node.ranges.is_empty() {
+            &[]
+        } else {
+            &replicas[..]
+        };
+        reply.array(1 + replicas.len());
+        shard_node(node, "master", is_tls, reply);
+        replicas
+            .iter()
+            .for_each(|it| shard_node(it, "replica", is_tls, reply));
     }
 }
 
-fn shard_node(node: &ViewNode, is_tls: bool, reply: &mut Reply) {
+fn shard_node(node: &ViewNode, role: &str, is_tls: bool, reply: &mut Reply) {
     reply.map(7);
     reply.bulk(b"id");
     reply.bulk(node.id.as_bytes());
@@ -60,7 +69,7 @@ fn shard_node(node: &ViewNode, is_tls: bool, reply: &mut Reply) {
     reply.bulk(b"endpoint");
     reply.bulk(node.host.as_bytes());
     reply.bulk(b"role");
-    reply.bulk(b"master");
+    reply.bulk(role.as_bytes());
     reply.bulk(b"replication-offset");
     reply.int(0);
     reply.bulk(b"health");
@@ -76,18 +85,21 @@ pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
         } else {
             ""
         };
+        let master = view.master_of(node).map(|it| &*it.id);
         let (flags, link) = match node.is_up {
+            true if master.is_some() => ("slave", "connected"),
             true => ("master", "connected"),
             false => ("master,fail", "disconnected"),
         };
         // Writing to a string cannot fail, here and below.
         let _ = write!(
             text,
-            "{} {}:{}@{} {myself}{flags} - 0 0 {} {link}",
+            "{} {}:{}@{} {myself}{flags} {} 0 0 {} {link}",
             node.id,
             node.host,
             node.port_for(is_tls),
             node.peer_port,
+            master.unwrap_or("-"),
             view.epoch
         );
         for range in &node.ranges {

@@ -1,6 +1,5 @@
-//! The cluster as cluster-aware clients see it: which node leads which slots, and its address. Plain data, which the
-//! node collects. It lists only leaders, and each slot at most once (docs/design.md, "Two ports, two kinds of
-//! clients").
+//! The cluster as cluster-aware clients see it: the master of each slot, and its address. Plain data, which the
+//! node collects (docs/design.md, "The slot map").
 
 /// How many slots there are, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
@@ -30,7 +29,7 @@ pub struct ViewNode {
     pub plain_port: u16,
     /// For other nodes.
     pub peer_port: u16,
-    /// The slots that it leads, or is last known to have led. In a [`RedisClusterView`] they are sorted, and adjacent
+    /// The slots of which it is the master. In a [`RedisClusterView`] they are sorted, and adjacent
     /// ranges are merged.
     pub ranges: Vec<SlotRange>,
     pub is_up: bool,
@@ -50,36 +49,40 @@ impl ViewNode {
 /// One node's snapshot of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisClusterView {
-    /// The topology's epoch. Leader changes do not increment it.
+    /// The topology's epoch. Failovers do not increment it.
     pub epoch: u64,
     /// The id of the local node, which may be absent from `nodes`.
     pub own_id: String,
     /// Sorted by id, so that every node shows them in the same order.
     nodes: Vec<ViewNode>,
-    /// For each slot, the index of its leader in `nodes`.
+    /// For each slot, the index of its master in `nodes`.
     owners: Box<[u16]>,
-    /// The same as ranges, without the slots that have no leader.
+    /// The same as ranges, without the slots that have no master.
     runs: Vec<(SlotRange, u16)>,
     /// The index of the local node.
     own_place: u16,
+    /// Slots that the local node is about to get. It serves them already, because other nodes may redirect to it.
+    pub incoming: Vec<SlotRange>,
+    /// How often the map has changed so that a client with an earlier one could miss keys at this node.
+    pub generation: u64,
 }
 
 /// The counters of CLUSTER INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStats {
-    /// Slots that a node leads, or was the last to lead.
+    /// Slots that have a master.
     pub slots_assigned: u64,
     /// Assigned slots whose node is up.
     pub slots_ok: u64,
     pub nodes: u64,
     pub nodes_down: u64,
-    /// Nodes that lead any slot.
+    /// Nodes that have any slot.
     pub leaders: u64,
     pub epoch: u64,
 }
 
 impl ClusterStats {
-    /// Whether every slot is led by a node that is up.
+    /// Whether every slot has a master that is up.
     pub fn is_ok(&self) -> bool {
         self.slots_ok == u64::from(SLOTS)
     }
@@ -127,6 +130,8 @@ impl RedisClusterView {
             owners,
             runs,
             own_place,
+            incoming: Vec::new(),
+            generation: 0,
         }
     }
 
@@ -145,24 +150,85 @@ impl RedisClusterView {
         self.nodes.get(usize::from(self.own_place))
     }
 
-    /// Whether the local node leads this slot.
+    /// Whether the local node is the master of this slot.
     #[inline]
-    pub fn leads(&self, slot: u16) -> bool {
+    pub fn owns(&self, slot: u16) -> bool {
         self.owners[usize::from(slot)] == self.own_place && self.own_place != NOBODY
     }
 
-    /// The (last known) leader of a slot below [`SLOTS`].
-    pub fn leader(&self, slot: u16) -> Option<&ViewNode> {
+    /// Whether the local node answers commands for this slot.
+    #[inline]
+    #[must_use]
+    pub fn serves(&self, slot: u16) -> bool {
+        self.owns(slot)
+            || self
+                .incoming
+                .iter()
+                .any(|it| (it.first..=it.last).contains(&slot))
+    }
+
+    /// The master of which a node is shown as a replica. Clients such as redis-py forget the nodes that CLUSTER SLOTS omits, and
+    /// could never replace an only master. So if there is just one, the other live nodes are its replicas.
+    #[must_use]
+    pub fn master_of(&self, node: &ViewNode) -> Option<&ViewNode> {
+        let sole = self.ranges().next().filter(|_| self.runs.len() == 1)?.1;
+        (node.is_up && node.ranges.is_empty()).then_some(sole)
+    }
+
+    /// The same for the local node.
+    #[must_use]
+    pub fn own_master(&self) -> Option<&ViewNode> {
+        self.master_of(self.own()?)
+    }
+
+    /// The slots that a command on all keys covers at the local node.
+    #[must_use]
+    pub fn covered(&self) -> &[SlotRange] {
+        self.own_master()
+            .or(self.own())
+            .map_or(&[], |it| &it.ranges)
+    }
+
+    /// Whether all slots have the same masters in both.
+    #[must_use]
+    pub fn has_masters_of(&self, other: &Self) -> bool {
+        self.ranges()
+            .map(|it| (it.0, &it.1.id))
+            .eq(other.ranges().map(|it| (it.0, &it.1.id)))
+    }
+
+    /// Whether the local node has lost a slot since `old`, or another node has become a master.
+    #[must_use]
+    pub fn outdates(&self, old: &Self) -> bool {
+        let is_new = |node: &ViewNode| {
+            old.node(node.id.as_bytes())
+                .is_none_or(|it| it.ranges.is_empty())
+        };
+        let mut owned = old
+            .own()
+            .into_iter()
+            .flat_map(|it| &it.ranges)
+            .flat_map(|it| it.first..=it.last);
+        !old.runs.is_empty()
+            && !self.has_masters_of(old)
+            && (owned.any(|it| !self.owns(it))
+                || self
+                    .ranges()
+                    .any(|it| it.1.id != self.own_id && is_new(it.1)))
+    }
+
+    /// The master of a slot below [`SLOTS`].
+    pub fn master(&self, slot: u16) -> Option<&ViewNode> {
         self.nodes.get(usize::from(self.owners[usize::from(slot)]))
     }
 
-    /// The ranges and their leaders, in slot order. Adjacent slots with the same leader form one range.
+    /// The ranges and their masters, in slot order. Adjacent slots with the same master form one range.
     pub fn ranges(&self) -> impl Iterator<Item = (SlotRange, &ViewNode)> {
         let runs = self.runs.iter();
         runs.map(|&(range, place)| (range, &self.nodes[usize::from(place)]))
     }
 
-    /// The number of slots whose leader satisfies `counts`.
+    /// The number of slots whose master satisfies `counts`.
     pub fn slots(&self, counts: impl Fn(&ViewNode) -> bool) -> usize {
         let ranges = self.ranges().filter(|(_, node)| counts(node));
         ranges
@@ -185,7 +251,7 @@ impl RedisClusterView {
     }
 }
 
-/// The runs of consecutive slots with the same leader.
+/// The runs of consecutive slots with the same master.
 fn runs_of(owners: &[u16]) -> Vec<(SlotRange, u16)> {
     let (mut runs, mut first) = (Vec::new(), 0);
     for run in owners.chunk_by(|one, next| one == next) {
@@ -242,9 +308,9 @@ mod tests {
         );
         assert_eq!(ranges_of(&view, "a"), [(0, 99)]);
         assert_eq!(ranges_of(&view, "b"), [(100, 149)]);
-        assert!(view.leads(100) && !view.leads(99) && !view.leads(150));
-        assert_eq!(view.leader(99).map(|node| node.id.as_str()), Some("a"));
-        assert_eq!(view.leader(150), None);
+        assert!(view.owns(100) && !view.owns(99) && !view.owns(150));
+        assert_eq!(view.master(99).map(|node| node.id.as_str()), Some("a"));
+        assert_eq!(view.master(150), None);
     }
 
     #[test]
@@ -265,14 +331,14 @@ mod tests {
             next = range.last + 1;
         }
         assert_eq!(next, SLOTS);
-        assert!(view.own().is_none() && !view.leads(0));
+        assert!(view.own().is_none() && !view.owns(0));
     }
 
     #[test]
     fn nothing_known_is_a_view_too() {
         let view = RedisClusterView::default();
         assert_eq!(view.ranges().count(), 0);
-        assert!(!view.leads(0) && view.leader(SLOTS - 1).is_none());
+        assert!(!view.owns(0) && view.master(SLOTS - 1).is_none());
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub struct Session {
     pub no_touch: bool,
     /// The connection came in by the cluster port.
     pub is_cluster: bool,
+    /// The generation of the slot map when it connected, or last learned of the map.
+    pub slot_map_generation: u64,
     /// The connection came in by a Sentinel port.
     pub is_sentinel: bool,
     /// The client uses the memcached protocol. Its requests are translated into dedicated commands.
@@ -194,6 +196,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_cluster: false,
+            slot_map_generation: 0,
             is_sentinel: false,
             is_items: false,
             is_tls: false,
@@ -299,6 +302,7 @@ impl Session {
             lib_name,
             lib_version,
             is_cluster: self.is_cluster,
+            slot_map_generation: self.slot_map_generation,
             is_tls: self.is_tls,
             users_version: self.users_version,
             ..Session::new(self.id, address, local_address, default.is_open())

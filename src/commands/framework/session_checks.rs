@@ -100,6 +100,7 @@ impl Session {
             is_by_http,
             is_limited,
             is_cluster,
+            slot_map_generation: _,
             subscribed,
             queue,
             // These are passed along with the call.

@@ -13,8 +13,10 @@ use ringfort_node::{peers_of, Shared, Worker};
 /// Groups that are not transferred by then elect a new leader.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The minimum stay after a transfer, so that other nodes learn where to redirect cluster clients.
+/// The minimum stay after a transfer, so that other nodes learn of the new leaders.
 const LINGER: Duration = Duration::from_millis(150);
+/// The same for a node with cluster clients, which it redirects to the new masters of its slots.
+const REDIRECT_LINGER: Duration = Duration::from_millis(350);
 /// How long other nodes have to release this one. Versions without the handshake never do.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,7 +44,11 @@ pub async fn hand_over_to_others(shared: &Arc<Shared>) {
             "transferred leaderships to other nodes"
         );
     }
-    let linger = if given > 0 { LINGER } else { Duration::ZERO };
+    let linger = match shared.stats.sum(|it| &it.cluster_port.commands) {
+        0 if given == 0 => Duration::ZERO,
+        0 => LINGER,
+        _ => REDIRECT_LINGER,
+    };
     tokio::join!(sleep(linger), await_release(shared, handed.is_some()));
 }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
-use ringfort_node::membership::view;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::os::process;
 use ringfort_node::os::tasks::worked;
@@ -62,7 +61,9 @@ impl ControlPlane {
             self.report_now.notify_one();
             self.control_now.notify_one();
             sleep(COALESCE_WINDOW).await;
-            let _ = timeout(OBSERVE_INTERVAL, self.shared.topology.woken()).await;
+            if self.slot_map_changes_at.get().is_none() {
+                let _ = timeout(OBSERVE_INTERVAL, self.shared.topology.woken()).await;
+            }
         }
     }
 
@@ -94,20 +95,10 @@ impl ControlPlane {
             changed |= leaders.heard(&topology, group, term, node);
         }
         (self.leaders_version).set(self.leaders_version.get() + u64::from(changed));
+        self.shared
+            .leaders
+            .derived(self.leaders_version.get(), |_| Arc::new(leaders.clone()));
         changed
-    }
-
-    /// Publishes the slot map for cluster clients, if it has changed.
-    pub(super) fn publish_view(&self) {
-        let topology = self.topology();
-        if !topology.is_formed() {
-            return;
-        }
-        let (leaders, down) = (self.leaders.borrow(), self.down.borrow());
-        let view = view::of_topology(&topology, &leaders, self.me(), &down);
-        if *self.shared.view.current() != view {
-            self.shared.view.publish(Arc::new(view));
-        }
     }
 
     /// Counts the shards without a reachable leader, for `/readyz`. A local replica knows its

@@ -222,15 +222,12 @@ pub fn next_join(
                 .is_some_and(|own| divided.iter().any(|it| it.includes(own)))
         {
             let workers = Vec::from_iter(workers.iter().map(|count| key.checked_rem(*count)));
-            if let Some(target) = targets
-                .insert(
-                    (&place.desired.voters, &place.desired.learners, workers),
-                    source,
-                )
-                .filter(|target| fits(source, *target))
-            {
+            let class = (&place.desired.voters, &place.desired.learners, workers);
+            let targets: &mut Vec<GroupId> = targets.entry(class).or_default();
+            if let Some(&target) = targets.iter().rfind(|it| fits(source, **it)) {
                 return Some(Regroup::Join { source, target });
             }
+            targets.push(source);
         }
     }
     None

@@ -5,8 +5,8 @@ use super::leaders::{balance, takers, LeaderCounts};
 use super::steps::ObservedGroup;
 use super::{Observed, PlacementLimits, PlacementStep};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::NodeId;
-use std::collections::BTreeSet;
+use ringfort_cluster::{GroupId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes that should lead. The default prefers none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct LeaderPreference {
     pub zone: BTreeSet<NodeId>,
     /// A node in `zone`, unless that is empty.
     pub writer: Option<PreferredWriter>,
+    /// The leader of each group, while cluster clients send most writes. If there are any, nothing else counts.
+    pub masters: BTreeMap<GroupId, NodeId>,
 }
 
 /// The node that receives the writes. Balancing takes no leadership from it.
@@ -53,6 +55,24 @@ pub(super) fn place_leaders(
     limits: &PlacementLimits,
 ) -> Vec<PlacementStep> {
     let (preference, held) = (&observed.preference, &observed.held_leaders);
+    if !preference.masters.is_empty() {
+        let to_master = |it: &&ObservedGroup| {
+            let master = preference
+                .masters
+                .get(&it.group)
+                .filter(|_| !held.contains(&it.group))?;
+            let (_, to) = takers(it).into_iter().find(|it| it.0 == *master)?;
+            Some(PlacementStep::TransferLeader {
+                group: it.group,
+                to,
+            })
+        };
+        return idle
+            .iter()
+            .filter_map(to_master)
+            .take(limits.transfers_max)
+            .collect();
+    }
     let writer = preference.writer.map(|it| it.node);
     let mut steps = Vec::new();
     if writer.is_some() || !preference.zone.is_empty() {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use ringfort_cluster::slot_of;
 
 use ringfort_commands::cluster::{port, view::RedisClusterView};
-use ringfort_commands::{for_each_key, Flags, Registered};
+use ringfort_commands::{for_each_key, Flags, Registered, Session, Spread};
 use ringfort_protocol::Args;
 
 use crate::membership::view::ViewReader;
@@ -13,6 +13,11 @@ use crate::state::NodeState;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
+
+/// Cluster clients reload their map after a CLUSTERDOWN.
+const MAP_CHANGED: &str =
+    "CLUSTERDOWN the slot map has changed; the command was not applied: reload the map and retry";
+const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 /// The hash slots of a command's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +28,30 @@ pub(crate) enum Slots {
 }
 
 impl ViewReader {
+    /// The error for a command on all keys, if any. A client sends it to the masters that it knows, so it is told once
+    /// that those have changed.
+    pub(crate) fn refusal_for_all_keys(
+        &mut self,
+        shared: &NodeState,
+        session: &mut Session,
+        command: &Registered,
+    ) -> Option<&'static str> {
+        let spread = command.command.spread;
+        if !matches!(
+            spread,
+            Spread::Everywhere(_) | Spread::Cursor | Spread::Draw
+        ) || command.command.is_scripting()
+        {
+            return None;
+        }
+        let view = self.current(&shared.view);
+        let known = std::mem::replace(&mut session.slot_map_generation, view.generation);
+        match view.own_master() {
+            Some(_) => command.is_write.then_some(READ_ONLY),
+            None => (known != view.generation).then_some(MAP_CHANGED),
+        }
+    }
+
     /// The error that a command gets on the cluster port, if any.
     pub(crate) fn misdirected(
         &mut self,
@@ -35,7 +64,14 @@ impl ViewReader {
             true => Slots::of_channels(command, args),
             false => Slots::of(command, args),
         };
-        if let Some(text) = redirection(slots, self.current(&shared.view), is_tls) {
+        let view = self.current(&shared.view);
+        if let Some(text) = redirection(slots, view, is_tls) {
+            if slots != Slots::Several
+                && command.command.name == "SSUBSCRIBE"
+                && view.own_master().is_some()
+            {
+                return None;
+            }
             return Some(text);
         }
         if command.command.flags.has(Flags::CLUSTER_LIMITED) {
@@ -48,8 +84,8 @@ impl ViewReader {
 }
 
 impl Slots {
-    /// The slots of a command's shard channels. Publishing and subscribing go to the slot's leader.
-    /// A subscription outlives a change of leader, so any node can end it.
+    /// The slots of a command's shard channels. Publishing and subscribing go to the slot's master.
+    /// A subscription outlives a change of master, so any node can end it.
     #[cold]
     fn of_channels(command: &Registered, args: &Args) -> Self {
         let channels = match command.command.name {
@@ -91,11 +127,11 @@ fn redirection(slots: Slots, view: &RedisClusterView, is_tls: bool) -> Option<Co
     match slots {
         Slots::None => None,
         Slots::Several => Some(CROSS_SLOT.into()),
-        Slots::One(slot) if view.leads(slot) => None,
-        Slots::One(slot) => Some(match view.leader(slot) {
-            Some(leader) => {
-                let port = leader.port_for(is_tls);
-                format!("MOVED {slot} {}:{port}", leader.host).into()
+        Slots::One(slot) if view.serves(slot) => None,
+        Slots::One(slot) => Some(match view.master(slot) {
+            Some(master) => {
+                let port = master.port_for(is_tls);
+                format!("MOVED {slot} {}:{port}", master.host).into()
             }
             None => NOT_SERVED.into(),
         }),

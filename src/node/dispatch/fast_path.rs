@@ -78,10 +78,10 @@ impl FastPath {
             let Some(command) = prepared.command.filter(|command| command.is_simple) else {
                 break;
             };
-            let is_led = |view: &RedisClusterView| {
-                view.leads(prepared.slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+            let is_own = |view: &RedisClusterView| {
+                view.owns(prepared.slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
             };
-            if !prepared.is_here || !self.view.as_deref().is_none_or(is_led) {
+            if !prepared.is_here || !self.view.as_deref().is_none_or(is_own) {
                 break;
             }
             let (bytes, spans) = part.args(at);

@@ -193,7 +193,7 @@ pub(crate) fn plan_by_keys(
     let (cx, call, is_fast) = (host.cx(), &call, paths == Paths::All);
     let invocation = &call.invocation;
     let spread = invocation.command.command.spread;
-    let is_indivisible = || !invocation.caller.led_only && is_indivisible(cx, invocation.command);
+    let is_indivisible = || !invocation.caller.is_cluster && is_indivisible(cx, invocation.command);
     match spread {
         _ if invocation.command.command.is_scripting() => return Plan::Script,
         Spread::Everywhere(merge) => return Plan::Broadcast(merge),

@@ -11,6 +11,7 @@ use crate::peer::PeerWorker;
 pub fn announce(worker: &mut impl ForwardHost) {
     let (forwarding, links) = worker.forwarding();
     if forwarding.handshake.start() {
+        links.cx.shared.topology.wake();
         for node in links.nodes() {
             announce_to(worker, node);
         }
@@ -38,6 +39,7 @@ pub(crate) fn on_go_away(worker: &mut impl ForwardHost, from: PeerWorker) {
         return;
     }
     forwarding.handshake.goaway_received(node);
+    links.cx.shared.topology.wake();
     if let Some(peers) = links.peers {
         peers.expect_end(node);
     }

@@ -20,6 +20,7 @@ pub mod propagation;
 mod reads;
 mod replies;
 mod sink;
+pub(crate) mod slot_keys;
 pub mod split;
 pub mod staged;
 pub mod standing;

@@ -8,6 +8,7 @@ use ringfort_commands::internal::exclusive::{LIST, PROBE};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
+use ringfort_commands::internal::SLOT_KEYS;
 use ringfort_commands::search::POSITION;
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::{OwnedArgs, Reply};
@@ -218,6 +219,8 @@ impl GroupReplica {
     ) {
         if call.arg(0) == POSITION.as_bytes() {
             return self.reply_with_position(call, reply);
+        } else if call.arg(0) == SLOT_KEYS.as_bytes() {
+            return self.reply_with_slot_keys(call, reply);
         }
         let Some(id) = two_phase::id_of(&call.args) else {
             return reply.error(NO_ID);

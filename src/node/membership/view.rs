@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringfort_cluster::topology::{Leaders, Node, Topology};
+use ringfort_cluster::topology::{Leaders, Node, Topology, MASTERS_SINCE};
 use ringfort_cluster::NodeId;
 
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
@@ -22,29 +22,45 @@ pub type ViewCell = Versioned<RedisClusterView>;
 pub type ViewReader = VersionedReader<RedisClusterView>;
 
 impl ViewCell {
-    /// Replaces the view, unless the new one has an older epoch. Returns whether it did.
-    pub fn publish(&self, view: Arc<RedisClusterView>) -> bool {
-        self.update(|old| (view.epoch >= old.epoch).then(|| (view, self.version() + 1)))
+    /// Replaces the view and sets its generation, unless it is the same or has an older epoch. Returns whether it did.
+    pub fn publish(&self, mut view: RedisClusterView) -> bool {
+        self.update(|old| {
+            view.generation = old.generation + u64::from(view.outdates(old));
+            (view.epoch >= old.epoch && view != **old).then(|| (Arc::new(view), self.version() + 1))
+        })
     }
 }
 
-/// Maps every slot to the last known leader of its shard, without holes (docs/design.md, "Two
-/// ports, two kinds of clients").
+/// Maps every slot to its master, without holes (docs/design.md, "The slot map"). The nodes that are `down` or `unfit` get slots only if no other node can.
 pub fn of_topology(
     topology: &Topology,
     leaders: &Leaders,
     me: NodeId,
     down: &BTreeSet<NodeId>,
+    unfit: &BTreeSet<NodeId>,
 ) -> RedisClusterView {
-    let mut led: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
-    if let Some(map) = topology.shard_map() {
+    let mut ranges: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
+    if topology.semantics >= MASTERS_SINCE.into() {
+        for ((first, last), node) in
+            topology.acting_masters(|it| !down.contains(&it) && !unfit.contains(&it))
+        {
+            let member = Some(node)
+                .filter(|it| topology.nodes.contains_key(it))
+                .or(topology.nodes.keys().next().copied());
+            ranges
+                .entry(member.unwrap_or(me))
+                .or_default()
+                .push(SlotRange { first, last });
+        }
+    } else if let Some(map) = topology.shard_map() {
         for (shard, group) in map.iter().zip(topology.groups_of_shards()) {
             // If no leader is known, any node will do: it redirects the client.
             let any = || topology.nodes.keys().next().copied();
             let leader = leaders.leader(topology, group).or_else(any);
             if let (Some(leader), Some(range)) = (leader, map.range(shard)) {
                 let (first, last) = (*range.start(), *range.end());
-                led.entry(leader)
+                ranges
+                    .entry(leader)
                     .or_default()
                     .push(SlotRange { first, last });
             }
@@ -57,7 +73,7 @@ pub fn of_topology(
         tls_port: NodeAttribute::TlsPort.number_by(topology, node.id) as u16,
         plain_port: node.port,
         peer_port: node.peer_port,
-        ranges: led.remove(&node.id).unwrap_or_default(),
+        ranges: ranges.remove(&node.id).unwrap_or_default(),
         is_up: !down.contains(&node.id),
     };
     let nodes = topology.nodes.values().map(shown).collect();
@@ -92,8 +108,8 @@ mod tests {
     use ringfort_cluster::{GroupId, MetaCommand, Term};
     use ringfort_settings::Builder;
 
-    fn view(epoch: u64) -> Arc<RedisClusterView> {
-        Arc::new(RedisClusterView::new(epoch, "a".into(), Vec::new()))
+    fn view(epoch: u64) -> RedisClusterView {
+        RedisClusterView::new(epoch, "a".into(), Vec::new())
     }
 
     fn identity(plain: &str, cluster: &str) -> Identity {
@@ -119,8 +135,8 @@ mod tests {
         assert_eq!(reader.current(&cell).epoch, 3);
         assert!(!cell.publish(view(2)));
         assert_eq!(reader.current(&cell).epoch, 3);
-        // Leaders change without the epoch.
-        assert!(cell.publish(view(3)));
+        // A view can change without the epoch.
+        assert!(cell.publish(RedisClusterView::new(3, "b".into(), Vec::new())));
         assert_eq!(cell.current().epoch, 3);
     }
 
@@ -138,8 +154,14 @@ mod tests {
             node,
         };
         topology.apply(&init).unwrap();
-        let view = of_topology(&topology, &Leaders::default(), NodeId(7), &BTreeSet::new());
-        assert!((0..ringfort_cluster::SLOTS).all(|slot| view.leads(slot)));
+        let view = of_topology(
+            &topology,
+            &Leaders::default(),
+            NodeId(7),
+            &[].into(),
+            &[].into(),
+        );
+        assert!((0..ringfort_cluster::SLOTS).all(|slot| view.owns(slot)));
         let own = view.own().unwrap();
         assert_eq!(own.id, NodeId(7).to_string());
         assert_eq!(own.host, "127.0.0.1");
@@ -174,12 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn the_view_of_a_topology_has_no_hole_whatever_is_known_of_leaders() {
-        let topology = three_nodes();
+    fn during_an_upgrade_the_view_shows_the_leaders_without_a_hole() {
+        let topology = Topology {
+            semantics: 9,
+            ..three_nodes()
+        };
         let mut leaders = Leaders::default();
         let view = |leaders: &Leaders, down: &[u128]| {
             let down = down.iter().copied().map(NodeId).collect();
-            of_topology(&topology, leaders, NodeId(2), &down)
+            of_topology(&topology, leaders, NodeId(2), &down, &down)
         };
         let before = view(&leaders, &[]);
         assert_eq!(
@@ -193,7 +218,7 @@ mod tests {
         let view = view(&leaders, &[3]);
         assert_eq!(view.slots(|_| true), 16_384);
         assert_eq!([1, 2, 3].map(|id| slots_led(&view, id)), [8192, 4096, 4096]);
-        assert!(view.leads(4096) && !view.leads(0));
+        assert!(view.owns(4096) && !view.owns(0));
         let third = view.node(NodeId(3).to_string().as_bytes()).unwrap();
         assert!(!third.is_up, "it keeps its slots until another leads them");
         let ports = (third.plain_port, third.port, third.peer_port);

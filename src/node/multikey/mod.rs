@@ -11,6 +11,8 @@ pub mod gathered;
 mod joined;
 pub mod key_walks;
 pub mod many_keys;
+pub(crate) mod merged_reads;
+mod own_slots;
 pub(crate) mod random_key;
 pub(crate) mod scan;
 pub(crate) mod scratch;

@@ -7,24 +7,25 @@ use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_protocol::replies::{integer, is_null};
 use ringfort_protocol::Reply;
 
-use super::spread::{await_replies, groups_for, send_dbsize};
+use super::spread::{await_replies, send_dbsize};
 use crate::context::{Context, Dispatcher};
 use crate::reply::io::{Forwarded, RoundsTime};
-use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 
 pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
+    if super::own_slots::run(host, call) {
+        return;
+    }
     let target = host.cx_mut().io.target_of(call);
     host.cx_mut().io.hold_next(&target);
     let request = Forwarded::new(&call.invocation, GroupId(0), target);
-    let (caller, time) = (call.invocation.caller, RoundsTime::default());
+
     start(
         host,
         Draw {
             request,
-            caller,
-            time,
+            time: RoundsTime::default(),
             map_version: MapVersion::ZERO,
         },
     );
@@ -32,7 +33,6 @@ pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
 
 struct Draw {
     request: Forwarded,
-    caller: Caller,
     time: RoundsTime,
     /// The version of the group map when the sizes were asked for.
     map_version: MapVersion,
@@ -40,10 +40,8 @@ struct Draw {
 
 fn start(host: &mut impl Dispatcher, mut it: Draw) {
     it.map_version = host.cx().reader.map.version();
-    let (groups, database) = (groups_for(host.cx(), it.caller), it.request.database);
-    if groups.is_empty() {
-        return draw(host, it, Vec::new());
-    }
+    let (groups, database) = (host.cx().reader.map.serving().to_vec(), it.request.database);
+
     let queried = groups.clone();
     let targets = await_replies(host, groups.len(), it.time.clone(), move |host, replies| {
         let size = |reply: &&[u8]| integer(reply).unwrap_or(0).max(0) as usize;

@@ -62,8 +62,6 @@ impl Cursor {
 struct Scan {
     request: Forwarded,
     cursor: Cursor,
-    /// Skip the groups that other nodes lead.
-    led_only: bool,
     /// The COUNT option.
     wanted: usize,
     /// The matching keys as bulk strings, and their number.
@@ -78,14 +76,8 @@ struct Scan {
     took_ns: u64,
 }
 
-/// Scans one run, for a waiter on any node. `led_only` is a parameter because a forwarded or
-/// partial invocation does not carry it.
-pub(crate) fn run_for(
-    host: &mut impl MultiKeyHost,
-    invocation: &Invocation,
-    target: ReplyTo,
-    led_only: bool,
-) {
+/// Scans one run, for a waiter on any node.
+pub(crate) fn run_for(host: &mut impl MultiKeyHost, invocation: &Invocation, target: ReplyTo) {
     let (cursor, wanted) = match parse_arguments(host.cx(), invocation) {
         Ok(arguments) => arguments,
         Err(error) => return host.cx_mut().complete_error(target, error.text()),
@@ -93,7 +85,6 @@ pub(crate) fn run_for(
     let scan = Scan {
         request: Forwarded::new(invocation, GroupId(0), target),
         cursor: Cursor::decode(cursor),
-        led_only,
         wanted,
         found: Vec::new(),
         count: 0,
@@ -124,7 +115,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
         let (cx, group) = (host.cx(), scan.cursor.group);
         // The client's node must know of a join before it skips the source: it may have scanned the target already.
         if cx.reader.map.serving().binary_search(&group).is_err() {
-            if is_first(&scan) || scan.led_only {
+            if is_first(&scan) {
                 let mut later = cx.reader.map.serving().iter().copied();
                 scan.cursor = Cursor::start_of(later.find(|it| *it > group).unwrap_or(end));
             }
@@ -135,10 +126,6 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
                 host.after_writes(move |host| resume(host, scan));
             });
         };
-        if scan.led_only && !cx.groups[place].leads() {
-            scan.cursor = Cursor::start_of(group.next());
-            continue;
-        }
         if host.local_read(place, group) == LocalRead::No {
             // That ends the run, unless it is the first group: then the run belongs to its leader.
             if !is_first(&scan) {

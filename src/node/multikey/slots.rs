@@ -4,12 +4,18 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{slot_of, GroupId, GroupMap, Slot};
+use ringfort_commands::cluster::SlotRange;
+use ringfort_commands::search::POSITION;
 
 use ringfort_commands::cluster::SlotStatsQuery;
-use ringfort_protocol::{Proto, Reply};
+use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_store::Timestamp;
 
+use crate::context::{Context, Dispatcher};
+use crate::group::position::Position;
 use crate::group::GroupReplica;
+use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 
 /// Keys per slice, rounded up to a whole segment.
 const SLICE_KEYS: usize = 8_192;
@@ -23,6 +29,33 @@ pub trait SlotQuery: Send + 'static {
     fn step(&mut self, group: &GroupReplica, map: &GroupMap, now: Timestamp);
 
     fn reply(self) -> Vec<u8>;
+}
+
+/// Asks for the position that a follower of `group` must have reached before a walk. `then` gets the reply.
+pub fn ask_position(
+    host: &mut impl Dispatcher,
+    group: GroupId,
+    then: impl FnOnce(&[u8]) + Send + 'static,
+) {
+    let (args, target) = (
+        OwnedArgs::new([POSITION]),
+        host.cx_mut().io.call_back(Box::new(then)),
+    );
+    host.send(
+        &Invocation::for_reply(&target, CommandLine::of(args.as_args()), 0),
+        group,
+        target,
+    );
+}
+
+/// Whether the replica at `place` has every write that was acknowledged before that reply.
+pub fn has_reached(cx: &mut Context, place: usize, reply: &[u8]) -> bool {
+    Position::read(reply).is_some_and(|position| {
+        if cx.groups[place].learn_commit(&position) {
+            cx.mark_ready(place);
+        }
+        cx.groups[place].has_reached(&position)
+    })
 }
 
 /// A walk over the keys of a slot.
@@ -102,17 +135,21 @@ pub struct SlotCounts {
     group: GroupId,
     /// The position in `group`; `None` before its first slice.
     cursor: Option<u64>,
-    /// The key count of each requested slot that this node leads.
+    /// The key count of each requested slot of which this node is the master.
     keys: BTreeMap<u16, u32>,
 }
 
 impl SlotCounts {
-    pub fn new(query: SlotStatsQuery) -> Self {
+    pub fn new(query: SlotStatsQuery, own: &[SlotRange]) -> Self {
+        let slots = own
+            .iter()
+            .flat_map(|it| it.first.max(query.first)..=it.last.min(query.last));
+        let keys = slots.map(|slot| (slot, 0)).collect();
         Self {
             query,
             group: GroupId(0),
             cursor: None,
-            keys: BTreeMap::new(),
+            keys,
         }
     }
 }
@@ -123,10 +160,9 @@ impl SlotQuery for SlotCounts {
     }
 
     fn next_group(&mut self, map: &GroupMap) -> Option<GroupId> {
-        let query = &self.query;
         let is_requested = |group| {
             let mut ranges = map.slots(group).into_iter().flat_map(|it| it.ranges());
-            ranges.any(|&(first, last)| last >= query.first && first <= query.last)
+            ranges.any(|&(first, last)| self.keys.range(first..=last).next().is_some())
         };
         self.group = map
             .serving()
@@ -136,18 +172,7 @@ impl SlotQuery for SlotCounts {
         Some(self.group)
     }
 
-    /// Skips the groups that other nodes lead: those nodes report them.
-    fn step(&mut self, group: &GroupReplica, map: &GroupMap, now: Timestamp) {
-        if !group.leads() {
-            (self.group, self.cursor) = (self.group.next(), None);
-            return;
-        }
-        let (first, last) = (self.query.first, self.query.last);
-        let slots = map.slots(self.group);
-        if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
-            let own = slots.iter().filter(|slot| (first..=last).contains(&slot.0));
-            self.keys.extend(own.map(|slot| (slot.0, 0)));
-        }
+    fn step(&mut self, group: &GroupReplica, _: &GroupMap, now: Timestamp) {
         let keyspace = group.databases.keyspace(self.query.database);
         let now = group.read_clock(now);
         let cursor = self.cursor.unwrap_or(0);

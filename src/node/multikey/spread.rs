@@ -147,7 +147,7 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
     let frees_log = cx.log.write_error.is_some() && command.name != "SWAPDB";
     call.command.is_write
         && covers_databases(command)
-        && !call.caller.led_only
+        && !call.caller.is_cluster
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
         && cx.semantics() >= EXCLUSIVE_SINCE
@@ -166,6 +166,9 @@ pub(crate) fn is_indivisible(cx: &Context, command: &Registered) -> bool {
 
 /// Runs the command on every group.
 pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge: Merge) {
+    if super::own_slots::run(host, call) {
+        return;
+    }
     if needs_all_locks(host.cx(), &call.invocation) {
         let target = host.cx_mut().io.target_of(call);
         return host.run_as_transaction(&call.invocation, target);
@@ -242,9 +245,14 @@ fn everywhere_until_joined<D: Dispatcher>(
 }
 
 /// The groups that a whole-keyspace command covers. A cluster client queries every node, so it gets
-/// only the groups that this node leads.
+/// only the groups that have some of this node's slots.
 pub(super) fn groups_for(cx: &Context, caller: Caller) -> Vec<GroupId> {
-    let is_covered = |group: &GroupId| !caller.led_only || cx.shared.leadership.leads(*group);
+    let own = super::own_slots::own_slots(cx, caller);
+    let is_covered = |group: &GroupId| {
+        own.as_ref()
+            .zip(cx.reader.map.slots(*group))
+            .is_none_or(|(own, slots)| own.overlaps(slots))
+    };
     cx.reader
         .map
         .serving()

@@ -49,7 +49,10 @@ impl Notifier {
     /// Writes a message to this worker's subscribers.
     pub(crate) fn deliver(&self, cx: &mut Context, published: &Published) {
         let send = |conn, bytes: &[u8]| cx.io.push(conn, bytes);
-        self.pubsub.deliver(published, send);
+        let outdated = self
+            .pubsub
+            .deliver(published, cx.view.current(&cx.shared.view), send);
+        outdated.into_iter().for_each(|conn| cx.io.hang_up(conn));
     }
 }
 

@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::{ClientReach, Session, Topic};
 use ringfort_protocol::Proto;
 
@@ -38,7 +39,6 @@ use subscribers::Subscribers;
 const BARRIER_TIMEOUT_US: u64 = 200_000;
 /// What a message counts towards a worker's inbox limit in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
-const EVENT_CHANNEL_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 impl Published {
     fn new(topic: Topic, channel: &[u8], message: &[u8]) -> Self {
@@ -52,11 +52,21 @@ impl Published {
 
     /// A message that another node has published.
     fn remote(topic: Topic, channel: &[u8], message: &[u8]) -> Self {
-        let mut prefixes = EVENT_CHANNEL_PREFIXES.iter();
-        let is_event = topic == Topic::Channel && prefixes.any(|it| channel.starts_with(it));
         Self {
-            is_of_other_node: is_event || topic == Topic::Commands,
+            is_of_other_node: topic == Topic::Commands,
             ..Self::new(topic, channel, message)
+        }
+    }
+
+    /// The key, if it is a keyspace event.
+    fn event_key(&self) -> Option<&[u8]> {
+        match self.channel().strip_prefix(b"__keyspace@") {
+            _ if self.topic != Topic::Channel => None,
+            Some(rest) => rest.splitn(2, |it| *it == b':').nth(1),
+            None => self
+                .channel()
+                .starts_with(b"__keyevent@")
+                .then(|| self.message()),
         }
     }
 
@@ -153,7 +163,12 @@ impl PubSub {
             let Some(conn) = conn() else {
                 return false;
             };
-            subscribers.add(session.id, conn, session.proto, session.is_cluster);
+            subscribers.add(
+                session.id,
+                conn,
+                session.proto,
+                session.is_cluster.then_some(session.slot_map_generation),
+            );
         }
         let is_new = self.announce(topic, subscribers.subscribe(session.id, topic, name));
         self.has_new_subscriber
@@ -287,7 +302,12 @@ impl PubSub {
     }
 
     /// See [`Subscribers::deliver`].
-    pub(super) fn deliver(&self, published: &Published, send: impl FnMut(ConnKey, &[u8])) {
-        self.subscribers.borrow().deliver(published, send);
+    pub(super) fn deliver(
+        &self,
+        published: &Published,
+        view: &RedisClusterView,
+        send: impl FnMut(ConnKey, &[u8]),
+    ) -> Vec<ConnKey> {
+        self.subscribers.borrow().deliver(published, view, send)
     }
 }

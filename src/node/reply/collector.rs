@@ -137,7 +137,7 @@ impl PartTargets {
     }
 }
 
-const PARTLY_APPLIED: &[u8] = b"-UNKNOWN the command was applied in some shards but failed in others; check its keys or retry it\r\n";
+pub const PARTLY_APPLIED: &[u8] = b"-UNKNOWN the command was applied in some shards but failed in others; check its keys or retry it\r\n";
 
 /// A split command whose parts are in flight.
 pub struct Collector {

@@ -76,6 +76,9 @@ pub struct Outbox {
     pub sequencing: Sequencing,
     pub(crate) order: CommandOrder,
     in_flight: SlotsInFlight,
+    /// It has sent an MGET over several groups, and whether it has ever had a large reply.
+    has_split_read: bool,
+    has_had_large_reply: bool,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -180,6 +183,13 @@ impl Outbox {
         next.is_write
             && self.order.has_plain_writes(self.first_unanswered())
             && (next.has_unknown_keys || !next.slots.iter().all(|slot| self.may_read(*slot)))
+    }
+
+    /// Records an MGET over several groups. Returns whether it follows no command in flight, and the earlier ones had small replies.
+    pub(crate) fn begins_small_reads(&mut self) -> bool {
+        std::mem::replace(&mut self.has_split_read, true)
+            && !self.has_had_large_reply
+            && !self.is_waiting()
     }
 
     /// Records the next command, which is sent now.
@@ -340,7 +350,9 @@ impl Outbox {
     /// Like [`Outbox::fill`], without copying a large reply.
     pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
         let index = (seq.0 - self.head) as usize;
-        self.order.has_large_replies |= matches!(reply, WaitingReply::Large(_));
+        let is_large = matches!(reply, WaitingReply::Large(_));
+        self.order.has_large_replies |= is_large;
+        self.has_had_large_reply |= is_large;
         if self.slots[index].state() == UNWANTED {
             self.fill(seq, b"");
         } else if index > self.answered {

@@ -9,8 +9,8 @@ pub struct Caller {
     pub proto: Proto,
     /// Lookups do not update LRU or LFU data (CLIENT NO-TOUCH).
     pub untouched: bool,
-    /// Commands over all keys cover only the groups led here (the cluster port).
-    pub led_only: bool,
+    /// It is on the cluster port, where commands over all keys cover only this node's slots.
+    pub is_cluster: bool,
     /// The client has sent nothing after this command so far.
     pub is_last: bool,
     /// It only reads, and its connection has no other command in flight until it is answered.
@@ -26,7 +26,7 @@ impl Caller {
         Self {
             proto: session.proto,
             untouched: session.no_touch,
-            led_only: session.is_cluster,
+            is_cluster: session.is_cluster,
             author: session.author(),
             ..Self::default()
         }

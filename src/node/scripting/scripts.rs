@@ -94,7 +94,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
 /// Whether a script may use undeclared keys of other groups. The cluster port does not allow that.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
     !script.names_its_keys
-        && !invocation.caller.led_only
+        && !invocation.caller.is_cluster
         && host.cx().reader.fine_map.sole().is_none()
 }
 
@@ -112,7 +112,7 @@ fn reads_locally(
         TargetGroups::None => script.names_its_keys,
         TargetGroups::Several => false,
     };
-    let is_eligible = !script.is_write && !has_shortcut && !caller.led_only;
+    let is_eligible = !script.is_write && !has_shortcut && !caller.is_cluster;
     let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
     let invocation = call.invocation.with_args(args);
     is_eligible
@@ -213,7 +213,7 @@ fn prepare(
 ) -> Result<PreparedEval, CommandError> {
     let known = (&*host.cx().shared.scripts, &*host.functions());
     let mut script = scripting::prepare(invocation.command, &invocation.args, known)?;
-    if script.no_cluster && invocation.caller.led_only {
+    if script.no_cluster && invocation.caller.is_cluster {
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
         return Err(CommandError::new(text));
     }
@@ -239,7 +239,7 @@ fn prepare(
     // With rename-command, the text does not show which commands it calls.
     script.names_its_keys &= names.is_none();
     let default = Terms::of(semantics);
-    let may_find = defer == Defer::Always && !invocation.caller.led_only;
+    let may_find = defer == Defer::Always && !invocation.caller.is_cluster;
     let terms = Terms {
         instructions_max: cx.live.script_instructions_max as i64,
         is_full: !has_room,

@@ -205,7 +205,7 @@ pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> b
     let (cx, invocation) = (host.cx(), &call.invocation);
     let leads_all = (cx.reader.map.serving().iter()).all(|it| cx.shared.leadership.leads(*it));
     let is_supported = Terms::of(cx.semantics()).are_known(cx.semantics());
-    if leads_all || invocation.caller.led_only || !is_supported {
+    if leads_all || invocation.caller.is_cluster || !is_supported {
         return false;
     }
     let args = OwnedArgs::new([b"RF.KILL", invocation.args.at(0)]);

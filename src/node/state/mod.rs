@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use ringfort_cluster::topology::Leaders;
 use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_commands::acl::Users;
 use ringfort_commands::hot_keys::HotKeyTracker;
@@ -33,6 +34,7 @@ use crate::membership::script_generation::SHARED_SCRIPTS_SINCE;
 use crate::membership::sentinel::{MasterCheck, Roster};
 use crate::membership::serving::Readiness;
 use crate::membership::topology::TopologyCell;
+use crate::membership::versioned::Versioned;
 use crate::membership::view::ViewCell;
 use crate::metrics::slowlog::SlowLogs;
 use crate::metrics::stats::NodeStats;
@@ -75,6 +77,8 @@ pub struct NodeState {
     pub topology: TopologyCell,
     pub(crate) joins: joins::JoinBoard,
     pub view: ViewCell,
+    /// The last known leaders, as a hint.
+    pub leaders: Versioned<Leaders>,
     cluster_state: OnceLock<Arc<StateKeeper>>,
     pub leadership: Leadership,
     pub serving: Readiness,
@@ -125,6 +129,7 @@ impl NodeState {
             topology,
             joins: Default::default(),
             view: ViewCell::default(),
+            leaders: Versioned::default(),
             cluster_state: OnceLock::new(),
             leadership: Leadership::default(),
             serving: Readiness::default(),

@@ -6,6 +6,7 @@
 //! are sent together. If they depend on each other, they run as one transaction, which keeps their
 //! order however many groups they use. So a pipeline takes two rounds, whatever its length. Only
 //! reads of large values take more, because a transaction would copy the values for each of them.
+//! Consecutive MGETs need no transaction: they are [merged](merged_reads).
 //!
 //! A node with one worker and no peers applies writes in order anyway, and skips all this.
 
@@ -26,6 +27,7 @@ use crate::context::Context;
 use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::merged_reads::{self, MERGED_KEYS_MAX};
 use crate::multikey::snapshot_reads;
 use crate::multikey::spread::{is_indivisible, needs_all_locks, send_parts, split_and_join};
 use crate::reply::io::Forwarded;
@@ -56,6 +58,7 @@ struct Deferred {
     request: TransactionRequest,
     route: Route,
     footprint: Footprint,
+    may_merge: bool,
 }
 
 /// How a command runs by itself.
@@ -153,11 +156,17 @@ pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
 pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: ScriptFacts) -> bool {
     let (transactions, cx) = host.transactions_and_cx();
     let (route, footprint) = classify(cx, &call.invocation, scripts.finds_keys);
+    let may_merge = route != Route::Transaction && merged_reads::may_merge(cx, &call.invocation);
     let outbox = cx.io.outbox(call.conn);
+    let awaits_more = may_merge
+        && footprint.may_repeat
+        && outbox.begins_small_reads()
+        && !call.invocation.caller.is_last;
     let waits = outbox.must_wait(&footprint);
     // The deferred commands wait only for what is before the first of them.
-    let follows = outbox.order.has_deferred && (footprint.is_write || footprint.may_repeat);
-    if !waits && !follows && route != Route::Transaction {
+    let follows =
+        outbox.order.has_deferred && (footprint.is_write || footprint.may_repeat || may_merge);
+    if !waits && !follows && !awaits_more && route != Route::Transaction {
         outbox.note(&footprint);
         return false;
     }
@@ -180,6 +189,7 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
         request,
         route,
         footprint,
+        may_merge,
     });
     cx.flush_wanted = true;
     true
@@ -322,6 +332,10 @@ impl Pipeline {
             _ if has_large_replies && is_read(&&self.commands[0]) => {
                 count_independent(batchable.take_while(is_read), &mut CommandOrder::default())
             }
+            _ if self.commands[0].may_merge => match count_mergeable(batchable.clone()) {
+                all if all == self.commands.len() => all,
+                some => some.max(count_independent(batchable, &mut CommandOrder::default())),
+            },
             _ if has_versions => batchable.count(),
             Route::Transaction => batchable
                 .take_while(|it| it.route == Route::Transaction)
@@ -331,6 +345,28 @@ impl Pipeline {
         self.waits = count.max(1) < self.commands.len();
         self.commands.drain(..count.max(1)).collect()
     }
+}
+
+/// How many of the first commands can run as one MGET.
+fn count_mergeable<'a>(commands: impl Iterator<Item = &'a Deferred>) -> usize {
+    let (mut first, mut keys) = (None, 0);
+    let mergeable = commands.take_while(
+        |Deferred {
+             request,
+             footprint,
+             may_merge,
+             ..
+         }| {
+            let options = (
+                request.database,
+                request.target.proto,
+                request.target.untouched,
+            );
+            keys += footprint.slots.len();
+            *may_merge && keys <= MERGED_KEYS_MAX && options == *first.get_or_insert(options)
+        },
+    );
+    mergeable.count()
 }
 
 /// How many of the first commands can be sent at once. They are recorded in `order`.
@@ -390,7 +426,15 @@ fn release_all(host: &mut impl TxnHost) {
             let has_large_replies = outbox.is_some_and(|it| it.order.has_large_replies);
             let group = pipeline.take_group(Cluster::of(host.cx()).has_versions, has_large_replies);
             let is_all = group.len() == deferred;
-            send(host, conn, group, is_idle, is_all);
+            if group.len() > 1 && !has_large_replies && count_mergeable(group.iter()) == group.len()
+            {
+                let reads = group
+                    .iter()
+                    .map(|it| (it.request.invocation(), it.request.target));
+                merged_reads::start(host, &Vec::from_iter(reads));
+            } else {
+                send(host, conn, group, is_idle, is_all);
+            }
         }
         let (has_commands, has_messages) =
             (!pipeline.commands.is_empty(), !pipeline.messages.is_empty());

@@ -73,6 +73,10 @@ impl UncheckedCall<'_> {
                     self.redirect(worker, &error, command);
                     return Break(());
                 }
+                if let Some(error) = cx.view.refusal_for_all_keys(&cx.shared, session, command) {
+                    self.reject(cx, error, command);
+                    return Break(());
+                }
             }
             (SessionCheck::Queue, Some(command)) => {
                 session.last_command = command.id;

@@ -53,7 +53,8 @@ impl Worker {
             Some(group) => {
                 session.wrote |= u64::from(command.is_write) * group.bit();
                 let is_kept = pipeline::is_kept(&self.cx, session);
-                let seq = is_kept.then(|| self.cx.io.outbox(call.conn).next_place());
+                let seq = (is_kept || session.is_cluster)
+                    .then(|| self.cx.io.outbox(call.conn).next_place());
                 let is_deferred =
                     is_kept && pipeline::defers_simple(self, session, call, prepared.slot);
                 if !is_deferred {

@@ -75,7 +75,7 @@ fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) 
         .misdirected(&cx.shared, request.command, args, is_tls)
     {
         Some(error) => cx.complete_error(target, &error),
-        // This node has become the leader.
+        // This node has become the master.
         None => worker.run_forwarded(request),
     }
 }

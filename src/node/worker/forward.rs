@@ -31,7 +31,7 @@ impl ForwardHost for Worker {
     fn run_held(&mut self, held: &Forwarded) {
         let (invocation, group) = (held.invocation(), held.group);
         if held.command.command.spread == Spread::Cursor {
-            scan::run_for(self, &invocation, held.target, false);
+            scan::run_for(self, &invocation, held.target);
         } else if held.command.is_special {
             self.run_special(&invocation, group, held.target);
         } else {
@@ -85,7 +85,7 @@ fn on_record(
             }
             match command {
                 Some(command) if command.command.command.spread == Spread::Cursor => {
-                    scan::run_for(worker, &command.invocation(), command.target, false);
+                    scan::run_for(worker, &command.invocation(), command.target);
                 }
                 Some(command) => match worker.cx.worker_of(command.group) {
                     owner if owner == worker.cx.number => worker.run_forwarded(&command),

@@ -138,7 +138,7 @@ impl Worker {
             _ if concerns_records(call) && self.cx.is_retired(group) => {
                 self.answer_for_retired(call, target)
             }
-            (.., Spread::Cursor) => scan::run_for(self, call, target, false),
+            (.., Spread::Cursor) => scan::run_for(self, call, target),
             // These plan again, by the new map.
             (Waiter::Transaction { .. } | Waiter::Awaited { .. }, ..) => {
                 self.cx.io.complete(target, MISROUTED);

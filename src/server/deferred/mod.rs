@@ -2,4 +2,5 @@
 
 pub(crate) mod pending;
 pub(crate) mod search;
+mod slot_walks;
 pub(crate) mod wait_replicas;

@@ -4,15 +4,13 @@
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-
 use ringfort_control_plane::metadata::{functions, scripts, settings, users};
 use ringfort_node::auth::audit::{self, Actor};
-use ringfort_node::Dispatcher;
 use ringfort_node::{on_all_workers, Local};
 use ringfort_node::{registry, Client, ConnKey, Pending, SlotCounts, SlotQuery, SlotWalk};
 use ringfort_protocol::OwnedArgs;
 
+use super::slot_walks::walk;
 use super::wait_replicas;
 
 const SAVE_POLL: Duration = Duration::from_millis(2);
@@ -35,8 +33,23 @@ pub async fn run_deferred(
             slot,
             database,
             keys_max,
-        } => walk(local, SlotWalk::new(slot, database, keys_max)).await,
-        Pending::SlotStats(request) => walk(local, SlotCounts::new(request)).await,
+        } => {
+            let (view, query) = (
+                local.shared.view.current(),
+                SlotWalk::new(slot, database, keys_max),
+            );
+            match view.owns(slot) || view.own_master().is_some() {
+                true => walk(local, query).await,
+                false => query.reply(),
+            }
+        }
+        Pending::SlotStats(request) => {
+            walk(
+                local,
+                SlotCounts::new(request, local.shared.view.current().covered()),
+            )
+            .await
+        }
         Pending::Links(proto) => {
             // Each worker knows the backlog of its own links.
             let backlogs = on_all_workers(&local.shared, |worker| worker.backlogs()).await;
@@ -125,36 +138,5 @@ async fn save(local: &Local) -> Vec<u8> {
     match shared.stats.sum(|worker| &worker.snapshots_failed) == failed_before {
         true => b"+OK\r\n".to_vec(),
         false => b"-ERR the snapshot failed, see the log\r\n".to_vec(),
-    }
-}
-
-/// Answers a query about slots in slices, on the workers that have their keys.
-async fn walk(local: &Local, mut request: impl SlotQuery) -> Vec<u8> {
-    loop {
-        let reader = local.worker.lock().cx.reader.clone();
-        let Some(group) = request.next_group(&reader.map) else {
-            return request.reply();
-        };
-        let (done, walked) = oneshot::channel();
-        let home = reader.worker_of(group);
-        local.worker.lock().task(home, move |there| {
-            // The scan must see earlier writes.
-            there.flush();
-            let now = there.cx.refresh_clock();
-            request.step(
-                &there.cx.groups[there.cx.place(group)],
-                &there.cx.reader.map,
-                now,
-            );
-            // The client may have disconnected.
-            let _ = done.send(request);
-        });
-        local.want_turn();
-        // Yield even if the slice ran on this worker and is already done.
-        tokio::task::yield_now().await;
-        request = match walked.await {
-            Ok(walked) => walked,
-            Err(_) => return b"-ERR the node is shutting down\r\n".to_vec(),
-        };
     }
 }

@@ -146,6 +146,7 @@ impl PeerHandler for Sink {
         tracing::debug!(node = %to, ?channel, "peer link up");
         self.with(|local| {
             local.shared.links.up(outgoing(local, to, channel));
+            local.shared.topology.wake();
             let mut worker = local.worker.lock();
             if channel == Channel::Forward {
                 forward_link::on_outgoing_up(&mut worker, to);
@@ -159,6 +160,7 @@ impl PeerHandler for Sink {
         tracing::debug!(node = %to, ?channel, "peer link down");
         self.with(|local| {
             local.shared.links.down(&outgoing(local, to, channel));
+            local.shared.topology.wake();
             if channel == Channel::Forward && !planted!(BrokenLinkNotReported) {
                 forward_link::on_outgoing_down(&mut local.worker.lock(), to);
             }

@@ -350,7 +350,7 @@ pub(crate) fn show_leaders(nodes: &[TestNode]) {
     for node in nodes {
         let all = nodes.iter().map(shown).collect();
         let view = RedisClusterView::new(1_000, node.shared().node_id().to_string(), all);
-        assert!(node.shared().view.publish(Arc::new(view)));
+        assert!(node.shared().view.publish(view));
     }
 }
 

@@ -237,7 +237,7 @@ fn what_is_announced_is_what_clients_are_told() {
 }
 
 #[test]
-fn clients_follow_the_slots_of_a_new_shard_to_its_leader() {
+fn a_split_and_new_leaders_change_nothing_for_cluster_clients() {
     let cluster = TestCluster::start_with(&[("--share-groups", "no")]);
     until("the cluster is whole", || cluster.is_whole());
     let http = cluster.members[0].http_port;
@@ -251,59 +251,45 @@ fn clients_follow_the_slots_of_a_new_shard_to_its_leader() {
         exchange(http, &request, &body).is_some_and(|it| it.0 == 200)
     };
     // Shard 2 has slots 4096 to 6143, among them 4998 of `key2` and 5061 of `bar`.
-    let mut subscriber = connect_to(ports[0]);
-    until("the first node has the keys and the subscriber", || {
-        lead(2, 0)
-            && one(&mut nodes[0], "SET key2 stays") == "+OK"
-            && one(&mut nodes[0], "MSET bar moves {bar}2 too") == "+OK"
-            && ask(&mut subscriber, "SSUBSCRIBE bar") == ["*3", "ssubscribe", "bar", ":1"]
+    let mut slots = Vec::new();
+    until("all nodes list three masters", || {
+        let [first, second, third] = nodes.each_mut().map(|it| ask(it, "CLUSTER SLOTS"));
+        slots = first;
+        slots[0] == "*3" && slots == second && slots == third
     });
+    let master = nodes
+        .iter_mut()
+        .position(|it| one(it, "SET key2 stays") == "+OK")
+        .expect("one node has the slot");
+    let (mut subscriber, others) = (
+        connect_to(ports[master]),
+        [(master + 1) % 3, (master + 2) % 3],
+    );
+    assert_eq!(one(&mut nodes[master], "MSET bar moves {bar}2 too"), "+OK");
+    assert_eq!(
+        ask(&mut subscriber, "SSUBSCRIBE bar"),
+        ["*3", "ssubscribe", "bar", ":1"]
+    );
 
     assert_eq!(split_shard(http, 2, Some(5061)), 8);
-    let moved = |slot, at: usize| format!("-MOVED {slot} 127.0.0.1:{}", ports[at]);
+    let moved = |slot| format!("-MOVED {slot} 127.0.0.1:{}", ports[master]);
     let replies = [
-        (0, "GET bar", moved(5061, 1)),
-        (1, "GET bar", "moves".into()),
-        (2, "GET bar", moved(5061, 1)),
-        (0, "GET key2", "stays".into()),
-        (1, "GET key2", moved(4998, 0)),
-        (1, "CLUSTER COUNTKEYSINSLOT 5061", ":2".into()),
-        (0, "CLUSTER COUNTKEYSINSLOT 4998", ":1".into()),
-        (0, "CLUSTER GETKEYSINSLOT 4998 9", "*1key2".into()),
+        (master, "GET bar", "moves".into()),
+        (master, "GET key2", "stays".into()),
+        (others[0], "GET key2", moved(4998)),
+        (others[1], "GET bar", moved(5061)),
+        (master, "CLUSTER COUNTKEYSINSLOT 5061", ":2".into()),
+        (others[1], "CLUSTER COUNTKEYSINSLOT 5061", ":0".into()),
+        (master, "CLUSTER GETKEYSINSLOT 4998 9", "*1key2".into()),
     ];
-    until("each half is served by its leader", || {
+    until("the master serves both halves, which others lead", || {
         let is_right =
             |(at, line, reply): &(usize, &str, String)| one(&mut nodes[*at], line) == *reply;
-        lead(2, 0) && lead(8, 1) && replies.iter().all(is_right)
+        lead(2, others[0])
+            && lead(8, others[1])
+            && replies.iter().all(is_right)
+            && nodes.iter_mut().all(|it| ask(it, "CLUSTER SLOTS") == slots)
     });
-    // Adjacent shards with one leader are listed as one range, so only the new border is certain.
-    let has = |reply: &[String], words: &[&str]| reply.windows(words.len()).any(|it| it == words);
-    until("all nodes list the new range", || {
-        let are_led = lead(2, 0) && lead(8, 1);
-        let [slots, shards] = ["CLUSTER SLOTS", "CLUSTER SHARDS"]
-            .map(|line| nodes.each_mut().map(|it| ask(it, line)));
-        let listed = one(&mut nodes[2], "CLUSTER NODES");
-        let lists = |at: usize, text| {
-            listed
-                .lines()
-                .any(|it| it.starts_with(&ids[at]) && it.contains(text))
-        };
-        are_led
-            && [&slots, &shards]
-                .iter()
-                .all(|it| it[0] == it[1] && it[1] == it[2])
-            && has(
-                &slots[0],
-                &[":5060", "*4", "127.0.0.1", &format!(":{}", ports[0])],
-            )
-            && has(&slots[0], &["*3", ":5061"])
-            && has(&shards[0], &[":5060"])
-            && has(&shards[0], &[":5061"])
-            && lists(0, "-5060")
-            && lists(1, " 5061-")
-    });
-    until("the new leader publishes", || {
-        lead(8, 1) && one(&mut nodes[1], "SPUBLISH bar hello").starts_with(':')
-    });
+    assert_eq!(one(&mut nodes[master], "SPUBLISH bar hello"), ":1");
     assert_eq!(reply(&mut subscriber), ["*3", "smessage", "bar", "hello"]);
 }

@@ -15,11 +15,12 @@ pub type MonotonicReads = Vec<(usize, Vec<usize>)>;
 pub fn next(tags: &[String], rng: &mut SimRng) -> Request {
     let key = |counter: usize| format!("hot{{{}}}", tags[counter]);
     let (mut commands, mut reads) = (Vec::new(), Vec::new());
+    let has_only_mgets = rng.one_in(4);
     for _ in 0..rng.between(2, 5) {
         let first = rng.index(tags.len());
         let both = [first, (first + 1) % tags.len()];
         let gets = both.map(|it| format!("GET {}", key(it)));
-        let (more, counters) = match rng.below(4) {
+        let (more, counters) = match if has_only_mgets { 1 } else { rng.below(4) } {
             0 => (atomically(&gets, rng), &both[..]),
             1 => (
                 vec![words(&format!("MGET {}", both.map(key).join(" ")))],

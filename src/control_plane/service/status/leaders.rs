@@ -25,7 +25,8 @@ let votes_everywhere = topology.data_groups().all(|(_, place)| place.desired.vot
             WriterState::Rebalanced => format!("Leaders are spread after a rebalance, although node {name} receives nearly all writes."),
         }
     });
-    let sentences: Vec<String> = zone.into_iter().chain(writes).collect();
+    let masters = reasons.follows_masters.then(|| "Cluster clients send most writes, so each node leads its own slots (leaders-follow-writes).".into());
+    let sentences: Vec<String> = zone.into_iter().chain(masters.or(writes)).collect();
     let leading = writer.filter(|(_, state)| *state == WriterState::Leads);
     (!sentences.is_empty()).then(|| LeaderPlacementView {
         node: leading.map(|(node, _)| node.id.to_string()),

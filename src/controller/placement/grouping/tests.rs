@@ -277,3 +277,63 @@ fn growth_divides_off_each_set_of_nodes_once() {
         assert_eq!(topology.groups.len(), sets.len(), "{nodes} nodes");
     }
 }
+
+fn slots_by_master(masters: &[((u16, u16), NodeId)]) -> BTreeMap<NodeId, usize> {
+    assert!(masters
+        .iter()
+        .flat_map(|it| it.0 .0..=it.0 .1)
+        .eq(0..16_384));
+    let mut slots = BTreeMap::new();
+    for ((first, last), node) in masters {
+        *slots.entry(*node).or_default() += usize::from(last - first) + 1;
+    }
+    slots
+}
+
+#[test]
+fn every_node_is_the_master_of_an_equal_share_whatever_the_groups_are() {
+    for (nodes, shards) in [
+        (3, 1),
+        (3, 64),
+        (4, 64),
+        (5, 64),
+        (6, 64),
+        (9, 64),
+        (12, 64),
+    ] {
+        let mut topology = founded(nodes, 0, shards);
+        let (masters, map) = (topology.masters(), topology.group_map().unwrap());
+        let voters = |slot| {
+            &topology.groups[map.group_of(ringfort_cluster::Slot(slot))]
+                .desired
+                .voters
+        };
+        assert!(masters.iter().all(|it| voters(it.0 .0).contains(&it.1)));
+        let slots = slots_by_master(&masters);
+        assert_eq!(slots.len(), nodes as usize);
+        assert!(
+            slots
+                .values()
+                .all(|it| it.abs_diff(16_384 / slots.len()) <= 256),
+            "{slots:?}"
+        );
+        join_all(&mut topology, &[1], |_| true);
+        assert_eq!(topology.acting_masters(|_| true), masters);
+    }
+}
+
+#[test]
+fn only_the_slots_of_a_failed_master_move_and_none_without_a_quorum() {
+    let topology = founded(3, 0, 64);
+    let masters = topology.masters();
+    let failed = masters[0].1;
+    let acting = topology.acting_masters(|it| it != failed);
+    assert!(masters
+        .iter()
+        .zip(&acting)
+        .all(|(before, after)| (before == after) == (before.1 != failed)));
+    assert!(slots_by_master(&acting)
+        .values()
+        .all(|it| it.abs_diff(8192) <= 256));
+    assert_eq!(topology.acting_masters(|it| it == failed), masters);
+}

@@ -22,7 +22,7 @@ fn lead_first_group(worker: &Worker) {
     };
     let nodes = vec![node("a", 7001, 0, 8191), node("b", 7002, 8192, 16383)];
     let view = RedisClusterView::new(u64::MAX, "a".into(), nodes);
-    assert!(worker.cx.shared.view.publish(Arc::new(view)));
+    assert!(worker.cx.shared.view.publish(view));
 }
 
 /// The replies to these commands, and which of them the fast path would have handled.

@@ -5,11 +5,14 @@
 //! round queries one run, which is enough for a large keyspace. Later rounds grow while few keys
 //! are found. A call that continues a scan starts with about as many runs as the last call used.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, GroupMap, SlotSet};
 use ringfort_commands::scan::COUNT_MAX;
+use ringfort_protocol::replies::ReplyReader;
+use ringfort_protocol::{Proto, Reply};
 
 use super::{finish, parse_arguments, parse_step, run_for, with_cursor, Cursor};
 use crate::context::Context;
+use crate::multikey::own_slots::own_slots;
 use crate::multikey::spread::{await_replies, send_dbsize};
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::{Forwarded, RoundsTime};
@@ -35,6 +38,8 @@ struct Progress {
     /// Runs whose keys were taken.
     taken: usize,
     is_done: bool,
+    /// On the cluster port, the slots whose keys are kept.
+    slots: Option<SlotSet>,
 }
 
 impl Progress {
@@ -48,6 +53,35 @@ impl Progress {
             runs: 1,
             taken: 0,
             is_done: false,
+            slots: None,
+        }
+    }
+
+    /// Returns how many of the `count` keys it has kept.
+    fn keep(&mut self, keys: &[u8], count: usize) -> usize {
+        let Some(slots) = &self.slots else {
+            self.keys.extend_from_slice(keys);
+            return count;
+        };
+        let (mut reader, mut kept) = (ReplyReader::new(keys), 0);
+        for key in std::iter::from_fn(|| reader.bulk()).filter(|it| slots.contains_key(it)) {
+            Reply::new(&mut self.keys, Proto::Resp2).bulk(key);
+            kept += 1;
+        }
+        kept
+    }
+
+    /// Moves the cursor past the groups that have none of the slots.
+    fn skip_other_groups(&mut self, map: &GroupMap) {
+        let (Some(slots), current) = (&self.slots, Cursor::decode(self.cursor).group) else {
+            return;
+        };
+        let is_wanted =
+            |it: &&GroupId| **it >= current && map.slots(**it).is_some_and(|it| it.overlaps(slots));
+        match map.serving().iter().find(is_wanted) {
+            Some(&next) if next > current => self.cursor = Cursor::start_of(next).encode(),
+            Some(_) => {}
+            None => (self.cursor, self.is_done) = (0, true),
         }
     }
 
@@ -60,7 +94,7 @@ impl Progress {
                 continue;
             }
             let (next, keys, count) = parse_step(reply)?;
-            self.keys.extend_from_slice(keys);
+            let count = self.keep(keys, count);
             (self.count, self.taken) = (self.count + count, self.taken + 1);
             // A run does not report how many keys MATCH or TYPE filtered out.
             let cost = match Cursor::decode(next).hash {
@@ -80,7 +114,6 @@ impl Progress {
 
 struct ClientScan {
     request: Forwarded,
-    led_only: bool,
     /// The COUNT option.
     count: usize,
     /// The end of the group ids when the call began.
@@ -102,12 +135,12 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     };
     cx.io.hold_next(&target);
     let mut progress = Progress::new(cursor, count);
+    progress.slots = own_slots(cx, invocation.caller);
     if cursor != 0 && cx.scan_runs.0 == count {
         progress.runs = (cx.scan_runs.1 * 3 / 2).clamp(1, RUNS_MAX);
     }
     let scan = ClientScan {
         request: Forwarded::new(invocation, GroupId(0), target),
-        led_only: invocation.caller.led_only,
         count,
         end: cx.reader.map.end(),
         progress,
@@ -117,10 +150,17 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
 }
 
 fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
-    // On the cluster port a run skips the groups of other nodes, so there is only one.
-    let (led_only, request) = (scan.led_only, &scan.request);
-    let runs = if led_only { 1 } else { scan.progress.runs };
-    let starts = run_starts(host.cx_mut(), scan.progress.cursor, runs);
+    scan.progress.skip_other_groups(&host.cx().reader.map);
+    if scan.progress.is_done {
+        return end_scan(host, scan);
+    }
+    let (request, progress) = (&scan.request, &scan.progress);
+    let runs = if progress.slots.is_some() {
+        1
+    } else {
+        progress.runs
+    };
+    let starts = run_starts(host.cx(), scan.progress.cursor, runs);
     let with_start = |start: &u64| with_cursor(&request.args.as_args(), *start);
     let calls: Vec<_> = starts.iter().map(with_start).collect();
     let (database, target, version) = (
@@ -156,7 +196,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
     for (part, args) in calls.iter().enumerate() {
         let target = targets.of(part);
         let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
-        run_for(host, &invocation, target, led_only);
+        run_for(host, &invocation, target);
     }
 }
 
@@ -167,7 +207,7 @@ fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
         .map
         .next_id()
         .and_then(|it| reader.next_map.parent(it));
-    let Some(parent) = pending.filter(|_| !scan.led_only) else {
+    let Some(parent) = pending else {
         return answer(host.cx_mut(), &scan);
     };
     // If it has split, this node knows by the time that the parent answers.
@@ -196,11 +236,16 @@ fn answer(cx: &mut Context, scan: &ClientScan) {
 }
 
 /// `cursor`, followed by the start of each later group at which the leader changes.
-fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
-    let (view, map) = (cx.view.current(&cx.shared.view), &cx.reader.map);
-    let leader = |group: GroupId| {
-        let first = map.slots(group)?.iter().next()?;
-        view.leader(first.0).map(|node| &node.id)
+fn run_starts(cx: &Context, cursor: u64, runs: usize) -> Vec<u64> {
+    let (leaders, topology, map) = (
+        cx.shared.leaders.current(),
+        cx.shared.topology.current(),
+        &cx.reader.map,
+    );
+    let leader = |group| {
+        map.slots(group)
+            .filter(|it| !it.is_empty())
+            .and_then(|_| leaders.leader(&topology, group))
     };
     let current = Cursor::decode(cursor).group;
     let gap_before = |pair: &[GroupId]| Some(pair[0].next()).filter(|it| *it < pair[1]);

@@ -4,6 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use indexmap::IndexSet;
+use ringfort_cluster::slot_of;
+use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::Topic;
 use ringfort_protocol::{Proto, Reply};
 use ringfort_settings::glob::matches;
@@ -19,8 +21,9 @@ type Name = Arc<[u8]>;
 struct Subscriber {
     conn: ConnKey,
     proto: Proto,
-    /// Clients of the cluster port subscribe on every node, so each node sends only its own events.
-    is_cluster: bool,
+    /// Clients of the cluster port subscribe on every node, so each node sends only the events of its slots.
+    /// This is the generation of the slot map that such a client knows.
+    slot_map: Option<u64>,
     /// By [`Topic`].
     names: [HashSet<Name>; 4],
 }
@@ -47,7 +50,7 @@ impl Subscribers {
     }
 
     /// Registers a connection before its first subscription.
-    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, is_cluster: bool) {
+    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, slot_map: Option<u64>) {
         let place = conn.place as usize;
         if self.subscribers.len() <= place {
             self.subscribers.resize_with(place + 1, || None);
@@ -56,7 +59,7 @@ impl Subscribers {
         self.subscribers[place] = Some(Box::new(Subscriber {
             conn,
             proto,
-            is_cluster,
+            slot_map,
             names: Default::default(),
         }));
     }
@@ -148,14 +151,28 @@ impl Subscribers {
         affected.collect()
     }
 
-    /// Calls `send` with the encoded message once for each matching subscription, as in Redis.
-    pub fn deliver(&self, published: &Published, mut send: impl FnMut(ConnKey, &[u8])) {
+    /// Calls `send` with the encoded message once for each matching subscription, as in Redis. Returns the
+    /// cluster clients that may have missed it because their slot map is outdated.
+    pub fn deliver(
+        &self,
+        published: &Published,
+        view: &RedisClusterView,
+        mut send: impl FnMut(ConnKey, &[u8]),
+    ) -> Vec<ConnKey> {
+        let mut outdated = Vec::new();
+        let is_elsewhere = |key| !view.owns(slot_of(key).0) && view.own_master().is_none();
         let (topic, channel, message) = (published.topic, published.channel(), published.message());
         let mut send_to = |places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
-            for subscriber in
-                subscribers.filter(|it| !(published.is_of_other_node && it.is_cluster))
-            {
+            for subscriber in subscribers {
+                match subscriber.slot_map {
+                    Some(_) if published.is_of_other_node => continue,
+                    Some(known) if published.event_key().is_some_and(is_elsewhere) => {
+                        outdated.extend((known != view.generation).then_some(subscriber.conn));
+                        continue;
+                    }
+                    _ => {}
+                }
                 // RESP2 and RESP3 differ only in the first byte. MONITOR lines are equal in both.
                 match subscriber.proto {
                     _ if topic == Topic::Commands => {}
@@ -179,6 +196,7 @@ impl Subscribers {
                 send_to(places, encode(&[b"pmessage", pattern, channel, message]));
             }
         }
+        outdated
     }
 }
 
@@ -203,8 +221,8 @@ mod tests {
 
     fn two() -> Subscribers {
         let mut subscribers = Subscribers::default();
-        subscribers.add(11, conn(1), Proto::Resp2, false);
-        subscribers.add(14, conn(4), Proto::Resp3, true);
+        subscribers.add(11, conn(1), Proto::Resp2, None);
+        subscribers.add(14, conn(4), Proto::Resp3, Some(0));
         for (client, topic, name) in [
             (11, Topic::Channel, "a"),
             (14, Topic::Channel, "a"),
@@ -222,7 +240,7 @@ mod tests {
     fn received(subscribers: &Subscribers, topic: Topic, channel: &str) -> Vec<(u32, String)> {
         let published = Published::new(topic, channel.as_bytes(), b"hi");
         let mut received = Vec::new();
-        subscribers.deliver(&published, |conn, bytes| {
+        subscribers.deliver(&published, &RedisClusterView::default(), |conn, bytes| {
             let text = String::from_utf8_lossy(bytes).replace("\r\n", " ");
             received.push((conn.place, text));
         });
@@ -250,27 +268,28 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_port_gets_only_local_keyspace_events() {
-        let mut subscribers = two();
-        let channel = b"__keyspace@0__:a";
+    fn the_cluster_port_gets_no_events_of_other_slots_and_learns_of_a_new_map() {
+        let (mut subscribers, mut view, channel) =
+            (two(), RedisClusterView::default(), b"__keyspace@0__:a");
         for client in [11, 14] {
             assert!(subscribers
                 .subscribe(client, Topic::Channel, channel)
                 .is_some());
         }
-        let receivers = |published: Published| {
-            let mut places = Vec::new();
-            subscribers.deliver(&published, |conn, _| places.push(conn.place));
-            places
+        let receivers = |channel: &[u8], view: &RedisClusterView| {
+            let (message, mut places) = (
+                Published::remote(Topic::Channel, channel, b"set"),
+                Vec::new(),
+            );
+            let outdated = subscribers.deliver(&message, view, |conn, _| places.push(conn.place));
+            (places, outdated.len())
         };
-        let event =
-            |make: fn(Topic, &[u8], &[u8]) -> Published| make(Topic::Channel, channel, b"set");
-        assert_eq!(receivers(event(Published::new)), [1, 4]);
-        assert_eq!(receivers(event(Published::remote)), [1]);
-        let message = Published::remote(Topic::Channel, b"a", b"hi");
+        assert_eq!(receivers(channel, &view), (vec![1], 0));
+        view.generation = 1;
+        assert_eq!(receivers(channel, &view), (vec![1], 1));
         assert_eq!(
-            receivers(message),
-            [1, 4, 4],
+            receivers(b"a", &view),
+            (vec![1, 4, 4], 0),
             "what clients publish reaches all"
         );
     }

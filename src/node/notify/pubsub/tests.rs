@@ -27,7 +27,9 @@ fn done(pubsub: &mut PubSub) -> Vec<String> {
             PubsubAction::ToWorker(worker, _) => format!("pass to {worker}"),
             PubsubAction::Deliver(published) => {
                 let mut places = Vec::new();
-                pubsub.deliver(&published, |conn, _| places.push(conn.place));
+                pubsub.deliver(&published, &Default::default(), |conn, _| {
+                    places.push(conn.place)
+                });
                 format!("deliver to {places:?}")
             }
             PubsubAction::Confirm((_, reply)) => String::from_utf8(reply).unwrap(),

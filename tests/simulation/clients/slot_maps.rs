@@ -1,0 +1,132 @@
+//! A cluster client that rarely asks for the slot map. A command on all keys must fail, or cover every slot that its node
+//! had in the map that the client has seen.
+//!
+//! A flush without an answer may take effect at any later time, so the client then changes to the next database.
+
+use std::collections::BTreeSet;
+
+use ringfort_cluster::sim::SimRng;
+use ringfort_cluster::SlotSet;
+
+use super::replies::{Outcome, Reply, UNEXPECTED};
+use super::{words, Call, Request};
+use crate::context::Context;
+
+const DATABASES: std::ops::Range<u16> = 2..16;
+
+pub enum SlotMapCall {
+    Map,
+    Set(String),
+    Get(String),
+    List,
+    Count,
+    Flush,
+}
+
+#[derive(Default)]
+pub struct SlotMapClient {
+    /// The databases that it has left.
+    spent: u16,
+    /// A socket, and the slots that its node has named.
+    known: Option<(usize, SlotSet)>,
+    present: BTreeSet<String>,
+    flushed: BTreeSet<String>,
+    is_flushing: bool,
+}
+
+impl SlotMapClient {
+    pub(super) fn next(&mut self, unique: u64, rng: &mut SimRng) -> Request {
+        if self.is_flushing {
+            *self = Self {
+                spent: self.spent + 1,
+                ..Self::default()
+            };
+        }
+        let database = DATABASES.start + self.spent;
+        let (new, old) = (
+            format!("key{unique}"),
+            self.present.iter().nth(rng.index(self.present.len() + 1)),
+        );
+        let (line, call) = match (rng.below(24), old) {
+            _ if self.known.is_none() || !DATABASES.contains(&database) => {
+                ("CLUSTER NODES".into(), SlotMapCall::Map)
+            }
+            (0, _) => ("FLUSHDB".into(), SlotMapCall::Flush),
+            (1 | 2, _) => ("DBSIZE".into(), SlotMapCall::Count),
+            (3 | 4, _) => ("KEYS *".into(), SlotMapCall::List),
+            (5 | 6, _) => ("SCAN 0 COUNT 1000".into(), SlotMapCall::List),
+            (7..=10, Some(key)) => (format!("GET {key}"), SlotMapCall::Get(key.clone())),
+            _ => (format!("SET {new} 1"), SlotMapCall::Set(new)),
+        };
+        self.is_flushing = matches!(call, SlotMapCall::Flush);
+        let select = format!("SELECT {}", database.min(DATABASES.end - 1));
+        Request {
+            commands: vec![words(&select), words(&line)],
+            call: Call::SlotMap(call),
+        }
+    }
+
+    /// Only for a request that the client has not given up on.
+    pub(super) fn record(
+        &mut self,
+        call: &SlotMapCall,
+        socket: usize,
+        outcome: &Outcome,
+        context: &mut Context,
+    ) -> Result<(), String> {
+        self.known.take_if(|it| it.0 != socket);
+        self.is_flushing &= matches!(outcome, Outcome::Unknown);
+        let is_redirected = matches!(outcome, Outcome::Answered(Reply::Error(it)) if it.starts_with("MOVED ") || it.starts_with("READONLY "));
+        let (Outcome::Answered(reply), false) = (outcome, is_redirected) else {
+            self.known
+                .take_if(|_| !matches!(call, SlotMapCall::Set(_) | SlotMapCall::Get(_)));
+            return Ok(());
+        };
+        let is_covered = |key: &&String| {
+            self.known
+                .as_ref()
+                .is_some_and(|it| it.1.contains_key(key.as_bytes()))
+        };
+        let covered: BTreeSet<String> = self.present.iter().filter(is_covered).cloned().collect();
+        match (call, reply) {
+            (SlotMapCall::Map, Reply::Text(nodes)) => self.known = Some((socket, own_slots(nodes))),
+            (SlotMapCall::Set(key), _) => _ = self.present.insert(key.clone()),
+            (SlotMapCall::Get(key), Reply::Nil) => return Err(format!("{key} is missing")),
+            (SlotMapCall::Get(_), Reply::Text(_)) => {}
+            (SlotMapCall::Count, Reply::Int(count)) if *count >= covered.len() as i64 => {}
+            (SlotMapCall::Flush, _) => {
+                // The node may have more slots than the client knows.
+                self.present.clear();
+                self.flushed.extend(covered);
+            }
+            (SlotMapCall::List, Reply::Array(reply)) => {
+                let (keys, is_complete) = match &reply[..] {
+                    [Reply::Text(cursor), Reply::Array(keys)] => (keys, cursor == "0"),
+                    _ => (reply, true),
+                };
+                let is_listed = |key: &&String| keys.contains(&Reply::Text((*key).clone()));
+                if let Some(key) = covered
+                    .iter()
+                    .find(|it| is_complete && !is_listed(it))
+                    .or(self.flushed.iter().find(is_listed))
+                {
+                    return Err(format!("the listing is wrong about {key}"));
+                }
+                context.count("keys listed by slot map", covered.len() as u64);
+            }
+            _ => return Err(UNEXPECTED.into()),
+        }
+        Ok(())
+    }
+}
+
+/// The slots in the `myself` line of CLUSTER NODES.
+pub fn own_slots(nodes: &str) -> SlotSet {
+    let line = nodes.lines().filter(|it| it.contains("myself"));
+    let ranges = line
+        .flat_map(|it| it.split(' ').skip(8))
+        .map(|it| it.split_once('-').unwrap_or((it, it)));
+    ranges
+        .map(|it| (it.0.parse().expect("a slot"), it.1.parse().expect("a slot")))
+        .collect()
+}

@@ -1,0 +1,192 @@
+//! The slot map follows the placement. When it followed the leaders, a client with an old one flushed and counted nothing.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use ringfort_cluster::{slot_of, SlotSet};
+
+use super::support::{
+    ask, both_ways, connect_to, next_reply, simulated, sleep, split_shard, until, with,
+    TestCluster, TestConnection,
+};
+use crate::clients::own_slots;
+use crate::plan::SECOND;
+
+const KEYS: usize = 900;
+
+struct Master {
+    client: TestConnection,
+    slots: SlotSet,
+}
+
+impl Master {
+    fn keys(&self) -> BTreeSet<String> {
+        let all = (0..KEYS).map(|it| format!("key:{it}"));
+        all.filter(|it| self.slots.contains_key(it.as_bytes()))
+            .collect()
+    }
+
+    fn write_keys(&mut self) {
+        let keys = self.keys();
+        let lines = String::from_iter(keys.iter().map(|it| format!("SET {it} v\r\n")));
+        self.client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+        keys.iter()
+            .for_each(|_| assert_eq!(next_reply(&mut self.client), "+OK"));
+    }
+
+    fn elements(&mut self, header: &str) -> BTreeSet<String> {
+        (0..header[1..].parse().expect(header))
+            .map(|_: usize| next_reply(&mut self.client))
+            .collect()
+    }
+
+    fn scan(&mut self) -> BTreeSet<String> {
+        let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+        loop {
+            assert_eq!(ask(&mut self.client, &["SCAN", &cursor]), "*2");
+            cursor = next_reply(&mut self.client);
+            let header = next_reply(&mut self.client);
+            found.extend(self.elements(&header));
+            if cursor == "0" {
+                return found;
+            }
+        }
+    }
+}
+
+fn masters(cluster: &TestCluster) -> [Master; 3] {
+    until("the cluster is whole", || cluster.is_whole());
+    sleep(2 * SECOND);
+    cluster.members.each_ref().map(|node| {
+        let mut client = connect_to(node.cluster_port);
+        Master {
+            slots: own_slots(&ask(&mut client, &["CLUSTER", "NODES"])),
+            client,
+        }
+    })
+}
+
+#[test]
+fn each_master_covers_exactly_its_slots_wherever_the_leader_is() {
+    both_ways(|| {
+        let cluster = TestCluster::start_with(&[("--auto-split", "no")]);
+        let mut masters = masters(&cluster);
+        masters.iter_mut().for_each(Master::write_keys);
+        let (mut left, mut other_database) = (KEYS, cluster.connect(0));
+        assert_eq!(ask(&mut other_database, &["SELECT", "5"]), "+OK");
+        assert_eq!(
+            ask(&mut other_database, &["MSET", "a", "", "b", "", "c", ""]),
+            "+OK"
+        );
+        for (at, master) in masters.iter_mut().enumerate() {
+            cluster.until_leads((at + 1) % 3);
+            split_shard(cluster.members[0].http_port, at as _, None);
+            let keys = master.keys();
+            assert!(keys.len() > KEYS / 5 && master.scan() == keys);
+            let header = ask(&mut master.client, &["KEYS", "key:*"]);
+            assert_eq!(master.elements(&header), keys);
+            let client = &mut master.client;
+            assert_eq!(ask(client, &["DBSIZE"]), format!(":{}", keys.len()));
+            let key = ask(client, &["RANDOMKEY"]);
+            assert!(keys.contains(&key), "{key}");
+            assert_eq!(ask(client, &["FLUSHALL", "NOW"]), "-ERR syntax error");
+            assert_eq!(ask(client, &["FLUSHALL"]), "+OK");
+            assert_eq!(
+                ask(
+                    client,
+                    &[
+                        "CLUSTER",
+                        "COUNTKEYSINSLOT",
+                        &slot_of(key.as_bytes()).to_string()
+                    ]
+                ),
+                ":0"
+            );
+            assert_eq!(ask(client, &["RANDOMKEY"]), "$-1");
+            left -= keys.len();
+            assert_eq!(cluster.ask(at, &["DBSIZE"]), format!(":{left}"));
+        }
+        assert_eq!(
+            (left, ask(&mut other_database, &["DBSIZE"])),
+            (0, ":0".into())
+        );
+    });
+}
+
+#[test]
+fn each_master_publishes_the_events_of_its_slots() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[("--notify-keyspace-events", "E$")]);
+        let (mut writers, mut subscribers) = (masters(&cluster), masters(&cluster));
+        for it in &mut subscribers {
+            let header = ask(&mut it.client, &["SUBSCRIBE", "__keyevent@0__:set"]);
+            it.elements(&header);
+        }
+        writers.iter_mut().for_each(Master::write_keys);
+        for it in &mut subscribers {
+            for key in it.keys() {
+                assert_eq!([(); 4].map(|()| next_reply(&mut it.client))[3], key);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_client_that_does_not_know_a_new_master_is_told_so() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        let mut masters = masters(&cluster);
+        cluster.start_node_with(3, &[]);
+        sleep(30 * SECOND);
+        for Master { client, .. } in &mut masters {
+            assert!(ask(client, &["FLUSHALL"]).starts_with("-CLUSTERDOWN the slot map has changed"));
+            assert_eq!(own_slots(&ask(client, &["CLUSTER", "NODES"])).len(), 4096);
+            assert_eq!(ask(client, &["FLUSHALL"]), "+OK");
+        }
+    });
+}
+
+#[test]
+fn the_other_masters_stand_in_for_a_failed_one_until_it_returns() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        let mut before = masters(&cluster);
+        cluster.kill(2);
+        sleep(SECOND / 2);
+        let slots = |it: &mut Master| own_slots(&ask(&mut it.client, &["CLUSTER", "NODES"]));
+        let (first, second) = (slots(&mut before[0]), slots(&mut before[1]));
+        assert!(first.includes(&before[0].slots) && second.includes(&before[1].slots));
+        assert_eq!(SlotSet::all().without(&first), second);
+        cluster.start_node_with(2, &[]);
+        assert_eq!(
+            masters(&cluster).map(|it| it.slots),
+            before.map(|it| it.slots)
+        );
+    });
+}
+
+#[test]
+fn each_master_comes_to_lead_its_slots_while_cluster_clients_write() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[("--auto-split", "no")]);
+        let mut masters = masters(&cluster);
+        until("each node leads its slots", || {
+            masters.iter_mut().for_each(Master::write_keys);
+            let map = with(|it| it.newest_topology())
+                .unwrap()
+                .group_map()
+                .unwrap();
+            masters.iter().enumerate().all(|(at, master)| {
+                let group = map.group_of(master.slots.iter().next().unwrap());
+                let shared = with(|it| it.nodes[at].process.as_ref()?.shared.clone()).unwrap();
+                map.slots(group) == Some(&master.slots) && shared.leadership.leads(group)
+            })
+        });
+        let mut plain = cluster.connect(0);
+        until("plain clients have one group again", || {
+            (0..20).for_each(|_| assert_eq!(ask(&mut plain, &["SET", "key:0", "v"]), "+OK"));
+            cluster.view(0)["groups"] == 1
+        });
+        masters.iter_mut().for_each(Master::write_keys);
+    });
+}
