@@ -115,8 +115,6 @@ pub struct GroupReplica {
     writes: BatchBuilder,
     turn: Turn,
     pub id: GroupId,
-    /// Its number in the log and in snapshots.
-    pub file_id: GroupNumber,
     /// The semantics version of new entries: the cluster's, and never below an applied entry's.
     semantics: u16,
     /// The last index that a durable snapshot covers.
@@ -136,6 +134,8 @@ pub struct GroupReplica {
     pub databases: Databases,
     leased_reads: leased_reads::LeasedReads,
     pub replica: Replica,
+    /// Its number in the log and in snapshots.
+    pub file_id: GroupNumber,
     /// The members of the group, as of `applied`.
     pub membership: Membership,
     /// The state of the meta group, if this is its replica.

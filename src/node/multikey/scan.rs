@@ -249,9 +249,11 @@ mod tests {
     fn a_cursor_round_trips() {
         for group in [0, 1, 63, 16_383, 16_384, (1 << 28) - 1].map(GroupId) {
             for hash in [0, 1 << 16, 0xABCD_EF01_2345_0000, u64::MAX << 16] {
+                let is_wide = group.0 >= 16_384;
+                let hash = if is_wide { hash >> 30 << 30 } else { hash };
                 let cursor = Cursor { group, hash };
                 assert_eq!(Cursor::decode(cursor.encode()), cursor);
-                assert!(cursor.encode() < 1 << 62);
+                assert!(cursor.encode() >> 62 == u64::from(is_wide));
             }
         }
     }

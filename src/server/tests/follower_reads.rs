@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::harness::{
-    keys, show_leaders, three_with_separate_groups, TestClient, TestNode, DEADLINE,
+    keys, show_leaders, show_masters, three_with_separate_groups, TestClient, TestNode, DEADLINE,
 };
 
 /// Uses several workers, so that keys belong both to the connection's worker and to others.
@@ -131,8 +131,19 @@ fn a_key_that_expires_is_absent_at_followers_too() {
 }
 
 #[test]
-fn commands_over_all_keys_mean_those_that_the_node_leads() {
+fn a_listed_replica_counts_all_keys_and_refuses_a_flush() {
     let nodes = with_data();
+    show_masters(&nodes, 1);
+    let mut client = nodes[1].cluster_client();
+    assert!(client.ask("FLUSHALL").starts_with("-READONLY"));
+    assert_eq!(client.ask("DBSIZE"), ":64");
+    assert_eq!(client.ask("SSUBSCRIBE news"), "*3");
+}
+
+#[test]
+fn commands_over_all_keys_cover_the_slots_of_the_node() {
+    let nodes = with_data();
+    show_masters(&nodes, 3);
     let (mut counted, mut seen) = (0, 0);
     for node in &nodes {
         let mut client = node.cluster_client();

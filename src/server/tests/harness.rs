@@ -330,27 +330,42 @@ fn place_replicas(parts: &mut [WorkerParts], me: u64) {
     }
 }
 
-/// Publishes the current leaders to cluster clients, as the control plane would.
+/// Makes the current leaders the masters for cluster clients.
 pub(crate) fn show_leaders(nodes: &[TestNode]) {
+    show(nodes, |at| nodes[at].led());
+}
+
+/// Shares the slots out among the first `count` nodes, wherever the leaders are.
+pub(crate) fn show_masters(nodes: &[TestNode], count: usize) {
+    show(nodes, |at| {
+        (0..SHARDS)
+            .filter(|it| usize::from(*it) % count == at)
+            .collect()
+    });
+}
+
+/// Publishes a slot map, as the control plane would.
+fn show(nodes: &[TestNode], groups_of: impl Fn(usize) -> Vec<u16>) {
     let per_group = 16_384 / SHARDS;
     let range = |group: u16| SlotRange {
         first: group * per_group,
         last: (group + 1) * per_group - 1,
     };
-    let shown = |node: &TestNode| ViewNode {
+    let shown = |(at, node): (usize, &TestNode)| ViewNode {
         id: node.shared().node_id().to_string(),
         host: "127.0.0.1".into(),
         port: node.cluster_port,
         tls_port: 0,
         plain_port: node.port,
         peer_port: 0,
-        ranges: node.led().into_iter().map(range).collect(),
+        ranges: groups_of(at).into_iter().map(range).collect(),
         is_up: true,
     };
     for node in nodes {
-        let all = nodes.iter().map(shown).collect();
+        let all = nodes.iter().enumerate().map(shown).collect();
         let view = RedisClusterView::new(1_000, node.shared().node_id().to_string(), all);
-        assert!(node.shared().view.publish(view));
+        node.shared().view.publish(view.clone());
+        assert!(node.shared().view.current().has_masters_of(&view));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Pub/sub on three nodes behaves like one Redis on the plain port, including across a restart.
 
 use super::harness::{
-    both_ways, formed, keys, show_leaders, three_with_separate_groups, until, TestClient, TestNode,
+    both_ways, formed, keys, show_masters, three_with_separate_groups, until, TestClient, TestNode,
 };
 
 /// Every node knows what the workers of the others are subscribed to.
@@ -116,7 +116,7 @@ fn by_the_cluster_port_nodes_count_themselves_and_shard_channels_have_slots() {
     // Once every shard has accepted a write, each has a leader.
     let mut client = nodes[0].client();
     keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} value")), "+OK"));
-    show_leaders(&nodes);
+    show_masters(&nodes, 3);
     let mut subscriber = nodes[0].cluster_client();
     subscribe(&mut subscriber, "SUBSCRIBE news");
     let mut other = nodes[1].cluster_client();
@@ -126,7 +126,7 @@ fn by_the_cluster_port_nodes_count_themselves_and_shard_channels_have_slots() {
     assert_eq!(nodes[1].client().ask("PUBLISH news hello"), ":1");
     assert_eq!(message(&mut subscriber)[2], "hello");
 
-    // A shard channel is subscribed and published to on the leader of its slot.
+    // A shard channel is subscribed and published to on the master of its slot.
     for channel in 0..20 {
         let line = format!("SPUBLISH ch:{channel} hi");
         let mut served = 0;

@@ -103,15 +103,15 @@ fn the_transactions_of_a_pipeline_commit_together_and_in_order() {
 
 /// Regression: pipelined MGETs of large values became a transaction that copied each value.
 #[test]
-fn reads_that_follow_a_large_reply_do_not_become_a_transaction() {
-    for (bytes, transactions) in [(100, 1), (20_000, 0)] {
+fn pipelined_mgets_do_not_become_a_transaction() {
+    for bytes in [100, 20_000] {
         let (mut it, value) = (Fixture::new(), "v".repeat(bytes));
         let mut client = it.client();
         // The unanswered writes keep the reads off the local path.
         let lines = format!("SET Ax {value}; SET Bx 1{}", "; MGET Ax Bx".repeat(4));
         let replies = format!("*2 ${bytes} {value} $1 1 ").repeat(4);
         assert!(it.ask(&mut client, &lines) == format!("+OK +OK {replies}"));
-        assert_eq!(it.transactions(), transactions);
+        assert_eq!(it.transactions(), 0);
     }
 }
 
