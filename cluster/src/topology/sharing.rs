@@ -176,7 +176,8 @@ impl Topology {
     /// The same, once this many nodes are added.
     #[must_use]
     pub fn is_fully_replicated_with(&self, added: usize) -> bool {
-        let staying = self.nodes.values().filter(|it| !it.draining);
+        // A node that lost its disk and came back with a new id does not make the cluster larger.
+        let staying = self.nodes.values().filter(|it| !it.draining && !it.suspect);
         self.sharing.is_some() && staying.count() + added <= usize::from(self.replicas)
     }
 

@@ -180,3 +180,21 @@ proptest! {
         prop_assert!(Topology::decode(&bytes[..cut.index(bytes.len())]).is_err());
     }
 }
+
+#[test]
+fn a_node_replaced_at_its_address_does_not_end_full_replication() {
+    let mut topology = Topology {
+        nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
+        sharing: Some(Sharing {
+            founding_shards: 1,
+            founding_groups: Vec::new(),
+            changes: Vec::new(),
+            pending: None,
+        }),
+        ..one_node(1)
+    };
+    assert!(!topology.is_fully_replicated());
+    topology.nodes.get_mut(&NodeId(3)).unwrap().suspect = true;
+    assert!(topology.is_fully_replicated());
+    assert!(!topology.is_fully_replicated_with(1));
+}
