@@ -5,7 +5,7 @@
 #
 # unit         the unit tests that are marked `#[ignore = "slow"]`
 # e2e          the end-to-end tests, against real nodes
-# simulation   the scenarios, and 44 seeds with faults
+# simulation   the scenarios, and 100 seeds with faults
 #
 # The last two are optimized, and keep the assertions of a debug build. Needs cargo.
 set -euo pipefail

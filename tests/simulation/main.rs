@@ -37,7 +37,7 @@ use campaign::{on_all_cores, Kind, Runner, Summary};
 use plan::Fault;
 
 /// Seeds of an ordinary test run.
-const SEEDS: u64 = 44;
+const SEEDS: u64 = 100;
 const SINGLE_FAILURE_SEEDS: u64 = 8;
 /// A campaign stops after this many failures: more would say little more.
 const FAILURES_MAX: usize = 20;
