@@ -527,7 +527,7 @@ impl Plan {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
-            // It is redirected, and told of new maps.
+            // A cluster client gets MOVED and CLUSTERDOWN errors when the slot map changes.
             has_cluster_client: false,
             loses_quorums: false,
             faults: Vec::new(),

@@ -35,7 +35,7 @@ impl GroupMap {
         self.table.base.is_some()
     }
 
-    /// Whether a group was retired so long ago that nothing else is known of it.
+    /// Whether a group is retired and has been dropped from the history.
     #[must_use]
     pub fn is_forgotten(&self, group: GroupId) -> bool {
         self.knows(group) && self.table.groups.of(group).is_none()
