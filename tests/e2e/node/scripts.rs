@@ -94,6 +94,8 @@ fn a_node_alone_forgets_it_and_tells_those_who_come() {
 
 /// Writes until its bound is reached: some seconds.
 const WRITES: &str = "while true do redis.call('incr', KEYS[1]) end";
+/// The tests need it to run for a second. An optimized build can reach an eighth of this in 0.4 s.
+const WRITES_BOUND: &str = "800000000";
 
 const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -132,24 +134,24 @@ fn next_line(client: &mut TestConnection) -> String {
 
 #[test]
 fn who_comes_while_a_script_holds_the_only_worker_hears_so() {
-    let bound = ["--threads", "1", "--script-instructions-max", "100000000"];
+    let bound = ["--threads", "1", "--script-instructions-max", WRITES_BOUND];
     let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
     let mut writer = begin_to_write(&node, "k");
     let mut other = connect_to(node.port);
     assert_eq!(ask(&mut other, &["GET", "k"]), BUSY);
     assert_eq!(ask(&mut other, &["PING"]), BUSY);
     let ended = next_line(&mut writer);
-    assert!(ended.starts_with("-ERR the script was ended after 100000000"));
+    assert!(ended.starts_with(&format!("-ERR the script was ended after {WRITES_BOUND}")));
     // Its connection goes on.
     until("the worker has taken it over", || {
-        ask(&mut other, &["GET", "k"]).parse().unwrap_or(0) > 900_000
+        ask(&mut other, &["GET", "k"]).parse().unwrap_or(0) > 7_200_000
     });
     assert!(ask(&mut other, &["SCRIPT", "KILL"]).starts_with("-NOTBUSY "));
 }
 
 #[test]
 fn other_workers_go_on_and_refuse_what_would_wait_for_long() {
-    let bound = ["--workers", "2", "--script-instructions-max", "100000000"];
+    let bound = ["--workers", "2", "--script-instructions-max", WRITES_BOUND];
     let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
     let mut writer = begin_to_write(&node, "{k}:count");
     // Of two workers the other one takes it.
