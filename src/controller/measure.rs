@@ -17,6 +17,8 @@ const LOAD_PERIODS: usize = 3;
 /// remain so until all groups are within half of that.
 const SKEW_PART: u64 = 10;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
+/// Reports are up to a second apart, so a bulk load looks like skew. It counts once it has lasted this long, with less than a fifth of growth.
+const SKEW_US_MIN: u64 = 3_000_000;
 
 /// Load is sustained after the cluster has had this many commands per second for `SUSTAINED_US`.
 const SUSTAINED_LOAD_MIN: u64 = 1000;
@@ -36,6 +38,8 @@ pub(super) struct History {
     map_version: MapVersion,
     /// False at first: a new controller must not undo its predecessor's balance by bytes.
     is_even: bool,
+    /// Since when even sizes have looked skewed, and their total then.
+    uneven_since: Option<(Monotonic, u64)>,
     loaded_since: Option<Monotonic>,
 }
 
@@ -267,7 +271,14 @@ impl History {
         }
         if !usage.is_provisional {
             let tolerance_halves = if self.is_even { 2 } else { 1 };
-            self.is_even = is_even(&usage.groups, &topology.slot_counts(), tolerance_halves);
+            let looks_even = is_even(&usage.groups, &topology.slot_counts(), tolerance_halves);
+            let bytes: u64 = usage.groups.iter().map(|it| it.peak_bytes).sum();
+            let since = self
+                .uneven_since
+                .filter(|it| bytes <= it.1 + it.1 / 5)
+                .unwrap_or((now, bytes));
+            self.uneven_since = (!looks_even).then_some(since);
+            self.is_even = looks_even || self.is_even && now.since_us(since.0) < SKEW_US_MIN;
         }
         usage.is_skewed = !self.is_even;
         let load: u64 = usage.groups.iter().map(|it| it.load.low).sum();

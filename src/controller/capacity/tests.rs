@@ -98,6 +98,18 @@ fn sizes_are_remembered_for_a_minute_and_skew_has_hysteresis() {
     assert_eq!((group.data.bytes, group.peak_bytes), (0, 10 * MB));
 }
 
+/// Regression: filling a new cluster moved replicas, and turned the two groups of six nodes into ten.
+#[test]
+fn a_bulk_load_with_late_reports_is_no_skew() {
+    let mut cluster = Cluster::new();
+    cluster.sizes = [0; 4];
+    cluster.run(2);
+    for second in 0..60 {
+        cluster.sizes = [0, 1, 1, 1].map(|ahead| (second + ahead) * 10 * MB);
+        assert!(!cluster.run(1).is_skewed, "{second}");
+    }
+}
+
 #[test]
 fn load_counts_the_reads_of_all_replicas_and_is_sustained_after_a_minute() {
     let mut cluster = Cluster::new();
