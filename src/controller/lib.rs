@@ -15,6 +15,7 @@ pub mod bootstrap;
 mod capacity;
 mod clocks;
 mod cluster_writes;
+mod consolidating;
 mod delta;
 mod disk_room;
 mod inputs;
@@ -87,6 +88,8 @@ pub struct ControllerLimits {
     pub rebalance_us_max: u64,
     /// The group map remembers at least this many divisions and joins, and forgets at least as many at a time.
     pub changes_kept: u32,
+    /// Replica sets are consolidated once no replica has moved for this long, so that nodes which are added in a row cause it only once.
+    pub consolidate_after_us: u64,
 }
 
 impl Default for ControllerLimits {
@@ -101,6 +104,7 @@ impl Default for ControllerLimits {
             hold_leader_us: 600_000_000,
             rebalance_us_max: 3_600_000_000,
             changes_kept: 64,
+            consolidate_after_us: 30_000_000,
         }
     }
 }
@@ -157,6 +161,7 @@ pub struct Controller {
     capacity: capacity::CapacityState,
     regroup: regroup::RegroupState,
     pending_moves: PendingMoves,
+    consolidation: consolidating::ConsolidationState,
 }
 
 /// Each group's state and term, as reported by its newest leader.
@@ -189,6 +194,7 @@ impl Controller {
             capacity: capacity::CapacityState::default(),
             regroup: regroup::RegroupState::default(),
             pending_moves: PendingMoves::default(),
+            consolidation: consolidating::ConsolidationState::default(),
         }
     }
 
@@ -270,6 +276,7 @@ impl Controller {
         self.rebalancing
             .take_if(|begun| now.since_us(*begun) >= timeout_us);
         self.update_leader_preference(now, topology);
+        self.consider_consolidation(now, topology);
         let inputs = self.inputs(now, since, topology);
         // Usually nothing has changed. The last decision then still holds, and only its actions that had no effect are
         // repeated.
@@ -322,9 +329,10 @@ impl Controller {
         // A new controller places nothing before it knows the limits of the nodes that are up.
         let awaits_limits = observed.silent_ticks.len() < topology.nodes.len()
             && self.reports.values().any(|heard| heard.usage.is_some());
-        let (desired, shortage) = match awaits_limits {
-            true => Default::default(),
-            false => continue_plan(
+        let (desired, shortage) = match self.consolidate(topology, &observed) {
+            Some(commands) => (commands, Default::default()),
+            None if awaits_limits => Default::default(),
+            None => continue_plan(
                 &mut self.pending_moves,
                 topology,
                 &observed,

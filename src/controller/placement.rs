@@ -10,9 +10,11 @@
 //!
 //! [`MetaCommand::Allot`]: ringfort_cluster::meta::MetaCommand::Allot
 
+mod consolidation;
 mod desired;
 mod forecast;
 mod grouping;
+mod layout;
 mod leader_load;
 mod leaders;
 mod preference;
@@ -24,6 +26,7 @@ mod shares;
 mod steps;
 mod usage;
 
+pub(crate) use consolidation::Consolidation;
 pub use desired::{continue_plan, plan_desired, plan_desired_with_shortage, rebalance};
 pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,

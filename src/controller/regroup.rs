@@ -86,6 +86,12 @@ pub(super) struct RegroupState {
     searched: Option<(Epoch, Monotonic)>,
 }
 
+impl RegroupState {
+    pub fn shares_groups(&self) -> bool {
+        self.workers.is_some()
+    }
+}
+
 #[derive(Debug)]
 struct Pending {
     version: MapVersion,

@@ -175,7 +175,7 @@ fn division_for_room(
 }
 
 /// Builds commands for the desired placements that differ from the stored ones.
-fn commands(
+pub(super) fn commands(
     topology: &Topology,
     groups: Vec<(GroupId, DesiredPlacement)>,
     meta: DesiredPlacement,
@@ -213,7 +213,10 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     (candidates.collect(), replicas)
 }
 
-fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
+pub(super) fn desired_shards(
+    health: &Health,
+    search: Search,
+) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas);
     let shards = || topology.groups.pairs();
@@ -314,7 +317,7 @@ fn spread_votes(health: &Health, groups: &mut [(GroupId, DesiredPlacement)]) {
 /// The meta group has voters on a few nodes and learners on the others, up to the limit, so that each node has a copy
 /// of the topology while it belongs to the cluster. A draining node gives up this replica last, and cannot be removed
 /// before.
-fn desired_meta(health: &Health) -> DesiredPlacement {
+pub(super) fn desired_meta(health: &Health) -> DesiredPlacement {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas.max(META_VOTERS_MIN));
     let held = [(META_GROUP, topology.meta.desired.voters.clone())];

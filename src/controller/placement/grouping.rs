@@ -240,9 +240,6 @@ fn can_spare_an_id(topology: &Topology, map: &GroupMap) -> bool {
 
 /// Rearranges the placements of a new cluster's shards so that there are few distinct ones, and at most one for each node
 /// if all replicas vote. Every node keeps its number of replicas.
-///
-/// The nodes' replicas are laid out zone by zone in rows, with a column for each shard. A zone with no more replicas than
-/// there are shards thus appears at most once in a column.
 pub(crate) fn consolidate(topology: &Topology) -> Vec<DesiredPlacement> {
     let desired = || topology.groups.iter().map(|place| &place.desired);
     if desired().any(|it| !it.learners.is_empty()) {
@@ -251,7 +248,7 @@ pub(crate) fn consolidate(topology: &Topology) -> Vec<DesiredPlacement> {
     let mut replicas: Vec<NodeId> = desired().flat_map(DesiredPlacement::nodes).collect();
     replicas.sort_by_key(|id| (&topology.nodes[id].zone, *id));
     let shards = topology.groups.len();
-    let column = |shard| Vec::from_iter(replicas.iter().copied().skip(shard).step_by(shards));
+    let column = |shard| Vec::from_iter(super::layout::column(&replicas, shards, shard));
     (0..shards)
         .map(|shard| DesiredPlacement::new(&column(shard), &[]))
         .collect()

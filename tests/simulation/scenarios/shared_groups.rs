@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 
 use super::support::{
     ask, exchange, next_reply, simulated, sleep, split_shard, until, with, with_separate_groups,
-    TestCluster, TestConnection,
+    with_six_machines, TestCluster, TestConnection,
 };
 use crate::plan::SECOND;
 
@@ -367,5 +367,51 @@ fn a_slow_script_without_declared_keys_runs_on_the_sole_group_after_joins() {
         for at in 0..3 {
             assert_eq!(cluster.ask(at, &["EVAL", SLOW, "0", "k"]), "v");
         }
+    });
+}
+
+#[test]
+fn a_grown_cluster_gets_the_groups_of_a_new_one_despite_a_crash() {
+    with_six_machines(|| {
+        let flags = [("--shards", "48"), ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.has_all_votes(48));
+        let (mut client, mut value) = (cluster.connect(0), 0);
+        let topology = || with(|it| it.newest_topology()).unwrap();
+        let mut work_until = |what, holds: &dyn Fn() -> bool| {
+            until(what, || {
+                increment_all(&mut client, &mut value);
+                sleep(SECOND);
+                holds()
+            });
+        };
+        let is_balanced = |count: usize| {
+            let view = cluster.view(0);
+            let has_share =
+                |node: &&Value| node["holds"].as_u64().unwrap().abs_diff(144 / count as u64) <= 1;
+            view["nodes"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(has_share)
+                .count()
+                == count
+        };
+        for at in 3..6 {
+            cluster.start_node_with(at, &flags);
+            work_until("each node has its share", &|| is_balanced(at + 1));
+        }
+        sleep(20 * SECOND);
+        assert!(groups(&cluster).as_u64() > Some(6));
+        let grown = topology().map_version();
+        work_until("pieces move", &|| topology().map_version() > grown);
+        cluster.kill(4);
+        sleep(5 * SECOND);
+        cluster.start_node_with(4, &flags);
+        sleep(60 * SECOND);
+        work_until("two groups are left", &|| {
+            groups(&cluster) == 2 && is_balanced(6)
+        });
+        cluster.verify();
     });
 }

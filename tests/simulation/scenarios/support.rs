@@ -30,22 +30,30 @@ thread_local! {
 /// Runs a scenario with default settings, so three nodes have one group. Like the next two, it must be the
 /// whole body of a test. `RINGFORT_SCENARIO_SEED` varies the timing, and prints all events.
 pub fn simulated(scenario: fn()) {
-    run_each(&[Sharing::Default], scenario);
+    run_each(&[Sharing::Default], 1, scenario);
 }
 
 /// For a scenario that needs groups with different leaders: each shard has its own.
 pub fn with_separate_groups(scenario: fn()) {
-    run_each(&[Sharing::Never], scenario);
+    run_each(&[Sharing::Never], 1, scenario);
 }
 
 pub fn both_ways(scenario: fn()) {
-    run_each(&[Sharing::Default, Sharing::Never], scenario);
+    run_each(&[Sharing::Default, Sharing::Never], 1, scenario);
 }
 
-fn run_each(ways: &'static [Sharing], scenario: fn()) {
+/// Like [`simulated`], with six machines instead of four.
+pub fn with_six_machines(scenario: fn()) {
+    run_each(&[Sharing::Default], 3, scenario);
+}
+
+fn run_each(ways: &'static [Sharing], spares: usize, scenario: fn()) {
     let isolated = Isolated::new(move |input| {
         let (way, seed): (usize, Option<u64>) = from_value(input).expect("a run");
-        let plan = Plan::scripted(seed.unwrap_or(1), ways[way]);
+        let plan = Plan {
+            spares,
+            ..Plan::scripted(seed.unwrap_or(1), ways[way])
+        };
         SIMULATION.set(Some(Simulation::boot(plan, seed.is_some())));
         scenario();
         Value::Null

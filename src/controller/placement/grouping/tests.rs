@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::bootstrap::{initial_topology, share_groups};
-use crate::placement::{continue_plan, plan_with_reservations, Observed, PlacementLimits};
+use crate::placement::{
+    continue_plan, plan_with_reservations, Consolidation, Observed, PlacementLimits,
+};
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 
 fn node(id: u128, zones: u128) -> Node {
@@ -336,4 +338,107 @@ fn only_the_slots_of_a_failed_master_move_and_none_without_a_quorum() {
         .values()
         .all(|it| it.abs_diff(8192) <= 256));
     assert_eq!(topology.acting_masters(|it| it == failed), masters);
+}
+
+/// Completes all moves at once.
+fn arrive(topology: &mut Topology) {
+    for group in topology.groups_of_shards() {
+        let place = &mut topology.groups[group];
+        place
+            .replicas
+            .values_mut()
+            .zip(&place.desired.voters)
+            .for_each(|(replica, node)| replica.node = *node);
+    }
+}
+
+fn grow(topology: &mut Topology, nodes: u128, zones: u128) {
+    for id in topology.nodes.len() as u128 + 1..=nodes {
+        topology.nodes.insert(NodeId(id), node(id, zones));
+        settle(topology);
+        arrive(topology);
+    }
+}
+
+fn next_of(plan: &Consolidation, topology: &Topology) -> Option<Vec<MetaCommand>> {
+    plan.next(topology, &observed(topology), &PlacementLimits::default())
+}
+
+#[test]
+fn a_grown_cluster_converges_to_one_replica_set_per_node_in_small_steps() {
+    for (nodes, zones) in [
+        (5, 0),
+        (6, 0),
+        (7, 0),
+        (9, 0),
+        (12, 0),
+        (16, 0),
+        (12, 3),
+        (10, 4),
+    ] {
+        let mut topology = shared(3, zones, 64, 1);
+        grow(&mut topology, nodes, zones);
+        assert!(Consolidation::is_needed(&topology), "{nodes} nodes");
+        let (before, plan) = (topology.clone(), Consolidation::plan(&topology));
+        while let Some(commands) = next_of(&plan, &topology) {
+            assert_eq!(commands.len(), 1);
+            topology.apply(&commands[0]).unwrap();
+            if let Some((_, child)) = topology.pending_child() {
+                topology.apply(&MetaCommand::EndSplit { child }).unwrap();
+            }
+            assert_eq!(
+                next_of(&plan, &topology),
+                Some(Vec::new()),
+                "one piece moves at a time"
+            );
+            arrive(&mut topology);
+            assert!(
+                (1..=nodes).all(|it| shards_on(&topology, it) * 5 <= shards_on(&before, it) * 6)
+            );
+        }
+        let (old, new) = (nodes_by_shard(&before), nodes_by_shard(&topology));
+        let copies: usize = old
+            .iter()
+            .zip(&new)
+            .map(|(old, new)| new.iter().filter(|it| !old.contains(it)).count())
+            .sum();
+        let sets = [&old, &new].map(|it| BTreeSet::from_iter(it).len());
+        println!(
+            "{nodes} nodes, {zones} zones: sets {sets:?}, {} % of the replicas copied",
+            copies * 100 / 192
+        );
+        assert!(sets[1] <= nodes as usize && copies * 5 <= 192 * 2);
+        assert!((1..=nodes).all(|it| shards_on(&topology, it) == shards_on(&before, it)));
+        assert!(new.iter().all(|set| BTreeSet::from_iter(
+            set.iter().map(|it| it.0.checked_rem(zones).unwrap_or(it.0))
+        )
+        .len()
+            == 3));
+        settle(&mut topology);
+        assert_eq!(nodes_by_shard(&topology), new);
+    }
+}
+
+#[test]
+fn a_consolidation_gives_way_to_a_failure_a_drain_and_a_new_node() {
+    let mut topology = shared(3, 0, 64, 1);
+    grow(&mut topology, 6, 0);
+    let (plan, mut silent) = (Consolidation::plan(&topology), observed(&topology));
+    assert!(next_of(&plan, &topology).is_some());
+    silent.silent_ticks.insert(NodeId(2), 100);
+    assert_eq!(
+        plan.next(&topology, &silent, &PlacementLimits::default()),
+        None
+    );
+    for changed in [
+        node(7, 0),
+        Node {
+            draining: true,
+            ..node(2, 0)
+        },
+    ] {
+        let mut topology = topology.clone();
+        topology.nodes.insert(changed.id, changed);
+        assert_eq!(next_of(&plan, &topology), None);
+    }
 }
