@@ -25,6 +25,10 @@ const HOT_US: u64 = 2_000_000;
 /// which would abort and retry all of them.
 const BUSY_US: u64 = 5_000;
 const HOT_KEYS_MAX: usize = 4096;
+/// Batches of MSETs with this many keys that overlap at all tend to overlap in every group. So it is enough that they queue at their first
+/// group, which they do for this long after a conflict.
+const WIDE_MSET_KEYS: usize = 64;
+const MSETS_QUEUE_US: u64 = 200_000;
 /// Among more keys than this, the one that caused a conflict cannot be told from the others.
 const MARKED_KEYS_MAX: usize = 1024;
 
@@ -60,6 +64,7 @@ impl HotKey {
 pub(super) struct Contention {
     /// By the hash of its claim.
     hot: HashMap<u64, HotKey>,
+    msets_queue_until: Monotonic,
     /// Those that are not 0, by group.
     pub(super) fences: BTreeMap<GroupId, u64>,
 }
@@ -67,6 +72,11 @@ pub(super) struct Contention {
 impl Contention {
     pub fn fence(&self, group: GroupId) -> u64 {
         self.fences.get(&group).copied().unwrap_or(0)
+    }
+
+    /// Whether a request should wait for the locks of its first group before it tries the others.
+    pub fn queues_first(&self, request: &TransactionRequest, now: Monotonic) -> bool {
+        now < self.msets_queue_until && is_wide_mset(request)
     }
 
     /// Learns from an aborted attempt. Returns whether it has met a conflict.
@@ -94,6 +104,12 @@ impl Contention {
             self.hot
                 .extend(claims.map(|it| (it.hash, HotKey::new(cx.monotonic()))));
         }
+        if is_wide_mset(request) && !conflicts.is_empty() {
+            self.msets_queue_until = cx.monotonic().plus_us(MSETS_QUEUE_US);
+            if request.conflicts == 0 {
+                conflicts.truncate(1);
+            }
+        }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()
     }
@@ -115,6 +131,10 @@ impl Contention {
         let is_here = cx.shared.leadership.leads(group) && cx.worker_of(group) == cx.number;
         (!is_here).then_some(group)
     }
+}
+
+fn is_wide_mset(request: &TransactionRequest) -> bool {
+    request.is_blind_write() && request.args.as_args().len() > 2 * WIDE_MSET_KEYS
 }
 
 /// Runs requests of one connection as one transaction, here or where their hot keys are led.

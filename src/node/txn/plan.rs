@@ -90,6 +90,14 @@ pub(super) fn start(
     let waits_for_all = request.is_exclusive
         && request.conflicts > 1
         && coordinator.participants.len() <= AWAITED_GROUPS_MAX;
+    if transactions
+        .contention
+        .queues_first(request, cx.monotonic())
+    {
+        request
+            .contended
+            .extend(coordinator.participants.first().map(|it| it.group));
+    }
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.group);
         participant.is_contended |= request.contended.contains(&participant.group) || waits_for_all;
