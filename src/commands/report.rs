@@ -344,6 +344,7 @@ pub struct WorkerTotals {
     pub plain_port_writes: u64,
     /// Lost replies to forwarded commands that were taken from their shards' records.
     pub recovered_replies: u64,
+    pub batched_reads: u64,
 }
 
 /// Means over the last second or two.

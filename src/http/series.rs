@@ -165,6 +165,7 @@ pub(super) static SINGLE: &[Single] = &[
     ("ringfort_wal_appended_bytes", Counter, "Bytes appended to the write-ahead logs", |p| p.report.log.appended_bytes as f64),
     ("ringfort_wal_syncs", Counter, "Syncs of the write-ahead logs", |p| p.report.log.syncs as f64),
     ("ringfort_raft_entries_applied", Counter, "Log entries applied", |p| p.report.log.entries_applied as f64),
+    ("ringfort_batched_reads", Counter, "Reads and MGET keys that other nodes have sent to this node in batches", |p| p.report.totals.batched_reads as f64),
     ("ringfort_recovered_replies", Counter, "Replies to forwarded commands that were lost with a leader or a link, and then read from the shard's record", |p| p.report.totals.recovered_replies as f64),
     ("ringfort_pubsub_messages_dropped", Counter, "Published messages dropped because the receiving worker or node was lagging", |p| p.report.totals.messages_dropped as f64),
     ("ringfort_snapshot_bytes", Gauge, "Size of the newest snapshots", |p| p.report.log.snapshot_bytes as f64),

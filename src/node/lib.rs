@@ -11,6 +11,7 @@ macro_rules! planted {
 }
 
 pub mod auth;
+mod batched_reads;
 pub mod blocking;
 pub mod changefeed;
 pub mod clients;

@@ -160,6 +160,10 @@ bugs! {
     ReadOvertakesRead,
     /// The parts of an MGET or EXISTS run independently.
     ReadSeesHalf,
+/// A replica answers a batched key of an MGET although a transaction has just written it.
+BatchSeesHalf,
+/// A write does not withdraw its connection's batched read of the key.
+BatchedReadOvertaken,
     /// A push does not wait for the earlier writes of its connection.
     SignalOvertakes,
     /// In a single group, a local read overtakes its connection's write to another key.
@@ -571,6 +575,19 @@ impl Bug {
                 plan.watchers = 2 * usize::from(matches!(self, WatchIgnored | WatchIgnoredByLocks));
                 plan.calm_at = 4 * SECOND;
                 vec![Transfer]
+            }
+            BatchSeesHalf | BatchedReadOvertaken => {
+                (plan.founders, plan.replicas, plan.shards, plan.workers_max) =
+                    (VOTERS + 2, VOTERS, 3, 1);
+                (plan.think_us, plan.calm_at) = (60 * MILLISECOND, 6 * SECOND);
+                // A whole transaction must fit into the delay of one batch.
+                plan.network.delay_us = (50, 500);
+                (plan.network.late_per_mille, plan.network.late_us_max) = (150, 120 * MILLISECOND);
+                match self {
+                    BatchSeesHalf => (plan.has_transactions, plan.clients) = (true, 6),
+                    _ => (plan.pipeliners, plan.clients) = (8, 0),
+                }
+                vec![Partition]
             }
             DelegateOvertakesRead => {
                 (plan.pipeliners, plan.clients, plan.shards) = (6, 0, 3);

@@ -2,6 +2,7 @@
 //! the end-to-end tests, but waiting takes no real time and every run is the same.
 
 mod admin_changes;
+mod batched_reads;
 mod blocked_clients;
 mod bloom;
 mod capacity;

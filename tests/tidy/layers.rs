@@ -5,7 +5,7 @@ use super::source::{SourceFile, SourceTree};
 
 const NODE: &str =
     "os tls peer metrics clients membership auth request reply group state health context \
-    recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
+    recovery snapshot raft forward memory changefeed notify offload multikey batched_reads txn scripting \
     blocking search shared host dispatch worker handle";
 const CONTROL_PLANE: &str =
     "wire feed_client script_copies replica_search lifecycle metadata service";

@@ -1,10 +1,10 @@
-//! When transactions have last written a group's keys, as far as its leader knows. Reads over
+//! When transactions have last written a group's keys, as far as a replica knows. Reads over
 //! several groups need this (`multikey/snapshot_reads.rs`).
 
 use ringfort_cluster::Index;
 
 /// Keys share this many records, which only makes a read run again.
-const BUCKETS: usize = 256;
+pub(super) const BUCKETS: usize = 256;
 
 #[derive(Default)]
 pub(super) struct RecentCommits {
@@ -29,7 +29,8 @@ impl RecentCommits {
 
     pub fn note(&mut self, hash: u64, applied: Index) {
         let new = || Box::new([Index::ZERO; BUCKETS]);
-        self.buckets.get_or_insert_with(new)[hash as usize % BUCKETS] = applied;
+        let last = &mut self.buckets.get_or_insert_with(new)[hash as usize % BUCKETS];
+        *last = applied.max(*last);
     }
 
     /// No transaction has written these keys after the returned index.

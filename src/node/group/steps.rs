@@ -41,6 +41,11 @@ impl GroupReplica {
         self.locks.is_some()
     }
 
+    /// Whether a key is locked, or a command waits for it.
+    pub fn is_claimed(&self, key: &[u8]) -> bool {
+        self.locks.as_ref().is_some_and(|it| it.is_claimed(key))
+    }
+
     /// The lock table, created if necessary. Must be called before each transaction step.
     pub fn locks_mut(&mut self) -> &mut Locks {
         self.databases.note_settled(true);

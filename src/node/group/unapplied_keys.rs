@@ -13,8 +13,8 @@ use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId};
 use smallvec::SmallVec;
 
-/// For transactions, and at least for written keys. A group with more slots has more writes in flight, and a bucket per slot.
-const BUCKETS: usize = 256;
+use super::commits::{RecentCommits, BUCKETS};
+
 /// An entry with more keys per bucket, or more arguments in one command, counts as changing every key. That
 /// bounds the time and memory that it takes to record.
 const KEYS_PER_BUCKET_MAX: usize = 2;
@@ -39,6 +39,7 @@ pub(super) struct UnappliedKeys {
     undecided_buckets: [u64; BUCKETS / 64],
     /// The last entry that changes a key of each bucket.
     written: Box<[Index]>,
+    commits: RecentCommits,
     spans: Vec<Span>,
     /// The hashes of recent scripts, and whether each is confined to its keys.
     scripts: [(u64, bool); SCRIPTS],
@@ -49,6 +50,7 @@ fn bucket_of(hash: u64) -> u8 {
     hash as u8
 }
 
+/// For written keys. A group with more slots has more writes in flight.
 fn buckets_for(slots: usize) -> usize {
     slots.next_power_of_two().max(BUCKETS)
 }
@@ -68,6 +70,7 @@ impl UnappliedKeys {
             undecided: undecided.collect(),
             undecided_buckets: Default::default(),
             written: vec![Index::ZERO; buckets_for(slots)].into(),
+            commits: RecentCommits::since(applied),
             spans: Vec::new(),
             scripts: [(0, false); SCRIPTS],
         });
@@ -84,6 +87,16 @@ impl UnappliedKeys {
         is_written && !planted!(UnappliedWriteIgnored)
             || self.undecided_buckets[bucket / 64] >> (bucket % 64) & 1 == 1
                 && !planted!(UndecidedKeyRead)
+    }
+
+    /// No transaction has written the key with this hash after the returned index, and up to `applied`.
+    #[inline]
+    pub fn last_transaction(&self, hash: u64, applied: Index) -> Index {
+        match applied <= self.last {
+            true => self.any.max(self.commits.last_of(std::iter::once(hash))),
+            // A snapshot has replaced entries that were never recorded.
+            false => applied,
+        }
     }
 
     #[inline]
@@ -165,7 +178,8 @@ impl UnappliedKeys {
                 });
             }
             (_, "RF.COMMIT") if is_small && !changes_databases(args) => {
-                for_each_changed_key(args, write)
+                for_each_changed_key(args, write);
+                for_each_changed_key(args, |key| self.commits.note(hash(key), index));
             }
             (_, "RF.STAGE" | "RF.PREPARE" | "RF.TAKE") => {
                 let buckets = (is_small && !changes_databases(args)).then(|| {
@@ -206,7 +220,16 @@ impl UnappliedKeys {
         if self.undecided.is_empty() {
             return;
         }
-        (self.undecided).retain(|it| it.index > applied || databases.is_undecided(it.id));
+        let is_finished =
+            |it: &mut Undecided| it.index <= applied && !databases.is_undecided(it.id);
+        for finished in self.undecided.extract_if(.., is_finished) {
+            match finished.buckets {
+                Some(buckets) => buckets
+                    .iter()
+                    .for_each(|it| self.commits.note((*it).into(), applied)),
+                None => self.any = self.any.max(applied),
+            }
+        }
         self.undecided_buckets = Default::default();
         for transaction in &self.undecided {
             add_buckets(&mut self.undecided_buckets, transaction);

@@ -95,6 +95,8 @@ pub struct WorkerStats {
     pub messages_dropped: Counter,
     /// Lost replies to forwarded commands that were taken from their groups' records.
     pub recovered_replies: Counter,
+    /// Reads that other nodes have sent in batches.
+    pub batched_reads: Counter,
     /// Commands handed to another worker.
     pub forwarded: Counter,
     pub log_appended_bytes: Counter,
@@ -450,7 +452,9 @@ impl NodeStats {
     /// A number that grows whenever a command arrives or runs, on any thread.
     pub fn commands_seen(&self) -> u64 {
         let ports = self.all().flat_map(|it| [&it.plain_port, &it.cluster_port]);
-        ports.map(|port| port.commands.get()).sum::<u64>() + self.sum(|it| &it.commands_processed)
+        ports.map(|port| port.commands.get()).sum::<u64>()
+            + self.sum(|it| &it.commands_processed)
+            + self.sum(|it| &it.batched_reads)
     }
 
     pub fn max(&self, stat: impl Fn(&WorkerStats) -> &Counter) -> u64 {
@@ -600,7 +604,8 @@ impl NodeStats {
             connections_received, connections_rejected, evicted_clients, closed_for_input,
             closed_for_output, commands_processed, input_bytes, output_bytes, reads, writes, turns,
             error_replies, expired_keys, expired_fields, auth_denied, certificates_denied,
-            commands_denied, keys_denied, channels_denied, messages_dropped, recovered_replies;
+            commands_denied, keys_denied, channels_denied, messages_dropped, recovered_replies,
+            batched_reads;
             plain_port_writes: self.sum(|worker| &worker.plain_port.writes),
             defrag_hits: self.sum(|worker| &worker.defrag.hits),
             defrag_misses: self.sum(|worker| &worker.defrag.misses),

@@ -46,7 +46,7 @@ pub(crate) type LocalKeys = SmallVec<[KeyLookup; 16]>;
 
 impl KeyLookup {
     #[inline]
-    pub(super) fn new(cx: &Context, place: usize, at: usize, key: &[u8]) -> Self {
+    pub(crate) fn new(cx: &Context, place: usize, at: usize, key: &[u8]) -> Self {
         let hash = hash_key(cx.reader.hash_seed, key);
         let begun = BegunLookup { hash, place: None };
         Self { place, at, begun }

@@ -3,12 +3,14 @@
 
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
+use smallvec::SmallVec;
 
 use super::{snapshot_reads, MultiKeyHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::reply::io::{Message, Task};
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 /// The keys of the MGETs that run as one.
@@ -22,27 +24,53 @@ pub(crate) fn may_merge(cx: &Context, call: &Invocation) -> bool {
         && !cx.io.is_one_group
 }
 
-/// The reads must agree in their database and their client's options.
-pub(crate) fn start<H: MultiKeyHost>(host: &mut H, reads: &[(Invocation, ReplyTo)]) {
-    let (cx, (first, first_target)) = (host.cx_mut(), &reads[0]);
-    crate::os::reached("MGETs merged", reads.len());
-    cx.io
-        .stats
-        .called_often(first.command.id, reads.len() as u64 - 1, 0);
-    let keys = reads.iter().flat_map(|it| it.0.args.from(1));
-    let args = OwnedArgs::new([first.args.at(0)].into_iter().chain(keys));
-    let targets = Vec::from_iter(reads.iter().map(|it| (it.1, it.0.args.len() - 1)));
-    let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
-    let callback = cx.io.call_back(Box::new(move |reply| {
-        let reply = reply.to_vec();
-        let task = Task::new(move |host: &mut H| distribute(host.cx_mut(), &targets, &reply));
-        shared.inboxes[worker].send(&mut vec![Message::Task(task)]);
-    }));
-    let whole = ReplyTo {
-        waiter: callback.waiter,
-        ..*first_target
-    };
-    snapshot_reads::start(host, &first.with_args(args.as_args()), whole);
+/// One or more MGETs as one.
+pub struct MergedReads {
+    line: CommandLine<OwnedArgs>,
+    database: u16,
+    /// Each with its number of keys.
+    pub targets: SmallVec<[(ReplyTo, usize); 1]>,
+}
+
+impl MergedReads {
+    /// The reads must agree in their database and their client's options.
+    pub fn of(reads: &[(Invocation, ReplyTo)]) -> Self {
+        let (first, all) = (&reads[0].0, reads.iter().map(|it| it.0.args));
+        crate::os::reached("MGETs merged", reads.len() - 1);
+        let (count, bytes) = all.clone().fold((0, 0), |sum, it| {
+            (sum.0 + it.len(), sum.1 + it.payload_bytes())
+        });
+        let mut args = OwnedArgs::with_capacity(count, bytes);
+        args.extend([first.args.at(0)]);
+        all.for_each(|it| args.extend(it.from(1)));
+        Self {
+            line: CommandLine::expecting(first.command, args),
+            database: first.database,
+            targets: reads.iter().map(|it| (it.1, it.0.args.len() - 1)).collect(),
+        }
+    }
+
+    pub fn invocation(&self) -> Invocation<'_> {
+        Invocation::for_reply(&self.targets[0].0, self.line.borrowed(), self.database)
+    }
+
+    pub fn send_to_leaders<H: MultiKeyHost>(self, host: &mut H) {
+        let (cx, targets, mut whole) = (host.cx_mut(), self.targets.clone(), self.targets[0].0);
+        if targets.len() > 1 {
+            cx.io
+                .stats
+                .called_often(self.line.command.id, targets.len() as u64 - 1, 0);
+            let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
+            let callback = cx.io.call_back(Box::new(move |reply| {
+                let reply = reply.to_vec();
+                let task =
+                    Task::new(move |host: &mut H| distribute(host.cx_mut(), &targets, &reply));
+                shared.inboxes[worker].send(&mut vec![Message::Task(task)]);
+            }));
+            whole.waiter = callback.waiter;
+        }
+        snapshot_reads::start(host, &self.invocation(), whole);
+    }
 }
 
 /// Gives each target its number of values, or the error.

@@ -38,6 +38,9 @@ pub trait MultiKeyHost: OffloadHost {
 
     fn run_as_transaction(&mut self, invocation: &Invocation, target: ReplyTo);
 
+    /// Runs MGETs at any replicas. Their connection must have no earlier command in flight on their slots.
+    fn read_in_batches(&mut self, reads: merged_reads::MergedReads);
+
     /// Ends the turn, and runs `task` once this worker's earlier writes are applied.
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);
 

@@ -32,7 +32,8 @@ pub fn admit(
         && command.is_write;
     let cx = host.cx();
     let must_follow = command.signals || cx.io.is_one_group || cx.is_order_strict();
-    let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn);
+    let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn)
+        || cx.io.outbox_of(conn)?.has_batched(Some(prepared.slot));
     let group = prepared.group().filter(|_| is_eligible && !may_overtake)?;
     if command.takes_memory && !host.admits_growth(session.database) {
         return None;

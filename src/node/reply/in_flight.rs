@@ -37,9 +37,14 @@ impl SlotsInFlight {
             self.unknown_end = number;
         }
         self.recorded_end = number + 1;
-        let Some(slot) = slot else {
-            return;
-        };
+        if let Some(slot) = slot {
+            self.add(number, slot);
+        }
+    }
+
+    /// Gives a slot to a command that was recorded without one.
+    #[inline]
+    pub fn add(&mut self, number: u64, slot: u16) {
         if self.commands.len() == COMMANDS_MAX {
             let oldest = self.commands.pop_front().map_or(0, |it| it.0 + 1);
             self.unknown_end = self.unknown_end.max(oldest);

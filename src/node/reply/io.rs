@@ -479,6 +479,13 @@ impl ReplyRouter {
         })
     }
 
+    /// See [`Outbox::note_withdrawn`].
+    pub(crate) fn note_withdrawn(&mut self, conn: ConnKey, seq: Seq, slot: u16) {
+        if let Some(outbox) = self.outbox_if_open(conn) {
+            outbox.note_withdrawn(seq, slot);
+        }
+    }
+
     pub(crate) fn set_order(&mut self, conn: ConnKey, order: CommandOrder) {
         if let Some(outbox) = self.outbox_if_open(conn) {
             outbox.order = order;

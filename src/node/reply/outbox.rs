@@ -3,6 +3,8 @@
 
 use ringfort_cluster::GroupId;
 use ringfort_store::word;
+use std::collections::VecDeque;
+
 use slab::Slab;
 
 use super::backlog::ReplyBacklog;
@@ -25,6 +27,11 @@ struct Slot {
     rest: u64,
 }
 
+/// A large reply affects this many later commands.
+const LARGE_REPLY_REMEMBERED: u64 = 1024;
+/// The batched reads of one connection, which its other commands have to search.
+const BATCHED_MAX: usize = 1024;
+
 const STATE_SHIFT: u32 = 56;
 /// Answered slots are removed in bulk: when none is waiting, or when there are this many.
 const ANSWERED_MAX: usize = 1024;
@@ -33,6 +40,11 @@ const WAITING: u64 = 0xff;
 const UNWANTED: u64 = 0xfe;
 /// The reply is in `Outbox::large`; the first word is its key.
 const LARGE: u64 = 0xfd;
+/// The reply is in `Outbox::packed`; the first word holds its offset and its length.
+const PACKED: u64 = 0xfc;
+/// The longest such reply, and the size of that buffer.
+const PACKED_MAX: usize = 2 << 10;
+const PACKED_TOTAL_MAX: usize = 16 << 10;
 
 impl Slot {
     #[inline]
@@ -76,9 +88,12 @@ pub struct Outbox {
     pub sequencing: Sequencing,
     pub(crate) order: CommandOrder,
     in_flight: SlotsInFlight,
-    /// It has sent an MGET over several groups, and whether it has ever had a large reply.
+    /// The reply numbers and slots of its batched reads, oldest first. Some may be answered.
+    batched: VecDeque<(u64, u16)>,
+    /// It has sent an MGET over several groups.
     has_split_read: bool,
-    has_had_large_reply: bool,
+    /// Replies before this number are expected to be large, because an earlier one was.
+    large_until: u64,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -92,6 +107,9 @@ pub struct Outbox {
     head: u64,
     /// Ready replies that do not fit in a slot.
     large: Slab<WaitingReply>,
+    /// Smaller ones share one allocation, which is freed when no reply waits.
+    packed: Vec<u8>,
+    /// The size of both kinds.
     large_bytes: usize,
     /// Push messages wait for all replies before this sequence number.
     held_until: u64,
@@ -188,8 +206,57 @@ impl Outbox {
     /// Records an MGET over several groups. Returns whether it follows no command in flight, and the earlier ones had small replies.
     pub(crate) fn begins_small_reads(&mut self) -> bool {
         std::mem::replace(&mut self.has_split_read, true)
-            && !self.has_had_large_reply
+            && !self.expects_large_replies()
             && !self.is_waiting()
+    }
+
+    pub(crate) fn expects_large_replies(&self) -> bool {
+        self.next_place().0 < self.large_until
+    }
+
+    /// Whether a read of this hash slot follows nothing but batched reads, and is likely to have a small reply.
+    #[inline]
+    pub(crate) fn may_batch(&mut self, slot: u16) -> bool {
+        let answered = self.first_unanswered();
+        while self.batched.front().is_some_and(|it| it.0 < answered) {
+            self.batched.pop_front();
+        }
+        let read = || Footprint {
+            slots: [slot].into_iter().collect(),
+            ..Footprint::default()
+        };
+        self.batched.len() < BATCHED_MAX
+            && !self.expects_large_replies()
+            && (!self.is_waiting()
+                || self.may_read(slot) && !(self.is_ordered() && self.must_wait(&read())))
+    }
+
+    /// [`Outbox::reserve`] for a batched read.
+    #[inline]
+    pub(crate) fn reserve_batched(&mut self, slot: u16, wanted: bool) -> Seq {
+        let seq = self.reserve(wanted);
+        self.note_slot(seq, None);
+        self.batched.push_back((seq.0, slot));
+        seq
+    }
+
+    /// Whether a batched read of this hash slot, or of any, may be unanswered.
+    #[inline]
+    pub(crate) fn has_batched(&self, slot: Option<u16>) -> bool {
+        let mut open = self
+            .batched
+            .iter()
+            .rev()
+            .take_while(|it| it.0 >= self.first_unanswered());
+        open.any(|it| slot.is_none_or(|slot| slot == it.1))
+    }
+
+    /// A batched read takes the general path instead.
+    pub(super) fn note_withdrawn(&mut self, seq: Seq, slot: u16) {
+        if let Ok(at) = self.batched.binary_search(&(seq.0, slot)) {
+            self.batched.remove(at);
+        }
+        self.in_flight.add(seq.0, slot);
     }
 
     /// Records the next command, which is sent now.
@@ -316,7 +383,7 @@ impl Outbox {
             self.slots[index] = match state {
                 UNWANTED => Slot::short(b""),
                 _ if reply.len() <= SHORT_MAX => Slot::short(reply),
-                _ => self.keep_large(WaitingReply::Short(reply.to_vec())),
+                _ => self.keep(reply),
             };
             return;
         }
@@ -352,7 +419,9 @@ impl Outbox {
         let index = (seq.0 - self.head) as usize;
         let is_large = matches!(reply, WaitingReply::Large(_));
         self.order.has_large_replies |= is_large;
-        self.has_had_large_reply |= is_large;
+        if is_large {
+            self.large_until = self.next_place().0 + LARGE_REPLY_REMEMBERED;
+        }
         if self.slots[index].state() == UNWANTED {
             self.fill(seq, b"");
         } else if index > self.answered {
@@ -387,9 +456,33 @@ impl Outbox {
             }
             return;
         }
-        let reply = self.large.remove(slot.first as usize);
-        self.large_bytes -= reply.bytes();
-        self.emit_reply(reply);
+        if slot.state() == PACKED {
+            let reply = &self.packed[(slot.first >> 32) as usize..][..slot.first as u32 as usize];
+            self.large_bytes -= reply.len();
+            self.out.extend_from_slice(reply);
+        } else {
+            let reply = self.large.remove(slot.first as usize);
+            self.large_bytes -= reply.bytes();
+            self.emit_reply(reply);
+        }
+        if self.large_bytes == 0 {
+            self.packed = Vec::new();
+        }
+    }
+
+    #[inline(never)]
+    fn keep(&mut self, reply: &[u8]) -> Slot {
+        let at = self.packed.len();
+        if reply.len() > PACKED_MAX || at + reply.len() > PACKED_TOTAL_MAX {
+            return self.keep_large(WaitingReply::Short(reply.to_vec()));
+        }
+        self.packed.reserve(PACKED_MAX.saturating_sub(at));
+        self.packed.extend_from_slice(reply);
+        self.large_bytes += reply.len();
+        Slot {
+            first: (at as u64) << 32 | reply.len() as u64,
+            ..Slot::of_state(PACKED)
+        }
     }
 
     fn emit_reply(&mut self, reply: WaitingReply) {

@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
-use crate::multikey::merged_reads::{self, MERGED_KEYS_MAX};
+use crate::multikey::merged_reads::{self, MergedReads, MERGED_KEYS_MAX};
 use crate::multikey::snapshot_reads;
 use crate::multikey::spread::{is_indivisible, needs_all_locks, send_parts, split_and_join};
 use crate::reply::io::Forwarded;
@@ -162,7 +162,16 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
         && footprint.may_repeat
         && outbox.begins_small_reads()
         && !call.invocation.caller.is_last;
-    let waits = outbox.must_wait(&footprint);
+    // It will run together with the MGET before it, so comparing their slots would be wasted.
+    let last = || {
+        transactions
+            .pipelines
+            .get(&key_of(call.conn))?
+            .commands
+            .back()
+    };
+    let waits = may_merge && outbox.order.has_deferred && last().is_some_and(|it| it.may_merge)
+        || outbox.must_wait(&footprint);
     // The deferred commands wait only for what is before the first of them.
     let follows =
         outbox.order.has_deferred && (footprint.is_write || footprint.may_repeat || may_merge);
@@ -431,7 +440,13 @@ fn release_all(host: &mut impl TxnHost) {
                 let reads = group
                     .iter()
                     .map(|it| (it.request.invocation(), it.request.target));
-                merged_reads::start(host, &Vec::from_iter(reads));
+                let reads = MergedReads::of(&Vec::from_iter(reads));
+                match outbox.is_some_and(|it| {
+                    it.first_unanswered() == group[0].seq.0 && !it.expects_large_replies()
+                }) {
+                    true => host.read_in_batches(reads),
+                    false => reads.send_to_leaders(host),
+                }
             } else {
                 send(host, conn, group, is_idle, is_all);
             }

@@ -28,7 +28,7 @@ use crate::scripting::scripts;
 use crate::txn::multi::{EXEC_OOM, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 use crate::txn::{contention, steps};
-use crate::{blocking, forward, search};
+use crate::{batched_reads, blocking, forward, search};
 
 impl Worker {
     /// Plans and runs a command that has passed admission.
@@ -46,6 +46,11 @@ impl Worker {
         {
             self.cx.io.stats.rejected(command.id);
             return self.cx.answer_error(call.conn, call.wanted, OOM);
+        }
+        if self.concerns_batches(prepared)
+            && batched_reads::take(self, call, prepared, pipeline::is_kept(&self.cx, session))
+        {
+            return;
         }
         let mut keys = LocalKeys::new();
         let plan = plan(self, call, prepared, self.paths(), &mut keys);
@@ -115,6 +120,8 @@ impl Worker {
             _ if is_ordered
                 && can_be_deferred
                 && pipeline::defers(self, call, ScriptFacts::default()) => {}
+            Plan::Split(_) if is_ordered && self.paths() == Paths::All && self.batch_mget(call) => {
+            }
             plan => self.execute_by_keys(plan, session, call, keys),
         }
         pipeline::update_session(&mut self.cx, session, call.conn);

@@ -19,7 +19,7 @@ use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::scripting::{denial_wire, denials};
-use crate::{blocking, notify};
+use crate::{batched_reads, blocking, notify};
 
 impl ForwardHost for Worker {
     #[inline]
@@ -55,6 +55,15 @@ pub fn on_frame(worker: &mut Worker, from: PeerWorker, frame: &[u8]) -> bool {
         it.and_then(|it| on_record(worker, from, it, &mut version))
             .is_some()
     })
+}
+
+/// Like [`on_frame`], for the Raft link.
+pub fn on_raft_frame(worker: &mut Worker, from: NodeId, frame: bytes::Bytes) -> bool {
+    if batched_reads::is_batch(&frame) {
+        return batched_reads::on_frame(worker, from, &frame);
+    }
+    crate::raft::messages::receive_frame(worker, from, frame);
+    true
 }
 
 /// `version` is that of the sender's group map, if the frame has named one.
@@ -166,6 +175,7 @@ pub fn on_outgoing_down(worker: &mut Worker, node: NodeId) {
 /// Messages to or from a node may have been lost.
 pub(super) fn on_node_lost(worker: &mut Worker, node: NodeId) {
     forward::on_node_lost(worker, node);
+    batched_reads::on_node_lost(worker, node);
     notify::on_node_lost(worker, node);
 }
 

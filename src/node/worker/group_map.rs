@@ -42,6 +42,7 @@ impl Worker {
         if !is_announced && !has_split {
             return;
         }
+        crate::batched_reads::reset(self);
         self.replace_maps(map.clone(), next_map.clone());
         self.cx.io.map_version = map.version();
         if is_announced {

@@ -4,6 +4,7 @@
 
 mod admission;
 mod async_log;
+mod batched_reads;
 pub(crate) mod cycle;
 mod drive;
 mod execute;
@@ -54,6 +55,7 @@ use super::blocking::Blocking;
 use super::forward::Forwarding;
 use super::group::GroupReplica;
 use super::host::NodeHost;
+use crate::batched_reads::BatchedReads;
 use crate::changefeed::feed::WorkerFeeds;
 use crate::context::clock::WorkerClock;
 use crate::context::log::WorkerLog;
@@ -98,6 +100,7 @@ pub struct Worker {
     /// What commands see of the node. It owns the subscriptions, because commands change them.
     pub host: NodeHost,
     pub forwarding: Forwarding,
+    batched_reads: BatchedReads,
     follower_reads: FollowerReads,
     splits: splits::Splits,
     pub(super) evictor: Evictor,
@@ -177,6 +180,7 @@ impl Worker {
             snapshots: parts.snapshots,
             peers: None,
             forwarding: Forwarding::new(parts.seed),
+            batched_reads: BatchedReads::new(parts.seed),
             follower_reads: FollowerReads::default(),
             splits: Default::default(),
             blocking: Blocking::new(parts.number, parts.maps.0),
@@ -238,7 +242,7 @@ impl Worker {
     /// Whether messages for other nodes are waiting. Only the worker's first thread can send them.
     pub fn waits_for_own_thread(&self) -> bool {
         let peers = self.peers.as_ref();
-        peers.is_some_and(PeerOutbox::waits_for_own_thread)
+        peers.is_some_and(PeerOutbox::waits_for_own_thread) || self.batched_reads.has_unsent()
     }
 
     /// Starts the replicas and applies the settings. The worker is then ready to serve.

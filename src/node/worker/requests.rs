@@ -5,6 +5,7 @@ use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::UncheckedCall;
 use super::Worker;
+use crate::batched_reads;
 use crate::clients::{Client, ConnKey};
 use crate::dispatch::fast_path::FastPath;
 use crate::notify::monitor::report_command;
@@ -132,6 +133,10 @@ impl Worker {
             let flags = command.command.flags;
             !flags.has(Flags::INTERNAL) || session.is_items || flags.has(Flags::RESTORES)
         });
+        if let Some(command) = command.filter(|it| !self.batched_reads.is_empty() && !it.is_simple)
+        {
+            batched_reads::make_way(self, conn, command, &args());
+        }
         let checks = checks.with_those_of(command);
         let mut wanted = true;
         if !checks.is_empty() || command.is_none() {

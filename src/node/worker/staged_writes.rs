@@ -217,7 +217,9 @@ impl ThreadTurn {
             });
             worker.sampler.sample_writes(&worker.cx, writes);
             let (was_idle, count) = (worker.cx.groups[place].is_idle(), writes.len());
-            let joins = may_join && worker.accepts_writes_at_once(place, group);
+            let joins = may_join
+                && worker.accepts_writes_at_once(place, group)
+                && (worker.batched_reads.is_empty() || !worker.batched_reads.has_route(place));
             if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].join(writes)) {
                 worker.cx.io.stats.changes.add(count as u64);
                 worker.mark_dirty(place, was_idle, bytes);
@@ -226,6 +228,17 @@ impl ThreadTurn {
             self.backoff[place] = BACKOFF_WRITES;
             for at in 0..writes.len() {
                 let (write, args) = writes.get(at);
+                if let Waiter::Client {
+                    conn: place, uses, ..
+                } = write.target.waiter
+                {
+                    crate::batched_reads::make_way(
+                        worker,
+                        ConnKey { place, uses },
+                        write.command,
+                        &args,
+                    );
+                }
                 worker.run_forwarded(&Forwarded::again(write, &args, group));
             }
             writes.clear();

@@ -149,6 +149,9 @@ impl Worker {
         if !self.cx.io.queues.remote_replies.is_empty() {
             inbound::send_replies(self);
         }
+        if self.batched_reads.has_unsent() {
+            crate::batched_reads::send(self);
+        }
         shutdown::release_drained_nodes(self);
         self.send_to_peers(may_wait);
         self.peers.iter_mut().for_each(PeerOutbox::end_turn);

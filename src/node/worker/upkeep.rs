@@ -17,6 +17,7 @@ impl Worker {
         self.cx.active.adopt(self.cx.groups.len());
         raft::conditions::tick(self.raft_parts());
         raft::handover::tick(self);
+        crate::batched_reads::tick(self);
         crate::forward::tick(self);
         let now = raft::tick(self);
         super::forward::give_up_on_silent_peers(self);

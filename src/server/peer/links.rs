@@ -89,10 +89,10 @@ impl PeerHandler for Sink {
             let mut worker = local.worker.lock();
             worker.cx.refresh_clock();
             worker.take_up_changes();
-            match channel {
-                Channel::Raft => raft::messages::receive_frame(&mut *worker, from.node, frame),
-                Channel::Forward => is_readable = forward_link::on_frame(&mut worker, from, &frame),
-            }
+            is_readable = match channel {
+                Channel::Raft => forward_link::on_raft_frame(&mut worker, from.node, frame),
+                Channel::Forward => forward_link::on_frame(&mut worker, from, &frame),
+            };
         });
         is_readable
     }

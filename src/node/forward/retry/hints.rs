@@ -33,12 +33,12 @@ pub(super) struct Hint {
 }
 
 impl Forwarding {
-    pub(super) fn is_usable(&self, node: NodeId, view: &impl ForwardView) -> bool {
+    pub(crate) fn is_usable(&self, node: NodeId, view: &impl ForwardView) -> bool {
         view.has_link(node) && !self.handshake.has_left(node) && self.can_reply.contains(&node)
     }
 
     /// The reachable node that should get the group's commands.
-    pub(super) fn next_node(&self, group: GroupId, view: &impl ForwardView) -> Option<NodeId> {
+    pub(crate) fn next_node(&self, group: GroupId, view: &impl ForwardView) -> Option<NodeId> {
         let is_usable = |node: &NodeId| self.is_usable(*node, view);
         let Some(replicas) = view.remote_replicas(group) else {
             return view.leader(group).filter(is_usable);
