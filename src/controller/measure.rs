@@ -282,7 +282,10 @@ impl History {
         }
         usage.is_skewed = !self.is_even;
         let load: u64 = usage.groups.iter().map(|it| it.load.low).sum();
-        self.loaded_since = (load >= SUSTAINED_LOAD_MIN).then(|| self.loaded_since.unwrap_or(now));
+        // Loads are moving averages, so a parent's includes its child's for a while, and a target's lacks its source's.
+        let has_regrouped = topology.sharing.is_some() && version != self.map_version;
+        self.loaded_since = (load >= SUSTAINED_LOAD_MIN && !has_regrouped)
+            .then(|| self.loaded_since.unwrap_or(now));
         usage.is_load_sustained =
             (self.loaded_since).is_some_and(|it| now.since_us(it) >= SUSTAINED_US);
     }

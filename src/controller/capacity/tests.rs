@@ -149,3 +149,20 @@ fn equal_limits_store_nothing() {
     cluster.run(10);
     assert_eq!(cluster.topology, before);
 }
+
+/// Regression: the divisions for cluster clients made an even load look uneven, and replicas moved.
+#[test]
+fn a_division_starts_the_minute_of_sustained_load_again() {
+    let mut cluster = Cluster::new();
+    crate::bootstrap::share_groups(&mut cluster.topology, 1);
+    cluster.reads_per_sec = 1000;
+    assert!(cluster.run(65).is_load_sustained);
+    let division = crate::placement::halve(&cluster.topology, GroupId(0)).unwrap();
+    for command in [
+        division,
+        ringfort_cluster::meta::MetaCommand::EndSplit { child: GroupId(1) },
+    ] {
+        cluster.topology.apply(&command).unwrap();
+    }
+    assert!(!cluster.run(55).is_load_sustained && cluster.run(10).is_load_sustained);
+}
