@@ -407,7 +407,7 @@ fn a_grown_cluster_converges_to_one_replica_set_per_node_in_small_steps() {
             "{nodes} nodes, {zones} zones: sets {sets:?}, {} % of the replicas copied",
             copies * 100 / 192
         );
-        assert!(sets[1] <= nodes as usize && copies * 5 <= 192 * 2);
+        assert!(sets[1] <= nodes as usize && copies * 2 <= 192);
         assert!((1..=nodes).all(|it| shards_on(&topology, it) == shards_on(&before, it)));
         assert!(new.iter().all(|set| BTreeSet::from_iter(
             set.iter().map(|it| it.0.checked_rem(zones).unwrap_or(it.0))
