@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Three nodes, all of which lead, and the clients that people use, plain and cluster-aware, all at once: redis-py and its RedisCluster,
-# ioredis and its Cluster, redis-rs (blocking, asynchronous, cluster, asynchronous cluster) and valkey-glide, over RESP2 and RESP3.
-# Each does everyday operations, then writes and reads on while nodes are killed, paused and stopped, with the one client it has: it must
+# ioredis and its Cluster, node-redis' cluster, redis-rs (blocking, asynchronous, cluster, asynchronous cluster) and valkey-glide, over RESP2 and RESP3.
+# Each does everyday operations, then writes and reads on while nodes are killed, paused, stopped, added and removed, with the one client it has: it must
 # be right again by itself, and nothing acknowledged may be missing. Then redis-benchmark with its default tests, against each node.
 #
 #   scripts/clients_cluster.sh
@@ -12,6 +12,10 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/clients.sh"
 prepare_clients "${REDIS_BENCHMARK:-redis-benchmark}"
 
+mkdir -p "$CLIENTS_HOME/node-redis"
+cp "$CLIENTS/node-redis/"*.{json,mjs} "$CLIENTS_HOME/node-redis/"
+(cd "$CLIENTS_HOME/node-redis" && npm ci --silent --no-audit --no-fund) || die "npm could not install node-redis"
+
 redis_py="$PYTHON_OF_CLIENTS $CLIENTS/three_nodes/redis_py.py"
 glide="$PYTHON_OF_CLIENTS $CLIENTS/three_nodes/valkey_glide.py"
 exec python3 "$CLIENTS/three_nodes.py" \
@@ -21,6 +25,7 @@ exec python3 "$CLIENTS/three_nodes.py" \
     "RedisCluster RESP3=$redis_py cluster 3" \
     "ioredis=node $CLIENTS_HOME/ioredis/follow.mjs plain" \
     "ioredis Cluster=node $CLIENTS_HOME/ioredis/follow.mjs cluster" \
+    "node-redis cluster=node $CLIENTS_HOME/node-redis/follow.mjs cluster" \
     "redis-rs=$REDIS_RS follow sync" \
     "redis-rs async=$REDIS_RS follow async" \
     "redis-rs cluster=$REDIS_RS follow cluster" \

@@ -14,12 +14,17 @@ import threading
 import time
 
 import groups
+import operator_api
 import server as servers
 import stalls
 from resp import ProtocolError, ReplyError
 
 PASSWORD = "a password"
 NODES = 3
+# Only the faults are to move leaders.
+# The benchmark can make a shard hot. A SCAN during its split may repeat keys, and the clients expect each one once.
+FLAGS = ["--requirepass", PASSWORD, "--leaders-follow-writes", "no", "--auto-split", "no"]
+RESIZE_SECONDS_MAX = 300.0
 SETTLED_SECONDS_MAX = 60.0
 # Everyday operations of all programs at once, and the last reading: generous, as a busy machine is no fault of theirs.
 EVERYDAY_SECONDS_MAX = 90.0
@@ -31,7 +36,8 @@ AWAY_SECONDS = 5.0
 CALM_SECONDS = 1.0
 # These look anew at who leads what where a node says MOVED, or where a connection breaks. A node that sleeps does neither: what it led is
 # asked of it until it wakes. (valkey-glide's checks by time ask the sleeping node as well, and come to nothing with it.)
-WAIT_FOR_SLEEPERS = {"redis-rs cluster", "redis-rs cluster async", "valkey-glide cluster RESP2", "valkey-glide cluster RESP3"}
+WAIT_FOR_SLEEPERS = {"redis-rs cluster", "redis-rs cluster async", "valkey-glide cluster RESP2", "valkey-glide cluster RESP3",
+                     "node-redis cluster"}
 ERRORS_SHOWN = 4
 # Many programs that start at once take all there is of a processor; the nodes go before them, as machines of their own would.
 NICE = 5
@@ -229,6 +235,27 @@ def faults(group, programs):
     fault(group, programs, "SIGTERM", last, lambda member: member.stop(), restart)
 
 
+def resize(group, programs, directory):
+    """A fourth node takes shards, and is then removed. Their sizes differ, so its share is no fixed number of them."""
+    def wait_for_clients(what):
+        since = time.monotonic() + CALM_SECONDS
+        until(RECOVERY_SECONDS_MAX, lambda: alive(programs) and all(program.wrote_since(since) for program in programs),
+              lambda: f"after {what}: " + ", ".join(p.name for p in programs if not p.wrote_since(since)) + " did not write again")
+
+    arguments = group.members[0].arguments
+    added = servers.ringfort(directory, extra=[*FLAGS, "--join", arguments[arguments.index("--join") + 1]])
+    try:
+        restart(added)
+        until(RESIZE_SECONDS_MAX, lambda: groups.total(groups.metrics(added), "ringfort_worker_shards_voting") >= 16, lambda: "shards on the new node")
+        wait_for_clients("a node was added")
+        code, *said = operator_api.command(group.members, ["node", "remove", f"{added.host}:{added.port}", "--password", PASSWORD], RESIZE_SECONDS_MAX)
+        if code != 0:
+            raise Failed(f"node remove ended with {code}: {said}")
+    finally:
+        added.kill()
+    wait_for_clients("a node was removed")
+
+
 def heard(programs):
     """What each program came upon, the last word first in line: what it waits for when it does not go on."""
     now = time.monotonic()
@@ -299,15 +326,14 @@ def run(group, directory, programs):
     everyday(programs)
     time.sleep(CALM_SECONDS)
     faults(group, programs)
+    resize(group, programs, directory)
     finish(group, programs)
 
 
 def main():
     """Each argument is the name of a client and, after `=`, the command line of its program; a prefix for its keys is added to it."""
     directory = servers.work_dir("clients")
-    # Only the faults are to move leaders.
-    # The benchmark can make a shard hot. A SCAN during its split may repeat keys, and the clients expect each one once.
-    group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD, "--leaders-follow-writes", "no", "--auto-split", "no"])
+    group = groups.ringfort_cluster(directory, NODES, extra=FLAGS)
     programs = []
     why = None
     try:
@@ -322,7 +348,7 @@ def main():
     if why:
         sys.exit(f"clients: {why}\nclients: data and logs are kept in {directory}")
     servers.remove(directory)
-    print(f"clients: {len(programs)} clients follow three nodes through a kill, a pause and a stop, nothing acknowledged is missing")
+    print(f"clients: {len(programs)} clients follow three nodes through a kill, a pause, a stop and a resize, nothing acknowledged is missing")
 
 
 if __name__ == "__main__":
