@@ -219,12 +219,17 @@ impl Databases {
         b.note_all_changed();
     }
 
-    /// For copies of some keys, taken while all groups are locked: sets how many keys each database has in all groups.
-    pub fn set_key_totals(&mut self, totals: &[usize]) {
+    /// For copies of some keys, taken while all groups are locked. `totals` has the number of keys of each database in all
+    /// groups, and `names` the database and name of each key that KEYS must find although it was not copied.
+    pub fn set_uncopied(&mut self, totals: &[usize], names: Vec<(u16, Vec<u8>)>) {
         self.has_key_totals = true;
         for (number, total) in (0..self.count()).zip(totals) {
             let keyspace = self.keyspace_mut(number as u16);
-            keyspace.uncopied = total.saturating_sub(keyspace.len());
+            keyspace.uncopied.get_or_insert_default().count = total.saturating_sub(keyspace.len());
+        }
+        for (number, name) in names {
+            let uncopied = self.keyspace_mut(number).uncopied.get_or_insert_default();
+            uncopied.names.push(name);
         }
     }
 

@@ -116,12 +116,19 @@ pub struct Keyspace {
     pub(super) wall_ahead_ms: i64,
     /// Values passed in memory to the next command; see [`Keyspace::give`].
     pub(super) given: BTreeMap<Vec<u8>, DetachedValue>,
-    /// In a copy of some keys of a database: how many others that has, if it is known.
-    pub(super) uncopied: usize,
+    /// In a copy of some keys of a database: what is known of its other keys.
+    pub(super) uncopied: Option<Box<UncopiedKeys>>,
     /// The index of hashes with expiring fields.
     fields: fields::FieldDeadlines,
     eviction: eviction::EvictionState,
     compressed: compression::CompressedBySide,
+}
+
+/// See [`crate::Databases::set_uncopied`].
+#[derive(Default)]
+pub(super) struct UncopiedKeys {
+    pub count: usize,
+    pub names: Vec<Vec<u8>>,
 }
 
 impl Keyspace {
@@ -144,7 +151,7 @@ impl Keyspace {
             watched: None,
             wall_ahead_ms: 0,
             given: BTreeMap::new(),
-            uncopied: 0,
+            uncopied: None,
             fields: fields::FieldDeadlines::default(),
             eviction: eviction::EvictionState::default(),
             compressed: compression::CompressedBySide::default(),
@@ -160,9 +167,14 @@ impl Keyspace {
         self.limits = limits;
     }
 
-    /// The number of keys in the database, of which this may be a [partial copy](crate::Databases::set_key_totals).
+    /// The number of keys in the database, of which this may be a [partial copy](crate::Databases::set_uncopied).
     pub fn total_keys(&self) -> usize {
-        self.len() + self.uncopied
+        self.len() + self.uncopied.as_ref().map_or(0, |it| it.count)
+    }
+
+    /// The names of the listed keys that a partial copy lacks.
+    pub fn uncopied_names(&self) -> &[Vec<u8>] {
+        self.uncopied.as_ref().map_or(&[], |it| &it.names)
     }
 
     // ---- reading -------------------------------------------------------------------------------------
@@ -480,7 +492,7 @@ impl Keyspace {
         let table = std::mem::replace(&mut self.table, emptied);
         self.entry_bytes = sorting::EntryBytes::default();
         self.compressed = compression::CompressedBySide::default();
-        self.uncopied = 0;
+        self.uncopied = None;
         self.fields.clear();
         self.eviction.ghost.clear();
         match &mut self.capture {

@@ -153,11 +153,13 @@ pub fn keys_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
 
 fn for_each_match(keyspace: &Keyspace, call: &Call, mut visit: impl FnMut(&[u8])) {
     let pattern = call.arg(1);
-    keyspace.for_each(call.now, |key, _, _| {
+    let mut visit = |key: &[u8]| {
         if pattern == b"*" || glob::matches(pattern, key) {
             visit(key);
         }
-    });
+    };
+    keyspace.for_each(call.now, |key, _, _| visit(key));
+    keyspace.uncopied_names().iter().for_each(|it| visit(it));
 }
 
 pub fn randomkey(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

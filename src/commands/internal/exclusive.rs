@@ -47,18 +47,33 @@ pub fn listing_of<'a>(step: &Args<'a>) -> Option<(u16, &'a [u8])> {
     Some((database, step.at(5)))
 }
 
-/// The databases and patterns that an exclusive transaction has to list. `None` stands for every database: after a swap, the
-/// number is another one.
-pub fn listings(args: &Args) -> Vec<(Option<u16>, Vec<u8>)> {
-    let mut all = Vec::from_iter(
-        whole_listings(args).map(|(database, pattern)| (Some(database), pattern.to_vec())),
-    );
+/// A call of KEYS that every group runs for an exclusive transaction.
+#[derive(Clone)]
+pub struct Listing {
+    /// `None` stands for every database: after a swap, the number is another one.
+    pub database: Option<u16>,
+    pub pattern: Vec<u8>,
+    /// A script may use the keys that it has listed. The other commands of an EXEC see only their names.
+    pub is_for_script: bool,
+}
+
+/// What an exclusive transaction has to list.
+pub fn listings(args: &Args) -> Vec<Listing> {
+    let mut all = Vec::from_iter(whole_listings(args).map(|(database, pattern)| Listing {
+        database: Some(database),
+        pattern: pattern.to_vec(),
+        is_for_script: true,
+    }));
     if may_find_keys(args) {
         let mut may_have_swapped = false;
         for (database, it, args) in Items::new(*args).filter_map(Item::command) {
             may_have_swapped |= it.command.name == "SWAPDB" || it.command.is_scripting();
             if is_keys(it.command) {
-                all.push(((!may_have_swapped).then_some(database), args.at(1).to_vec()));
+                all.push(Listing {
+                    database: (!may_have_swapped).then_some(database),
+                    pattern: args.at(1).to_vec(),
+                    is_for_script: false,
+                });
             }
         }
     }

@@ -131,8 +131,8 @@ enum Stage {
     Forwarded,
     /// Whole groups are being probed or locked.
     LockingGroups,
-    /// The locked groups list keys of this database.
-    Listing { database: u16 },
+    /// The locked groups list keys.
+    Listing(exclusive::ListingOf),
     /// Keys are being locked or copied.
     Locking,
     /// Extra participants are being locked; `next` is the first one that was not sent its step.
@@ -334,7 +334,7 @@ impl Coordinator {
             Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::LockingGroups => self.group_locked(at, reply),
-            Stage::Listing { database } => self.listed(at, database, reply),
+            Stage::Listing(of) => self.listed(at, of, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
             Stage::Resolving => self.resolved(at, reply),

@@ -1,7 +1,7 @@
 //! Runs the coordinators of one worker: sends their steps, executes their commands, retries them,
 //! and replies to their clients.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use ringfort_cluster::{GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::exclusive::listing_of;
@@ -122,6 +122,8 @@ pub(super) struct RunningTransaction {
     commit_sent_at: Monotonic,
     /// The values of its keys, until the command has run for the last time.
     pub inputs: Inputs,
+    /// The databases and names of the keys that KEYS has found for its EXEC. Several patterns can repeat one.
+    pub listed: Vec<(u16, Vec<u8>)>,
     /// The command, while extra keys are being locked for it.
     work: Option<Box<Work>>,
     /// A run of its scripts that assumed the keys now being locked to be missing, and the number of
@@ -199,6 +201,7 @@ pub(super) fn run(
         claims,
         commit_sent_at: Monotonic(0),
         inputs: Inputs::default(),
+        listed: Vec::new(),
         work: None,
         assumed: None,
         has_predicted: false,
@@ -541,7 +544,7 @@ fn execute(
     }
     let replies = running.coordinator.take_values();
     running.inputs.encoded.extend(replies);
-    if !is_heavy(request, &running.inputs) {
+    if !is_heavy(request, &running.inputs, running.listed.len()) {
         if let Some(steps) = execute_locked(host, running, request) {
             return steps;
         }
@@ -566,7 +569,9 @@ fn execute(
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
     work.semantics = cx.semantics();
-    work.key_totals = running.coordinator.key_totals.clone();
+    if let Some(totals) = &running.coordinator.key_totals {
+        work.set_uncopied(totals.clone(), running.uncopied_names(request));
+    }
     let worked = start(host, number, work);
     worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
 }
@@ -619,6 +624,14 @@ fn take_worked(
 }
 
 impl RunningTransaction {
+    /// The listed keys that are not fetched, each once.
+    pub fn uncopied_names(&self, request: &TransactionRequest) -> Vec<(u16, Vec<u8>)> {
+        let mut seen = HashSet::with_capacity(self.listed.len());
+        let is_uncopied = |it: &&(u16, Vec<u8>)| request.keys.binary_search(&it.1).is_err();
+        let names = self.listed.iter().filter(is_uncopied);
+        names.filter(|it| seen.insert(*it)).cloned().collect()
+    }
+
     pub fn drop_values(&mut self) {
         let inputs = std::mem::take(&mut self.inputs);
         let count: usize = inputs.local.iter().map(Vec::len).sum();

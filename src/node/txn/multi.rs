@@ -173,8 +173,6 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
     let (args, bytes) = queue.size();
     let mut packing = Packing::with_capacity(queue.len(), args, bytes);
     let mut changes_scripts = false;
-    // Beside a script, the result of KEYS would count towards the limit on undeclared keys, so it is not packed.
-    let has_scripts = std::cell::LazyCell::new(|| queue.commands().any(|it| is_script(it.0)));
     packing.watched(watched.as_deref());
     for (command, args) in queue.commands() {
         let database = session.database;
@@ -189,7 +187,7 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
             host.pack_script(session, &mut packing, &call.invocation);
         } else if can_be_packed(command, &args) {
             packing.command(database, command, args.from(0));
-        } else if (covers_databases(command.command) || is_keys(command.command) && !*has_scripts)
+        } else if (covers_databases(command.command) || is_keys(command.command))
             && !session.is_cluster
             && host.cx().semantics() >= EXCLUSIVE_SINCE
             && host.admits_to_exec(session, &ClientCall::of(session, conn, args).invocation)

@@ -57,8 +57,8 @@ fn costs_more(max: usize, call: &Invocation, keys: usize, bytes: impl FnOnce() -
     keys * KEY_COST_BYTES > max || work_of(call, keys, bytes() + args) > max
 }
 
-/// Whether a request has to run as [`Work`].
-pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
+/// Whether a request has to run as [`Work`]. `listed` is the number of names that KEYS has found for it.
+pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs, listed: usize) -> bool {
     let (invocation, command) = (request.invocation(), request.command.command);
     if command.more_keys.is_some() || was_put_off(&invocation.args) {
         return true;
@@ -69,11 +69,9 @@ pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
         return false;
     }
     let bytes = || if visits_values { inputs.bytes() } else { 0 };
-    // KEYS adds keys that it does not name.
-    let keys = request
-        .keys
-        .len()
-        .max(inputs.local.iter().map(Vec::len).sum());
+    // A key can have a value in each database.
+    let values = inputs.local.iter().map(Vec::len).sum();
+    let keys = request.keys.len().max(values) + listed;
     costs_more(OFFLOAD_COST_MIN, &invocation, keys, bytes)
 }
 
@@ -151,8 +149,9 @@ pub struct Work {
     /// The semantics version that all nodes know.
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
-    /// See [`Databases::set_key_totals`].
-    pub(super) key_totals: Option<Vec<usize>>,
+    /// The arguments of [`Databases::set_uncopied`].
+    key_totals: Option<Vec<usize>>,
+    uncopied_names: Vec<(u16, Vec<u8>)>,
     map: GroupMap,
     scratch: ScratchDatabases,
     /// Not in `scratch` yet.
@@ -217,6 +216,7 @@ impl Work {
             semantics: 0,
             event_filter: EventFilter::default(),
             key_totals: None,
+            uncopied_names: Vec::new(),
             map,
             scratch: ScratchDatabases::new(databases, Vec::new(), now),
             inputs: Inputs::default(),
@@ -240,10 +240,16 @@ impl Work {
         self.inputs = inputs;
     }
 
+    /// For a transaction that has locked all groups.
+    pub(super) fn set_uncopied(&mut self, totals: Vec<usize>, names: Vec<(u16, Vec<u8>)>) {
+        (self.key_totals, self.uncopied_names) = (Some(totals), names);
+    }
+
     /// Whether the worker should run it itself.
     pub(crate) fn is_light(&self) -> bool {
         let invocation = self.call.invocation();
-        !costs_more(INLINE_COST_MAX, &invocation, self.keys, || self.bytes)
+        let keys = self.keys + self.uncopied_names.len();
+        !costs_more(INLINE_COST_MAX, &invocation, keys, || self.bytes)
     }
 
     /// The call, if it is that of a slow script.
@@ -310,7 +316,7 @@ impl Work {
             databases.set_scope(Some(scope_of(&invocation)));
         }
         if let Some(totals) = &self.key_totals {
-            databases.set_key_totals(totals);
+            databases.set_uncopied(totals, self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
         let (mut reply, mut said, mut is_killed) = (Vec::new(), Vec::new(), false);

@@ -11,7 +11,7 @@ use ringfort_commands::transactions::packed::scripts_within;
 use ringfort_commands::CommandError;
 use ringfort_protocol::replies::strings;
 use ringfort_store::list::Side;
-use ringfort_store::{DetachedValue, StringForm, Timestamp, Value, ValueRef};
+use ringfort_store::{Timestamp, ValueRef};
 
 use super::coordinator::{CoordinatorAction, Protocol, Step};
 use super::driver::{RunningTransaction, Transactions, UNREADABLE};
@@ -43,7 +43,9 @@ pub(super) fn execute_locked(
     if now == Timestamp(0) {
         now = cx.wall();
     }
-    let assumed = running.assumed.take().filter(|it| it.1 == values.len());
+    // A key that was listed can have expired before it was fetched.
+    let assumed =
+        (running.assumed.take()).filter(|it| it.1 == values.len() && running.listed.is_empty());
     if running.coordinator.protocol == Protocol::Optimistic {
         running.coordinator.ran_at = assumed.as_ref().map_or(now, |(run, _)| run.now);
     }
@@ -70,7 +72,7 @@ pub(super) fn execute_locked(
     }
     let mut table = scratch::load(cx, request.only_database, values, now);
     if let Some(totals) = &running.coordinator.key_totals {
-        table.databases.set_key_totals(totals);
+        (table.databases).set_uncopied(totals, running.uncopied_names(request));
     }
     let mut outcome = scripting::with_texts(&request.texts, || {
         scratch::execute(
@@ -97,49 +99,31 @@ pub(super) fn execute_locked(
     Some(executed(running, request, outcome))
 }
 
-/// All groups are locked, and have listed their keys. A script may use these keys, so they are fetched. The other commands of
-/// an EXEC can see only their names.
+/// All groups are locked, and have listed their keys. Those that a script has listed are fetched, because it may use them.
 pub(super) fn take_listed(
     host: &mut impl TxnHost,
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
 ) -> Vec<Step> {
-    let replies = running.coordinator.take_listed();
-    let lists = replies
-        .iter()
-        .map(|(database, reply)| Some((*database, strings(reply)?)));
-    let Some(lists) = lists.collect::<Option<Vec<_>>>() else {
-        return running.fail(UNREADABLE.to_vec());
-    };
-    let names = lists
-        .iter()
-        .flat_map(|(database, names)| names.iter().map(|name| (*database, *name)));
-    if request.runs_scripts {
-        if !request.add_listed(names.map(|it| it.1)) {
-            return running.fail(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
+    let (replies, mut for_scripts) = (running.coordinator.take_listed(), Vec::new());
+    for (of, reply) in &replies {
+        let Some(names) = strings(reply) else {
+            return running.fail(UNREADABLE.to_vec());
+        };
+        match of.is_for_script {
+            true => for_scripts.extend(names),
+            false => (running.listed).extend(names.iter().map(|it| (of.database, it.to_vec()))),
         }
-        let (transactions, cx) = host.transactions_and_cx();
-        let all = plan::participants(transactions, cx, request, request.keys_to_fetch());
-        return running.coordinator.fetch_instead(all);
     }
-    let unnamed = names.filter(|it| {
-        request
-            .keys
-            .binary_search_by(|key| key[..].cmp(it.1))
-            .is_err()
-    });
-    let empty = |(database, key): (u16, &[u8])| Gathered {
-        database,
-        key: key.to_vec(),
-        held: DetachedValue {
-            value: Value::Str(Vec::new()),
-            form: StringForm::Natural,
-            deadline: None,
-            item_flags: 0,
-        },
-    };
-    running.inputs.local.push(unnamed.map(empty).collect());
-    running.coordinator.fetch_instead(Vec::new())
+    if for_scripts.is_empty() {
+        return running.coordinator.fetch_instead(Vec::new());
+    }
+    if !request.add_listed(for_scripts.into_iter()) {
+        return running.fail(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
+    }
+    let (transactions, cx) = host.transactions_and_cx();
+    let all = plan::participants(transactions, cx, request, request.keys_to_fetch());
+    running.coordinator.fetch_instead(all)
 }
 
 /// The keys, not locked yet, that the scripts will probably derive from elements of lists.

@@ -5,7 +5,7 @@
 //! transaction fails.
 
 use ringfort_cluster::GroupMap;
-use ringfort_commands::internal::exclusive::{LIST, LOCK_ALL, PROBE};
+use ringfort_commands::internal::exclusive::{Listing, LIST, LOCK_ALL, PROBE};
 use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::OwnedArgs;
 
@@ -18,15 +18,20 @@ const COUNTED_KEYS_MAX: usize = 4096;
 /// The calls of KEYS in a transaction.
 #[derive(Default)]
 pub(super) struct Listings {
-    /// Databases and patterns. `None` stands for every database.
-    wanted: Vec<(Option<u16>, Vec<u8>)>,
-    /// Each with its database.
-    replies: Vec<(u16, Vec<u8>)>,
+    wanted: Vec<Listing>,
+    replies: Vec<(ListingOf, Vec<u8>)>,
+}
+
+/// What a group's reply to a [`Listing`] is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListingOf {
+    pub database: u16,
+    pub is_for_script: bool,
 }
 
 impl Coordinator {
     /// Makes every group a participant. To be called before [`Coordinator::begin`].
-    pub fn make_exclusive(&mut self, map: &GroupMap, listings: Vec<(Option<u16>, Vec<u8>)>) {
+    pub fn make_exclusive(&mut self, map: &GroupMap, listings: Vec<Listing>) {
         self.listings.wanted = listings;
         for &group in map.serving() {
             if let Err(at) = self
@@ -95,21 +100,24 @@ impl Coordinator {
         if self.failure.is_some() {
             return self.abort();
         }
-        while let Some((database, pattern)) = self.listings.wanted.pop() {
-            let Some(database) = database else {
+        while let Some(listing) = self.listings.wanted.pop() {
+            let Some(database) = listing.database else {
                 let used = (0..)
                     .zip(self.key_totals.iter().flatten())
                     .filter(|it| *it.1 > 0);
-                self.listings
-                    .wanted
-                    .extend(used.map(|it| (Some(it.0), pattern.clone())));
+                self.listings.wanted.extend(used.map(|it| Listing {
+                    database: Some(it.0),
+                    ..listing.clone()
+                }));
                 continue;
             };
             let mut step = self.lock_all_args(LIST);
-            step.extend([database.to_string().as_bytes(), &pattern]);
-            return self.broadcast(Stage::Listing { database }, Self::list_next, |_, _| {
-                Some(step.clone())
+            step.extend([database.to_string().as_bytes(), &listing.pattern]);
+            let stage = Stage::Listing(ListingOf {
+                database,
+                is_for_script: listing.is_for_script,
             });
+            return self.broadcast(stage, Self::list_next, |_, _| Some(step.clone()));
         }
         if self.listings.replies.is_empty() {
             return self.fetch_keys();
@@ -118,16 +126,16 @@ impl Coordinator {
         Vec::new()
     }
 
-    pub(super) fn listed(&mut self, at: usize, database: u16, reply: &[u8]) -> Vec<Step> {
+    pub(super) fn listed(&mut self, at: usize, of: ListingOf, reply: &[u8]) -> Vec<Step> {
         match is_error(reply, "") {
             true => self.fail(at, reply),
-            false => self.listings.replies.push((database, reply.to_vec())),
+            false => self.listings.replies.push((of, reply.to_vec())),
         }
         self.when_all_replied(Self::list_next)
     }
 
-    /// The groups' replies to KEYS, each with its database.
-    pub fn take_listed(&mut self) -> Vec<(u16, Vec<u8>)> {
+    /// The groups' replies to KEYS.
+    pub fn take_listed(&mut self) -> Vec<(ListingOf, Vec<u8>)> {
         std::mem::take(&mut self.listings.replies)
     }
 

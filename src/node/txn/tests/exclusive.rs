@@ -149,25 +149,54 @@ fn a_flush_is_answered_when_all_groups_have_applied_it() {
 fn keys_in_a_transaction_never_sees_half_of_a_rename() {
     let script: &[&[&str]] = &[&["EVAL", "return {redis.call('KEYS', '*')}", "0"]];
     let multi: &[&[&str]] = &[&["MULTI"], &["KEYS", "*"], &["EXEC"]];
+    let both: &[&[&str]] = &[&["MULTI"], script[0], &["KEYS", "*"], &["EXEC"]];
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::with_two_upgraded_groups(dir.path());
     let worker = &mut alone.worker;
     let [mut lister, mut renamer] = [(); 2].map(|()| FakeClient::of(worker));
     let mut keys = [0, 1].map(|it| key_in(worker, GroupId(it)));
     ask(worker, &mut renamer, &["SET", &keys[0], "v"]);
-    for (commands, head_start) in (0..8).flat_map(|turns| [(script, turns), (multi, turns)]) {
+    for (commands, head_start) in
+        (0..8).flat_map(|turns| [script, multi, both].map(|it| (it, turns)))
+    {
         commands.iter().for_each(|it| lister.send(worker, it));
         (0..head_start).for_each(|_| _ = worker.flush());
         renamer.send(worker, &["RENAME", &keys[0], &keys[1]]);
         settle(worker);
         let listed = ask(worker, &mut lister, &["PING"]);
         assert!(
-            listed.contains("*1 *1 $"),
+            listed.contains("*1 *1 $")
+                && listed.matches("*1 $").count() == 1 + usize::from(commands == both),
             "after {head_start} turns: {listed}"
         );
         assert_eq!(ask(worker, &mut renamer, &["PING"]), "+OK +PONG ");
         keys.swap(0, 1);
     }
+}
+
+/// Regression: beside a script, KEYS ran as a step of its own.
+#[test]
+fn keys_sees_the_changes_of_the_scripts_in_its_transaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let worker = &mut alone.worker;
+    let client = &mut FakeClient::of(worker);
+    // A script may run 1,000 times, so each run must discover many of them.
+    for key in 0..1100 {
+        ask_line(worker, client, &format!("HSET old{key} f v"));
+    }
+    let rename = "for i = 1, 1099 do redis.call('HGET', 'old' .. i, 'f') redis.call('DEL', 'old' .. i) end \
+                  redis.call('SET', 'new', #redis.call('KEYS', 'old0*')) redis.call('SWAPDB', 0, 1)";
+    ask_line(worker, client, "MULTI");
+    ask_line(worker, client, "KEYS old1099");
+    ask(worker, client, &["EVAL", rename, "0"]);
+    for line in "KEYS *, SELECT 1, KEYS old*, KEYS n*, GET new, SELECT 0".split(", ") {
+        ask_line(worker, client, line);
+    }
+    assert_eq!(
+        ask_line(worker, client, "EXEC"),
+        "*8 *1 $7 old1099 $-1 *0 +OK *1 $4 old0 *1 $3 new $1 1 +OK "
+    );
 }
 
 #[test]
