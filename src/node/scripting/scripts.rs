@@ -91,10 +91,15 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     }
 }
 
-/// Whether a script may use undeclared keys of other groups. The cluster port does not allow that.
+/// Whether a call of a script has no slot.
+pub(crate) fn declares_no_keys(call: &Invocation) -> bool {
+    call.args.get(2) == Some(b"0")
+}
+
+/// Whether a script may use undeclared keys of other groups. On the cluster port, one that declares a key stays in its group.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
     !script.names_its_keys
-        && !invocation.caller.is_cluster
+        && (!invocation.caller.is_cluster || declares_no_keys(invocation))
         && host.cx().reader.fine_map.sole().is_none()
 }
 
@@ -146,6 +151,8 @@ fn run_with_undeclared_keys(
         pipeline::defers(host, call, facts);
         return;
     }
+    // The cluster port defers nothing, so the next command would overtake it.
+    cx.io.outbox(call.conn).sequencing.waits |= session.is_cluster;
     let whole = script.text.map(|text| text.put_into(&call.invocation.args));
     let args = whole
         .as_ref()
@@ -162,7 +169,7 @@ pub(crate) fn pack(
 ) {
     match prepare(host, session, invocation, Defer::Never) {
         Ok(script) => {
-            if finds_keys(host, invocation, &script) {
+            if finds_keys(host, invocation, &script) && !session.is_cluster {
                 packing.may_find_keys();
             }
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
@@ -239,7 +246,7 @@ fn prepare(
     // With rename-command, the text does not show which commands it calls.
     script.names_its_keys &= names.is_none();
     let default = Terms::of(semantics);
-    let may_find = defer == Defer::Always && !invocation.caller.is_cluster;
+    let may_find = defer == Defer::Always;
     let terms = Terms {
         instructions_max: cx.live.script_instructions_max as i64,
         is_full: !has_room,

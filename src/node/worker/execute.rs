@@ -98,11 +98,17 @@ impl Worker {
         }
         let is_ordered = pipeline::is_kept(&self.cx, session);
         let can_be_deferred = match plan {
-            Plan::Script => call.invocation.args.get(2) != Some(b"0"),
+            Plan::Script => !scripts::declares_no_keys(&call.invocation),
             Plan::Atomic => !has_many_keys(&call.invocation),
             plan => plan.is_on_named_keys(),
         };
-        if is_ordered && !can_be_deferred && pipeline::must_wait(&mut self.cx, call) {
+        let must_wait = match plan {
+            _ if can_be_deferred => false,
+            // It may use the keys of any earlier command.
+            Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn),
+            _ => is_ordered && pipeline::must_wait(&mut self.cx, call),
+        };
+        if must_wait {
             return session.run_later(call.wanted);
         }
         match plan {

@@ -113,6 +113,33 @@ fn each_master_covers_exactly_its_slots_wherever_the_leader_is() {
     });
 }
 
+/// Such a script failed as soon as the writes of cluster clients had divided the only group.
+#[test]
+fn a_script_without_declared_keys_finds_them_in_any_group() {
+    both_ways(|| {
+        const FLUSH: &str = "local n, cursor = 0, '0' repeat local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1]) \
+            for _, key in ipairs(page[2]) do n = n + redis.call('DEL', key) end cursor = page[1] until cursor == '0' return n";
+        let cluster = TestCluster::start_with(&[("--auto-split", "no")]);
+        let mut masters = masters(&cluster);
+        for at in 0..3 {
+            masters.iter_mut().for_each(Master::write_keys);
+            let master = &mut masters[at];
+            let key = master.keys().pop_first().unwrap();
+            let lines = format!(
+                "DEL {key}\r\nEVAL \"{FLUSH}\" 0 key:*\r\nSET {key} new\r\nEVAL \"return redis.call('DBSIZE')\" 0\r\n"
+            );
+            master
+                .client
+                .0
+                .get_mut()
+                .write_all(lines.as_bytes())
+                .unwrap();
+            let replies = [(); 4].map(|()| next_reply(&mut master.client));
+            assert_eq!(replies, [":1", &format!(":{}", KEYS - 1), "+OK", ":1"]);
+        }
+    });
+}
+
 #[test]
 fn each_master_publishes_the_events_of_its_slots() {
     simulated(|| {
