@@ -320,6 +320,22 @@ impl Bug {
         )
     }
 
+    /// False if a plan lacks the workload or the fault that the bug needs. The search skips such seeds.
+    pub fn can_show_in(self, plan: &Plan) -> bool {
+        use Bug::*;
+        match self {
+            GapNotReported => plan.has_subscribers,
+            WaiterLostWithLink => plan.consumers > 0,
+            SilentNodeKeepsWaiters => plan.consumers > 0 && plan.faults.contains(&Fault::Pause),
+            ReadOvertakesRead => plan.has_monotonic_reader,
+            RewriteKeepsName => plan.swarm_clients > 0,
+            RestartIgnoresRefill | PauseCountsAsSilence => plan.is_cache(),
+            ResetForgotten | ResetNotReported => plan.loses_quorums,
+            DurabilityChangeUnchecked => plan.faults.contains(&Fault::DurabilityChange),
+            _ => true,
+        }
+    }
+
     /// These lose no data, but make the clients of healthy nodes wait or fail.
     pub fn is_found_by_single_failures(self) -> bool {
         matches!(
@@ -672,11 +688,13 @@ impl Bug {
                 (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 5, 0);
                 vec![Partition, LinkReset, BadNetwork, Crash]
             }
+            // A join must fall between the expiry of a key and its removal.
             JoinTurnsClockBack => {
-                (plan.sharing, plan.shards, plan.splits, plan.expiry_readers) =
-                    (Sharing::Later, 5, 0, 6);
-                (plan.clock_skew_us, plan.think_us) = (SECOND, 10 * MILLISECOND);
-                vec![Transfer, ClockJump]
+                (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 3, 0);
+                (plan.expiry_readers, plan.clients, plan.short_ttl_ms) = (3, 0, (10, 40));
+                (plan.clock_skew_us, plan.think_us) = (200 * MILLISECOND, 20 * MILLISECOND);
+                (plan.workers_max, plan.threads_per_worker_max) = (1, 1);
+                vec![Transfer]
             }
             RetiredAtOnce => {
                 (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 5, 0);

@@ -1,7 +1,6 @@
 //! Runs many seeds on all cores and adds up their reports.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -24,7 +23,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn plan(self, seed: u64) -> Plan {
+    pub fn plan(self, seed: u64) -> Plan {
         match self {
             Self::Ordinary => Plan::new(seed, None),
             Self::SingleFailures => Plan::with_single_failures(seed),
@@ -64,7 +63,12 @@ impl Runner {
     }
 
     /// Runs the seeds, or stops once `failures_max` of them have failed.
-    pub fn campaign(&self, kind: Kind, seeds: Range<u64>, failures_max: usize) -> Summary {
+    pub fn campaign(
+        &self,
+        kind: Kind,
+        seeds: impl Iterator<Item = u64> + Send,
+        failures_max: usize,
+    ) -> Summary {
         let (began, summary) = (Instant::now(), Mutex::new(Summary::default()));
         let lock = || summary.lock().expect("no thread panics with the lock");
         let seeds = seeds.take_while(|_| lock().failures.len() < failures_max);

@@ -453,7 +453,7 @@ impl Clients {
             (Role::OnceWriter(_), _) => once::next(tags, unique, rng),
             (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
             (Role::Consumer, _) => self.queues.pop(rng),
-            (Role::ExpiryReader, _) => self.short_lived.next(unique, now, rng),
+            (Role::ExpiryReader, _) => self.short_lived.next(unique, context, rng),
             (Role::Cache, _) => unchecked::on_cache(&context.plan, rng),
             (Role::Watcher, ledger) => {
                 let ledger = ledger.as_ref().expect("watchers use its accounts");

@@ -1,6 +1,7 @@
 //! The deterministic simulation of a cluster: whole nodes on a simulated operating system,
 //! with injected faults. `README.md` says what it covers and how to run it.
 
+mod bug_search;
 mod bug_seeds;
 mod bugs;
 mod campaign;
@@ -29,11 +30,8 @@ mod subscribers;
 mod swarm_settings;
 mod users;
 
-use std::sync::Mutex;
-use std::time::Instant;
-
 use bugs::Bug;
-use campaign::{on_all_cores, Kind, Runner, Summary};
+use campaign::{Kind, Runner, Summary};
 use plan::Fault;
 
 /// Seeds of an ordinary test run.
@@ -196,37 +194,6 @@ fn each_deliberate_bug_is_found() {
     let runner = Runner::new();
     let bugs = chosen_bugs().unwrap_or(Bug::ALL.to_vec());
     let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX);
-    let (problems, recorded) = (Mutex::new(Vec::new()), bug_seeds::read());
-    let finds = Mutex::new(recorded.clone());
-    on_all_cores(bugs.into_iter(), |bug, core| {
-        let began = Instant::now();
-        let failure = |kind, seed| runner.run(kind, seed, false, core).failure;
-        let first = recorded.get(bug.name()).copied();
-        let mut all = first
-            .into_iter()
-            .chain((1..=seeds).filter(|it| Some(*it) != first));
-        let found = all.find_map(|seed| Some((seed, failure(Kind::With(bug), seed)?)));
-        let problem = match found {
-            Some((seed, what)) => {
-                println!(
-                    "found {bug:?} with seed {seed} in {:.0?}: {}",
-                    began.elapsed(),
-                    what.lines().next().unwrap_or_default()
-                );
-                finds
-                    .lock()
-                    .expect("no panic")
-                    .insert(bug.name().into(), seed);
-                // The bug must be the cause, not the plan that provokes it.
-                failure(Kind::Without(bug), seed)
-                    .map(|it| format!("seed {seed} fails without {bug:?}: {it}"))
-            }
-            None => Some(format!("{bug:?} was not found")),
-        };
-        problem.iter().for_each(|it| println!("FAILED: {it}"));
-        problems.lock().expect("no panic").extend(problem);
-    });
-    bug_seeds::update(&recorded, finds.into_inner().expect("no panic"));
-    let problems = problems.into_inner().expect("no panic");
+    let problems = bug_search::find_all(&runner, bugs, seeds);
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

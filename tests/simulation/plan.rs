@@ -208,6 +208,8 @@ pub struct Plan {
     pub has_cluster_client: bool,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
+    /// The range of that key's TTL. By default it is long enough for followers to answer the first reads.
+    pub short_ttl_ms: (u64, u64),
     /// Clients that send commands drawn from the command table.
     pub swarm_clients: usize,
     /// The settings that no workload or check depends on.
@@ -309,6 +311,7 @@ impl Plan {
             first_fault_at: [rng.below(SECOND), 2 * SECOND, 2 * SECOND, 2 * SECOND][rng.index(4)],
             first_fault: None,
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
+            short_ttl_ms: (300, 700),
             has_monotonic_reader: false,
             searchers: 0,
             has_databases: false,

@@ -8,8 +8,6 @@ use super::{Call, Request};
 use crate::context::Context;
 use crate::plan::MILLISECOND;
 
-/// Long enough for followers to answer the first reads.
-const TTL_MS: (u64, u64) = (300, 700);
 /// The key is read for this long after its TTL.
 const READ_AFTER_US: Micros = 100 * MILLISECOND;
 
@@ -29,7 +27,8 @@ pub struct ShortLived {
 }
 
 impl ShortLived {
-    pub fn next(&self, unique: u64, now: Micros, rng: &mut SimRng) -> Request {
+    pub fn next(&self, unique: u64, context: &Context, rng: &mut SimRng) -> Request {
+        let (now, (shortest_ms, longest_ms)) = (context.now(), context.plan.short_ttl_ms);
         let (line, call) = if now < self.read_until {
             let (key, sent_at) = (self.key, now);
             (
@@ -37,7 +36,7 @@ impl ShortLived {
                 ShortLivedCall::Get { key, sent_at },
             )
         } else {
-            let (key, ttl_ms) = (unique, rng.between(TTL_MS.0, TTL_MS.1));
+            let (key, ttl_ms) = (unique, rng.between(shortest_ms, longest_ms));
             let line = format!("SET short{key} 1 PX {ttl_ms}");
             (line, ShortLivedCall::Set { key, ttl_ms })
         };
