@@ -113,7 +113,7 @@ pub struct Held {
     command: Forwarded,
     /// The time and the tick at which its wait for a leader ends, once it has begun.
     until: Option<(Monotonic, u64)>,
-    /// That wait has begun a second time.
+    /// That wait has begun again although no leader was known.
     is_renewed: bool,
     /// Its position in submission order.
     number: u64,
@@ -153,6 +153,16 @@ impl Held {
 
     fn cost(&self) -> usize {
         self.command.args.as_args().payload_bytes() + HELD_OVERHEAD_BYTES
+    }
+
+    /// It comes back from the node to which it was sent at `sent_at`. A long time there was spent at a leader, probably
+    /// behind a lock, and is no part of its wait for one. While there is no `leader`, that is assumed only once.
+    fn renew_wait(&mut self, sent_at: Monotonic, leader: Option<NodeId>, view: &impl ForwardView) {
+        if view.now().since_us(sent_at) > view.wait_us() / 2
+            && (leader.is_some() || !std::mem::replace(&mut self.is_renewed, true))
+        {
+            self.until = None;
+        }
     }
 
     /// `None` unless it is a blocking command.

@@ -68,6 +68,9 @@ impl Forwarding {
         view: &impl ForwardView,
     ) {
         if self.has_sent_elsewhere(group, leader) || self.doubts.contains_key(&group) {
+            for sent in self.sent.values_mut().filter(|it| it.held.group() == group) {
+                sent.held.renew_wait(sent.at, leader, view);
+            }
             let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
             let doubt = self.doubt(group, view);
             doubt.drop_request(|to| to != leader || to.is_none());

@@ -86,12 +86,7 @@ impl Forwarding {
         else {
             return;
         };
-        // It has waited at a leader, probably for a lock, until that leader moved or closed for a division.
-        if view.now().since_us(at) > view.wait_us() / 2
-            && !std::mem::replace(&mut held.is_renewed, true)
-        {
-            held.until = None;
-        }
+        held.renew_wait(at, leader, view);
         let hint = self.hints.entry(group).or_default();
         (hint.refused_by, hint.awaits_refusal_since) = (Some(to), None);
         hint.refused = (held.number, self.previous_leaders.ticks);

@@ -251,3 +251,20 @@ fn held_commands_do_not_wait_indefinitely_for_a_refusal() {
     let names = queue.iter().map(|it| it.command.command.command.name);
     assert_eq!(names.collect::<Vec<_>>(), ["SET", "RF.DELEGATE"]);
 }
+
+/// Regression: a command that waited for a lock got CLUSTERDOWN at its second division, and a read at its first transfer.
+#[test]
+fn time_at_a_leader_does_not_count_as_a_wait_for_one() {
+    let (mut forwarding, mut view) = (sender(), View::default());
+    submit(&mut forwarding, "GET locked", &view);
+    let mut request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    for is_refused in [true, true, false] {
+        view.now = view.now.plus_us(3_000_000);
+        (0..60).for_each(|_| forwarding.tick(&view));
+        match is_refused {
+            true => forwarding.on_not_leader(request, Some(LEADER), &view),
+            false => forwarding.on_leader_change(GroupId(0), None, &view),
+        }
+        request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    }
+}
