@@ -42,6 +42,8 @@ struct MultiGroupWait {
     runs_again: bool,
     /// A run has seen all its keys empty.
     has_found_nothing: bool,
+    /// See [`UnblockReason::Overdue`].
+    is_overdue: bool,
     /// Unblocks it if the current run finds nothing.
     pending_unblock: Option<UnblockReason>,
     /// Its user lost the permission to run it, which must be checked again before each run.
@@ -189,6 +191,7 @@ impl MultiGroupWaits {
             is_running: false,
             runs_again: false,
             has_found_nothing: false,
+            is_overdue: false,
             pending_unblock: None,
             is_revoked: false,
         };
@@ -268,7 +271,10 @@ impl MultiGroupWaits {
         if !is_nothing(&reply) && !is_retryable(&reply) && !lacks_leader {
             return self.answer(number, reply);
         }
-        if let Some(reason) = wait.pending_unblock {
+        let has_timed_out = wait.is_overdue && !is_retryable(&reply);
+        if let Some(reason) =
+            (wait.pending_unblock).or(has_timed_out.then_some(UnblockReason::Timeout))
+        {
             return self.unblock(number, reason);
         }
         let needs_probe = |part: &&mut Part| wait.uses_probes && !part.is_probing;
@@ -286,14 +292,13 @@ impl MultiGroupWaits {
 
     /// Unblocks a command. If it is running, it may still get data.
     pub fn unblock(&mut self, number: u64, reason: UnblockReason) {
-        if let Some(running) = self.waits.get_mut(&number).filter(|it| it.is_running) {
-            running.pending_unblock = running.pending_unblock.or(reason.lasting());
-        } else if reason == UnblockReason::TimeoutIfEmpty
-            && self
-                .waits
-                .get(&number)
-                .is_some_and(|it| !it.has_found_nothing && !it.is_revoked)
-        {
+        let Some(wait) = self.waits.get_mut(&number) else {
+            return;
+        };
+        wait.is_overdue |= reason == UnblockReason::Overdue;
+        if wait.is_running {
+            wait.pending_unblock = wait.pending_unblock.or(reason.lasting());
+        } else if reason.lasting().is_none() && !wait.has_found_nothing && !wait.is_revoked {
             self.actions.push_back(MultiGroupAction::RunLater(number));
         } else if let Some(call) = self.remove(number) {
             let action = MultiGroupAction::Unblocked(call, reason);

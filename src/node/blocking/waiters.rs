@@ -267,7 +267,7 @@ impl Waiters {
             }
         }
         let is_empty = |it: &BlockedCommand| it.keys.iter().all(|key| has_nothing_for(it, key, cx));
-        if why != UnblockReason::TimeoutIfEmpty || self.queues.get(number).is_some_and(is_empty) {
+        if why.lasting().is_some() || self.queues.get(number).is_some_and(is_empty) {
             self.unblock_when_idle(number, why, cx);
         }
         true

@@ -674,15 +674,18 @@ impl Forwarding {
 
     /// Unblocks a blocking command that is held or in flight.
     pub(super) fn unblock(&mut self, group: GroupId, id: WaiterId, reason: UnblockReason) {
+        let ends_held = reason.lasting().is_some()
+            || reason == UnblockReason::Overdue && !self.families.contains_key(&group);
         if let Some(&request) = self.blocked.get(&id) {
             if let Some(sent) = self.sent.get_mut(&request) {
                 // If that node refuses the command, it must not be retried.
                 sent.held.unblocked = sent.held.unblocked.or(reason.lasting());
+                let reason = reason.lasting().unwrap_or(UnblockReason::TimeoutIfEmpty);
                 let action =
                     ForwardAction::SendUnblock(sent.to, Unblock::new(request, group, reason));
                 self.actions.push_back(action);
             }
-        } else if let Some(queue) = reason.lasting().and(self.held.get_mut(&group)) {
+        } else if let Some(queue) = self.held.get_mut(&group).filter(|_| ends_held) {
             let is_match = |held: &Held| WaiterId::of(&held.command.target) == Some(id);
             let at = queue.iter().position(is_match);
             if let Some(held) = at.and_then(|at| queue.remove(at)) {

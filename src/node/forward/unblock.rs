@@ -25,6 +25,8 @@ pub enum UnblockReason {
     /// Its timeout has expired. This ends only a command whose keys are known to be empty. Anywhere
     /// else it is dropped, and the connection repeats it.
     TimeoutIfEmpty = 5,
+    /// Like [`UnblockReason::TimeoutIfEmpty`], as which it is sent, but it also ends a command that waits for a leader.
+    Overdue = 6,
 }
 
 /// The first semantics version whose nodes know [`UnblockReason::TimeoutIfEmpty`].
@@ -35,14 +37,16 @@ const LEAVING: &[u8] = b"-UNBLOCKED force unblock from blocking operation, insta
 impl UnblockReason {
     /// The reason, if it is to be kept for a command that cannot end yet.
     pub(crate) fn lasting(self) -> Option<Self> {
-        (self != Self::TimeoutIfEmpty).then_some(self)
+        (!matches!(self, Self::TimeoutIfEmpty | Self::Overdue)).then_some(self)
     }
 
     /// The client's reply, which is empty if it has disconnected.
     pub(crate) fn reply(self, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Self::Timeout | Self::TimeoutIfEmpty => Reply::new(&mut out, proto).null_array(),
+            Self::Timeout | Self::TimeoutIfEmpty | Self::Overdue => {
+                Reply::new(&mut out, proto).null_array()
+            }
             Self::Unblocked => out.extend_from_slice(UNBLOCKED),
             Self::Leaving => out.extend_from_slice(LEAVING),
             Self::Returned => out.extend_from_slice(IN_DOUBT),

@@ -30,14 +30,16 @@ const DISCONNECT_POLL: Duration = Duration::from_millis(200);
 /// An expired timeout takes effect only where the command's keys are known to be empty, so it is
 /// repeated at this interval.
 const TIMEOUT_REPEAT: Duration = Duration::from_millis(10);
-/// After this many repetitions it ends the command wherever that is.
-const TIMEOUT_REPEATS_MAX: u32 = 100;
+/// After this many repetitions it also ends a command that waits for a leader.
+const OVERDUE_REPEATS: u32 = 100;
+/// After this many it ends the command wherever that is. No command waits longer for a lock.
+const TIMEOUT_REPEATS_MAX: u32 = 1000;
 
 /// The state of a blocking command.
 pub(super) struct Wait {
     /// `None` if there is no timeout, or it has been enforced.
     timer: Option<Pin<Box<Sleep>>>,
-    repeats_left: u32,
+    repeats: u32,
     /// The client has closed its sending side, which counts as a disconnect.
     has_ended: bool,
     /// The wait was ended because of a shutdown.
@@ -53,7 +55,7 @@ impl Connection {
         let timer = timeout_ms.map(|ms| Box::pin(sleep(Duration::from_millis(ms))));
         Some(Box::new(Wait {
             timer,
-            repeats_left: TIMEOUT_REPEATS_MAX,
+            repeats: 0,
             has_ended: false,
             leaves: false,
         }))
@@ -65,14 +67,15 @@ impl Connection {
             return;
         };
         while (wait.timer.as_mut()).is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            if wait.repeats_left == 0 {
-                wait.timer = None;
-                self.end_wait(UnblockReason::Timeout);
-            } else {
-                wait.repeats_left -= 1;
-                wait.timer = Some(Box::pin(sleep(TIMEOUT_REPEAT)));
-                self.end_wait(UnblockReason::TimeoutIfEmpty);
-            }
+            let reason = match wait.repeats {
+                0..OVERDUE_REPEATS => UnblockReason::TimeoutIfEmpty,
+                OVERDUE_REPEATS..TIMEOUT_REPEATS_MAX => UnblockReason::Overdue,
+                _ => UnblockReason::Timeout,
+            };
+            wait.repeats += 1;
+            wait.timer =
+                (reason != UnblockReason::Timeout).then(|| Box::pin(sleep(TIMEOUT_REPEAT)));
+            self.end_wait(reason);
         }
         if leaves && !std::mem::replace(&mut wait.leaves, true) {
             self.end_wait(UnblockReason::Leaving);

@@ -121,3 +121,15 @@ fn times_out_only_after_a_run_has_found_nothing() {
     waits.unblock(number, UnblockReason::TimeoutIfEmpty);
     assert_eq!(done(&mut waits), "run, end 0, end 1, TimeoutIfEmpty");
 }
+
+#[test]
+fn an_overdue_command_outlasts_an_aborted_run_but_not_a_missing_leader() {
+    let (mut waits, number) = begun(false);
+    waits.unblock(number, UnblockReason::Overdue);
+    waits.on_reply(number, b"-TRYAGAIN later".into());
+    waits.unblock(number, UnblockReason::Overdue);
+    assert_eq!(done(&mut waits), "run, probe 0, probe 1, later");
+    waits.try_run(number);
+    waits.on_reply(number, b"-CLUSTERDOWN no leader".into());
+    assert_eq!(done(&mut waits), "run, end 0, end 1, Timeout");
+}

@@ -268,3 +268,24 @@ fn time_at_a_leader_does_not_count_as_a_wait_for_one() {
         request = next_request(&mut forwarding, &view).unwrap().unwrap();
     }
 }
+
+/// Regression: a BRPOP whose queue was locked for over a second returned nil beside a job.
+#[test]
+fn an_overdue_command_ends_without_its_leader_only_if_there_is_none() {
+    let (mut forwarding, view) = (sender(), View::default());
+    submit(&mut forwarding, "BRPOP queue 1", &view);
+    let request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    let id = forwarding.sent[&request].held.waiter_id().unwrap();
+    forwarding.unblock(GroupId(0), id, UnblockReason::Overdue);
+    assert!(matches!(
+        forwarding.take_action(),
+        Some(ForwardAction::SendUnblock(LEADER, it)) if it.reason == UnblockReason::TimeoutIfEmpty
+    ));
+    forwarding.on_not_leader(request, None, &view);
+    assert!(forwarding.take_action().is_none());
+    forwarding.unblock(GroupId(0), id, UnblockReason::Overdue);
+    assert!(matches!(
+        forwarding.take_action(),
+        Some(ForwardAction::Unblocked(..))
+    ));
+}
