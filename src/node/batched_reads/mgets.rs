@@ -13,11 +13,9 @@ use super::wire::{self, Kind, ReadHead};
 use super::{route, BatchHost};
 use crate::context::Context;
 use crate::group::KeyToRead;
+use crate::multikey::joined::ONE_ELEMENT;
 use crate::multikey::many_keys::{prefetch, KeyLookup, LocalKeys};
 use crate::multikey::merged_reads::MergedReads;
-
-/// Precedes the value in the reply to an MGET of one key.
-const ONE_ELEMENT: &[u8] = b"*1\r\n";
 
 #[derive(Default)]
 pub(super) struct Mgets {

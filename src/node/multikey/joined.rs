@@ -15,7 +15,7 @@ pub struct Joined<'a> {
 }
 
 /// The header of an array reply for a single key.
-const ONE_ELEMENT: &[u8] = b"*1\r\n";
+pub(crate) const ONE_ELEMENT: &[u8] = b"*1\r\n";
 
 impl<'a> Joined<'a> {
     /// `merge` must belong to a read command.

@@ -8,7 +8,7 @@ pub(crate) mod cost;
 pub(crate) mod exec_parts;
 pub(crate) mod gather;
 pub mod gathered;
-mod joined;
+pub(crate) mod joined;
 pub mod key_walks;
 pub mod many_keys;
 pub(crate) mod merged_reads;

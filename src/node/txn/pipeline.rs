@@ -27,6 +27,7 @@ use crate::context::Context;
 use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::many_keys::{prefetch, KeyLookup, LocalKeys};
 use crate::multikey::merged_reads::{self, MergedReads, MERGED_KEYS_MAX};
 use crate::multikey::snapshot_reads;
 use crate::multikey::spread::{is_indivisible, needs_all_locks, send_parts, split_and_join};
@@ -186,7 +187,8 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
     let target = cx.io.target_of(call);
     let mut request = TransactionRequest::new(cx, &call.invocation, target);
     request.texts.extend(scripts.text);
-    request.is_batchable &= !scripts.is_slow && !may_take_long(cx, &call.invocation);
+    request.is_batchable &=
+        !scripts.is_slow && !may_take_long(cx, &call.invocation, &footprint.slots);
     let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
     pipeline.waits |= waits;
     pipeline.weight += request.weight();
@@ -221,27 +223,31 @@ pub(crate) fn defer_message(host: &mut impl TxnHost, call: &ClientCall) {
 }
 
 /// Whether a command may visit much of a large value, as far as the local replicas tell. Alone it
-/// would then run on another thread, which it cannot within a transaction.
-fn may_take_long(cx: &Context, call: &Invocation) -> bool {
+/// would then run on another thread, which it cannot within a transaction. `slots` are those of its keys.
+fn may_take_long(cx: &Context, call: &Invocation, slots: &[u16]) -> bool {
     let command = call.command.command;
     let is_slow_read =
         call.command.single_key.is_some() && !command.is_write() && !command.flags.has(Flags::FAST);
     if !is_slow_read && !visits_whole_values(call) {
         return false;
     }
-    let mut bytes = 0;
+    let (mut keys, mut slots, mut bytes) = (LocalKeys::new(), slots.iter(), 0);
     for_each_key(command, &call.args, |at, _| {
-        let key = call.args.at(at);
-        if let Some(group) = cx
-            .place_here(cx.group_of(key))
-            .map(|place| &cx.groups[place])
-        {
-            let keyspace = group.databases.keyspace(call.database);
-            bytes += keyspace
-                .key_bytes(key, group.read_clock(cx.now()))
-                .unwrap_or(0);
-        }
+        let group = slots.next().map(|it| cx.reader.map.group_of(Slot(*it)));
+        let place = group.and_then(|it| cx.held_place(it));
+        keys.extend(place.map(|place| KeyLookup::new(cx, place, at, call.args.at(at))));
     });
+    for number in 0..keys.len() {
+        prefetch(cx, call.database, &mut keys, number);
+        let KeyLookup { place, at, begun } = keys[number];
+        let (group, key) = (&cx.groups[place], call.args.at(at));
+        let (keyspace, now) = (
+            group.databases.keyspace(call.database),
+            group.read_clock(cx.now()),
+        );
+        let size = keyspace.expect_read(key, begun, |it| it.key_bytes(key, now));
+        bytes += size.unwrap_or(0);
+    }
     bytes > OFFLOAD_COST_MIN
 }
 
