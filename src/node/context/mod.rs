@@ -11,7 +11,7 @@ pub(crate) mod turn;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{slot_of, GroupId, GroupNumber, Monotonic};
+use ringfort_cluster::{slot_of, GroupId, GroupNumber, Index, Monotonic};
 use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{EventFilter, Rng, Timestamp};
@@ -179,7 +179,8 @@ impl Context {
     pub(crate) fn is_depended_on(&self, place: usize) -> bool {
         let (group, joins) = (&self.groups[place], &self.shared.joins);
         let awaits_keys = |target| {
-            joins.applied_version(target) < group.ownership().version && self.has_recorded(target)
+            joins.applied_version(target) < group.ownership().version
+                && self.may_apply_join(group.id, target)
         };
         self.must_keep_files(place) || group.frozen_for().is_some_and(awaits_keys)
     }
@@ -190,11 +191,19 @@ impl Context {
         let (group, map) = (&self.groups[place], &self.reader.next_map);
         let is_unsaved = |target| {
             self.shared.joins.saved_version(target) < group.ownership().version
-                && self.has_recorded(target)
+                && self.may_apply_join(group.id, target)
         };
         map.version() > map.founding_version()
             && (self.groups.iter()).any(|it| it.recovered_from() == Some(group.id))
             || self.log.wal.is_some() && group.taken_by().is_some_and(is_unsaved)
+    }
+
+    /// Whether this node's replica of `target` may apply the join from its log. One that is still empty when the source is
+    /// retired has acknowledged nothing, and may never be filled: the frozen keys can take the room that it needs.
+    fn may_apply_join(&self, source: GroupId, target: GroupId) -> bool {
+        let is_empty = |place: usize| self.groups[place].replica.last_index() == Index::ZERO;
+        self.has_recorded(target)
+            && !(self.held_place(target).is_some_and(is_empty) && self.is_retired(source))
     }
 
     /// Whether this node has a replica of a group, on any worker, even if it is inactive.
