@@ -1,9 +1,12 @@
-//! Three nodes: leaders follow the writes and the `leader-zone` setting, under load and
+//! Three nodes: leaders follow the writes, the load and the `leader-zone` setting,
 //! without an error for the client.
 
 use std::io::{BufRead, Write};
 
-use super::support::{page, sleep, until, with, with_separate_groups, TestCluster};
+use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::{GroupId, Regroup};
+
+use super::support::{next_reply, page, sleep, until, with, with_separate_groups, TestCluster};
 use crate::plan::{MILLISECOND, SECOND};
 
 const SHARDS: u64 = 8;
@@ -93,5 +96,60 @@ fn balancing_ends_although_transfers_are_slow() {
             sleep(3 * SECOND);
             assert_eq!(elections(), before);
         }
+    });
+}
+
+/// Regression: after a cluster's first join, its leaders were balanced only by their number.
+#[test]
+fn leaders_are_balanced_by_load_after_a_join() {
+    with_separate_groups(|| {
+        let flags = [
+            ("--shards", "7"),
+            ("--auto-split", "no"),
+            ("--leaders-follow-writes", "no"),
+        ];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.has_all_votes(7));
+        let topology = || with(|it| it.newest_topology()).unwrap();
+        with(|it| it.command(MetaCommand::ShareGroups));
+        until("groups may be shared", || topology().sharing.is_some());
+        let join = MetaCommand::BeginRegroup {
+            based_on: topology().map_version(),
+            change: Regroup::Join {
+                source: GroupId(0),
+                target: GroupId(1),
+            },
+            destination: None,
+        };
+        with(|it| it.command(join));
+        until("the source is retired", || {
+            topology().groups[GroupId(0)].is_retired()
+        });
+
+        let (map, shared) = (
+            topology().group_map().unwrap(),
+            with(|it| it.nodes[0].shared().cloned()).unwrap(),
+        );
+        let led = || {
+            Vec::from_iter(
+                map.serving()
+                    .iter()
+                    .copied()
+                    .filter(|it| shared.leadership.leads(*it)),
+            )
+        };
+        let busy = led();
+        assert_eq!(busy.len(), 2, "each node leads two of six groups");
+        let keys = (0..WRITES).map(|it| it.to_string());
+        let keys =
+            Vec::from_iter(keys.filter(|it| busy.contains(&map.group_of_key(it.as_bytes()))));
+        let pipeline = String::from_iter(keys.iter().map(|key| format!("SET {key} v\r\n")));
+        let mut client = cluster.connect(1);
+        until("the busy groups have different leaders", || {
+            client.0.get_mut().write_all(pipeline.as_bytes()).unwrap();
+            keys.iter()
+                .for_each(|_| assert_eq!(next_reply(&mut client), "+OK"));
+            busy.iter().filter(|it| led().contains(it)).count() == 1
+        });
     });
 }
