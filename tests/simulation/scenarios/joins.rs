@@ -34,8 +34,10 @@ fn an_empty_replica_of_the_target_does_not_keep_the_source() {
             GroupMap::new(2).unwrap(),
             "v".repeat(4000),
         );
-        let keys = (0..2000).map(|it| format!("key:{it}"));
-        for key in keys.filter(|it| map.group_of_key(it.as_bytes()) == TARGET) {
+        // 2 MB in the source, and 4 MB in the target.
+        let keys = (0..2000).map(|it| (it, format!("key:{it}")));
+        for (_, key) in keys.filter(|it| it.0 < 1000 || map.group_of_key(it.1.as_bytes()) == TARGET)
+        {
             assert_eq!(ask(&mut client, &["SET", &key, &value]), "+OK");
         }
         cluster.kill(2);
@@ -62,13 +64,11 @@ fn an_empty_replica_of_the_target_does_not_keep_the_source() {
             destination: None,
         };
         with(|it| it.command(join));
-        until("the source is retired", || {
-            topology().groups[SOURCE].is_retired()
+        sleep(10 * SECOND);
+        assert!(topology().group_map().unwrap().has_joined(SOURCE));
+        assert!(last_index(2, SOURCE).is_some() && last_index(2, TARGET) == Some(Index::ZERO));
+        until("the source has made room for a piece of the target", || {
+            last_index(2, SOURCE).is_none() && last_index(2, TARGET) > Some(Index::ZERO)
         });
-        sleep(2 * SECOND);
-        assert_eq!(
-            [SOURCE, TARGET].map(|it| last_index(2, it)),
-            [None, Some(Index::ZERO)]
-        );
     });
 }

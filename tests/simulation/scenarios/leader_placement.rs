@@ -6,7 +6,7 @@ use std::io::{BufRead, Write};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::{GroupId, Regroup};
 
-use super::support::{next_reply, page, sleep, until, with, with_separate_groups, TestCluster};
+use super::support::{ask, page, sleep, until, with, with_separate_groups, TestCluster};
 use crate::plan::{MILLISECOND, SECOND};
 
 const SHARDS: u64 = 8;
@@ -143,12 +143,12 @@ fn leaders_are_balanced_by_load_after_a_join() {
         let keys = (0..WRITES).map(|it| it.to_string());
         let keys =
             Vec::from_iter(keys.filter(|it| busy.contains(&map.group_of_key(it.as_bytes()))));
-        let pipeline = String::from_iter(keys.iter().map(|key| format!("SET {key} v\r\n")));
         let mut client = cluster.connect(1);
         until("the busy groups have different leaders", || {
-            client.0.get_mut().write_all(pipeline.as_bytes()).unwrap();
-            keys.iter()
-                .for_each(|_| assert_eq!(next_reply(&mut client), "+OK"));
+            // A pipeline would run as one transaction, which counts as few writes.
+            for key in &keys[..100] {
+                assert_eq!(ask(&mut client, &["SET", key, "v"]), "+OK");
+            }
             busy.iter().filter(|it| led().contains(it)).count() == 1
         });
     });

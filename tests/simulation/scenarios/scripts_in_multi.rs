@@ -78,3 +78,25 @@ fn keys_beside_a_script_lists_more_than_a_script_may() {
         assert_eq!(next_reply(&mut client), format!("*{}", KEYS + 1));
     });
 }
+
+#[test]
+fn keys_sees_the_changes_of_the_scripts_in_its_transaction() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        let mut client = cluster.connect(0);
+        // A script may run 1,000 times, so each run must discover many of them.
+        let fill = String::from_iter((0..1100).map(|it| format!("HSET old{it} f v\r\n")));
+        let script = "for i = 1, 1099 do redis.call('HGET', 'old' .. i, 'f') redis.call('DEL', 'old' .. i) end \
+            redis.call('SET', 'new', #redis.call('KEYS', 'old0*')) redis.call('SWAPDB', 0, 1)";
+        let lines = format!(
+            "{fill}MULTI;KEYS old1099;EVAL \"{script}\" 0;KEYS *;SELECT 1;KEYS old*;KEYS n*;GET new;EXEC;"
+        );
+        let lines = lines.replace(';', "\r\n");
+        client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+        while next_reply(&mut client) != "*7" {}
+        let replies = [(); 10].map(|()| next_reply(&mut client));
+        assert_eq!(replies.join(" "), "*1 old1099 $-1 *0 +OK *1 old0 *1 new 1");
+        cluster.verify();
+    });
+}

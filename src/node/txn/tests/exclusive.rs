@@ -174,31 +174,6 @@ fn keys_in_a_transaction_never_sees_half_of_a_rename() {
     }
 }
 
-/// Regression: beside a script, KEYS ran as a step of its own.
-#[test]
-fn keys_sees_the_changes_of_the_scripts_in_its_transaction() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
-    let worker = &mut alone.worker;
-    let client = &mut FakeClient::of(worker);
-    // A script may run 1,000 times, so each run must discover many of them.
-    for key in 0..1100 {
-        ask_line(worker, client, &format!("HSET old{key} f v"));
-    }
-    let rename = "for i = 1, 1099 do redis.call('HGET', 'old' .. i, 'f') redis.call('DEL', 'old' .. i) end \
-                  redis.call('SET', 'new', #redis.call('KEYS', 'old0*')) redis.call('SWAPDB', 0, 1)";
-    ask_line(worker, client, "MULTI");
-    ask_line(worker, client, "KEYS old1099");
-    ask(worker, client, &["EVAL", rename, "0"]);
-    for line in "KEYS *, SELECT 1, KEYS old*, KEYS n*, GET new, SELECT 0".split(", ") {
-        ask_line(worker, client, line);
-    }
-    assert_eq!(
-        ask_line(worker, client, "EXEC"),
-        "*8 *1 $7 old1099 $-1 *0 +OK *1 $4 old0 *1 $3 new $1 1 +OK "
-    );
-}
-
 #[test]
 fn a_key_that_has_expired_and_is_set_again_counts_once() {
     let dir = tempfile::tempdir().unwrap();
