@@ -36,6 +36,9 @@ ALONE, MULTI, SCRIPT = MODES = ("alone", "MULTI", "script")
 RATIO_MAX, SHORT_RATIO_MAX = 2.0, 15.0
 # Each size is measured this often, in turns. The median ignores one disturbed sample.
 SAMPLES = 3
+# A sample includes the servers' periodic work, up to a millisecond. A short one that was descheduled must not charge all that to one command.
+SAMPLE_COMMANDS_MIN = 4
+SAMPLE_OVERTIME_SECONDS_MAX = 0.1
 # The kernel may update the CPU clock of a running process only this often.
 TICK_SECONDS = 0.004
 REPLY_SECONDS_MAX = 5.0
@@ -170,7 +173,7 @@ class Bench:
             names["whole"] = "x" * size
         self.select(cell.value, size)
         count, before, deadline = 0, self.group.cpu_seconds(), time.monotonic() + self.options.seconds / SAMPLES
-        while count == 0 or time.monotonic() < deadline:
+        while count == 0 or time.monotonic() < deadline + SAMPLE_OVERTIME_SECONDS_MAX * (count < SAMPLE_COMMANDS_MIN):
             index = self.draw.randrange(size)
             names.update(index=index, member=member(index))
             first = self.send(commands[0], names, cell.mode)
