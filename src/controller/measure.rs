@@ -5,7 +5,7 @@ use super::{Controller, GroupReport, Heard};
 use crate::placement::{Capacity, Footprint, GroupStats, Limit, LoadRange, Resource, Usage};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::types::{GroupId, Index, Monotonic};
-use ringfort_cluster::{ByGroup, MapVersion, NodeId};
+use ringfort_cluster::{ByGroup, MapVersion, NodeId, Regroup};
 use std::collections::BTreeMap;
 
 /// History is kept in periods of this length: the last six for sizes, and three for loads.
@@ -19,6 +19,8 @@ const SKEW_PART: u64 = 10;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
 /// Reports are up to a second apart, so a bulk load looks like skew. It counts once it has lasted this long, with less than a fifth of growth.
 const SKEW_US_MIN: u64 = 3_000_000;
+/// For this long after a division or join, a group's report may still be from before it.
+const REGROUPED_US: u64 = 3_000_000;
 
 /// Load is sustained after the cluster has had this many commands per second for `SUSTAINED_US`.
 const SUSTAINED_LOAD_MIN: u64 = 1000;
@@ -34,6 +36,8 @@ const NODE_BYTES_MAX: u64 = 1 << 60;
 #[derive(Debug, Default)]
 pub(super) struct History {
     groups: ByGroup<Option<GroupHistory>>,
+    /// The groups whose slots have just changed, and until when their figures are not remembered.
+    regrouped: BTreeMap<GroupId, Monotonic>,
     period: u64,
     map_version: MapVersion,
     /// False at first: a new controller must not undo its predecessor's balance by bytes.
@@ -229,7 +233,7 @@ impl History {
     fn update(
         &mut self,
         usage: &mut Usage,
-        sources: &[Option<Source>],
+        sources: &ByGroup<Option<Source>>,
         topology: &Topology,
         now: Monotonic,
     ) {
@@ -238,30 +242,24 @@ impl History {
         self.groups = topology
             .groups
             .map(|group, _| self.groups.of_mut(group)?.take());
-        // A parent's history includes its child's data, so it is discarded until the child is reported.
-        // The history of a join's target is discarded too.
         let version = std::mem::replace(&mut self.map_version, topology.map_version());
-        if let Some(map) = topology
-            .group_map()
-            .filter(|it| it.version() > it.founding_version())
-        {
-            for &group in map.serving() {
-                if let Some(parent) = map.parent(group).filter(|_| self.groups[group].is_none()) {
-                    self.groups.of_mut(parent).and_then(Option::take);
-                }
-                if map.last_join_into(group) > version {
-                    self.groups[group] = None;
-                }
-            }
+        let map = topology.group_map();
+        self.regrouped.retain(|_, until| now < *until);
+        for (change, to) in map.iter().flat_map(|it| it.changes_since(version)) {
+            let changed = match *change {
+                Regroup::Divide { parent, .. } => parent,
+                Regroup::Join { .. } => *to,
+            };
+            self.regrouped.insert(changed, now.plus_us(REGROUPED_US));
         }
-        for ((stats, past), source) in usage
-            .groups
-            .iter_mut()
-            .zip(self.groups.iter_mut())
-            .zip(sources)
-        {
+        for (&group, stats) in sources.ids().iter().zip(usage.groups.iter_mut()) {
+            let past = &mut self.groups[group];
             stats.peak_bytes = stats.data.bytes;
-            if source.is_some() {
+            if self.regrouped.contains_key(&group)
+                || map.as_ref().is_some_and(|it| it.has_joined(group))
+            {
+                *past = None;
+            } else if sources[group].is_some() {
                 let past = past.get_or_insert(GroupHistory {
                     bytes: [stats.data.bytes; SIZE_PERIODS],
                     loads: [stats.load; LOAD_PERIODS],
@@ -275,7 +273,7 @@ impl History {
             let bytes: u64 = usage.groups.iter().map(|it| it.peak_bytes).sum();
             let since = self
                 .uneven_since
-                .filter(|it| bytes <= it.1 + it.1 / 5)
+                .filter(|it| bytes <= it.1 + it.1 / 5 && self.regrouped.is_empty())
                 .unwrap_or((now, bytes));
             self.uneven_since = (!looks_even).then_some(since);
             self.is_even = looks_even || self.is_even && now.since_us(since.0) < SKEW_US_MIN;

@@ -166,3 +166,37 @@ fn a_division_starts_the_minute_of_sustained_load_again() {
     }
     assert!(!cluster.run(55).is_load_sustained && cluster.run(10).is_load_sustained);
 }
+
+/// Regression: a parent's size from before its division, and a joined group's, were remembered for up to a minute. Replicas moved.
+#[test]
+fn a_division_or_join_is_no_skew() {
+    use ringfort_cluster::{MetaCommand, Regroup};
+    let mut cluster = Cluster::new();
+    crate::bootstrap::share_groups(&mut cluster.topology, 1);
+    cluster.sizes = [40 * MB, 0, 0, 0];
+    assert!(!cluster.run(5).is_skewed);
+    let mut regroup = |begin: MetaCommand, end, sizes: [[u64; 4]; 2]| {
+        cluster.topology.apply(&begin).unwrap();
+        cluster.topology.apply(&end).unwrap();
+        for second in 0..8 {
+            // The first report of the changed group is late.
+            cluster.sizes = sizes[second.min(1)].map(|it| it * MB);
+            assert!(!cluster.run(1).is_skewed, "{begin:?}: {second}");
+        }
+        cluster.topology.map_version()
+    };
+    let (source, target) = (GroupId(0), GroupId(1));
+    let mut undivided = Cluster::new().topology;
+    crate::bootstrap::share_groups(&mut undivided, 1);
+    let begin = crate::placement::halve(&undivided, source).unwrap();
+    let end = MetaCommand::EndSplit { child: target };
+    let based_on = regroup(begin, end, [[40, 20, 0, 0], [20, 20, 0, 0]]);
+    let begin = MetaCommand::BeginRegroup {
+        based_on,
+        change: Regroup::Join { source, target },
+        destination: None,
+    };
+    let version = based_on.next();
+    let end = MetaCommand::EndJoin { version };
+    regroup(begin, end, [[20, 20, 0, 0], [0, 40, 0, 0]]);
+}
