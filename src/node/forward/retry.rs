@@ -624,8 +624,9 @@ impl Forwarding {
         if self.has_missed_a_write(group, request) {
             return None;
         }
-        let sent = self.take_sent(request)?;
+        let mut sent = self.take_sent(request)?;
         if reply == SKIPPED {
+            sent.held.renew_wait(sent.at, Some(sent.to), view);
             // The next sequence number may be behind the fence too.
             let doubt = self.doubt(group, view);
             doubt.needs_fence = true;

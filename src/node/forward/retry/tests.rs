@@ -269,6 +269,20 @@ fn time_at_a_leader_does_not_count_as_a_wait_for_one() {
     }
 }
 
+/// Regression: a delegated command that had waited for locks got CLUSTERDOWN as soon as a settlement had fenced it.
+#[test]
+fn a_write_that_is_skipped_after_a_long_wait_is_sent_again() {
+    let (mut forwarding, mut view) = (sender(), View::default());
+    submit(&mut forwarding, "INCR locked", &view);
+    let request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    view.now = view.now.plus_us(3_000_000);
+    (0..60).for_each(|_| forwarding.tick(&view));
+    assert!(forwarding.on_reply(request, SKIPPED, &view).is_none());
+    let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
+    forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0", &view);
+    assert!(next_request(&mut forwarding, &view).unwrap().is_some());
+}
+
 /// Regression: a BRPOP whose queue was locked for over a second returned nil beside a job.
 #[test]
 fn an_overdue_command_ends_without_its_leader_only_if_there_is_none() {
