@@ -9,6 +9,7 @@ mod capacity;
 mod clocks;
 mod cluster_clients;
 mod compression;
+mod contention;
 mod forgotten_groups;
 mod idle_groups;
 mod joins;

@@ -2,6 +2,8 @@
 //! for them. It exists only in memory. Prepared transactions are part of the replicated data, so
 //! the next leader locks their keys again before it serves.
 
+pub mod reservations;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
@@ -20,6 +22,7 @@ use ringfort_store::{hash_key, TransactionId, TxnRecord};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
+use reservations::Ticket;
 
 // Coordinators, including those of released versions, compare the whole text of these two errors.
 /// The locks have expired or were lost with the leadership. The step did nothing.
@@ -30,6 +33,8 @@ pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";
 
+/// How long a command may wait for locks.
+pub(super) const WAIT_US_MAX: u64 = 10_000_000;
 /// Bytes of commands that may wait for the locks of one group.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// What a waiting command costs in addition to its arguments.
@@ -61,8 +66,10 @@ pub fn caller_of(target: &ReplyTo) -> Option<RemoteCaller> {
 #[derive(Default)]
 pub struct Locks {
     holds: BTreeMap<TransactionId, Hold>,
-    /// In order of arrival.
+    /// By ticket, which is the order of arrival except for [`reservations`].
     waiting: VecDeque<Waiting>,
+    last_ticket: Ticket,
+    has_had_reservations: bool,
     /// The claims of both.
     claims: Claims,
     waiting_bytes: usize,
@@ -82,6 +89,8 @@ struct Hold {
     since: Monotonic,
     /// Its next step could fail to arrive: the coordinator is remote, or a step had to be held.
     may_be_abandoned: bool,
+    /// Its transaction may still be waiting at other groups.
+    waits_elsewhere: bool,
     /// Its effects are proposed or prepared.
     is_bound: bool,
     /// The step that ends it has been admitted.
@@ -94,6 +103,11 @@ struct Waiting {
     command: Forwarded,
     claim: Claim,
     since: Monotonic,
+    ticket: Ticket,
+    /// `command` has had its reply, and only keeps the place of its transaction's next step.
+    is_reservation: bool,
+    /// See [`Hold::waits_elsewhere`].
+    waits_elsewhere: bool,
 }
 
 /// The keys that a command needs, in all databases. None stands for the whole group.
@@ -178,6 +192,7 @@ impl Hold {
             keys: claim.unwrap_or_default(),
             since,
             may_be_abandoned: caller_of(target).is_some(),
+            waits_elsewhere: false,
             is_bound: false,
             ends_soon: false,
             log_end: None,
@@ -301,7 +316,7 @@ impl Locks {
         if is_free && !follower_of(&command).is_some_and(is_from) {
             return Admission::GoesOn;
         }
-        if self.waiting_bytes > WAITING_BYTES_MAX {
+        if self.is_full() {
             return Admission::Refused(QUEUE_FULL);
         }
         // An RF.LOCK that is sent again after a lost connection replaces the first one.
@@ -311,17 +326,15 @@ impl Locks {
             same.command = command;
             return Admission::Waits;
         }
-        self.claims.add(claim.as_deref());
-        self.waiting_bytes += cost(&command);
-        self.waiting.push_back(Waiting {
-            command,
-            claim,
-            since: now,
-        });
+        self.enqueue(Waiting::new(command, claim, now));
         Admission::Waits
     }
 
-    /// Removes and returns the waiting commands that `is_over` selects.
+    fn is_full(&self) -> bool {
+        self.waiting_bytes > WAITING_BYTES_MAX
+    }
+
+    /// Removes the waiting commands that `is_over` selects, and returns those that still need a reply.
     fn dismiss(&mut self, is_over: impl Fn(&Waiting) -> bool) -> Vec<Forwarded> {
         let over;
         (over, self.waiting) = self.waiting.drain(..).partition(is_over);
@@ -330,7 +343,8 @@ impl Locks {
             self.waiting_bytes -= cost(&waiting.command);
             self.is_released = true;
         }
-        over.into_iter().map(|waiting| waiting.command).collect()
+        let unanswered = over.into_iter().filter(|it| !it.is_reservation);
+        unanswered.map(|it| it.command).collect()
     }
 
     /// Removes and returns the commands that have waited longer than `us_max`, presumably for an
@@ -501,14 +515,16 @@ impl Locks {
         let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
         for next in std::mem::take(&mut self.waiting) {
             let follows = follower_of(&next.command).is_some_and(|it| writers.contains(&it));
-            if follows || !self.claims.is_free(next.claim.as_deref()) {
+            if follows || next.is_reservation || !self.claims.is_free(next.claim.as_deref()) {
                 writers.extend(writer_of(&next.command));
                 self.claims.add(next.claim.as_deref());
                 self.waiting.push_back(next);
                 continue;
             }
             if let Some(id) = locker(&next.command) {
-                self.hold(id, Hold::new(&next.command.target, next.claim, now));
+                let mut hold = Hold::new(&next.command.target, next.claim, now);
+                hold.waits_elsewhere = next.waits_elsewhere;
+                self.hold(id, hold);
                 if next.command.command.is_write {
                     self.bind_stage(id, &next.command.args.as_args());
                 }
@@ -537,7 +553,7 @@ impl Locks {
         self.bind(id);
     }
 
-    /// Releases the locks older than `us_max` that nothing depends on: their coordinator is gone.
+    /// Releases the locks and reservations older than `us_max` that nothing depends on: their coordinator is gone.
     /// `is_over`: whether the log is applied up to an index and holds no record of a transaction.
     pub(super) fn expire(
         &mut self,
@@ -545,9 +561,12 @@ impl Locks {
         us_max: u64,
         is_over: impl Fn(TransactionId, Index) -> bool,
     ) {
+        self.dismiss(|it| it.is_reservation && now.since_us(it.since) > us_max);
         self.release_if(|id, hold| {
             let is_unused = !hold.is_bound || hold.log_end.is_some_and(|end| is_over(id, end));
-            now.since_us(hold.since) > us_max + hold.keys.len() as u64 * KEY_HELD_US
+            // Otherwise no transaction would get to the end of a long queue with all its locks.
+            let wait_us = u64::from(hold.waits_elsewhere && !hold.is_bound) * WAIT_US_MAX;
+            now.since_us(hold.since) > us_max + wait_us + hold.keys.len() as u64 * KEY_HELD_US
                 && !hold.is_running_here()
                 && is_unused
         });

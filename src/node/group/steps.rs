@@ -15,7 +15,8 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
-use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks, LOST, TAKEN};
+use super::locks::reservations::{Ticket, RESERVATIONS_SINCE, RESERVE};
+use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks, LOST, TAKEN, WAIT_US_MAX};
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
@@ -27,8 +28,6 @@ const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
 const NO_ID: &str = "ERR invalid transaction id";
 const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
 
-/// How long a command may wait for locks.
-const WAIT_US_MAX: u64 = 10_000_000;
 /// After this long, locks that nothing depends on expire.
 const LOCKED_US_MAX: u64 = 5_000_000;
 /// Bytes of unapplied entries that are searched for a key.
@@ -55,8 +54,8 @@ impl GroupReplica {
     /// Whether a command may join the turn. [`GroupReplica::take_unlocked`] returns one that waits.
     pub fn admit(&mut self, call: &Invocation, target: ReplyTo, now: Monotonic) -> Admission {
         let group = self.id;
-        let wait =
-            |locks: &mut Locks| locks.admit(call, now, || Forwarded::new(call, group, target));
+        let copy = || Forwarded::new(call, group, target);
+        let wait = |locks: &mut Locks| locks.admit(call, now, copy);
         if !call.command.command.flags.has(Flags::PROTOCOL) {
             // The node's own writes pass: expiry and eviction.
             let is_own = target.waiter.is_nobody();
@@ -79,9 +78,19 @@ impl GroupReplica {
             b"RF.LOCK" | b"RF.LOCKALL" => match LockOptions::split(call.args.at(2)).0 {
                 b"MORE" | LIST if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
-                _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
-                b"TRY" if !locks.is_free_soon(call) => Admission::Refused(TAKEN),
-                _ => wait(locks),
+                _ if locks.holds(id) => Admission::GoesOn,
+                RESERVE => locks.reserve(call, id, now, copy()),
+                mode => match Ticket::of_mode(mode).filter(|it| *it != Ticket::NONE) {
+                    Some(ticket) => locks.use_reservation(call, id, ticket, now, copy()),
+                    None if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
+                    None if mode == b"TRY" && !locks.is_free_soon(call) => {
+                        Admission::Refused(TAKEN)
+                    }
+                    None if mode == b"WAIT" && !locks.allows_ordered_wait() => {
+                        Admission::Refused(TAKEN)
+                    }
+                    None => wait(locks),
+                },
             },
             b"RF.STAGE" => {
                 let is_locked = StageHead::of(&call.args).is_some_and(|head| head.is_locked);
@@ -233,6 +242,12 @@ impl GroupReplica {
         let locks = self.locks.as_mut();
         match call.arg(0) {
             b"RF.LOCKALL" if call.arg(2) == PROBE => reply.ok(),
+            b"RF.LOCK" | b"RF.LOCKALL" if call.arg(2) == RESERVE => {
+                match locks.and_then(|it| it.ticket_of(id)) {
+                    Some(ticket) => reply.int(ticket.0 as i64),
+                    None => reply.error(LOST),
+                }
+            }
             b"RF.LOCK" | b"RF.LOCKALL" if !locks.as_ref().is_some_and(|it| it.holds(id)) => {
                 reply.error(LOST)
             }
@@ -291,7 +306,14 @@ impl GroupReplica {
             None => values(data, call),
         };
         let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
-        LockReply { values, stamps }.write(reply);
+        let fence = Some(self.databases.fence())
+            .filter(|it| *it > 0 && call.semantics >= RESERVATIONS_SINCE);
+        LockReply {
+            values,
+            stamps,
+            fence,
+        }
+        .write(reply);
     }
 }
 

@@ -9,7 +9,7 @@ use ringfort_cluster::Index;
 use ringfort_commands::internal::two_phase::{put_words, PreparedStep};
 use ringfort_commands::transactions::guards::Guard;
 use ringfort_commands::Call;
-use ringfort_protocol::replies::ReplyReader;
+use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::Reply;
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{
@@ -136,24 +136,34 @@ pub struct LockReply<'a> {
     /// Empty if they are omitted.
     pub values: &'a [u8],
     pub stamps: &'a [u8],
+    /// The group's fence, which may have risen while the step waited. Omitted if it is 0, or if the coordinator may be too old to read it.
+    pub fence: Option<u64>,
 }
 
 impl<'a> LockReply<'a> {
     pub fn write(&self, reply: &mut Reply) {
-        if self.stamps.is_empty() {
+        if self.stamps.is_empty() && self.fence.is_none() {
             return reply.bulk(self.values);
         }
-        reply.array(2);
+        reply.array(2 + usize::from(self.fence.is_some()));
         reply.bulk(self.values);
         reply.bulk(self.stamps);
+        if let Some(fence) = self.fence {
+            reply.int(fence as i64);
+        }
     }
 
     pub fn read(reply: &'a [u8]) -> Option<Self> {
         let mut reader = ReplyReader::new(reply);
-        let has_stamps = reply.starts_with(b"*") && reader.array()? == 2;
+        let has_stamps = reply.starts_with(b"*") && reader.array()? >= 2;
         let values = reader.bulk()?;
         let stamps = if has_stamps { reader.bulk()? } else { &[] };
-        Some(Self { values, stamps })
+        let fence = reader.value().and_then(integer).map(|it| it as u64);
+        Some(Self {
+            values,
+            stamps,
+            fence,
+        })
     }
 
     pub fn omits_values(&self) -> bool {

@@ -13,6 +13,7 @@
 mod exclusive;
 mod locking;
 mod parallel;
+mod queueing;
 mod sealing;
 mod two_phase;
 
@@ -22,6 +23,7 @@ use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
 use crate::forward::misrouted::MISROUTED;
+use crate::group::locks::reservations::Ticket;
 use crate::group::locks::{LOST, TAKEN};
 use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
@@ -76,6 +78,8 @@ pub struct Participant {
     is_awaited: bool,
     /// It may hold locks.
     is_locked: bool,
+    /// It may have a reservation.
+    is_reserved: bool,
     /// Its locks have been granted, and its values come from the local replica.
     is_copying: bool,
     /// It has answered that it cannot know its vote.
@@ -129,6 +133,8 @@ pub enum Protocol {
 enum Stage {
     /// The whole request was sent to one group.
     Forwarded,
+    /// Places in the queues of the contended groups are being reserved.
+    Reserving,
     /// Whole groups are being probed or locked.
     LockingGroups,
     /// The locked groups list keys.
@@ -200,6 +206,10 @@ pub struct Coordinator {
     /// If many participants turn out to be only read, they are released before the others stage.
     /// That takes another round trip, and saves three log entries for each of them.
     pub releases_readers: bool,
+    /// All leaders know reservations.
+    pub may_reserve: bool,
+    /// The highest ticket of its reservations.
+    ticket: Ticket,
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
     pub ran_at: Timestamp,
     /// The group that records the replies of its delegated writes, if it has any.
@@ -230,6 +240,8 @@ impl Coordinator {
             participants,
             protocol,
             releases_readers: false,
+            may_reserve: false,
+            ticket: Ticket::NONE,
             ran_at: Timestamp(0),
             sealed_at: None,
             map_version: MapVersion::ZERO,
@@ -333,6 +345,7 @@ impl Coordinator {
             Stage::Forwarded if reply == MISROUTED => self.end(Some(CoordinatorAction::Retry)),
             Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
+            Stage::Reserving => self.reserved(at, reply),
             Stage::LockingGroups => self.group_locked(at, reply),
             Stage::Listing(of) => self.listed(at, of, reply),
             Stage::Preparing => self.prepared(at, reply),
@@ -439,7 +452,7 @@ impl Coordinator {
         let steps = self.broadcast(Stage::Aborting, Self::aborted, |_, it| {
             match it.is_prepared {
                 true => Some(finish_args(id, false)),
-                false => it.is_locked.then(|| id_args("RF.RELEASE", it.id(id))),
+                false => (it.is_locked || it.is_reserved).then(|| id_args("RF.RELEASE", it.id(id))),
             }
         });
         if self.protocol != Protocol::TwoPhase {

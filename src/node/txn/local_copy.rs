@@ -85,7 +85,12 @@ impl LocalCopy {
         if is_usable && is_versioned && group.standing.is_held && !group.standing.is_misaligned {
             let values = hand_over(&mut group.databases, &call, &mut cx.io.locked_values);
             let (values, stamps, mut reply) = (&values[..], &encoded[..], Vec::new());
-            LockReply { values, stamps }.write(&mut Reply::new(&mut reply, call.proto));
+            LockReply {
+                values,
+                stamps,
+                fence: None,
+            }
+            .write(&mut Reply::new(&mut reply, call.proto));
             cx.io.complete_with(self.target, reply);
         } else {
             if let Some(locked) = locked.filter(|it| own.index < it.index) {

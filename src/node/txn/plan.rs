@@ -16,6 +16,7 @@ use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_M
 use super::driver::Transactions;
 use super::request::TransactionRequest;
 use crate::context::Context;
+use crate::group::locks::reservations::RESERVATIONS_SINCE;
 use crate::group::values::LockOptions;
 use crate::group::wanted;
 use crate::multikey::cost::has_many_keys;
@@ -25,9 +26,6 @@ use crate::multikey::spread::split;
 
 /// The size of the values that a script with very many undeclared keys may fetch at a time.
 const FOUND_BYTES_MAX: usize = 1 << 30;
-
-/// Each group that is waited for costs a round trip.
-const AWAITED_GROUPS_MAX: usize = 64;
 
 /// What a plan depends on, other than its request. Another thread may use it.
 #[derive(Clone)]
@@ -86,10 +84,10 @@ pub(super) fn start(
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
-    // Otherwise each attempt could meet a conflict in yet another group.
-    let waits_for_all = request.is_exclusive
-        && request.conflicts > 1
-        && coordinator.participants.len() <= AWAITED_GROUPS_MAX;
+    coordinator.may_reserve |= cx.semantics() >= RESERVATIONS_SINCE;
+    // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
+    let waits_for_all =
+        coordinator.may_reserve && request.conflicts > 0 && request.conflicts + request.attempt > 1;
     if transactions
         .contention
         .queues_first(request, cx.monotonic())

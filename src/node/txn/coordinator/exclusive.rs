@@ -45,6 +45,7 @@ impl Coordinator {
         // Exclusive transactions queue here, instead of each taking some groups and starting over.
         self.participants[0].is_contended = true;
         (self.protocol, self.key_totals) = (Protocol::TwoPhase, Some(Vec::new()));
+        self.may_reserve = true;
     }
 
     pub(super) fn is_exclusive(&self) -> bool {
@@ -59,22 +60,35 @@ impl Coordinator {
     }
 
     /// The steps to send when none is in flight. Contended groups go first, as for keys.
-    fn lock_next_groups(&mut self) -> Vec<Step> {
+    pub(super) fn lock_next_groups(&mut self) -> Vec<Step> {
         if self.failure.is_some() {
             return self.abort();
         }
-        let contended = (self.participants.iter()).position(|it| it.is_contended && !it.is_locked);
-        let step = self.lock_all_args(if contended.is_some() { b"WAIT" } else { b"TRY" });
-        self.broadcast(Stage::LockingGroups, Self::list_next, |at, it| {
-            let is_next = contended.map_or(!it.is_locked, |first| first == at);
+        let unlocked = (0..self.participants.len()).filter(|at| !self.participants[*at].is_locked);
+        let (first, others): (Vec<usize>, Vec<usize>) =
+            unlocked.partition(|at| self.participants[*at].is_contended);
+        if self.must_reserve(&first) {
+            return self.reserve(first, Self::group_step);
+        }
+        let next = if first.is_empty() { others } else { first };
+        if next.is_empty() {
+            return self.list_next();
+        }
+        self.stage = Stage::LockingGroups;
+        let lock = |at: usize| {
+            let (at, mut step) = self.group_step(at, &self.lock_mode(at));
+            let participant = &mut self.participants[at];
             // The lock may be taken even if the reply is an error.
-            it.is_locked |= is_next;
-            is_next.then(|| {
-                let mut step = step.clone();
-                step.extend(it.lock.as_args().from(1).take(COUNTED_KEYS_MAX));
-                step
-            })
-        })
+            participant.is_locked = true;
+            step.extend(participant.lock.as_args().from(1).take(COUNTED_KEYS_MAX));
+            (at, step)
+        };
+        next.into_iter().map(lock).collect()
+    }
+
+    fn group_step(&mut self, at: usize, mode: &[u8]) -> Step {
+        self.participants[at].is_awaited = true;
+        (at, self.lock_all_args(mode))
     }
 
     /// Handles the reply to a probe or a lock.

@@ -3,8 +3,7 @@
 //! the values come from that replica ([`COPY`]). An optimistic transaction only copies.
 //!
 //! Groups are locked all at once, without waiting. Those at which an earlier attempt has met a
-//! conflict are locked first, one by one in ascending order, and are waited for. A transaction that
-//! waits therefore holds locks only in lower groups, which rules out deadlocks.
+//! conflict are locked first, and are waited for (`queueing`).
 //!
 //! Two kinds of commands lock more keys while they hold the others:
 //! - SORT with patterns reads keys that depend on values. These are locked in small read-only
@@ -57,13 +56,20 @@ impl Coordinator {
         }
         let has_effects = self.has_effects();
         // In two-phase commit, a participant in doubt queries the decider, and must either find the
-        // lock there or revoke it for good. So the decider is never locked along with the others.
+        // lock there or revoke it for good. So the decider is locked before any other prepares.
         let locks_decider = has_effects && self.protocol == Protocol::TwoPhase;
-        let mut all = self.participants.iter().enumerate();
-        let first =
-            all.position(|(at, it)| !it.is_locked && (it.is_contended || at == 0 && locks_decider));
-        if let Some(at) = first {
-            return vec![self.fetch(at)];
+        let is_first = |&at: &usize| {
+            let participant = &self.participants[at];
+            !participant.is_locked && (participant.is_contended || at == 0 && locks_decider)
+        };
+        let first = (0..self.participants.len()).filter(is_first);
+        let first: Vec<usize> = first
+            .take(if self.may_reserve { usize::MAX } else { 1 })
+            .collect();
+        if self.must_reserve(&first) {
+            return self.reserve(first, |it, at, mode| it.step(at, b"RF.LOCK", mode));
+        } else if !first.is_empty() {
+            return first.into_iter().map(|at| self.fetch(at)).collect();
         }
         match self.protocol {
             Protocol::TwoPhase if has_effects => return self.prepare(0),
@@ -83,18 +89,17 @@ impl Coordinator {
 
     /// The step that fetches the keys which a participant has not returned yet.
     fn fetch(&mut self, at: usize) -> Step {
-        let participant = &mut self.participants[at];
         if self.protocol == Protocol::Optimistic {
             return self.step(at, COPY, b"");
         }
-        let mode: &[u8] = match (participant.is_locked, participant.is_contended) {
-            (true, _) => b"MORE",
-            (false, true) => b"WAIT",
-            (false, false) => b"TRY",
+        let mut mode = match self.participants[at].is_locked {
+            true => b"MORE".to_vec(),
+            false => self.lock_mode(at),
         };
+        let participant = &mut self.participants[at];
         // The lock may be taken even if the reply is an error.
         participant.is_locked = true;
-        let mode = [mode, &participant.lock_options].concat();
+        mode.extend(&participant.lock_options);
         self.step(at, b"RF.LOCK", &mode)
     }
 
@@ -116,7 +121,11 @@ impl Coordinator {
     }
 
     pub(super) fn locked(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        match LockReply::read(reply) {
+        let granted = LockReply::read(reply);
+        if let Some(fence) = granted.as_ref().and_then(|it| it.fence) {
+            self.participants[at].fence = fence;
+        }
+        match granted {
             Some(_) if self.failure.is_some() => self.participants[at].is_copying = false,
             Some(reply) if reply.omits_values() => return vec![self.step(at, COPY, reply.stamps)],
             Some(reply) if self.falls_back_to_whole_values(at, reply.values) => {
@@ -228,6 +237,6 @@ impl Participant {
                 .extend([GUARD, database, key, &stamp_state(stamped, stamp)]);
         }
         self.fetched = lock.len().saturating_sub(1);
-        (self.values, self.is_copying) = (reply.values.to_vec(), false);
+        (self.values, self.is_copying, self.is_reserved) = (reply.values.to_vec(), false, false);
     }
 }
