@@ -567,6 +567,18 @@ impl KeyTable {
         }
     }
 
+    /// How many entries in the segments at `from` have a deadline before `now`.
+    pub fn count_due(&self, from: u64, now: Timestamp) -> usize {
+        let segments = self
+            .range_from(from)
+            .into_iter()
+            .flat_map(|it| it.segments());
+        let deadlines = segments
+            .flat_map(|it| it.entries_with_deadline())
+            .filter_map(KeyEntry::deadline);
+        deadlines.filter(|at| *at < now).count()
+    }
+
     /// Offers `pick` each entry with a deadline in the segments at `from`. The caller must remove
     /// the picked ones: a segment's earliest deadline is recomputed without them.
     pub fn pick_due(&mut self, from: u64, mut pick: impl FnMut(&KeyEntry) -> bool) {

@@ -1,10 +1,11 @@
 //! Active expiry: finds expired keys and hash fields, for the group's leader to remove with
 //! RF.SWEEP and RF.SWEEPFIELDS (invariant 3). Runs in slices between turns, so that mass expiry
-//! does not stall clients.
+//! does not stall clients. A replicated group applies the removals later, on every replica, so their cost is charged in advance.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, Index};
 use ringfort_commands::FIELDS_SWEPT;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, Observer, Timestamp};
@@ -17,6 +18,8 @@ const BUDGET: Duration = Duration::from_millis(25);
 const SLICE: Duration = Duration::from_millis(1);
 /// Segments (of about 64 keys at most) swept per slice. Followers apply them in one go too.
 const SWEEPS_PER_SLICE: usize = 64;
+/// About the time that a replica takes to remove one key or hash field.
+const REMOVAL: Duration = Duration::from_nanos(400);
 /// Segments scanned between two clock readings.
 const SEGMENTS_PER_STEP: usize = 256;
 /// If no hash field expires within this time, fields are not checked again until then.
@@ -35,6 +38,9 @@ pub(crate) struct Expiry {
     spent: Duration,
     /// By place.
     schedules: Vec<Schedule>,
+    /// By place, the last index with sweeps of this cycle, and of the earlier ones if they are not applied.
+    proposed: BTreeMap<usize, Index>,
+    unapplied: BTreeMap<usize, Index>,
 }
 
 /// When the databases of a group have to be scanned next, in the group's time.
@@ -67,6 +73,8 @@ pub(crate) struct Sweep {
     pub args: OwnedArgs,
     pub database: u16,
     pub group: GroupId,
+    /// The keys or fields that it may remove. Counted only by the leader of a replicated group.
+    removals: usize,
 }
 
 impl Expiry {
@@ -77,7 +85,18 @@ impl Expiry {
         for &place in cx.active.places() {
             self.schedules[place].note_changes(&cx.groups[place].databases);
         }
-        self.spent = Duration::ZERO;
+        // Otherwise the sweeps of many cycles would commit together after a stall.
+        let is_awaited = |place: &usize, index: &mut Index| {
+            (cx.groups.get(*place))
+                .is_some_and(|it| it.leads() && !it.is_drained() && it.applied().0 < *index)
+        };
+        self.unapplied.retain(is_awaited);
+        self.spent = if self.unapplied.is_empty() {
+            Duration::ZERO
+        } else {
+            BUDGET
+        };
+        self.unapplied.append(&mut self.proposed);
         if self.places_left == 0 {
             self.places_left = groups;
         }
@@ -88,9 +107,15 @@ impl Expiry {
         self.places_left == 0 || self.spent >= BUDGET
     }
 
-    /// Charges a slice, including its removals. Returns whether groups remain.
-    pub fn end_slice(&mut self, took: Duration) -> bool {
+    /// Charges a slice whose sweeps were proposed. Returns whether groups remain.
+    pub fn end_slice(&mut self, cx: &Context, sweeps: &[Sweep], took: Duration) -> bool {
         self.spent += took;
+        for sweep in sweeps.iter().filter(|it| it.removals > 0) {
+            self.spent += REMOVAL * sweep.removals as u32;
+            let place = cx.place(sweep.group);
+            self.proposed
+                .insert(place, cx.groups[place].replica.last_index());
+        }
         self.places_left > 0
     }
 
@@ -139,12 +164,13 @@ fn scan_keyspace(
     now: Timestamp,
     sweeps: &mut Vec<Sweep>,
 ) -> (u64, Timestamp) {
-    let number = group.id;
-    let mut add = |args| {
+    let (number, is_charged) = (group.id, group.leads() && !group.standing.decides_alone);
+    let mut add = |args, removals| {
         sweeps.push(Sweep {
             args,
             database,
             group: number,
+            removals: if is_charged { removals } else { 0 },
         })
     };
     // Not `keyspace`: every observer would visit each database after this.
@@ -156,19 +182,24 @@ fn scan_keyspace(
         if let Some(from) = scan.due {
             // Protocol integers are signed; see `internal::sweep`.
             let range = [from, keyspace.segment_end(from)].map(|hash| (hash as i64).to_string());
-            add(OwnedArgs::new([
-                b"RF.SWEEP",
-                range[0].as_bytes(),
-                range[1].as_bytes(),
-            ]));
+            let args = OwnedArgs::new([b"RF.SWEEP", range[0].as_bytes(), range[1].as_bytes()]);
+            add(
+                args,
+                if is_charged {
+                    keyspace.count_due(from, now)
+                } else {
+                    0
+                },
+            );
         }
     }
     if next.is_none() && keyspace.len_with_field_deadline() > 0 {
-        let (hashes_each, _) = FIELDS_SWEPT;
+        let (hashes_each, fields_each) = FIELDS_SWEPT;
         let keyspace = group.databases.keyspace_mut(database);
         let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
         for _ in 0..hashes.div_ceil(hashes_each) {
-            add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
+            // A guess: counting them would take as long as removing them.
+            add(OwnedArgs::new(["RF.SWEEPFIELDS"]), fields_each / 8);
         }
         let horizon = Timestamp(now.0.saturating_add(LOOK_AHEAD_MS));
         let is_near = keyspace.hashes_with_due_fields(horizon, 1) > 0;

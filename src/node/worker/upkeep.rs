@@ -78,7 +78,7 @@ impl Worker {
             (false, false) => _ = self.flush(),
         }
         self.cx.note_event("expire-cycle", ticks);
-        self.expiry.end_slice(begun.elapsed()) && !is_log_busy
+        self.expiry.end_slice(&self.cx, &sweeps, begun.elapsed()) && !is_log_busy
     }
 
     /// A slice of defragmentation, if one is due. Returns the time after which to call again.

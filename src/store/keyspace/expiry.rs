@@ -47,6 +47,11 @@ impl Keyspace {
         removed
     }
 
+    /// At most this many keys have expired at `now` in the segment that covers `from`.
+    pub fn count_due(&self, from: u64, now: Timestamp) -> usize {
+        self.table.count_due(from, now)
+    }
+
     /// Last hash of the segment that covers `from`.
     pub fn segment_end(&self, from: u64) -> u64 {
         let next = self.table.range_from(from).and_then(|range| range.next);
