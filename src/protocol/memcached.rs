@@ -86,7 +86,7 @@ pub enum ItemRequest<'a> {
         stale_key: Option<&'a [u8]>,
         is_quiet: bool,
     },
-    /// Replies with this error and closes the connection, because the start of the next request cannot be found.
+    /// Replies with this error and closes the connection, for example because the start of the next request cannot be found.
     Hopeless(&'static str),
 }
 
@@ -177,6 +177,8 @@ const BAD_DATA: &str = "CLIENT_ERROR bad data chunk";
 const BAD_DELETE: &str = "CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]";
 const NO_DELAY: &str = "CLIENT_ERROR flush_all takes no delay here";
 const LONG_LINE: &str = "CLIENT_ERROR line too long";
+const NO_DUMP: &str =
+    "SERVER_ERROR lru_crawler metadump is not supported; use SCAN on the Redis port";
 const NO_COMMAND: &str = "ERROR";
 
 /// The data block that follows a command line.
@@ -405,6 +407,10 @@ fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
         b"verbosity" => with(1..=2, &verbosity),
         // These are not supported, but a client that sends `noreply` does not read the error.
         b"cache_memlimit" | b"slabs" | b"lru" => with(1..=6, &|it| it.say(NO_COMMAND)),
+        // memcached-tool ignores an error and waits for END, so only a closed connection ends it.
+        b"lru_crawler" if words.clone().next() == Some(b"metadump") => {
+            ItemRequest::Hopeless(NO_DUMP)
+        }
         b"version" => say("VERSION 1.6.18"),
         b"stats" => match StatsGroup::named(words.next().unwrap_or_default()) {
             Some(group) => ItemRequest::Stats(group),

@@ -19,6 +19,11 @@ const CACHE_PERCENT: u64 = 50;
 pub struct ClientsLimit(pub(super) i64);
 
 impl ClientsLimit {
+    /// Whether it has the value that it gets where nobody has set it.
+    pub fn is_default(self) -> bool {
+        self.0 == clients_bytes_by_default()
+    }
+
     /// In bytes, by the `maxmemory` that holds; none where there is no limit.
     #[inline]
     pub fn bytes(self, maxmemory_bytes: u64) -> Option<u64> {
@@ -36,7 +41,9 @@ pub(super) fn bytes_or_part(number: i64, whole: u64) -> u64 {
 
 /// `maxmemory-clients` where nobody has set it; 0 where the machine's memory is not known.
 pub(super) fn clients_bytes_by_default() -> i64 {
-    i64::try_from(available_memory_bytes() / CLIENTS_PART).unwrap_or(i64::MAX)
+    static BYTES: std::sync::OnceLock<i64> = std::sync::OnceLock::new();
+    *BYTES
+        .get_or_init(|| i64::try_from(available_memory_bytes() / CLIENTS_PART).unwrap_or(i64::MAX))
 }
 
 /// The memory limit of the container, or else the machine's memory; 0 if that is unknown.

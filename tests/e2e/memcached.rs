@@ -325,3 +325,34 @@ fn binary_appends_stop_at_the_current_item_size_limit() {
     );
     assert_eq!(ask(&mut text, "mg k s\r\n"), "HD s1025");
 }
+
+/// The whole response was built at once, for every client.
+#[test]
+fn a_long_multi_get_is_answered_as_fast_as_its_client_reads() {
+    const KEYS: usize = 1000;
+    let both = Both::start(&["--profile", "cache", "--maxmemory", "16mb"]);
+    let (mut client, mut watcher) = (both.connect(), both.node.connect());
+    let value = "v".repeat(60_000);
+    let set = format!("set page 7 0 {}\r\n{value}\r\n", value.len());
+    assert_eq!(ask(&mut client, &set), "STORED");
+    let get = format!("get{}\r\nget none\r\n", " page none".repeat(KEYS));
+    let header = format!("VALUE page 7 {}", value.len());
+    assert_eq!(ask(&mut client, &get), header);
+    for _ in 1..KEYS {
+        assert!(line(&mut client) == value);
+        assert_eq!(line(&mut client), header);
+    }
+    assert!(line(&mut client) == value);
+    assert_eq!([line(&mut client), line(&mut client)], ["END", "END"]);
+    let peak = watcher.stat("memory", "used_memory_peak");
+    assert!(peak < 40 << 20, "{peak}");
+}
+
+/// `memcached-tool dump` waits for END or the end of the connection.
+#[test]
+fn a_dump_is_refused_and_ends_the_connection() {
+    let both = Both::start(&[]);
+    let mut client = both.connect();
+    assert!(ask(&mut client, "lru_crawler metadump all\r\n").starts_with("SERVER_ERROR"));
+    assert_eq!(client.0.read(&mut [0]).unwrap(), 0);
+}

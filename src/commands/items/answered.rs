@@ -22,8 +22,11 @@ pub enum ItemAnswer {
     /// Likewise in the binary protocol, with this status.
     Status(BinaryStatus),
     Item,
-    Items,
-    Gets,
+    /// Some keys of a multi-key get.
+    Items {
+        with_version: bool,
+        is_last: bool,
+    },
     /// One key of a multi-key get-and-touch.
     Gat {
         with_version: bool,
@@ -149,17 +152,23 @@ impl ItemAnswers {
                 }
                 (ItemAnswer::Item, Frame::Null) => out.extend_from_slice(b"END\r\n"),
                 (ItemAnswer::Stored, Frame::Status(b"OK")) => out.extend_from_slice(b"STORED\r\n"),
-                (answer, Frame::Array(count)) => {
-                    match write_items(
-                        answer == ItemAnswer::Gets,
-                        (text, count),
-                        replies,
-                        counters,
-                        out,
-                    ) {
+                (
+                    ItemAnswer::Items {
+                        with_version,
+                        is_last,
+                    },
+                    Frame::Array(count),
+                ) => {
+                    match write_items(with_version, (text, count), replies, counters, out) {
                         Some(rest) => replies = rest,
                         None => return false,
                     }
+                    match self.has_failed {
+                        true => out.truncate(mark),
+                        false if is_last => line(out, b"END"),
+                        false => {}
+                    }
+                    self.has_failed &= !is_last;
                 }
                 (ItemAnswer::Stats(group), Frame::Bulk(info)) => {
                     write_stats(group, info, node, out)
@@ -217,7 +226,7 @@ fn write_value(key: &[u8], (flags, version): (u32, Option<u64>), string: &[u8], 
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes the response to a multi-key get, and returns the remaining replies.
+/// Writes the items of a multi-key get, and returns the remaining replies.
 fn write_items<'a>(
     with_version: bool,
     (keys, count): (&[u8], usize),
@@ -238,7 +247,6 @@ fn write_items<'a>(
             _ => {}
         }
     }
-    out.extend_from_slice(b"END\r\n");
     Some(replies)
 }
 
@@ -265,6 +273,10 @@ fn write_other(
     out: &mut Vec<u8>,
 ) -> bool {
     if let ItemAnswer::Gat {
+        with_version,
+        is_last,
+    }
+    | ItemAnswer::Items {
         with_version,
         is_last,
     } = answer

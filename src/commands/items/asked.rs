@@ -12,6 +12,8 @@ use super::EXTEND_SEMANTICS;
 
 /// The maximum bytes of calls per batch, unless a single request needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
+/// A longer multi-get runs as several calls, so that its response is built no faster than the client reads it.
+const GET_KEYS_MAX: usize = 32;
 /// Larger expiry values are Unix timestamps, which only our internal commands accept.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
 
@@ -260,15 +262,23 @@ impl Calls<'_> {
             } else {
                 b"RF.ITEMS"
             };
-            self.header(b'*', 1 + keys.count);
-            self.arg(name);
-            keys.iter().for_each(|key| self.arg(key));
-            let answer = if with_version {
-                ItemAnswer::Gets
-            } else {
-                ItemAnswer::Items
-            };
-            return self.expect(answer, keys.line(), false);
+            let mut left = keys.count;
+            for keys in keys.chunks(GET_KEYS_MAX) {
+                self.header(b'*', 1 + keys.count);
+                self.arg(name);
+                keys.iter().for_each(|key| self.arg(key));
+                left -= keys.count;
+                let is_last = left == 0;
+                self.expect(
+                    ItemAnswer::Items {
+                        with_version,
+                        is_last,
+                    },
+                    keys.line(),
+                    false,
+                );
+            }
+            return;
         };
         let exptime = exptime.to_string();
         let version: &[u8] = if with_version { b"c" } else { b"-" };

@@ -8,6 +8,13 @@ use ringfort_commands::report::ClientsReport;
 
 use super::{Client, Clients};
 
+impl Client {
+    /// Whether it has said CLIENT NO-EVICT ON.
+    pub fn is_spared(&self) -> bool {
+        self.is_spared.load(Relaxed)
+    }
+}
+
 impl Clients {
     /// Records a client's buffered request and reply bytes; called when they change, not per
     /// command. Returns the clients to close so that all together fit into `limit`.

@@ -1,7 +1,7 @@
 //! Budgets for memory other than the dataset, derived from `maxmemory`, and their current use.
 //!
 //! None of it counts against `maxmemory`. An exhausted budget throttles clients or makes a follower
-//! catch up by snapshot. It never loses data or closes a connection.
+//! catch up by snapshot. It never loses data, and closes only connections that have stopped reading.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -26,6 +26,8 @@ pub struct MemoryBudgets {
     pub link: u64,
     /// Replies that wait for a client or for another node.
     pub replies: u64,
+    /// Beyond this much of them, clients that have stopped reading are closed.
+    pub stalled_replies: u64,
     /// Commands that wait for another node or for locks, and the state of running transactions.
     pub commands: u64,
     /// Snapshots that are being sent or loaded. Each direction has its own half, so that two nodes
@@ -44,6 +46,7 @@ impl MemoryBudgets {
             catch_up_log: one_in(4),
             link: one_in(16).saturating_add(FLOOR_BYTES),
             replies: one_in(16),
+            stalled_replies: one_in(4).saturating_add(FLOOR_BYTES),
             commands: one_in(16),
             snapshots: one_in(8),
         }
@@ -60,6 +63,7 @@ impl MemoryBudgets {
             // A link must hold the entries of one turn.
             link: share(self.link).max(FLOOR_BYTES),
             replies: share(self.replies),
+            stalled_replies: share(self.stalled_replies),
             commands: share(self.commands),
             snapshots: share(self.snapshots),
         }

@@ -89,6 +89,23 @@ impl<'a> ItemKeys<'a> {
         Words(self.line)
     }
 
+    /// Consecutive runs of at most `count_max` keys.
+    pub fn chunks(&self, count_max: usize) -> impl Iterator<Item = Self> {
+        let mut rest = *self;
+        std::iter::from_fn(move || {
+            let count = Some(rest.count.min(count_max)).filter(|it| *it > 0)?;
+            let mut words = Words(rest.line);
+            let after = match count < rest.count {
+                true => words.nth(count - 1).map_or(0, |_| words.0.len()),
+                false => 0,
+            };
+            let line;
+            (line, rest.line) = rest.line.split_at(rest.line.len() - after);
+            rest.count -= count;
+            Some(Self { line, count })
+        })
+    }
+
     /// The keys as the client sent them.
     #[inline]
     pub fn line(&self) -> &'a [u8] {

@@ -48,7 +48,7 @@ impl Connection {
         };
         let input_max = self.handle.replies_held().max(THROTTLED_INPUT_BYTES);
         let input_max = input_max.min(query_limit as usize / 2);
-        if held_reply_bytes() <= budget || self.input.len() >= input_max || self.items.is_some() {
+        if held_reply_bytes() <= budget || self.buffered_bytes() >= input_max {
             return false;
         }
         if self.has_sent_all {
@@ -62,14 +62,25 @@ impl Connection {
         let bytes = into.filled();
         self.has_sent_all = bytes.is_empty();
         self.handle.is_broken.set(read.is_err());
-        self.input.add(bytes);
-        self.is_held_back |= !bytes.is_empty();
+        match &mut self.items {
+            Some(items) => items.add(bytes),
+            None => {
+                self.input.add(bytes);
+                self.is_held_back |= !bytes.is_empty();
+            }
+        }
         self.handle.client.input_bytes.add(bytes.len() as u64);
         let mut worker = local.worker.lock();
         worker.cx.io.stats.input_bytes.add(bytes.len() as u64);
-        self.handle.hold_requests(&mut worker, self.input.len());
+        self.handle
+            .hold_requests(&mut worker, self.buffered_bytes());
         reschedule(cx);
         true
+    }
+
+    /// The size of the requests that have been read and not run.
+    fn buffered_bytes(&self) -> usize {
+        self.input.len() + self.items.as_ref().map_or(0, |it| it.untranslated_bytes())
     }
 
     /// [`Connection::outstanding`], which also updates `full_at`.

@@ -16,6 +16,7 @@ use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
 use ringfort_settings::OutputLimit;
 
 use super::coalescer::LastAnswer;
+use super::stalled_readers::Progress;
 use super::tls::TlsLayer;
 use super::ClientThread;
 
@@ -53,6 +54,7 @@ pub struct Handle {
     replies_held: Cell<usize>,
     /// Since when the unsent replies have exceeded the soft limit.
     over_soft_since: Cell<Option<Instant>>,
+    pub(super) progress: Progress,
 }
 
 impl Handle {
@@ -80,6 +82,7 @@ impl Handle {
             requests_held: Cell::new(0),
             replies_held: Cell::new(0),
             over_soft_since: Cell::new(None),
+            progress: Progress::default(),
         }
     }
 

@@ -34,6 +34,16 @@ impl ItemInput {
         self.rest.is_empty() && !self.parser.is_skipping()
     }
 
+    pub fn untranslated_bytes(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Keeps bytes for the next read.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.rest.extend_from_slice(bytes);
+        self.is_more |= !bytes.is_empty();
+    }
+
     /// Translates complete requests to commands, and keeps the rest.
     fn take(&mut self, new: &[u8], is_known: bool, semantics: u16, answers: &RefCell<ItemAnswers>) {
         let mut answers = answers.borrow_mut();

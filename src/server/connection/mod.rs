@@ -16,6 +16,7 @@ mod moving;
 mod opening;
 mod psync;
 mod ring;
+mod stalled_readers;
 mod thread;
 mod tls;
 mod transaction;
@@ -52,6 +53,7 @@ pub use moving::take_moved;
 use opening::deregister;
 pub(crate) use opening::log_in_by_certificate;
 pub use opening::take_over;
+pub use stalled_readers::close_stalled;
 pub use thread::ClientThread;
 
 /// Replies of this size are sent without waiting for the end of the turn.
@@ -530,6 +532,10 @@ impl Connection {
             }
             if worker.cx.io.outbox(self.handle.conn).out.len() >= SEND_AT_ONCE_BYTES {
                 self.handle.send(&mut worker);
+                if self.handle.is_blocked.get() {
+                    // It may have to be throttled.
+                    break Ran::Yields;
+                }
             }
             // Releasing the lock while parsing would cost both threads more than it saves.
             parsed = self.parse_part(input, at);

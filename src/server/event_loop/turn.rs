@@ -283,6 +283,7 @@ async fn enforce_limits(local: Rc<ClientThread>) {
         sleep_period(LIMITS_EVERY).await;
         if local.connections() > 0 {
             connection::close_over_limit(&local);
+            connection::close_stalled(&local);
             connection::close_idle(&local);
         }
     }
@@ -295,6 +296,7 @@ fn run_cycle(local: &ClientThread, peers: Option<&WorkerPeers>) {
         catch_up::send_wanted(&peers.catch_up);
     }
     connection::close_over_limit(local);
+    connection::close_stalled(local);
     connection::close_idle(local);
 }
 

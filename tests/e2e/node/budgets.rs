@@ -161,6 +161,28 @@ fn a_client_that_does_not_read_is_throttled_and_then_gets_every_reply() {
 }
 
 /// Overwrites 2 MB of data in each round.
+/// Messages keep coming while a client's requests are paused. One such client held three times `maxmemory`.
+#[test]
+fn a_subscriber_that_does_not_read_is_closed_and_one_that_reads_is_not() {
+    let node = NodeProcess::start(&["--profile", "cache", "--maxmemory", "8mb"]);
+    let [mut publisher, mut stalled, mut reading] = [(); 3].map(|()| node.connect());
+    for client in [&mut stalled, &mut reading] {
+        ask(client, &["SUBSCRIBE", "news"]);
+    }
+    let text = "x".repeat(1 << 20);
+    // Fewer bytes than `client-output-buffer-limit` allows.
+    for _ in 0..28 {
+        ask(&mut publisher, &["PUBLISH", "news", &text]);
+        let message = format!("*3\r\n{}{}{}", bulk("message"), bulk("news"), bulk(&text));
+        expect(&mut reading, &message);
+    }
+    until("the stalled client is closed", || {
+        ask(&mut publisher, &["PUBLISH", "news", "x"]) == ":1"
+    });
+    assert_eq!(publisher.stat("stats", "evicted_clients"), 1);
+    assert!(memory(&mut publisher, "mem_reply_buffers") < MIB);
+}
+
 fn write_rounds(connection: &mut TestConnection, rounds: std::ops::Range<usize>) {
     for round in rounds {
         let value = format!("{round:08}").repeat(2_500);
