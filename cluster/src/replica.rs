@@ -143,6 +143,8 @@ pub struct Replica {
     fast_failover: FastFailover,
     /// Until this time, a silent leader is considered busy rather than dead.
     leader_busy_until: Monotonic,
+    /// For this many more ticks, it counts as executing a long command.
+    leader_executing_ticks: u8,
     lease: Lease,
     promise: Promise,
     ties: Ties,
@@ -237,6 +239,7 @@ impl Replica {
             jitter: Jitter::new(config.election_jitter_ticks, config.seed),
             fast_failover: FastFailover::default(),
             leader_busy_until: Monotonic::ZERO,
+            leader_executing_ticks: 0,
             lease: Lease::default(),
             promise: Promise::default(),
             ties: Ties::default(),

@@ -233,6 +233,13 @@ impl Controller {
         }
     }
 
+    /// A node is alive but too busy to report, so its last report stays valid.
+    pub fn excuse(&mut self, node: NodeId, now: Monotonic) {
+        if let Some(heard) = self.reports.get_mut(&node) {
+            heard.at = now;
+        }
+    }
+
     /// Starts an operator's rebalance of replicas, voters and leaders. Until it is done, leaders move for smaller
     /// imbalances than usual. It does not survive a change of the meta leader.
     pub fn rebalance(&mut self, now: Monotonic) {

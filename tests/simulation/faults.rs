@@ -117,6 +117,11 @@ impl Simulation {
             Fault::ClockJump => self.clock_jump(machine),
             Fault::Pause => self.pause(machine),
             Fault::PauseOfAll => self.pause_all(),
+            Fault::LongCommand => {
+                let takes = self.context.rng.between(150, 4000) * MILLISECOND;
+                let next = &mut self.context.probe.state().long_commands.next;
+                next.replace(takes).is_none()
+            }
             Fault::LinkReset => self.context.reset_links(machine),
             Fault::Join => self.join(machine),
             Fault::Leave => self.leave(machine),
@@ -490,6 +495,7 @@ impl Simulation {
         let now = self.context.now();
         self.context.calm_since = Some(now);
         (self.rolling, self.ambush) = (None, None);
+        self.context.probe.state().long_commands = Default::default();
         self.relieve(Fault::Partition, 0);
         self.relieve(Fault::BadNetwork, 0);
         for node in &mut self.nodes {

@@ -13,6 +13,7 @@ mod end;
 mod faults;
 mod isolation;
 mod kernel;
+mod long_commands;
 mod losses;
 mod network;
 mod node;
@@ -44,6 +45,7 @@ const BUG_SEEDS_MAX: u64 = 1000;
 
 /// What must happen in an ordinary test run, or the checks would pass for lack of work.
 const MUST_HAPPEN: &[&str] = &[
+    "LongCommand",
     "snapshots",
     "snapshots received",
     "replicas started",

@@ -53,6 +53,8 @@ pub enum Fault {
     Pause,
     /// All processes stand still together, as when their host is suspended.
     PauseOfAll,
+    /// An entry takes up to four seconds to apply, on every replica. A quarter of the seeds have it.
+    LongCommand,
     /// Some links of a machine are reset, while both ends keep running.
     LinkReset,
     Partition,
@@ -255,6 +257,9 @@ impl Plan {
         // Many attempts at a fault are not possible. Each kind is frequent in one of any 24
         // consecutive seeds, so that a short run does not depend on luck to see them all.
         faults.extend([Fault::DRAWN[seed as usize % Fault::DRAWN.len()]; 4]);
+        if seed % 4 == 3 && bug.is_none() {
+            faults.extend([Fault::LongCommand; 2]);
+        }
         let mut plan = Self {
             seed,
             bug,

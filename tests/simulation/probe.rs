@@ -21,6 +21,7 @@ use crate::bugs::{change_voters_one_by_one, forget_read_leases, plant_flaw, Bug}
 use crate::cluster::machine_at;
 use crate::context::print_line;
 use crate::kernel;
+use crate::long_commands::LongCommands;
 use crate::oracle::Oracle;
 use crate::plan::Plan;
 
@@ -42,6 +43,7 @@ pub struct ProbeState {
     pub logs: BTreeMap<usize, String>,
     /// How often a replica has applied a join.
     pub joins_applied: u64,
+    pub long_commands: LongCommands,
 }
 
 pub enum Note {
@@ -106,6 +108,11 @@ impl Observer for Probe {
             forget_read_leases(self.bug, &mut group.replica);
             self.state().oracle.note_term(group);
         }
+    }
+
+    fn applying(&self, group: &GroupReplica, entry: &LogEntry) {
+        let takes = self.state().long_commands.time_of(group, entry);
+        takes.into_iter().for_each(kernel::sleep);
     }
 
     fn applied(&self, group: &GroupReplica, entry: &LogEntry) {

@@ -16,6 +16,7 @@ mod joins;
 mod json;
 mod leader_placement;
 mod load_divisions;
+mod long_commands;
 mod one_shard;
 mod script_cache;
 mod scripts_in_multi;

@@ -87,6 +87,13 @@ impl GroupResets {
             .insert(node, (check_in, self.clock.read(now)));
     }
 
+    /// A node is alive but too busy to check in, so its silence starts over.
+    pub fn excuse(&mut self, node: NodeId, now: Monotonic) {
+        if let Some((_, at)) = self.check_ins.get_mut(&node) {
+            *at = self.clock.read(now);
+        }
+    }
+
     /// The commands to propose now. `is_led` returns whether a node has recently reported that it leads a group.
     ///
     /// Call it several times a second, but only under the Raft lease of the meta group: a leader without one may be the

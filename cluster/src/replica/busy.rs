@@ -13,8 +13,24 @@ use crate::types::{Monotonic, ReplicaId};
 pub const BUSY_US_MAX: u64 = 5_000_000;
 /// How long a hint that a peer's process is alive remains valid.
 const WORD_US: u64 = 500_000;
+/// The same for a hint that it executes a command. Ticks do not pass while this replica's worker executes one too.
+const EXECUTING_TICKS: u8 = 10;
 
 impl Replica {
+    /// Reports that the node of replica `id` is executing a long command. Another leader would have to execute it too, so this is
+    /// honored for as long as it is repeated.
+    pub fn note_executing(&mut self, id: ReplicaId, now: Monotonic) {
+        let now = self.note_time(now);
+        if self.is_leader() {
+            self.ties.excused_until = now.plus_us(WORD_US);
+            self.count_as_active(id);
+        } else if self.leader() == Some(id) && !self.ties.is_tied_follower() {
+            self.leader_executing_ticks = EXECUTING_TICKS;
+        } else {
+            self.note_busy(id, now);
+        }
+    }
+
     /// Reports that the process of replica `id` is alive.
     pub fn note_busy(&mut self, id: ReplicaId, now: Monotonic) {
         let now = self.note_time(now);
@@ -27,10 +43,14 @@ impl Replica {
         self.ties.excused_until = now.plus_us(WORD_US);
         let last = self.heard.last_or_since(self.raw.raft.term, id);
         if last.is_some_and(|last| now < last.plus_us(BUSY_US_MAX)) {
-            // `raft` uses this flag to check that the leader still has a quorum.
-            if let Some(progress) = self.raw.raft.mut_prs().get_mut(id.get()) {
-                progress.recent_active = true;
-            }
+            self.count_as_active(id);
+        }
+    }
+
+    /// `raft` uses this flag to check that the leader still has a quorum.
+    fn count_as_active(&mut self, id: ReplicaId) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(id.get()) {
+            progress.recent_active = true;
         }
     }
 
@@ -38,6 +58,6 @@ impl Replica {
     pub(super) fn waits_for_busy_leader(&self) -> bool {
         // The promise was last renewed by the leader's last message.
         let wait_deadline = self.promise.until.plus_us(BUSY_US_MAX);
-        self.now < self.leader_busy_until.min(wait_deadline)
+        self.now < self.leader_busy_until.min(wait_deadline) || self.leader_executing_ticks > 0
     }
 }

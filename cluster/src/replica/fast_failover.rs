@@ -62,7 +62,7 @@ impl Replica {
 
     /// Cancels the fast failover, because the leader is alive after all.
     pub(super) fn hear_of_leader(&mut self) {
-        self.fast_failover.gone = None;
+        (self.fast_failover.gone, self.leader_executing_ticks) = (None, 0);
     }
 
     /// A follower's tick during a fast failover.

@@ -121,6 +121,7 @@ impl Replica {
 
     pub(super) fn tick_now(&mut self) {
         self.review_ties();
+        self.leader_executing_ticks = self.leader_executing_ticks.saturating_sub(1);
         if self.ties.is_fortified() {
             self.tick_fortified();
         } else if self.is_leader() {

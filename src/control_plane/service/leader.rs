@@ -183,6 +183,10 @@ impl ControlPlane {
         let (topology, limits) = (self.topology(), self.limits());
         let (mut is_on_writer, mut without_room, mut reservations) = (false, 0, Vec::new());
         let decided = self.as_leader(|state, now| {
+            for node in self.shared.executions.others(monotonic_clock()) {
+                state.controller.excuse(node, now);
+                state.resets.excuse(node, now);
+            }
             state.controller.set_limits(limits);
             state.controller.set_leader_policy(self.leader_policy());
             state.controller.set_sharing(self.worker_counts());

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ringfort_cluster::NodeId;
 use ringfort_node::membership::sentinel::{Fitness, Member, Roster};
-use ringfort_node::planted;
 use ringfort_node::raft::meta::Proposed;
+use ringfort_node::{monotonic_clock, planted};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::ControlPlane;
@@ -95,7 +95,11 @@ impl ControlPlane {
                 false => (self.topology().nodes.len()).div_ceil(PROBES_PER_INTERVAL_MAX),
             };
             let (interval, began) = (PROBE_INTERVAL * rounds as u32, Instant::now());
-            let fitness = self.fitness_of(master).await;
+            let fitness = tokio::select! {
+                biased;
+                fitness = self.fitness_of(master) => fitness,
+                () = self.until_executing(master) => Some(Fitness::Ready),
+            };
             if fitness.is_none() && began.elapsed() > DOWN_AFTER + STALL {
                 continue;
             }
@@ -114,6 +118,16 @@ impl ControlPlane {
             // Clients are waiting for the end of the elections.
             let is_electing = fitness == Some(Fitness::Leaderless);
             sleep(if is_electing { interval / 4 } else { interval }).await;
+        }
+    }
+
+    /// Returns once a node is known to execute a long command. Its clients only have to wait for that.
+    async fn until_executing(&self, node: NodeId) {
+        loop {
+            sleep(PROBE_INTERVAL / 2).await;
+            if (self.shared.executions.others(monotonic_clock())).contains(&node) {
+                return;
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
 use crate::request::reader::RequestReader;
 use crate::request::target::{ConnKey, ReplyTo, Waiter};
+use crate::state::execution::ExecutionTimer;
 use crate::state::NodeState;
 use active::ActiveGroups;
 use clock::WorkerClock;
@@ -42,6 +43,7 @@ pub struct Context {
     pub live: LiveView,
     pub(crate) view: ViewReader,
     pub(crate) clock: WorkerClock,
+    pub(crate) execution: ExecutionTimer,
     pub rng: Rng,
     /// A group's index is called its place. Divisions add places, or reuse those of forgotten groups.
     pub groups: Vec<GroupReplica>,
@@ -306,9 +308,20 @@ impl Context {
         (now, nanos)
     }
 
-    /// Until when a command that arrives now may wait for its groups to have leaders.
+    /// See [`ExecutionTimer::wait_start`].
+    #[inline]
+    pub fn wait_start(&self) -> Monotonic {
+        self.execution.wait_start(self.monotonic())
+    }
+
+    /// See [`ExecutionTimer::wait_clock`].
+    pub fn wait_clock(&self) -> Monotonic {
+        self.execution.wait_clock(self.monotonic())
+    }
+
+    /// Until when, on the wait clock, a command that arrives now may wait for its groups to have leaders.
     pub fn wait_deadline(&self) -> Monotonic {
         let wait_us = self.live.unavailable_wait_ms.saturating_mul(1000);
-        self.monotonic().plus_us(wait_us)
+        self.wait_start().plus_us(wait_us)
     }
 }

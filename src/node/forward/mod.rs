@@ -25,6 +25,7 @@ use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_commands::internal::NAMES_SINCE;
+use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_protocol::OwnedArgs;
 
 use crate::context::{Context, Dispatcher, LocalRead};
@@ -94,6 +95,14 @@ impl ForwardView for LinkContext<'_> {
         self.cx.live.unavailable_wait_ms.saturating_mul(1000)
     }
 
+    fn wait_start(&self) -> Monotonic {
+        self.cx.wait_start()
+    }
+
+    fn wait_clock(&self) -> Monotonic {
+        self.cx.wait_clock()
+    }
+
     fn has_sessions(&self) -> bool {
         self.cx.semantics() >= SESSIONS_SINCE
     }
@@ -159,12 +168,30 @@ pub fn submit(
     if is_misrouted(worker.cx(), invocation, group, &target) {
         return worker.reroute(invocation, group, target);
     }
+    if is_refused_for_a_script(worker, group, &target) {
+        return worker.cx_mut().complete_error(target, SCRIPT_RUNS);
+    }
     if anchors::take(worker, invocation, group, target) {
         return;
     }
     let (forwarding, links) = worker.forwarding();
     forwarding.send_or_hold(invocation, group, target, &links);
     run_actions(worker);
+}
+
+/// Whether a client's command would go to a node whose own clients get BUSY.
+#[inline]
+fn is_refused_for_a_script(
+    worker: &mut impl ForwardHost,
+    group: GroupId,
+    target: &ReplyTo,
+) -> bool {
+    let (forwarding, links) = worker.forwarding();
+    let (executions, now) = (&links.cx.shared.executions, links.cx.monotonic());
+    executions.has_others(now)
+        && matches!(target.waiter, Waiter::Client { .. })
+        && (forwarding.next_node(group, &links))
+            .is_some_and(|it| executions.refuses_clients(it, now))
 }
 
 /// Takes commands of one group that this node has accepted as its leader, and certainly not applied.

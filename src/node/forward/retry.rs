@@ -78,6 +78,13 @@ pub trait ForwardView {
     fn wall_ms(&self) -> u64;
     /// How long a command may wait for a leader.
     fn wait_us(&self) -> u64;
+    /// The clock of that wait, for its start and for its end. It stands still while a node executes a long command.
+    fn wait_start(&self) -> Monotonic {
+        self.now()
+    }
+    fn wait_clock(&self) -> Monotonic {
+        self.now()
+    }
     /// Whether all nodes know sessions.
     fn has_sessions(&self) -> bool;
     /// Whether all nodes accept commands with millions of arguments.
@@ -390,7 +397,7 @@ impl Forwarding {
     }
 
     fn is_past(&self, (time, tick): (Monotonic, u64), view: &impl ForwardView) -> bool {
-        view.now() >= time && self.previous_leaders.ticks >= tick
+        view.wait_clock() >= time && self.previous_leaders.ticks >= tick
     }
 
     /// The round of the group's next command; see `wire`.
@@ -401,7 +408,7 @@ impl Forwarding {
     fn deadline(&self, wait_us: u64, view: &impl ForwardView) -> (Monotonic, u64) {
         let ticks = WAIT_TICKS_MAX.min(wait_us / WAIT_US_PER_TICK);
         (
-            view.now().plus_us(wait_us),
+            view.wait_start().plus_us(wait_us),
             self.previous_leaders.ticks + ticks,
         )
     }

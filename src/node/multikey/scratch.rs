@@ -107,9 +107,9 @@ fn run_recorded(
     if command.command.is_scripting() || command.command.keys_within.is_some() {
         scratch.set_scope(Some(scope_of(invocation)));
     }
-    record(&call, |call| {
-        run_on(scratch, command, call, &mut Reply::new(out, call.proto))
-    })
+    let run = |call: &Call| run_on(scratch, command, call, &mut Reply::new(out, call.proto));
+    let began = cx.monotonic();
+    cx.execution.run(began, None, || record(&call, run))
 }
 
 /// Runs and counts a command on gathered values at the wall-clock time `now`.

@@ -64,7 +64,12 @@ where
         let (home, hand_over, refusals) = (home.clone(), hand_over.clone(), refusals.clone());
         tokio::spawn(async move {
             match receive(stream, &home).await {
-                Ok(accepted) if accepted.dialer.purpose == Purpose::Health => {
+                Ok(accepted)
+                    if matches!(
+                        accepted.dialer.purpose,
+                        Purpose::Health | Purpose::Execution
+                    ) =>
+                {
                     health::answer(accepted, &home).await;
                 }
                 Ok(accepted) => {

@@ -1,7 +1,6 @@
 //! Dials another node: TCP, optional TLS and the handshake, within one timeout.
 
 use std::io;
-use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
 use rustls::pki_types::ServerName;
@@ -70,24 +69,10 @@ pub(super) async fn dial(
         .unwrap_or(Err(DialError::TooSlow))
 }
 
-/// Probes whether a node's process is alive. The accepting threads of both nodes do this, so busy
-/// workers do not matter.
-pub async fn is_there(home: &Arc<LocalNode>, node: NodeId, address: String) -> bool {
-    let Some(listening) = home.listening.get() else {
-        return false;
-    };
-    let home = home.clone();
-    let asked = async move {
-        let asked = async {
-            let (mut stream, _) = connect(&home, &address).await?;
-            Ok::<_, DialError>(handshake::identify(&mut stream, &home).await?)
-        };
-        tokio::time::timeout(home.timing.handshake, asked).await
-    };
-    matches!(listening.spawn(asked).await, Ok(Ok(Ok(found))) if found == node)
-}
-
-async fn connect(home: &LocalNode, address: &str) -> Result<(PeerStream, Option<Ends>), DialError> {
+pub(super) async fn connect(
+    home: &LocalNode,
+    address: &str,
+) -> Result<(PeerStream, Option<Ends>), DialError> {
     let stream = TcpStream::connect(address)
         .await
         .map_err(DialError::Unreachable)?;

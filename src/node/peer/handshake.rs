@@ -21,6 +21,8 @@ const VERSION: u16 = 2;
 const PREFIX_BYTES: usize = 10;
 const HELLO_BYTES: usize = 96;
 const CHALLENGE_BYTES: usize = 80;
+/// The byte of a Challenge that is 1 while the acceptor has an execution report.
+const IS_EXECUTING_AT: usize = 10;
 const NONCE_BYTES: usize = 32;
 /// The verdict and its proof.
 pub(super) const VERDICT_BYTES: usize = 1 + PROOF_BYTES;
@@ -72,6 +74,7 @@ impl Purpose {
             Self::Snapshot => 4,
             Self::Health => 5,
             Self::Reports => 6,
+            Self::Execution => 7,
         }
     }
 
@@ -83,6 +86,7 @@ impl Purpose {
             4 => Self::Snapshot,
             5 => Self::Health,
             6 => Self::Reports,
+            7 => Self::Execution,
             _ => return None,
         })
     }
@@ -155,15 +159,18 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// The acceptor's claimed id. Neither side is authenticated, so the connection has no further use.
+/// The acceptor's claimed id, and whether it claims to execute a long command. Neither side is authenticated, so the connection has no further use.
 pub(super) async fn identify<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     home: &LocalNode,
-) -> Result<NodeId, HandshakeError> {
+) -> Result<(NodeId, bool), HandshakeError> {
     let hello = hello(home, NodeId::ZERO, Purpose::Control, 0)?;
     send(stream, &hello).await?;
     let challenge: [u8; CHALLENGE_BYTES] = read_versioned(stream).await?;
-    Ok(NodeId(number(&challenge, 16)))
+    Ok((
+        NodeId(number(&challenge, 16)),
+        challenge[IS_EXECUTING_AT] == 1,
+    ))
 }
 
 /// The acceptor's side. Sends a rejection itself; the worker that takes over sends the welcome.
@@ -171,7 +178,7 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     home: &Arc<LocalNode>,
 ) -> Result<AuthenticatedDialer, HandshakeError> {
-    let challenge: [u8; CHALLENGE_BYTES] = identity(home)?;
+    let mut challenge: [u8; CHALLENGE_BYTES] = identity(home)?;
     let hello: [u8; HELLO_BYTES] = match read_versioned(stream).await {
         Err(HandshakeError::Version { theirs }) => {
             // So that the dialer can name both versions too.
@@ -181,6 +188,7 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
         read => read?,
     };
     let purpose = Purpose::from_byte(hello[10]).ok_or(HandshakeError::NotANode)?;
+    challenge[IS_EXECUTING_AT] = u8::from(!home.report(Purpose::Execution).is_empty());
     send(stream, &challenge).await?;
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;

@@ -1,14 +1,16 @@
-//! Fetches another node's health report. The thread that accepts peer connections answers, so a
+//! Probes another node, and fetches its reports. The thread that accepts peer connections answers, so a
 //! blocked worker delays nothing.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ringfort_cluster::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{timeout, Instant};
 
 use super::accept::AcceptedPeer;
-use super::dial::{secure, DialTarget};
+use super::dial::{connect, dial, secure, DialTarget};
 use super::frame::{send_frame, FrameError, FrameReader};
 use super::{handshake, LocalNode, Purpose};
 
@@ -18,7 +20,7 @@ const REPORT_BYTES_MAX: usize = 1 << 20;
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 const ROUND_TRIPS: u32 = 8;
 
-pub type HealthSource = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
+pub type ReportSource = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeError {
@@ -54,9 +56,38 @@ pub async fn fetch_health(
     report.unwrap_or(Err(ProbeError::Unresponsive))
 }
 
-/// The server side of [`fetch_health`].
+/// `None` unless the node's process is alive. Otherwise its execution report, which is mostly empty. The accepting threads of both
+/// nodes do this, so busy workers do not matter.
+pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Option<Vec<u8>> {
+    let (listening, home) = (home.listening.get()?, home.clone());
+    let asked = async move {
+        let identified = async {
+            let (mut stream, _) = connect(&home, &address).await.ok()?;
+            handshake::identify(&mut stream, &home).await.ok()
+        };
+        let limit = home.timing.handshake;
+        let (found, is_executing) = timeout(limit, identified).await.ok()??;
+        if found != node || !is_executing {
+            return (found == node).then(Vec::new);
+        }
+        // The report commits entries, so it must be authenticated.
+        let (address, worker) = (&address, 0);
+        let target = DialTarget {
+            address,
+            node,
+            worker,
+        };
+        let (mut stream, _) = dial(&home, target, Purpose::Execution).await.ok()?;
+        let mut reader = FrameReader::new(REPORT_BYTES_MAX);
+        let report = timeout(limit, reader.read(&mut stream)).await;
+        Some(report.ok()?.ok()?.to_vec())
+    };
+    listening.spawn(asked).await.ok()?
+}
+
+/// The server side of [`fetch_health`] and [`probe`].
 pub(super) async fn answer(accepted: AcceptedPeer, home: &LocalNode) {
-    let report = home.health.get().map(|source| source()).unwrap_or_default();
+    let report = home.report(accepted.dialer.purpose);
     let limit = home.timing.handshake;
     let send = async {
         let mut stream = accepted.parked.resume()?;
@@ -66,6 +97,6 @@ pub(super) async fn answer(accepted: AcceptedPeer, home: &LocalNode) {
         Ok::<(), FrameError>(())
     };
     if let Ok(Err(error)) = timeout(limit, send).await {
-        tracing::debug!(%error, "cannot send the health report");
+        tracing::debug!(%error, "cannot send a report");
     }
 }

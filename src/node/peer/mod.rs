@@ -18,7 +18,7 @@
 //!
 //! dialer    Hello      "ringfort" | version u16 | purpose u8 | 0 u8 | worker u16 | workers u16 |
 //!                      node u128 | cluster u128 | expected node u128 | nonce 32 bytes  (96 bytes)
-//! acceptor  Challenge  "ringfort" | version u16 | 0 6 bytes |
+//! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | 0 5 bytes |
 //!                      node u128 | cluster u128 | nonce 32 bytes                       (80 bytes)
 //! dialer    proof      HMAC-SHA256(secret, "ringfort peer dialer" | Hello | Challenge) (32 bytes)
 //! acceptor  verdict    u8 |
@@ -32,6 +32,7 @@
 //! control      dialer    one frame, the request      acceptor  one frame, the response
 //! reports      the same, repeatedly
 //! health       acceptor  one frame, the report
+//! execution    the same. Asked only of a node whose Challenge has said that it is executing
 //! snapshot     dialer    one frame, the header; one frame per chunk; an empty frame as the end
 //!              acceptor  one frame, the response, which may come before the end
 //! ```
@@ -84,10 +85,10 @@ use tokio::runtime::Handle;
 pub use crate::tls::SecurityError;
 pub use accept::{accept_loop, AcceptedPeer};
 pub use control::{ask, KeptConnection, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX};
-pub use dial::{is_there, DialError, DialTarget};
+pub use dial::{DialError, DialTarget};
 pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use handshake::HandshakeError;
-pub use health::{fetch_health, HealthSource, ProbeError};
+pub use health::{fetch_health, probe, ProbeError, ReportSource};
 pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 pub use security::{PeerSecurity, PeerTls, Secret};
 pub use serve::{ControlHandler, PeerServer, SnapshotHandler};
@@ -127,6 +128,7 @@ enum Purpose {
     Reports,
     Snapshot,
     Health,
+    Execution,
 }
 
 /// A worker of another node.
@@ -240,7 +242,9 @@ pub struct LocalNode {
     /// The runtime of the accepting thread, which is mostly idle.
     listening: OnceLock<Handle>,
     /// That thread's response to [`fetch_health`].
-    pub health: OnceLock<HealthSource>,
+    pub health: OnceLock<ReportSource>,
+    /// Its response to [`probe`]: empty unless a worker is executing a long command.
+    pub execution: OnceLock<ReportSource>,
 }
 
 impl LocalNode {
@@ -255,7 +259,17 @@ impl LocalNode {
             announced: OnceLock::new(),
             listening: OnceLock::new(),
             health: OnceLock::new(),
+            execution: OnceLock::new(),
         }
+    }
+
+    /// Empty while the node is starting.
+    fn report(&self, purpose: Purpose) -> Vec<u8> {
+        let source = match purpose {
+            Purpose::Execution => &self.execution,
+            _ => &self.health,
+        };
+        source.get().map(|it| it()).unwrap_or_default()
     }
 
     pub fn certificate(&self) -> Option<&Arc<PeerTls>> {

@@ -15,6 +15,8 @@ const STALL_US_MIN: u64 = 250_000;
 /// One stall counts at most this much, so it takes three to reach the limit.
 const STALL_US_MAX: u64 = 700_000;
 const STALLS_US_MAX: u64 = 1_500_000;
+/// A longer stall is logged: the worker may have lost leaderships.
+const LOGGED_STALL_US: u64 = 700_000;
 /// An impaired node repeats its report at this interval.
 const REPEAT_US: u64 = 250_000;
 
@@ -106,6 +108,22 @@ pub(crate) fn tick(mut parts: RaftParts) {
         .ticked_at
         .replace(now)
         .map_or(0, |at| now.since_us(at));
+    let executed_us = (parts.cx.execution).tick(gap_us, shared.executions.has_others(now));
+    if executed_us > 0 {
+        parts.raft.contacts.discount(executed_us, now);
+        // The replicas of a long command fall silent at different times, which looks like a bad link.
+        state.links = LinkCheck::default();
+    }
+    // Another node would take as long for the same commands.
+    let gap_us = gap_us - executed_us;
+    if gap_us > LOGGED_STALL_US {
+        let (worker, ms) = (parts.cx.number, gap_us / 1000);
+        tracing::warn!(
+            worker,
+            ms,
+            "worker stalled; other nodes may have taken over its shards"
+        );
+    }
     if gap_us > STALL_US_MIN
         && (state.stalls).is_spent_by(gap_us.min(STALL_US_MAX), STALLS_US_MAX, now)
     {
@@ -128,7 +146,8 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     if parts.raft.conditions.links.is_idle() {
         return;
     }
-    let (peers, loaded) = (peers_of(parts.cx), liveness::loaded_nodes(parts));
+    let (peers, mut loaded) = (peers_of(parts.cx), liveness::loaded_nodes(parts));
+    loaded.extend(parts.cx.shared.executions.others(now));
     let (links, known) = (
         &mut parts.raft.conditions.links,
         &parts.cx.shared.impairments,

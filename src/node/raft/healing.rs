@@ -16,11 +16,15 @@ use super::{leadership, replicas, RaftHost, RaftParts};
 use crate::context::Context;
 use crate::group::GroupReplica;
 
+/// A command that outlasts the lease lets it expire on every node. This is enough time for all of them to get new ones.
+const RENEWAL_US: u64 = 1_500_000;
+
 /// The self-healing state of one worker.
 pub struct Healing {
     pub lease: NodeLease,
     /// The lease had expired at the last check: groups accept no commands and send no messages.
     is_fenced: bool,
+    fenced_at: Monotonic,
     /// Places of new or reset groups, which keep the default limits until a leader proposes the
     /// configured ones.
     pub(super) unconfigured: BTreeSet<usize>,
@@ -35,6 +39,7 @@ impl Healing {
         let lease = NodeLease::at_start(topology);
         Self {
             is_fenced: lease.required_since().is_some(),
+            fenced_at: Monotonic::ZERO,
             lease,
             unconfigured: BTreeSet::new(),
             checked: Default::default(),
@@ -58,6 +63,11 @@ impl Healing {
     #[inline]
     pub(super) fn fences(&self, group: &GroupReplica) -> bool {
         self.is_fenced && group.replica.group() != META_GROUP
+    }
+
+    /// Whether this replica's timeouts stand still, so that a leader does not step down just before its node gets a new lease.
+    pub(super) fn awaits_renewal(&self, group: &GroupReplica, now: Monotonic) -> bool {
+        self.fences(group) && group.replica.is_leader() && now < self.fenced_at.plus_us(RENEWAL_US)
     }
 
     /// The epoch since which this worker serves only under a lease, if it does.
@@ -139,6 +149,7 @@ pub(crate) fn check_lease(host: &mut impl RaftHost) {
 fn toggle_fence(host: &mut impl RaftHost) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     raft.healing.is_fenced ^= true;
+    raft.healing.fenced_at = cx.monotonic();
     raft.supports.end_all();
     cx.active.wake_all();
     match (cx.number, raft.healing.is_fenced) {

@@ -11,6 +11,7 @@ use crate::snapshot::digests::propose_mark;
 pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (now, wait_deadline) = (cx.monotonic(), cx.wait_deadline());
+    let wait_clock = cx.wait_clock();
     cx.groups[place].standing.awaits_clock_check = !prepare_clock(cx, place);
     let group = &mut cx.groups[place];
     let (number, replica) = (group.id, &group.replica);
@@ -43,7 +44,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
         }
         group.depose(term, wait_deadline, &mut cx.io);
     }
-    group.expire_deposed(now, &mut cx.io);
+    group.expire_deposed(wait_clock, &mut cx.io);
     let mut unproposed = Vec::new();
     if led && !leads {
         unproposed = group.take_turn(&mut cx.io);

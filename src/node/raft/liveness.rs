@@ -1,14 +1,15 @@
 //! Tells slow nodes from dead ones, so that load does not cause elections.
 //!
 //! A node that has missed heartbeats is probed on a path that bypasses its workers
-//! (`peer::is_there`). The replicas decide what follows from the result (`Replica::note_busy`).
+//! (`peer::probe`). The replicas decide what follows from the result (`Replica::note_busy`, `Replica::note_executing`).
 
 use ringfort_cluster::replica::BUSY_US_MAX;
-use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_cluster::{codec, Monotonic, NodeId};
 
 use super::{is_replicated, RaftDriver, RaftParts};
 use crate::context::Context;
 use crate::group::GroupReplica;
+use crate::state::execution::ExecutionReport;
 
 /// More than two heartbeat intervals, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
@@ -39,6 +40,13 @@ struct Contact {
     excused_until: Monotonic,
 }
 
+impl Contact {
+    fn discount(&mut self, us: u64, now: Monotonic) {
+        let silent_us = now.since_us(self.heard_at).saturating_sub(IDLE_SILENT_US);
+        self.heard_at = self.heard_at.plus_us(us.min(silent_us));
+    }
+}
+
 impl NodeContacts {
     #[inline]
     pub(super) fn heard(&mut self, node: NodeId, now: Monotonic) {
@@ -67,6 +75,11 @@ impl NodeContacts {
         if contact.window_bytes > LOADED_BYTES {
             contact.loaded_at = Some(now);
         }
+    }
+
+    /// This worker could hear nobody for `us`, so that is no silence of the others. Those that were silent are still probed.
+    pub(super) fn discount(&mut self, us: u64, now: Monotonic) {
+        self.0.iter_mut().for_each(|it| it.discount(us, now));
     }
 
     pub(super) fn silent(&mut self, now: Monotonic, is_idle: bool) -> Vec<NodeId> {
@@ -107,9 +120,38 @@ pub(crate) fn is_excused(raft: &RaftDriver, node: NodeId, now: Monotonic) -> boo
     (raft.contacts.0.iter()).any(|it| it.node == node && now < it.excused_until)
 }
 
+/// Handles the reply to the probe of a silent node. `report` is its encoded [`ExecutionReport`], or empty.
+pub fn node_has_answered(raft: &mut RaftDriver, cx: &mut Context, node: NodeId, report: &[u8]) {
+    let Ok(report) = codec::decode::<ExecutionReport>(report) else {
+        return node_is_busy(raft, cx, node);
+    };
+    let now = cx.refresh_monotonic();
+    cx.shared.executions.heard(node, &report, now);
+    if let Some(contact) = raft.contacts.0.iter_mut().find(|it| it.node == node) {
+        contact.discount(BUSY_US_MAX, now);
+    }
+    for place in 0..cx.groups.len() {
+        let group = &mut cx.groups[place];
+        let theirs = group.standing.nodes.iter().filter(|it| it.1 == node);
+        let mut has_committed = false;
+        for &(id, _) in theirs.filter(|_| group.standing.is_held) {
+            group.replica.note_executing(id, now);
+            // The followers would otherwise begin the same work only when their leader has finished it.
+            for entry in &report.entries {
+                has_committed |= (entry.group, entry.replica) == (group.replica.group(), id)
+                    && group.replica.learn_commit(id, (entry.index, entry.term));
+            }
+        }
+        if has_committed {
+            cx.mark_ready(place);
+            cx.flush_wanted = true;
+        }
+    }
+}
+
 /// A silent node's process is alive. Local leaders wait for it longer than followers do, because
 /// stepping down would help no client.
-pub fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
+fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
     let now = cx.refresh_monotonic();
     let contact = raft.contacts.0.iter_mut().find(|it| it.node == node);
     let contact = contact.filter(|it| now.since_us(it.heard_at) < EXCUSED_SILENCE_US_MAX);

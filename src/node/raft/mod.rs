@@ -225,7 +225,8 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     for at in 0..host.cx().active.places().len() {
         let RaftParts { raft, cx, .. } = host.raft_parts();
         let place = cx.active.places()[at];
-        if !is_replicated(&cx.groups[place]) {
+        if !is_replicated(&cx.groups[place]) || raft.healing.awaits_renewal(&cx.groups[place], now)
+        {
             continue;
         }
         raft.fortify(cx, place);

@@ -3,6 +3,7 @@
 //! `pause.is_set()` and the versions of the view, the users and the settings.
 
 pub mod budgets;
+pub mod execution;
 pub(crate) mod joins;
 pub mod lifecycle;
 mod logins;
@@ -48,6 +49,7 @@ use crate::reply::inbox::Inbox;
 use crate::reply::io::{Message, Task};
 use crate::tls::ClientCertificates;
 use budgets::OverheadGauges;
+use execution::{ExecutionReport, Executions};
 use lifecycle::Lifecycle;
 use snapshots::SnapshotStatus;
 
@@ -85,6 +87,7 @@ pub struct NodeState {
     pub sentinel_master: MasterCheck,
     pub clock_check: ClockCheck,
     pub impairments: Impairments,
+    pub executions: Executions,
     /// Unset without a peer port.
     pub home: OnceLock<Arc<LocalNode>>,
     /// Unset if the peer port does not use TLS.
@@ -136,6 +139,7 @@ impl NodeState {
             sentinel_master: MasterCheck::default(),
             clock_check: ClockCheck::default(),
             impairments: Impairments::default(),
+            executions: Executions::new(workers),
             home: OnceLock::new(),
             peer_certificate: OnceLock::new(),
             links: LinksTable::default(),
@@ -209,6 +213,15 @@ impl NodeState {
     pub fn exceeds_busy_threshold(&self, held: Duration) -> bool {
         let threshold_ms = self.settings.live().busy_reply_threshold_ms;
         threshold_ms > 0 && held >= Duration::from_millis(threshold_ms)
+    }
+
+    /// What other nodes are told while a worker executes a long command.
+    pub fn execution_report(&self) -> Option<ExecutionReport> {
+        let mut report = self.executions.report()?;
+        let mut held = (0..self.workers()).map(|it| self.busy_scripts.held_for(it));
+        report.refuses_clients =
+            held.all(|it| it.is_some_and(|it| self.exceeds_busy_threshold(it)));
+        Some(report)
     }
 
     /// Runs `task` on a worker, whose type is `W`. Any thread may call this.

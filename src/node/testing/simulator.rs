@@ -17,6 +17,9 @@ pub trait Observer: Sync {
 
     fn before_turn(&self, worker: &mut Worker);
 
+    /// May sleep, to stand for commands that take long.
+    fn applying(&self, group: &GroupReplica, entry: &LogEntry);
+
     /// `group` is the state after the entry.
     fn applied(&self, group: &GroupReplica, entry: &LogEntry);
 

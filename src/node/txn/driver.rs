@@ -427,7 +427,7 @@ fn after_abort(
             request.keys.dedup();
         }
         _ if request.attempt >= ATTEMPTS_MAX
-            || now >= request.retry_until && request.attempt >= LATE_ATTEMPTS_MAX =>
+            || cx.wait_clock() >= request.retry_until && request.attempt >= LATE_ATTEMPTS_MAX =>
         {
             return fail(request, TOO_OFTEN);
         }

@@ -37,7 +37,7 @@ pub(super) struct LargeStep {
 /// waits for a lock or has been refused.
 #[cold]
 pub(crate) fn admit(cx: &mut Context, call: &Invocation, group: GroupId, target: ReplyTo) -> bool {
-    let (place, now) = (cx.place(group), cx.monotonic());
+    let (place, now) = (cx.place(group), cx.wait_start());
     let admission = match refusal_after_restart(cx, call, group) {
         Some(text) => Admission::Refused(text),
         None => cx.groups[place].admit(call, target, now),
@@ -154,7 +154,7 @@ pub(crate) fn admit_large(host: &mut impl TxnHost) {
 pub(super) fn release_unlocked(host: &mut impl TxnHost) {
     let mut at = 0;
     while let Some(&place) = host.transactions().locked.get(at) {
-        let now = host.cx().monotonic();
+        let now = host.cx().wait_start();
         for command in host.cx_mut().groups[place].take_unlocked(now) {
             host.join_turn(&command.invocation(), place, command.target);
         }
@@ -167,7 +167,7 @@ pub(super) fn release_unlocked(host: &mut impl TxnHost) {
 
 /// Expires the stale locks of a group, and fails the commands that have waited too long.
 pub(super) fn expire_locks(cx: &mut Context, place: usize) {
-    let now = cx.monotonic();
+    let now = cx.wait_clock();
     for command in cx.groups[place].expire_locks(now) {
         let is_blocked = matches!(command.target.waiter, Waiter::Blocked(_));
         let text = if is_blocked { NOT_HERE } else { UNDECIDED };
@@ -183,7 +183,7 @@ pub(crate) fn on_leader_change(
     leads: bool,
     same_term: bool,
 ) {
-    let now = host.cx().monotonic();
+    let now = host.cx().wait_start();
     let waiting = host.cx_mut().groups[place].on_leader_change(leads, same_term, now);
     if host.cx().groups[place].is_locked() {
         track_locks(host, place);

@@ -16,6 +16,7 @@ use crate::os::process::stop_the_process;
 use crate::raft::{self, leadership, RaftHost};
 use crate::request::look_ahead::LookupStep;
 use crate::snapshot::digests::check_for_mark;
+use crate::state::execution::CommittedEntry;
 
 /// A log write or fsync that takes longer is logged.
 const SLOW_DISK_NS: u64 = 250_000_000;
@@ -191,6 +192,7 @@ impl Worker {
     pub(crate) fn apply_all(&mut self, place: usize) {
         let is_membership = |entry: &LogEntry| entry.kind == EntryKind::Membership;
         let (trackers, propagation) = (&self.shared.trackers, self.feeds.propagation.is_on());
+        let now = self.cx.monotonic();
         let group = &mut self.cx.groups[place];
         let mut last = group.standing.taken_in.take();
         let mut is_delayed = false;
@@ -209,7 +211,18 @@ impl Worker {
                     propagation,
                 ));
             }
-            if !group.apply(entry, &mut self.cx.io) {
+            let committed = CommittedEntry {
+                group: group.replica.group(),
+                replica: group.replica.id(),
+                index: entry.index,
+                term: entry.term,
+            };
+            let is_applied = self.cx.execution.run(now, Some(committed), || {
+                #[cfg(feature = "testing")]
+                crate::testing::observe(|it| it.applying(group, entry));
+                group.apply(entry, &mut self.cx.io)
+            });
+            if !is_applied {
                 continue;
             }
             if propagation {

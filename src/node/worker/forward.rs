@@ -222,6 +222,10 @@ pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
 pub(super) fn give_up_on_silent_peers(worker: &mut Worker) {
     let (receiver, now) = (worker.cx.number, worker.cx.monotonic());
     for peer in worker.raft.watch.take_silent(&mut worker.raft.supports) {
+        if worker.shared.executions.others(now).contains(&peer.node) {
+            worker.raft.watch.add(peer);
+            continue;
+        }
         // Like its leaderships, a busy node keeps its locks a little longer: a large transaction
         // would otherwise be aborted by its own load, on every attempt.
         let keeps_locks = liveness::is_excused(&worker.raft, peer.node, now);

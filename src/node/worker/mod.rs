@@ -82,6 +82,7 @@ use crate::request::reader::RequestReader;
 use crate::search::WorkerSearch;
 use crate::shared::Shared;
 use crate::snapshot::writer::WorkerSnapshots;
+use crate::state::execution::ExecutionTimer;
 use crate::txn::driver::Transactions;
 use follower_reads::FollowerReads;
 
@@ -163,6 +164,7 @@ impl Worker {
                 shared: parts.shared.node.clone(),
                 live: parts.live,
                 clock: WorkerClock::new(),
+                execution: ExecutionTimer::new(&parts.shared.executions, parts.number),
                 rng: Rng::new(parts.seed),
                 groups: parts.groups,
                 splitting: Vec::new(),

@@ -187,7 +187,10 @@ impl Worker {
             let has_writes = cx.groups[place].has_writes();
             cx.active.wake(place);
             if !has_writes {
-                cx.groups[place].propose(now, cx.rng.next_u64(), &mut cx.io);
+                let (began, seed) = (cx.monotonic(), cx.rng.next_u64());
+                (cx.execution).run(began, None, || {
+                    cx.groups[place].propose(now, seed, &mut cx.io)
+                });
                 if cx.groups[place].is_locked() && !cx.groups[place].standing.decides_alone {
                     // An RF.LOCK may have told the followers the commit index.
                     cx.mark_ready(place);

@@ -5,14 +5,14 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{codec, NodeId};
 use ringfort_node::peer::links_table::LinkName;
 use ringfort_node::peer::{
-    is_there, AcceptedPeer, Channel, ControlHandler, LocalNode, PeerHandler, PeerServer,
-    PeerWorker, WorkerLinks,
+    probe, AcceptedPeer, Channel, ControlHandler, LocalNode, PeerHandler, PeerServer, PeerWorker,
+    WorkerLinks,
 };
 use ringfort_node::peers_of;
 use ringfort_node::raft::{self, replicas::ReplicaError};
@@ -24,9 +24,6 @@ use ringfort_node::Local;
 
 /// The Raft tick interval: `Config::tick_us`.
 const TICK: Duration = Duration::from_millis(50);
-
-/// A longer gap between ticks is logged: the worker may have lost leaderships.
-const LATE: Duration = Duration::from_millis(700);
 
 /// The pause between liveness probes of a silent node.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -192,6 +189,9 @@ pub(crate) fn start(
     let incoming: Rc<dyn PeerHandler> = sink.clone();
     let number = local.number as u16;
     home.workers.get_or_init(|| local.shared.workers());
+    let node = Arc::downgrade(&local.shared);
+    let report = move || codec::encode(&node.upgrade()?.execution_report()?).ok();
+    let _ = (home.execution).set(Box::new(move || report().unwrap_or_default()));
     let links = Rc::new(WorkerLinks::new(home.clone(), number, &incoming));
     let _ = sink.links.set(links.clone());
     links.set_peers(peers);
@@ -265,9 +265,10 @@ async fn probe_silent(
     probing: Rc<RefCell<BTreeSet<NodeId>>>,
 ) {
     let address = peers.links.address(node).unwrap_or_default();
-    if is_there(&peers.home, node, address).await {
-        let worker = &mut *peers.local.worker.lock();
-        raft::liveness::node_is_busy(&mut worker.raft, &mut worker.cx, node);
+    if let Some(report) = probe(&peers.home, node, address).await {
+        peers.local.update(|worker| {
+            raft::liveness::node_has_answered(&mut worker.raft, &mut worker.cx, node, &report);
+        });
     }
     tokio::time::sleep(POLL_INTERVAL).await;
     probing.borrow_mut().remove(&node);
@@ -277,20 +278,11 @@ async fn ticks(peers: Rc<WorkerPeers>) {
     let local = &peers.local;
     let following = Rc::new(Cell::new(false));
     let probing: Rc<RefCell<BTreeSet<NodeId>>> = Rc::default();
-    let (mut last, mut due) = (Instant::now(), tokio::time::Instant::now());
+    let mut due = tokio::time::Instant::now();
     loop {
         tokio::time::sleep_until(due).await;
         // Invariant 6: ticks missed during a pause are not replayed.
         due = next_period(TICK);
-        let since = std::mem::replace(&mut last, Instant::now()).elapsed();
-        if since > LATE {
-            let (worker, ms) = (local.number, since.as_millis());
-            tracing::warn!(
-                worker,
-                ms,
-                "worker stalled; other nodes may have taken over its shards"
-            );
-        }
         let has_new_topology = {
             let worker = local.worker.lock();
             worker.raft.has_new_topology(&worker.cx)

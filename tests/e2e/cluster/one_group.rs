@@ -42,20 +42,13 @@ fn scripts_walk_and_delete_keys_alike_on_all_replicas() {
         until at == '0'
         for _ = 1, 90 do redis.call('DEL', redis.call('RANDOMKEY')) end
         return seen";
-    // In a debug build each script blocks the nodes for seconds, one after the other, which causes an election.
-    let cluster = TestCluster::start_with(&[("--unavailable-wait-ms", "25000")]);
+    let cluster = TestCluster::start();
     until("the cluster is whole", || cluster.is_whole());
     assert_eq!(cluster.ask(0, &["EVAL", FILL, "0"]), ":0");
     assert_eq!(cluster.ask(1, &["EVAL", THIN_OUT, "0"]), ":51000");
     for at in [2, 1, 0] {
         assert_eq!(cluster.ask(at, &["DBSIZE"]), ":50400");
     }
-    // A node that was blocked counts as down until its next report, and `verify` skips its replicas.
-    until("no node counts as down", || {
-        let mut clients = cluster.members.iter().map(|it| connect_to(it.cluster_port));
-        cluster.is_whole()
-            && clients.all(|mut it| !ask(&mut it, &["CLUSTER", "NODES"]).contains("fail"))
-    });
     cluster.verify();
 }
 

@@ -1,0 +1,171 @@
+//! Knows which workers are occupied by a long command, on this node and on others. Such a worker is silent, but has not failed
+//! (docs/design.md, "A busy worker keeps its leaderships").
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use bincode::{Decode, Encode};
+use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, ReplicaId, Term};
+
+use crate::os::clock::{monotonic_clock, tick_counter};
+use crate::os::lock::Lock;
+
+/// Shorter executions cause no timeout.
+const LONG_US: u64 = 100_000;
+/// How long another node's report counts.
+const REPORT_US: u64 = 500_000;
+
+/// The entry that a replica is applying, which is therefore committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CommittedEntry {
+    pub group: GroupId,
+    pub replica: ReplicaId,
+    pub index: Index,
+    pub term: Term,
+}
+
+/// What a node tells others while one of its workers is executing a long command.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ExecutionReport {
+    pub entries: Vec<CommittedEntry>,
+    /// Scripts have occupied all its workers for longer than `busy-reply-threshold`.
+    pub refuses_clients: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Execution {
+    since: Monotonic,
+    entry: Option<CommittedEntry>,
+}
+
+/// What one worker is executing. Aligned to prevent false sharing.
+#[derive(Default)]
+#[repr(align(128))]
+struct Current(Mutex<Option<Execution>>);
+
+/// The node-wide state.
+pub struct Executions {
+    workers: Box<[Arc<Current>]>,
+    /// Until when each other node counts as executing, and [`ExecutionReport::refuses_clients`].
+    others: Mutex<BTreeMap<NodeId, (Monotonic, bool)>>,
+    /// The latest of those times.
+    others_until: AtomicU64,
+}
+
+impl Executions {
+    pub fn new(workers: usize) -> Self {
+        Self {
+            workers: (0..workers).map(|_| Arc::default()).collect(),
+            others: Mutex::default(),
+            others_until: AtomicU64::new(0),
+        }
+    }
+
+    /// `None` unless a worker has been executing for long. Any thread may call this.
+    pub fn report(&self) -> Option<ExecutionReport> {
+        let current = self.workers.iter().filter_map(|it| *it.0.locked());
+        let long =
+            Vec::from_iter(current.filter(|it| monotonic_clock().since_us(it.since) > LONG_US));
+        (!long.is_empty()).then(|| ExecutionReport {
+            entries: long.iter().filter_map(|it| it.entry).collect(),
+            refuses_clients: false,
+        })
+    }
+
+    pub(crate) fn heard(&self, node: NodeId, report: &ExecutionReport, now: Monotonic) {
+        let (mut others, until) = (self.others.locked(), now.plus_us(REPORT_US));
+        others.retain(|_, it| now < it.0);
+        others.insert(node, (until, report.refuses_clients));
+        self.others_until.fetch_max(until.0, Relaxed);
+    }
+
+    /// Whether another node is executing a long command.
+    #[inline]
+    pub fn has_others(&self, now: Monotonic) -> bool {
+        now.0 < self.others_until.load(Relaxed)
+    }
+
+    /// The other nodes that are executing a long command.
+    pub fn others(&self, now: Monotonic) -> Vec<NodeId> {
+        let others = self.others.locked();
+        let current = others.iter().filter(|(_, it)| now < it.0);
+        current.map(|(node, _)| *node).collect()
+    }
+
+    /// See [`ExecutionReport::refuses_clients`].
+    #[inline]
+    pub(crate) fn refuses_clients(&self, node: NodeId, now: Monotonic) -> bool {
+        self.has_others(now)
+            && (self.others.locked().get(&node)).is_some_and(|it| now < it.0 && it.1)
+    }
+}
+
+/// A worker's part: publishes what it executes, and keeps the *wait clock*. That is the monotonic clock, except that it stands still
+/// while this worker or another node executes a long command. Timeouts that fail a command run on it.
+pub(crate) struct ExecutionTimer {
+    current: Arc<Current>,
+    ticks: quanta::Clock,
+    /// Since the last Raft tick.
+    executed_ns: u64,
+    /// How far the wait clock was behind at that tick.
+    paused_us: u64,
+}
+
+impl ExecutionTimer {
+    pub fn new(executions: &Executions, worker: u16) -> Self {
+        Self {
+            current: executions.workers[usize::from(worker)].clone(),
+            ticks: tick_counter(),
+            executed_ns: 0,
+            paused_us: 0,
+        }
+    }
+
+    /// Runs commands. `execute` must not wait for a disk or the network: a worker that is stuck there has to be replaced. `now` is the
+    /// start of the worker's step, so that many short executions in one step add up.
+    #[inline]
+    pub fn run<T>(
+        &mut self,
+        now: Monotonic,
+        entry: Option<CommittedEntry>,
+        execute: impl FnOnce() -> T,
+    ) -> T {
+        *self.current.0.locked() = Some(Execution { since: now, entry });
+        let began = self.ticks.raw();
+        let result = execute();
+        self.executed_ns += self.ticks.delta_as_nanos(began, self.ticks.raw());
+        *self.current.0.locked() = None;
+        result
+    }
+
+    /// The time of its long executions since the last tick.
+    fn long_us(&self) -> u64 {
+        Some(self.executed_ns / 1000)
+            .filter(|it| *it > LONG_US)
+            .unwrap_or(0)
+    }
+
+    /// To be called on every Raft tick, `gap_us` after the previous one. Returns the part of that time in which it executed long commands.
+    pub fn tick(&mut self, gap_us: u64, are_others_executing: bool) -> u64 {
+        let long_us = self.long_us().min(gap_us);
+        self.paused_us += if are_others_executing {
+            gap_us
+        } else {
+            long_us
+        };
+        self.executed_ns = 0;
+        long_us
+    }
+
+    /// The wait clock at `now`, for the start of a wait. `now` may be from before an execution of this step.
+    #[inline]
+    pub fn wait_start(&self, now: Monotonic) -> Monotonic {
+        Monotonic(now.0.saturating_sub(self.paused_us))
+    }
+
+    /// The wait clock at `now`, to be compared with a deadline.
+    pub fn wait_clock(&self, now: Monotonic) -> Monotonic {
+        Monotonic(self.wait_start(now).0.saturating_sub(self.long_us()))
+    }
+}

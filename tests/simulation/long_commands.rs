@@ -1,0 +1,35 @@
+//! Makes log entries take seconds to apply, on every replica, as a heavy script does.
+
+use std::collections::BTreeMap;
+
+use ringfort::node::group::GroupReplica;
+use ringfort_cluster::sim::Micros;
+use ringfort_cluster::{GroupId, Index, LogEntry};
+
+use crate::plan::SECOND;
+
+/// In a scenario, an entry with this text and a digit takes that many seconds.
+pub const TAKES_SECONDS: &str = "takes-seconds:";
+
+#[derive(Default)]
+pub struct LongCommands {
+    /// The time that the next entry of a data group will take.
+    pub next: Option<Micros>,
+    chosen: BTreeMap<(GroupId, Index), Micros>,
+}
+
+impl LongCommands {
+    /// `None` for an ordinary entry.
+    pub fn time_of(&mut self, group: &GroupReplica, entry: &LogEntry) -> Option<Micros> {
+        if let Some(at) = memchr::memmem::find(&entry.data, TAKES_SECONDS.as_bytes()) {
+            return Some(u64::from(entry.data[at + TAKES_SECONDS.len()] - b'0') * SECOND);
+        }
+        let key = (group.replica.group(), entry.index);
+        // The leader is the first to apply an entry.
+        let may_choose = group.leads() && group.meta.is_none() && !entry.data.is_empty();
+        if let Some(takes) = self.next.take_if(|_| may_choose) {
+            self.chosen.insert(key, takes);
+        }
+        self.chosen.get(&key).copied()
+    }
+}

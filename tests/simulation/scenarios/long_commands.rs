@@ -1,0 +1,99 @@
+//! A command that takes seconds on every replica. Its leader was deposed, and other clients got CLUSTERDOWN or UNKNOWN.
+
+use std::io::Write;
+
+use super::support::{
+    ask, both_ways, next_reply, simulated, sleep, until, with, MoreFlags, TestCluster,
+    TestConnection,
+};
+use crate::long_commands::TAKES_SECONDS;
+use crate::plan::{MILLISECOND, SECOND};
+
+fn send(client: &mut TestConnection, line: &str) {
+    let line = format!("{line}\r\n");
+    client.0.get_mut().write_all(line.as_bytes()).unwrap();
+}
+
+fn now() -> u64 {
+    with(|it| it.context.now())
+}
+
+/// The term of each shard.
+fn terms_of(cluster: &TestCluster) -> Vec<serde_json::Value> {
+    let (_, shards) = super::support::page(cluster.members[0].http_port, "/v1/shards").unwrap();
+    let shards: serde_json::Value = serde_json::from_str(&shards).unwrap();
+    let shards = shards.as_array().or(shards["shards"].as_array()).unwrap();
+    let terms = Vec::from_iter(shards.iter().map(|it| it["term"].clone()));
+    assert!(terms.iter().all(|it| it.is_u64()), "{shards:?}");
+    terms
+}
+
+fn others_only_wait(flags: MoreFlags) {
+    let cluster = TestCluster::start_with(flags);
+    until("the cluster is whole", || cluster.is_whole());
+    sleep(5 * SECOND);
+    let terms = terms_of(&cluster);
+    let mut slow = cluster.connect(0);
+    let mut others = [0, 0, 1, 1, 2, 2].map(|at| cluster.connect(at));
+    // Three in a row would count as stalls of the nodes, and together they outlast the node lease of a cache.
+    for (round, seconds) in (1..).zip([1, 4, 2, 9]) {
+        // Followers with read leases have each entry before it commits.
+        for _ in 0..10 {
+            (others.iter_mut()).for_each(|client| _ = ask(client, &["EXISTS", "slow"]));
+            sleep(50 * MILLISECOND);
+        }
+        let began = now();
+        send(&mut slow, &format!("SET slow {TAKES_SECONDS}{seconds}"));
+        sleep(600 * MILLISECOND);
+        for (at, client) in others.iter_mut().enumerate() {
+            send(
+                client,
+                &[format!("INCR counter:{at}"), "EXISTS missing".into()][at % 2],
+            );
+        }
+        for (at, client) in others.iter_mut().enumerate() {
+            assert_eq!(
+                next_reply(client),
+                [format!(":{round}"), ":0".into()][at % 2]
+            );
+        }
+        assert_eq!(next_reply(&mut slow), "+OK");
+        // The replicas apply it at about the same time.
+        assert!(now() - began < (seconds + 1) * SECOND, "{}", now() - began);
+    }
+    sleep(2 * SECOND);
+    assert_eq!(terms_of(&cluster), terms);
+    for at in 0..3 {
+        let log = cluster.log(at);
+        let complaints = ["impaired", "lossy", "worker stalled;", "as down"];
+        assert!(!complaints.iter().any(|it| log.contains(it)), "{log}");
+    }
+}
+
+#[test]
+fn a_long_command_fails_no_other_client() {
+    both_ways(|| others_only_wait(&[]));
+}
+
+#[test]
+fn a_long_command_fails_no_other_client_of_a_cache() {
+    simulated(|| others_only_wait(&[("--profile", "cache"), ("--maxmemory", "64mb")]));
+}
+
+#[test]
+fn a_leader_that_hangs_during_a_long_command_is_replaced() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        cluster.until_leads(0);
+        let (mut slow, mut other) = (cluster.connect(0), cluster.connect(1));
+        send(&mut slow, &format!("SET slow {TAKES_SECONDS}2"));
+        sleep(SECOND);
+        cluster.pause(0);
+        let began = now();
+        assert_eq!(ask(&mut other, &["INCR", "counter"]), ":1");
+        // The followers finish the command first.
+        assert!(now() - began < 3 * SECOND, "{}", now() - began);
+        assert_eq!(ask(&mut other, &["EXISTS", "slow"]), ":1");
+    });
+}
