@@ -527,6 +527,9 @@ impl Connection {
             if !parsed.is_more {
                 break Ran::All;
             }
+            if self.items.is_some() && self.ends_with_paced_get() {
+                break Ran::Barred;
+            }
             if worker.cx.io.is_slice_over() {
                 break Ran::Yields;
             }
@@ -590,6 +593,10 @@ impl Connection {
                         prepared,
                     });
                     at += consumed;
+                    if self.items.is_some() && self.ends_with_paced_get() {
+                        parsed.is_more = at < input.len();
+                        break;
+                    }
                 }
                 Parsed::Empty { consumed } => at += consumed,
                 Parsed::Incomplete { need } => {
