@@ -167,11 +167,12 @@ fn a_subscriber_that_does_not_read_is_closed_and_one_that_reads_is_not() {
     let node = NodeProcess::start(&["--profile", "cache", "--maxmemory", "8mb"]);
     let [mut publisher, mut stalled, mut reading] = [(); 3].map(|()| node.connect());
     for client in [&mut stalled, &mut reading] {
-        ask(client, &["SUBSCRIBE", "news"]);
+        send(client, "SUBSCRIBE news\r\n");
+        expect(client, "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     }
-    let text = "x".repeat(1 << 20);
-    // Fewer bytes than `client-output-buffer-limit` allows.
-    for _ in 0..28 {
+    // Fewer bytes than `client-output-buffer-limit` allows. Equal messages would be stored once.
+    for number in 0..28 {
+        let text = format!("{number:04}").repeat(1 << 18);
         ask(&mut publisher, &["PUBLISH", "news", &text]);
         let message = format!("*3\r\n{}{}{}", bulk("message"), bulk("news"), bulk(&text));
         expect(&mut reading, &message);
