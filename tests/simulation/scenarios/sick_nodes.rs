@@ -358,7 +358,9 @@ fn a_leader_on_a_slow_disk_is_replaced_promptly_even_if_its_worker_waits_for_the
     const STEP: u64 = SECOND / 50;
     const REPLACED_WITHIN: u64 = SECOND * 8 / 5;
     both_ways(|| {
-        let cluster = whole(TestCluster::start_with(&[("--durability", "always")]));
+        // The first write to a new segment syncs two files, and so is stuck for twice as long.
+        let flags = [("--durability", "always"), ("--wal-segment-bytes", "1gb")];
+        let cluster = whole(TestCluster::start_with(&flags));
         for (ttl_ms, own_command) in [("9999", "PING"), ("30", "PING"), ("9999", "SCAN 0")] {
             until("the cluster is whole", || cluster.is_whole());
             cluster.until_leads(0);
