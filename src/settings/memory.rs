@@ -19,7 +19,7 @@ const CACHE_PERCENT: u64 = 50;
 pub struct ClientsLimit(pub(super) i64);
 
 impl ClientsLimit {
-    /// Whether it has the value that it gets where nobody has set it.
+    /// Whether it equals the default, a quarter of the available memory.
     pub fn is_default(self) -> bool {
         self.0 == clients_bytes_by_default()
     }

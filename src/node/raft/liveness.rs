@@ -77,7 +77,7 @@ impl NodeContacts {
         }
     }
 
-    /// This worker could hear nobody for `us`, so that is no silence of the others. Those that were silent are still probed.
+    /// This worker read no messages for `us`, so that time does not count as silence of its peers. Silent peers are still probed.
     pub(super) fn discount(&mut self, us: u64, now: Monotonic) {
         self.0.iter_mut().for_each(|it| it.discount(us, now));
     }
