@@ -1,11 +1,13 @@
 //! Lua scripts and functions: EVAL, FCALL and their variants, SCRIPT and FUNCTION.
 //!
-//! A script is one command in the log. Every replica runs it with the entry's timestamp and random seed, so the entry
-//! must contain the script itself. Before it passes a call on, the node replaces an EVALSHA's digest with the script
-//! (from [`Scripts`]), and appends the library's code to an FCALL's function name (from [`Functions`]).
+//! A script is one command in the log. Any replica must be able to run it, with the entry's timestamp and random seed, so
+//! the log must contain its code. Before it passes a call on, the node replaces an EVALSHA's digest with the script
+//! (from [`Scripts`]), and appends the library's code to an FCALL's function name (from [`Functions`]). The leader omits
+//! code that its group has stored, and sends its followers the script's [`effects`].
 
 pub mod busy;
 mod cache;
+pub mod effects;
 mod eval;
 mod fcall;
 mod finding;
@@ -17,6 +19,7 @@ mod own_keys;
 mod script;
 mod shebang;
 mod speculative_run;
+mod stored_code;
 mod table;
 mod terms;
 mod texts;
@@ -24,7 +27,7 @@ mod wanted_keys;
 
 pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, PreparedEval, WhenFull};
-pub use fcall::{as_asked, code_args, with_code, Callee};
+pub use fcall::as_asked;
 pub use finding::{while_assuming, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
@@ -35,6 +38,7 @@ pub use script::{missing_script, write_existing, ScriptTask};
 pub use speculative_run::{
     as_a_whole, try_out, SpeculationData, SpeculationOutcome, SpeculativeRun,
 };
+pub use stored_code::{code_args, script_digest, with_code, with_script, CalledCode};
 pub use table::COMMANDS;
 pub use terms::{
     ScriptCaller, ScriptClient, Terms, FOUND_RUNS_MAX, FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,

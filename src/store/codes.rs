@@ -1,4 +1,4 @@
-//! The function code that a group's log entries have loaded, to which later entries refer by digest. It is stored in an
+//! The code of functions and scripts that a group's log entries have loaded, to which later entries refer by digest. It is stored in an
 //! internal keyspace, so it is replicated like any key, as transaction records are. The code is opaque here.
 
 use super::value::{StrRef, ValueRef};

@@ -6,6 +6,7 @@
 //! record   kind and flags u8 | changed varint | one signed varint for each changed field | tail
 //! tail     Append    count varint | count x ( term step and kind varint | length varint | bytes )
 //!          Snapshot  length varint | place (codec) | length varint | token
+//!          Effects   length varint | bytes
 //! ```
 //!
 //! A Beat record is a ping or a pong between two workers, and belongs to no group.
@@ -35,7 +36,8 @@ use super::support::Beat;
 use super::Message;
 use crate::codec::CodecError;
 use crate::entry::ENTRY_BYTES_MAX;
-use crate::types::{Epoch, GroupId, ReplicaId};
+use crate::types::{Epoch, GroupId, Index, ReplicaId};
+use bytes::Bytes;
 use raft::eraftpb::MessageType;
 
 /// The first byte of every frame.
@@ -74,6 +76,13 @@ pub enum Packet {
     Gone { group: GroupId, replica: ReplicaId },
     /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
+    /// What applying the entry at `index` has done on the leader. Opaque here. Requires semantics version 10.
+    Effects {
+        group: GroupId,
+        to: ReplicaId,
+        index: Index,
+        data: Bytes,
+    },
     /// The responses to this frame are not urgent, and may be batched with later messages. See
     /// [`FrameBuilder::push_deferrable`].
     Deferrable,
@@ -152,6 +161,8 @@ enum Kind {
     Deferrable = 13,
     ReadLease = 14,
     Beat = 15,
+    /// Beyond [`KIND_MASK`], so it has no flags.
+    Effects = 0x40,
 }
 
 /// The message kinds. All but the last are at the index that equals their discriminant.
@@ -183,6 +194,7 @@ impl Kind {
         match self {
             Self::Deferrable => &[],
             Self::Gone => &[GROUP, FROM],
+            Self::Effects => &[GROUP, TO, INDEX],
             Self::Beat => &[EPOCH, FROM, TO, TERM, COMMIT, CONTEXT, INDEX],
             Self::Heartbeat | Self::HeartbeatResponse => {
                 &[GROUP, EPOCH, FROM, TO, TERM, COMMIT, CONTEXT]

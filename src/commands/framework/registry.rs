@@ -30,9 +30,11 @@ pub struct Registered {
     pub runs_on_groups: bool,
     /// Whether it may block on its keys.
     pub may_wait: bool,
-    /// Whether the group's leader handles it specially: it may block, is answered from the node's own state, refers to
-    /// script code, or wraps another command.
+    /// Whether the group's leader handles it specially: it may block, is answered from the node's own state, or
+    /// wraps another command.
     pub is_special: bool,
+    /// Whether it runs a script or a function that may write.
+    pub is_writing_script: bool,
     /// Whether it works on a single key and can be routed to that key's group with no further checks.
     pub is_simple: bool,
     /// Whether it only reads the keys that it names, in one database.
@@ -236,7 +238,6 @@ impl Registry {
         let name = Name::of(command.name.as_bytes());
         let is_special = command.waits.is_some()
             || matches!(command.run, Run::Group)
-            || command.flags.has(Flags::BY_CODE)
             || UNWRAPPED_BY_LEADER.contains(&command.name);
         let is_internal = command.flags.has(Flags::INTERNAL);
         let single_key = single_key(command);
@@ -264,6 +265,9 @@ impl Registry {
             runs_on_groups: command.runs_on_groups(),
             may_wait: command.waits.is_some(),
             is_special,
+            is_writing_script: command.is_scripting()
+                && command.is_write()
+                && !command.keys.is_empty(),
             is_simple: is_simple && !is_internal,
             reads_named_keys: matches!(command.run, Run::Read(_)) && command.more_keys.is_none(),
             rights: known.map_or(id, |known| known.id),

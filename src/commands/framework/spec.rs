@@ -428,8 +428,6 @@ bit_set! {
     /// Ours: starts only when all earlier commands of its connection are answered, because other clients see its effect
     /// immediately.
     AFTER_OTHERS = 30, "";
-    /// Ours: runs script code that its shard may already have, in which case the log entry omits the code.
-    BY_CODE = 31, "";
 }
 
 bit_set! {

@@ -13,7 +13,8 @@ use super::lua::sha1_hex;
 use super::texts;
 
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
-const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
+/// The reply to SCRIPT KILL for a script that is in the log.
+pub const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
 /// What Redis answers while a script runs.
 pub const SCRIPT_RUNS: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -35,6 +36,8 @@ pub struct Busy {
     /// It cannot be killed, because it has written or is in the log.
     is_bound: bool,
     is_killed: AtomicBool,
+    /// Its effects are being recorded for followers.
+    is_recorded: AtomicBool,
 }
 
 /// A running script, for the node's health report.
@@ -77,6 +80,11 @@ impl BusyScripts {
             0 => None,
             _ => self.look_for(worker),
         }
+    }
+
+    /// Whether this worker runs a script whose effects its followers will get.
+    pub fn is_recorded_by(&self, worker: u16) -> bool {
+        (self.list().iter()).any(|it| it.worker == Some(worker) && it.is_recorded.load(Relaxed))
     }
 
     /// The scripts that have run for at least `elapsed`, oldest first.
@@ -129,6 +137,7 @@ impl Entered {
             worker,
             is_bound,
             is_killed: AtomicBool::new(false),
+            is_recorded: AtomicBool::new(false),
         });
         let all = all();
         all.list().push(busy.clone());
@@ -136,6 +145,10 @@ impl Entered {
             .holding
             .fetch_add(usize::from(worker.is_some()), Relaxed);
         Self(busy, all)
+    }
+
+    pub(super) fn set_recorded(&self, is_recorded: bool) {
+        self.0.is_recorded.store(is_recorded, Relaxed);
     }
 
     pub fn is_killed(&self) -> bool {

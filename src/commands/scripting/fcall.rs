@@ -36,7 +36,7 @@ impl<'a> Callee<'a> {
         Some(Self { name, digest, code })
     }
 
-    fn write(self) -> Vec<u8> {
+    pub fn write(self) -> Vec<u8> {
         [self.name.as_bytes(), b"\n", self.digest, self.code].concat()
     }
 }
@@ -85,17 +85,6 @@ pub fn as_asked(args: &Args) -> Option<OwnedArgs> {
     Some(OwnedArgs::new(
         [name, named].into_iter().chain(args.from(2)),
     ))
-}
-
-/// The arguments of a call with the library's code restored after the name, if the group has the code.
-pub fn with_code(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
-    let callee = Callee::read(args.get(1).filter(|_| is_function(args.at(0)))?)?;
-    let code = databases
-        .code(callee.digest)
-        .filter(|_| callee.code.is_empty())?;
-    let callee = Callee { code, ..callee }.write();
-    let words = [args.at(0), &callee].into_iter();
-    Some(OwnedArgs::new(words.chain(args.from(2))))
 }
 
 fn count_of(args: &Args) -> Result<usize, CommandError> {
@@ -178,25 +167,6 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
         lua.call(&library, callee.name, running, reply);
         Ok(())
     })
-}
-
-/// RF.CODE: stores code in the group under its digest. With ANEW, drops all other stored code first.
-pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.is_word(3, ANEW) {
-        databases.drop_codes();
-    }
-    databases.put_code(call.arg(1), call.arg(2));
-    reply.ok();
-    Ok(())
-}
-
-const ANEW: &str = "ANEW";
-
-/// The arguments of RF.CODE.
-pub fn code_args(callee: &Callee, is_anew: bool) -> OwnedArgs {
-    let anew = is_anew.then_some(ANEW.as_bytes());
-    let words = [&b"RF.CODE"[..], callee.digest, callee.code];
-    OwnedArgs::new(words.into_iter().chain(anew))
 }
 
 #[cfg(test)]

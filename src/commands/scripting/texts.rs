@@ -49,9 +49,6 @@ pub(super) fn digest(named: &[u8]) -> Option<Sha> {
 impl ScriptText {
     /// The call's arguments with the digest replaced by the text.
     pub fn put_into(&self, args: &Args) -> OwnedArgs {
-        let bytes = args.payload_bytes() + self.body.len();
-        let mut whole = OwnedArgs::with_capacity(args.len(), bytes);
-        whole.extend([args.at(0), &self.body].into_iter().chain(args.from(2)));
-        whole
+        super::stored_code::with_callee(args, &self.body)
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fragile::Fragile;
 use ringfort_cluster::replica::wire::{FrameBuilder, WireError};
 use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
-use ringfort_cluster::{Epoch, GroupId, NodeId};
+use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 
 use super::frames::{FrameKind, Frames};
 use super::wire::{
@@ -246,6 +246,22 @@ impl PeerOutbox {
             self.send_raft(at);
         }
         pushed.is_ok()
+    }
+
+    /// Adds the effects of an entry's scripts to the frame that announces its commit, or to an earlier one. A node that is behind
+    /// gets none.
+    pub fn push_effects(
+        &mut self,
+        node: NodeId,
+        replica: (GroupId, ReplicaId),
+        index: Index,
+        effects: &[u8],
+    ) {
+        let (is_up, at) = (self.is_up(node, Channel::Raft), self.to(node));
+        let to = &mut self.nodes[at];
+        if is_up && !to.is_behind && to.raft.bytes() < self.link_bytes_max {
+            let _ = to.raft.push_effects(replica, index, effects);
+        }
     }
 
     /// Bytes of Raft messages that the next [`PeerOutbox::flush`] has to send.

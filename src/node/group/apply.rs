@@ -10,8 +10,8 @@ use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
-use ringfort_protocol::{Proto, Reply};
-use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, REACHED_TOGETHER};
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
+use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
 
 use super::large_apply::{Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
@@ -243,32 +243,56 @@ impl GroupReplica {
             } else {
                 0
             });
+            if pending.command.is_writing_script {
+                let whole = self.run_script(pending, &call, applying.is_local);
+                let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
+                self.finish_write(pending, &args, run, applying, replies);
+                continue;
+            }
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
                 None if self.run_write(pending, &call, elements_max) => {}
                 None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
                 None => return Some((at, self.large_work(pending, &call))),
             }
-            applying.progress.writes += 1;
-            if let Some(run) = run {
-                let (sessions, may_block) =
-                    (&mut self.databases.sessions, pending.command.may_wait);
-                once::record(sessions, run.first, may_block, &self.scratch, call.now);
-            }
-            let pending = applying.is_local.then_some(pending);
-            if self.databases.is_heard() {
-                self.collect_propagated();
-                replies.heard(pending, self.databases.take_key_events(None));
-            }
-            if let Some(pending) = pending {
-                replies.reply(pending, &call.args, &self.scratch);
-            }
+            self.finish_write(pending, &call.args, run, applying, replies);
             if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {
                 self.run_anchored(call.arg(1), applying.stamp, replies);
             }
         }
         (self.load).count_writes(applying.progress.writes - writes_before);
         None
+    }
+
+    /// Passes on the reply in `scratch`, and the events of the write that has just run. `run` is the one that it belongs to.
+    #[inline(always)]
+    fn finish_write(
+        &mut self,
+        pending: &PendingCommand,
+        args: &Args,
+        run: Option<WriteRun>,
+        applying: &mut Applying,
+        replies: &mut impl ReplySink,
+    ) {
+        applying.progress.writes += 1;
+        if let Some(run) = run {
+            let (sessions, may_block) = (&mut self.databases.sessions, pending.command.may_wait);
+            once::record(
+                sessions,
+                run.first,
+                may_block,
+                &self.scratch,
+                self.applied_clock,
+            );
+        }
+        let pending = applying.is_local.then_some(pending);
+        if self.databases.is_heard() {
+            self.collect_propagated();
+            replies.heard(pending, self.databases.take_key_events(None));
+        }
+        if let Some(pending) = pending {
+            replies.reply(pending, args, &self.scratch);
+        }
     }
 
     /// Runs a write and leaves its reply in `scratch`. Returns false, having changed nothing, if it

@@ -1,23 +1,31 @@
-//! Writes the code of a function library to a group's log once; later calls refer to it by digest.
+//! Writes the code of a function library or a script to a group's log once; later calls refer to it by digest.
 //! The leader tracks which code the group will have once the entries in flight are applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use ringfort_cluster::Index;
 
 use super::GroupReplica;
 use crate::request::target::ReplyTo;
-use ringfort_commands::scripting::{code_args, Callee};
+use ringfort_commands::scripting::{code_args, CalledCode, Sha};
 use ringfort_commands::{registry, CommandError, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{Databases, WriteId};
 
 /// Bytes of code that a group stores. Beyond this it drops all of it.
 const CODE_BYTES_MAX: usize = 2 << 20;
+/// The same for the number of libraries and scripts.
+const CODES_MAX: usize = 4096;
+/// A script is stored when it is called again within this many others. Some clients generate a new one for each call.
+const SEEN_MAX: usize = 64;
 
-/// The code that the group will have, if that differs from what it has now.
 #[derive(Default)]
-pub struct Codes(Option<Box<Expected>>);
+pub struct Codes {
+    /// The code that the group will have, if that differs from what it has now.
+    expected: Option<Box<Expected>>,
+    /// The last scripts that were logged with their text.
+    seen: VecDeque<Sha>,
+}
 
 struct Expected {
     digests: BTreeSet<Vec<u8>>,
@@ -30,7 +38,7 @@ impl Codes {
     /// The turn's entry was proposed at this index.
     #[inline]
     pub fn proposed(&mut self, index: Index) {
-        if let Some(expected) = &mut self.0 {
+        if let Some(expected) = &mut self.expected {
             expected.until.get_or_insert(index);
         }
     }
@@ -38,7 +46,7 @@ impl Codes {
     /// A write will not reach the log. Assume no code until `last`, the last entry in flight, is
     /// applied; sending code twice is harmless. None stands for the entry being built.
     pub fn invalidate(&mut self, last: Option<Index>) {
-        if let Some(expected) = &mut self.0 {
+        if let Some(expected) = &mut self.expected {
             **expected = Expected {
                 digests: BTreeSet::new(),
                 bytes: usize::MAX,
@@ -50,16 +58,26 @@ impl Codes {
     fn knows(&mut self, digest: &[u8], databases: &Databases, applied: Index) -> bool {
         let is_past =
             |expected: &mut Box<Expected>| expected.until.is_some_and(|until| applied >= until);
-        self.0.take_if(is_past);
-        match &self.0 {
+        self.expected.take_if(is_past);
+        match &self.expected {
             Some(expected) => expected.digests.contains(digest),
             None => databases.code(digest).is_some(),
         }
     }
 
+    /// Records the call of a script that the group lacks. Returns whether it is the first in a while.
+    fn is_first_call(&mut self, digest: Sha) -> bool {
+        let is_first = !self.seen.contains(&digest);
+        if is_first {
+            self.seen.truncate(SEEN_MAX - 1);
+            self.seen.push_front(digest);
+        }
+        is_first
+    }
+
     /// Records code that is about to be sent. Returns whether the group must drop all other code.
-    fn add(&mut self, callee: &Callee, databases: &Databases) -> bool {
-        let expected = self.0.get_or_insert_with(|| {
+    fn add(&mut self, callee: &CalledCode, databases: &Databases) -> bool {
+        let expected = self.expected.get_or_insert_with(|| {
             let (digests, bytes) = databases.codes();
             Box::new(Expected {
                 digests: digests.into_iter().collect(),
@@ -68,7 +86,7 @@ impl Codes {
             })
         });
         let bytes = expected.bytes.saturating_add(callee.code.len());
-        let must_clear = bytes > CODE_BYTES_MAX;
+        let must_clear = bytes > CODE_BYTES_MAX || expected.digests.len() >= CODES_MAX;
         if must_clear {
             expected.digests.clear();
         }
@@ -80,9 +98,9 @@ impl Codes {
 }
 
 impl GroupReplica {
-    /// As [`GroupReplica::queue_write_once`], for a call of a function.
-    #[cold]
-    pub fn queue_function(
+    /// As [`GroupReplica::queue_write_once`], for a call of a script or a function.
+    #[inline(never)]
+    pub fn queue_script(
         &mut self,
         id: Option<WriteId>,
         database: u16,
@@ -90,24 +108,23 @@ impl GroupReplica {
         command: &'static Registered,
         target: ReplyTo,
     ) -> Result<usize, CommandError> {
-        let callee = Callee::read(args.at(1)).filter(|callee| !callee.code.is_empty());
-        let Some(callee) = callee else {
+        let Some(callee) = CalledCode::of(args, self.semantics) else {
             return self.queue_write_once(id, database, args, command, None, target);
         };
         let applied = self.applied.0;
         let mut bytes = 0;
-        if !self.codes.knows(callee.digest, &self.databases, applied) {
+        if !self.codes.knows(&callee.digest, &self.databases, applied) {
+            if callee.is_script() && self.codes.is_first_call(callee.digest) {
+                return self.queue_write_once(id, database, args, command, None, target);
+            }
             let must_clear = self.codes.add(&callee, &self.databases);
             let code = code_args(&callee, must_clear);
             let command = registry().find(b"RF.CODE").expect("it is declared");
             let added = self.queue_write(0, &code.as_args(), command, None, ReplyTo::NOBODY);
             bytes = added.inspect_err(|_| self.codes.invalidate(None))?;
         }
-        let (from, spans) = args.parts();
-        let mut spans = spans.to_vec();
-        spans[1].1 -= callee.code.len() as u32;
-        let call = Args::new(from, &spans);
-        Ok(bytes + self.queue_write_once(id, database, &call, command, None, target)?)
+        let call = callee.omit_from(args);
+        Ok(bytes + self.queue_write_once(id, database, &call.as_args(), command, None, target)?)
     }
 }
 
@@ -131,7 +148,7 @@ mod tests {
         let command = registry().find(b"FCALL").unwrap();
         let asked = lone
             .group
-            .queue_function(None, 0, &args.as_args(), command, ReplyTo::NOBODY);
+            .queue_script(None, 0, &args.as_args(), command, ReplyTo::NOBODY);
         assert!(asked.is_ok());
     }
 
@@ -167,6 +184,26 @@ mod tests {
         call(&mut lone, &code);
         lone.end_turn();
         assert_eq!(outcome(&mut lone), (vec![":4".into()], 0));
+    }
+
+    #[test]
+    fn a_script_is_stored_at_its_second_call_once_all_nodes_know_that() {
+        let text = format!("#!lua\nreturn redis.call('incr', KEYS[1]) --{:200}", "");
+        let args = OwnedArgs::new(["EVAL", &text, "1", "k"]);
+        let command = registry().find(b"EVAL").unwrap();
+        for (semantics, texts) in [(9, [1, 1, 1, 1]), (10, [1, 1, 0, 0])] {
+            let mut lone = Lone::new();
+            lone.group.use_semantics(semantics);
+            for (count, texts) in (1..).zip(texts) {
+                let group = &mut lone.group;
+                assert_eq!(group.databases.codes().0.len(), 1 - texts);
+                group
+                    .queue_script(None, 0, &args.as_args(), command, ReplyTo::NOBODY)
+                    .unwrap();
+                lone.end_turn();
+                assert_eq!(outcome(&mut lone), (vec![format!(":{count}")], texts));
+            }
+        }
     }
 
     #[test]

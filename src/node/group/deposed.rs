@@ -155,8 +155,9 @@ impl GroupReplica {
                 }
                 _ => {
                     let mut command = Forwarded::again(pending, &args, self.id);
-                    let whole = with_code(&args, &codes);
-                    if let Some(args) = whole.or_else(|| with_code(&args, &self.databases)) {
+                    let restore =
+                        || with_code(&args, &codes).or_else(|| with_code(&args, &self.databases));
+                    if let Some(args) = pending.command.is_writing_script.then(restore).flatten() {
                         command.line = CommandLine::of(args);
                     }
                     commands.push(command);
@@ -166,7 +167,7 @@ impl GroupReplica {
         commands
     }
 
-    /// The code of functions that unapplied entries bring. The calls in them only name it.
+    /// The code that unapplied entries bring. The calls in them only name it.
     fn unapplied_codes(&self) -> Databases {
         let mut codes = Databases::new(0, self.databases.seed(), Limits::default());
         let turns = self.in_flight.iter().flat_map(InFlight::views);

@@ -19,6 +19,7 @@ pub(crate) mod position;
 pub mod propagation;
 mod reads;
 mod replies;
+mod scripts;
 mod sink;
 pub(crate) mod slot_keys;
 pub mod split;
@@ -156,6 +157,7 @@ pub struct GroupReplica {
     scratch: Vec<u8>,
     pub load: load::LoadMeter,
     codes: codes::Codes,
+    effects: scripts::ScriptEffects,
     /// Values for the writes of this turn.
     attached: Vec<Attached>,
     /// Entries that a replay has read, and that are not known to be committed yet.
@@ -213,6 +215,7 @@ impl GroupReplica {
             scratch: Vec::new(),
             load: Default::default(),
             codes: codes::Codes::default(),
+            effects: Default::default(),
             attached: Vec::new(),
             locks: None,
             snapshot_index: Index(0),
@@ -371,7 +374,7 @@ impl GroupReplica {
         clock: Timestamp,
         topology: Option<Topology>,
     ) {
-        (self.paused, self.leased_reads) = Default::default();
+        (self.paused, self.leased_reads, self.effects) = Default::default();
         self.applied = (meta.index, meta.term);
         self.snapshot_index = meta.index;
         self.membership = meta.membership;
@@ -390,7 +393,7 @@ impl GroupReplica {
     /// Drops the data and the replica. No command may be pending.
     pub(crate) fn vacate(&mut self, empty: Databases, placeholder: Replica) {
         self.replica = placeholder;
-        (self.paused, self.leased_reads) = Default::default();
+        (self.paused, self.leased_reads, self.effects) = Default::default();
         self.membership = self.replica.membership();
         let mut before = std::mem::replace(&mut self.databases, empty);
         self.databases.take_over(&mut before);

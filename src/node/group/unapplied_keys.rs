@@ -6,7 +6,7 @@ use ringfort_cluster::{Batch, Index, LogEntry};
 use ringfort_commands::internal::exclusive::changes_databases;
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
-use ringfort_commands::scripting::is_confined_to_its_keys;
+use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
 use ringfort_commands::transactions::packed::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
@@ -129,9 +129,9 @@ impl UnappliedKeys {
         while let Ok(Some(_)) = cursor.next_into(&mut spans) {
             let args = Args::new(&entry.data, &spans);
             command = registry().called(&args, command);
-            let hash = |key: &[u8]| databases.keyspace(0).hash(key);
-            let is_recorded = command
-                .is_some_and(|command| self.record_command(command, &args, &mut keys_left, &hash));
+            let is_recorded = command.is_some_and(|command| {
+                self.record_command(command, &args, &mut keys_left, databases)
+            });
             if !is_recorded {
                 self.any = entry.index;
             }
@@ -149,11 +149,13 @@ impl UnappliedKeys {
         command: &Registered,
         args: &Args,
         keys_left: &mut usize,
-        hash: &impl Fn(&[u8]) -> u64,
+        databases: &Databases,
     ) -> bool {
+        let hash = |key: &[u8]| databases.keyspace(0).hash(key);
         let (index, spec) = (self.last, command.command);
         let is_small = args.len() <= *keys_left;
-        let is_confined = matches!(spec.name, "EVAL" | "RF.EVAL") && self.is_confined(args, hash);
+        let is_confined =
+            matches!(spec.name, "EVAL" | "RF.EVAL") && self.is_confined(args, databases);
         let mut write = |key: &[u8]| {
             *keys_left = keys_left.saturating_sub(1);
             let place = self.place_of(hash(key));
@@ -172,7 +174,7 @@ impl UnappliedKeys {
                 return Items::new(*args).all(|item| match item.command() {
                     Some((_, within, args)) => {
                         matches!(within.command.run, Run::Read(_))
-                            || self.record_command(within, &args, keys_left, hash)
+                            || self.record_command(within, &args, keys_left, databases)
                     }
                     None => !matches!(item, Item::Command { .. }),
                 });
@@ -205,11 +207,19 @@ impl UnappliedKeys {
     }
 
     /// Whether a script can change only its declared keys. Reading its text takes longer than running it.
-    fn is_confined(&mut self, call: &Args, hash: &impl Fn(&[u8]) -> u64) -> bool {
-        let text = hash(call.get(1).unwrap_or_default());
+    fn is_confined(&mut self, call: &Args, databases: &Databases) -> bool {
+        // Its text is in an entry that is not applied yet.
+        if script_digest(call).is_some_and(|it| databases.code(it).is_none()) {
+            return false;
+        }
+        let text = databases.keyspace(0).hash(call.get(1).unwrap_or_default());
         let known = &mut self.scripts[text as usize % SCRIPTS];
         if known.0 != text {
-            *known = (text, is_confined_to_its_keys(call));
+            let whole = with_script(call, databases);
+            *known = (
+                text,
+                is_confined_to_its_keys(&whole.as_ref().map_or(*call, |it| it.as_args())),
+            );
         }
         known.1
     }

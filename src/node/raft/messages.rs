@@ -87,7 +87,7 @@ fn expedite(host: &mut impl RaftHost, node: NodeId) {
 fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic) {
     let group = match &packet {
         Packet::Message(envelope, _) => envelope.group,
-        Packet::Gone { group, .. } => *group,
+        Packet::Gone { group, .. } | Packet::Effects { group, .. } => *group,
         Packet::Beat(beat) if beat.to_worker == host.cx().number => {
             return support::receive(host.raft_parts(), from, beat, now);
         }
@@ -130,7 +130,14 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             let group = group.name();
             return tracing::warn!(%group, %replica, "local replica was removed from its group");
         }
-        Packet::Gone { .. } | Packet::Beat(_) | Packet::Deferrable => return,
+        Packet::Effects {
+            to, index, data, ..
+        } if mine.as_ref().is_some_and(|it| it.id == to) => {
+            return local.receive_effects(index, data);
+        }
+        Packet::Gone { .. } | Packet::Effects { .. } | Packet::Beat(_) | Packet::Deferrable => {
+            return
+        }
     };
     // Snapshots are streamed separately. A bare message would refer to data that is not here.
     if message.get_snapshot().get_metadata().index > 0 {

@@ -9,10 +9,9 @@
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS};
+use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS, UNKILLABLE};
 use ringfort_commands::scripting::{
-    as_a_whole, try_out, with_code, Borrower, Loan, SpeculationData, SpeculationOutcome,
-    SpeculativeRun, Terms,
+    as_a_whole, try_out, Borrower, Loan, SpeculationData, SpeculationOutcome, SpeculativeRun, Terms,
 };
 use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge};
 use ringfort_protocol::OwnedArgs;
@@ -27,7 +26,6 @@ use crate::multikey::spread;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 use crate::txn::driver;
 use crate::txn::offload::{Work, Worked};
@@ -100,10 +98,6 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         script.group = number;
         let cx = host.cx();
         let group = &cx.groups[cx.place(number)];
-        // Its log entry refers to library code that the group stores.
-        if let Some(args) = with_code(&script.args.as_args(), &group.databases) {
-            script.line = CommandLine::of(args);
-        }
         let (shared, worker, databases) = (cx.shared.clone(), cx.number, cx.databases());
         let (now, loan) = (group.read_clock(cx.now()), Arc::new(Loan::default()));
         let (requested, borrowed) = (loan.clone(), loan.clone());
@@ -207,6 +201,13 @@ pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> b
     let is_supported = Terms::of(cx.semantics()).are_known(cx.semantics());
     if leads_all || invocation.caller.is_cluster || !is_supported {
         return false;
+    }
+    // Such a node would answer only when its script has ended.
+    let (executions, now) = (&cx.shared.executions, cx.monotonic());
+    if (executions.others(now).iter()).any(|it| executions.refuses_clients(*it, now)) {
+        host.cx_mut()
+            .answer_error(call.conn, call.wanted, UNKILLABLE);
+        return true;
     }
     let args = OwnedArgs::new([b"RF.KILL", invocation.args.at(0)]);
     let kill = call.with_args(args.as_args());

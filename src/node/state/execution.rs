@@ -62,13 +62,17 @@ impl Executions {
         }
     }
 
-    /// `None` unless a worker has been executing for long. Any thread may call this.
-    pub fn report(&self) -> Option<ExecutionReport> {
-        let current = self.workers.iter().filter_map(|it| *it.0.locked());
+    /// `None` unless a worker has been executing for long. Any thread may call this. The entry of a worker that `sends_effects` is
+    /// left out, so that its followers wait for these.
+    pub fn report(&self, sends_effects: impl Fn(u16) -> bool) -> Option<ExecutionReport> {
+        let current = (0..)
+            .zip(&self.workers)
+            .filter_map(|(number, it)| Some((number, (*it.0.locked())?)));
         let long =
-            Vec::from_iter(current.filter(|it| monotonic_clock().since_us(it.since) > LONG_US));
+            Vec::from_iter(current.filter(|it| monotonic_clock().since_us(it.1.since) > LONG_US));
+        let repeated = long.iter().filter(|it| !sends_effects(it.0));
         (!long.is_empty()).then(|| ExecutionReport {
-            entries: long.iter().filter_map(|it| it.entry).collect(),
+            entries: repeated.filter_map(|it| it.1.entry).collect(),
             refuses_clients: false,
         })
     }

@@ -217,7 +217,7 @@ impl NodeState {
 
     /// What other nodes are told while a worker executes a long command.
     pub fn execution_report(&self) -> Option<ExecutionReport> {
-        let mut report = self.executions.report()?;
+        let mut report = (self.executions).report(|it| self.busy_scripts.is_recorded_by(it))?;
         let mut held = (0..self.workers()).map(|it| self.busy_scripts.held_for(it));
         report.refuses_clients =
             held.all(|it| it.is_some_and(|it| self.exceeds_busy_threshold(it)));

@@ -225,6 +225,16 @@ impl Worker {
             if !is_applied {
                 continue;
             }
+            if let Some((effects, peers)) = group.take_effects().zip(self.peers.as_mut()) {
+                let followers = group
+                    .standing
+                    .nodes
+                    .iter()
+                    .filter(|it| it.0 != committed.replica);
+                for &(to, node) in followers {
+                    peers.push_effects(node, (committed.group, to), entry.index, &effects);
+                }
+            }
             if propagation {
                 // A reader has to know of a join, to keep the order of the source's keys.
                 let is_join = split_in(entry).is_some_and(|it| it.source().is_some());

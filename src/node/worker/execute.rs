@@ -354,8 +354,8 @@ impl Worker {
             added.inspect(|_| group.mark_snapshot_read())
         } else if !command.is_write {
             group.queue_read(database, args, command, target)
-        } else if command.is_special && command.command.flags.has(Flags::BY_CODE) {
-            group.queue_function(id, database, args, command, target)
+        } else if command.is_writing_script {
+            group.queue_script(id, database, args, command, target)
         } else {
             let hash = key.map(|key| key.hash);
             group.queue_write_once(id, database, args, command, hash, target)

@@ -11,7 +11,7 @@ use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
-use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
+use crate::types::{Epoch, GroupId, Index, Monotonic, ReplicaId};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, MessageType, Snapshot};
 
@@ -47,6 +47,15 @@ impl MessageReader {
         let start = self.at;
         let damaged = || WireError::Damaged(start);
         let head = self.byte()?;
+        if head == Kind::Effects as u8 {
+            let fields = self.fields(Kind::Effects)?;
+            return Ok(Packet::Effects {
+                group: GroupId(fields[GROUP].try_into().map_err(|_| damaged())?),
+                to: ReplicaId(fields[TO]),
+                index: Index(fields[INDEX]),
+                data: own(self.bytes(usize::MAX)?),
+            });
+        }
         let number = usize::from(head & KIND_MASK);
         let known = KINDS.get(number.min(KINDS.len() - 1));
         let (kind, msg_type) = match known.filter(|(kind, _)| *kind as usize == number) {

@@ -10,7 +10,7 @@ use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
-use crate::types::{Epoch, GroupId, ReplicaId};
+use crate::types::{Epoch, GroupId, Index, ReplicaId};
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::EntryType;
 
@@ -112,6 +112,25 @@ impl FrameBuilder {
         (fields[GROUP], fields[FROM]) = (u64::from(group.get()), replica.get());
         self.put_record(Kind::Gone, 0, &fields);
         self.is_awaited = true;
+        Ok(())
+    }
+
+    /// Adds the effects of an entry, for one replica.
+    ///
+    /// # Errors
+    /// If they do not fit.
+    pub fn push_effects(
+        &mut self,
+        (group, to): (GroupId, ReplicaId),
+        index: Index,
+        data: &[u8],
+    ) -> Result<(), WireError> {
+        self.make_room(RECORD_BYTES_MAX + data.len())?;
+        let mut fields = Fields::default();
+        (fields[GROUP], fields[TO], fields[INDEX]) = (group.get().into(), to.get(), index.get());
+        self.put_record(Kind::Effects, 0, &fields);
+        put_varint(&mut self.open, data.len() as u64);
+        self.open.put_slice(data);
         Ok(())
     }
 

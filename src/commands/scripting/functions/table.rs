@@ -4,7 +4,7 @@ use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Key
 use crate::help::HELP;
 
 use super::super::table::{arguments, EVAL, EVAL_RO, READ, READ_NOTES, WRITE_NOTES, WRITTEN};
-use super::super::{fcall, script};
+use super::super::{fcall, script, stored_code};
 use super::manage;
 
 pub static COMMANDS: &[Command] = &[
@@ -15,7 +15,6 @@ pub static COMMANDS: &[Command] = &[
         args: &arguments(Arg::string("function")),
         since: "7.0.0",
         complexity: "Depends on the function",
-        flags: EVAL.flags.and(Flags::BY_CODE),
         run: Run::Databases(fcall::fcall),
         ..EVAL
     },
@@ -33,7 +32,7 @@ pub static COMMANDS: &[Command] = &[
         summary: "Calls a function with explicit execution parameters.",
         keys: &[KeySpec::counted(2, WRITTEN)],
         args: &arguments(Arg::string("function")),
-        flags: EVAL.flags.and(Flags::BY_CODE).and(Flags::INTERNAL),
+        flags: EVAL.flags.and(Flags::INTERNAL),
         stands_for: Some("FCALL"),
         arity: Arity::AtLeast(4),
         run: Run::Databases(fcall::fcall_on_terms),
@@ -55,10 +54,10 @@ pub static COMMANDS: &[Command] = &[
         since: "7.2.0",
         family: CommandFamily::Scripting,
         complexity: "O(N), N: size of the code",
-        summary: "Stores a library's code on a shard for subsequent calls.",
+        summary: "Stores the code of a library or a script on a shard for subsequent calls.",
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::INTERNAL),
-        run: Run::Databases(fcall::keep_code),
+        run: Run::Databases(stored_code::keep_code),
         ..Command::BASE
     },
     Command {

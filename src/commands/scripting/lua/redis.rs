@@ -16,8 +16,8 @@ use ringfort_protocol::{format_double, Args, Proto, Reply};
 use ringfort_store::Databases;
 use ringfort_store::ValueRef;
 
-use super::super::busy;
 use super::super::listing::{lists_keys, missing_listing, scan_reach, ScanReach};
+use super::super::{busy, effects};
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::replies;
 use super::running::{running, text_buffer, with_running, Buffers, Data, RunningScript};
@@ -387,6 +387,9 @@ fn run_allowed(
     let is_noted = command.is_write && running.works_on_copies();
     match (&mut running.data, command.command.run) {
         (Data::Write(databases), _) => {
+            if command.is_write {
+                effects::note_write(call, running.budget.run() as usize);
+            }
             run_on(databases, command, call, reply)?;
             if is_noted {
                 key_predictor::note_taken(command, call, reply.since(0));
@@ -676,7 +679,7 @@ fn setresp(stack: Stack) -> LuaResult {
     Ok(0)
 }
 
-/// Always returns true, for compatibility. Replicas run the script itself, so there is no mode to select.
+/// Always returns true, for compatibility. There is no mode to select.
 fn replicate_commands(stack: Stack) -> LuaResult {
     stack.push_bool(true);
     Ok(1)

@@ -203,8 +203,9 @@ impl RunningScript<'_> {
             let is_bound = matches!(self.data, Data::Write(_));
             self.busy = Some(Entered::here(&self.call.args, is_bound));
         }
-        let is_killed = self.busy.as_ref().is_some_and(Entered::is_killed);
-        is_killed.then_some(Excess::Killed)
+        let busy = self.busy.as_ref()?;
+        busy.set_recorded(super::super::effects::is_recording());
+        busy.is_killed().then_some(Excess::Killed)
     }
 
     /// Records that the script accesses keys that it does not have. It continues as if they did not exist. The run will

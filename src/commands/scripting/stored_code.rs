@@ -1,0 +1,102 @@
+//! Code that a group stores (RF.CODE), so that a call in its log needs only the digest. A logged call of a function then
+//! has a [`Callee`] without code. That of a script has a newline and the digest, which is not valid Lua, in place of its text.
+
+use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_store::Databases;
+
+use super::cache::Sha;
+use super::fcall::{is_function, Callee};
+use super::lua;
+use crate::{Call, CommandResult};
+
+/// The first semantics version in which groups store scripts.
+const STORED_SCRIPTS_SINCE: u16 = 10;
+/// A shorter script is no longer than the rest of its call, and a longer one would displace all others.
+const STORED_SCRIPT_BYTES: std::ops::Range<usize> = 128..1 << 20;
+const ANEW: &str = "ANEW";
+
+/// The code that a call carries, and that its group could store.
+pub struct CalledCode<'a> {
+    /// Empty for a script.
+    function: &'a str,
+    pub digest: Sha,
+    pub code: &'a [u8],
+}
+
+impl<'a> CalledCode<'a> {
+    /// `args` are a prepared call of a script or a function, which is to be logged under `semantics`.
+    pub fn of(args: &Args<'a>, semantics: u16) -> Option<Self> {
+        let (function, digest, code) = match args.at(1) {
+            named if is_function(args.at(0)) => {
+                let callee = Callee::read(named).filter(|it| !it.code.is_empty())?;
+                (callee.name, callee.digest.try_into().ok()?, callee.code)
+            }
+            text if semantics >= STORED_SCRIPTS_SINCE
+                && STORED_SCRIPT_BYTES.contains(&text.len()) =>
+            {
+                ("", lua::with(|lua| lua.compile(text)).ok()?.sha, text)
+            }
+            _ => return None,
+        };
+        Some(Self {
+            function,
+            digest,
+            code,
+        })
+    }
+
+    pub fn is_script(&self) -> bool {
+        self.function.is_empty()
+    }
+
+    /// The call without the code.
+    pub fn omit_from(&self, args: &Args) -> OwnedArgs {
+        let (name, digest, code) = (self.function, &self.digest[..], &[][..]);
+        with_callee(args, &Callee { name, digest, code }.write())
+    }
+}
+
+/// The digest by which a logged call names a stored script.
+pub fn script_digest<'a>(args: &Args<'a>) -> Option<&'a Sha> {
+    args.get(1)?.strip_prefix(b"\n")?.try_into().ok()
+}
+
+/// A logged call with the text of the stored script that it names.
+pub fn with_script(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
+    Some(with_callee(args, databases.code(script_digest(args)?)?))
+}
+
+/// A logged call of a script or a function with its code restored, if it lacks code that the group has.
+pub fn with_code(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
+    if !is_function(args.at(0)) {
+        return with_script(args, databases);
+    }
+    let callee = Callee::read(args.get(1)?).filter(|it| it.code.is_empty())?;
+    let code = databases.code(callee.digest)?;
+    Some(with_callee(args, &Callee { code, ..callee }.write()))
+}
+
+/// A call with another argument in place of its script or function.
+pub(super) fn with_callee(args: &Args, callee: &[u8]) -> OwnedArgs {
+    let bytes = args.payload_bytes() - args.at(1).len() + callee.len();
+    let mut whole = OwnedArgs::with_capacity(args.len(), bytes);
+    whole.extend([args.at(0), callee].into_iter().chain(args.from(2)));
+    whole
+}
+
+/// RF.CODE: stores code in the group under its digest. With ANEW, drops all other stored code first.
+pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    if call.is_word(3, ANEW) {
+        databases.drop_codes();
+    }
+    databases.put_code(call.arg(1), call.arg(2));
+    reply.ok();
+    Ok(())
+}
+
+/// The arguments of RF.CODE.
+pub fn code_args(called: &CalledCode, is_anew: bool) -> OwnedArgs {
+    let anew = is_anew.then_some(ANEW.as_bytes());
+    let words = [&b"RF.CODE"[..], &called.digest, called.code];
+    OwnedArgs::new(words.into_iter().chain(anew))
+}

@@ -1,0 +1,198 @@
+//! Applies a logged script. The leader runs it and records its effects. A follower applies these if it has received them,
+//! and otherwise runs the script too (docs/design.md, "A script runs once").
+//!
+//! ```text
+//! the effects of an entry   script ...
+//! script                    seed of its call u64 | length u32 | writes | length u32 | reply
+//! ```
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use ringfort_cluster::Index;
+use ringfort_commands::scripting::{effects, with_code, with_script, PUT_OFF};
+use ringfort_commands::Call;
+use ringfort_protocol::OwnedArgs;
+
+use super::{GroupReplica, PendingCommand};
+use crate::os::reached;
+
+/// The first semantics version whose nodes can receive effects.
+const EFFECTS_SINCE: u16 = 10;
+/// Limits the effects of one entry, and those that a follower keeps. Further scripts run on every replica.
+const EFFECTS_BYTES_MAX: usize = 5 << 20;
+const RECEIVED_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct ScriptEffects {
+    /// Of the entry that the leader is applying.
+    recorded: Vec<u8>,
+    /// Of the entries that a follower has yet to apply, in log order.
+    received: VecDeque<(Index, Bytes)>,
+}
+
+impl GroupReplica {
+    /// Applies a call of a script or a function. Leaves its reply in `scratch` if it `is_local` or a session records it. Returns
+    /// its arguments with the code, if the log has omitted code that is needed for the reply.
+    #[inline(never)]
+    pub(super) fn run_script(
+        &mut self,
+        pending: &PendingCommand,
+        call: &Call,
+        is_local: bool,
+    ) -> Option<OwnedArgs> {
+        // The replica that has proposed it must also publish its messages and count its commands.
+        if !is_local && self.apply_effects(call).is_some() {
+            reached("scripts applied by their effects", 1);
+            return None;
+        }
+        let whole = with_script(&call.args, &self.databases);
+        reached("stored scripts run", usize::from(whole.is_some()));
+        let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
+        let has_followers = self.replica.is_leader() && !self.standing.decides_alone;
+        let mut run = || _ = self.run_write(pending, &Call { args, ..*call }, usize::MAX);
+        if !has_followers || call.semantics < EFFECTS_SINCE {
+            run();
+        } else if let Some(writes) = effects::record(run) {
+            self.add_effects(call.seed, &writes);
+        }
+        match self.scratch == PUT_OFF {
+            // The group may have dropped the code by the time that it runs again.
+            true => with_code(&call.args, &self.databases),
+            false => whole,
+        }
+    }
+
+    fn add_effects(&mut self, seed: u64, writes: &[u8]) {
+        let is_recorded = self.databases.sessions.run().is_some();
+        let reply = if is_recorded { &self.scratch[..] } else { &[] };
+        let out = &mut self.effects.recorded;
+        if out.len() + writes.len() + reply.len() <= EFFECTS_BYTES_MAX {
+            out.extend(seed.to_le_bytes());
+            for part in [writes, reply] {
+                out.extend((part.len() as u32).to_le_bytes());
+                out.extend_from_slice(part);
+            }
+        }
+    }
+
+    /// `None` if the next effects are not those of this call. Nothing is changed then.
+    fn apply_effects(&mut self, call: &Call) -> Option<()> {
+        let next = self.effects.received.front_mut();
+        let (_, all) = next.filter(|it| it.0 == self.applied.0.next())?;
+        let (writes, rest) = split_sized(all.strip_prefix(&call.seed.to_le_bytes())?)?;
+        let (reply, rest) = split_sized(rest)?;
+        effects::apply(writes, &mut self.databases, call, &mut self.scratch).then_some(())?;
+        reply.clone_into(&mut self.scratch);
+        *all = all.slice_ref(rest);
+        Some(())
+    }
+
+    /// Keeps the effects of the committed entry at `index` until it is applied.
+    pub fn receive_effects(&mut self, index: Index, effects: Bytes) {
+        let received = &mut self.effects.received;
+        let bytes: usize = received.iter().map(|it| it.1.len()).sum();
+        let is_next = index > received.back().map_or(self.applied.0, |it| it.0);
+        if is_next && received.len() < RECEIVED_MAX && bytes < EFFECTS_BYTES_MAX {
+            received.push_back((index, effects));
+        }
+    }
+
+    /// To be called after each applied entry. Returns its effects, if the followers are to get any.
+    #[inline]
+    pub fn take_effects(&mut self) -> Option<Vec<u8>> {
+        let ScriptEffects { recorded, received } = &mut self.effects;
+        while received.front().is_some_and(|it| it.0 <= self.applied.0) {
+            received.pop_front();
+        }
+        (!recorded.is_empty()).then(|| std::mem::take(recorded))
+    }
+}
+
+fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_cluster::entry::SEMANTICS_VERSION;
+    use ringfort_cluster::LogEntry;
+    use ringfort_commands::registry;
+    use ringfort_store::{WriteId, WriteOutcome};
+
+    use super::super::tests::Lone;
+    use super::*;
+    use crate::request::target::ReplyTo;
+
+    const SCRIPT: &str = "redis.call('sadd', 's', 'a', 'b', 'c', 'd', math.random(1000)) \
+        redis.pcall('incr', 's') redis.call('xadd', 'x', '*', 'f', 'v') \
+        redis.call('set', 'k', redis.call('spop', 's'), 'px', 500) return 'done'";
+
+    /// A leader that has applied these forwarded scripts, its entry, and their effects.
+    fn applied(scripts: &[&str]) -> (Lone, LogEntry, Bytes) {
+        let (mut leader, command) = (Lone::new(), registry().find(b"EVAL").unwrap());
+        leader.group.use_semantics(SEMANTICS_VERSION);
+        leader.group.standing.decides_alone = false;
+        for (sequence, script) in (1..).zip(scripts) {
+            let (id, args) = (
+                Some(WriteId {
+                    session: 7,
+                    sequence,
+                }),
+                OwnedArgs::new(["EVAL", script, "0"]),
+            );
+            (leader.group)
+                .queue_script(id, 0, &args.as_args(), command, ReplyTo::NOBODY)
+                .unwrap();
+        }
+        leader.end_turn();
+        leader.persist();
+        let (entry, effects) = (
+            leader.entries.pop().unwrap(),
+            leader.group.take_effects().unwrap(),
+        );
+        (leader, entry, effects.into())
+    }
+
+    fn follower_of(entry: &LogEntry, effects: Bytes) -> GroupReplica {
+        let mut follower = Lone::new();
+        follower.group.receive_effects(entry.index, effects);
+        assert!(follower.group.apply(entry, &mut follower.recorded));
+        follower.group
+    }
+
+    #[test]
+    fn a_follower_gets_the_data_and_the_reply_without_running_the_script() {
+        let (leader, mut entry, effects) = applied(&[SCRIPT]);
+        let mut data = entry.data.to_vec();
+        let at = memchr::memmem::find(&data, b"redis.call").unwrap();
+        data[at] = b'!';
+        entry.data = data.into();
+        let follower = follower_of(&entry, effects);
+        assert_eq!(follower.databases.keyspace(0).len(), 3);
+        assert!(follower.databases.digest() == leader.group.databases.digest());
+        let outcome = follower.databases.sessions.outcome(WriteId {
+            session: 7,
+            sequence: 1,
+        });
+        assert!(outcome == WriteOutcome::Applied(b"$4\r\ndone\r\n"));
+    }
+
+    #[test]
+    fn a_follower_runs_the_scripts_whose_effects_it_lacks() {
+        let large = "redis.call('incr', 'n') redis.call('set', 'large', string.rep('x', 30000))";
+        let (leader, entry, effects) = applied(&[SCRIPT, large, SCRIPT]);
+        assert!(
+            effects.len() < 1000,
+            "running the second one again is cheaper"
+        );
+        for length in (0..=effects.len()).rev().step_by(7) {
+            let follower = follower_of(&entry, effects.slice(..length));
+            assert!(
+                follower.databases.digest() == leader.group.databases.digest(),
+                "{length}"
+            );
+        }
+    }
+}
