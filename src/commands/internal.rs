@@ -7,6 +7,7 @@ pub mod sessions;
 pub mod split;
 pub mod staged;
 pub mod two_phase;
+pub mod uploads;
 
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use ringfort_store::rdb::{short_string, KeyRecords};

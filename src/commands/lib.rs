@@ -110,6 +110,7 @@ static FAMILIES: &[&[Command]] = &[
     internal::two_phase::COMMANDS,
     internal::staged::COMMANDS,
     internal::sessions::COMMANDS,
+    internal::uploads::COMMANDS,
     streams::ENTRIES,
     streams::GROUPS,
     streams::WAITING,

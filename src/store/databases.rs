@@ -19,10 +19,12 @@ pub use touched::Observer;
 use touched::{Sizes, Touched};
 
 /// The pseudo database numbers under which snapshots and digests store the state outside the databases: transaction
-/// records, function code, and shard-wide values such as the wall clock's offset and the limits.
+/// records, code, shard-wide values such as the wall clock's offset and the limits, and uploads.
 const SHARES: u16 = u16::MAX;
 const CODES: u16 = u16::MAX - 1;
 pub(super) const WALL: u16 = u16::MAX - 2;
+/// Uploads share a number with code, because lower ones are taken. Their ids are shorter than its digests.
+const UPLOADS: u16 = CODES;
 
 /// The key of the group's slots, in the `wall` keyspace.
 pub(super) const SLOTS: &[u8] = b"slots";
@@ -56,6 +58,8 @@ pub struct Databases {
     /// See [`super::wall`] and [`super::limits`].
     pub(super) wall: Box<Keyspace>,
     pub(super) wall_ahead_ms: i64,
+    /// See [`super::uploads`].
+    pub(super) uploads: Option<Box<Keyspace>>,
     scope: Option<KeyScope>,
     has_key_totals: bool,
     /// See [`Databases::begin_sorting`].
@@ -89,6 +93,7 @@ impl Databases {
             codes: Box::new(Keyspace::new(seed, limits)),
             wall: Box::new(Keyspace::new(seed, limits)),
             wall_ahead_ms: 0,
+            uploads: None,
             scope: None,
             has_key_totals: false,
             is_sorting: false,
@@ -383,12 +388,16 @@ impl Databases {
     /// The databases and the internal keyspaces.
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         let internal = [&mut *self.shares, &mut *self.codes, &mut *self.wall];
-        self.keyspaces.iter_mut().chain(internal)
+        self.keyspaces
+            .iter_mut()
+            .chain(internal)
+            .chain(self.uploads.as_deref_mut())
     }
 
     fn all_numbered(&mut self) -> impl Iterator<Item = (u16, &mut Keyspace)> {
         let numbered = (0u16..).zip(&mut self.keyspaces);
-        numbered.chain([
+        let uploads = self.uploads.as_deref_mut().map(|it| (UPLOADS, it));
+        numbered.chain(uploads).chain([
             (SHARES, &mut *self.shares),
             (CODES, &mut *self.codes),
             (WALL, &mut *self.wall),
@@ -396,9 +405,10 @@ impl Databases {
     }
 
     /// The keyspace for a snapshot record with this database number; `None` if the number is invalid.
-    pub fn place_of_record(&mut self, number: u16) -> Option<&mut Keyspace> {
+    pub fn place_of_record(&mut self, number: u16, key: &[u8]) -> Option<&mut Keyspace> {
         match number {
             SHARES => Some(&mut self.shares),
+            UPLOADS if key.len() == super::uploads::ID_BYTES => Some(self.uploads_mut()),
             CODES => Some(&mut self.codes),
             WALL => Some(&mut self.wall),
             number if usize::from(number) < self.count() => Some(self.keyspace_mut(number)),
@@ -484,7 +494,8 @@ impl Databases {
             (CODES, &*self.codes),
             (WALL, &*self.wall),
         ];
-        for (number, keyspace) in numbered.chain(internal) {
+        let uploads = self.uploads.as_deref().map(|it| (UPLOADS, it));
+        for (number, keyspace) in numbered.chain(internal).chain(uploads) {
             keyspace.for_each_marked(Timestamp(0), |key, value, marks| {
                 summing.add(number, key, marks, value);
             });

@@ -42,6 +42,7 @@ mod stream;
 mod table;
 mod transactions;
 mod types;
+mod uploads;
 mod value;
 mod vectors;
 mod versions;

@@ -126,7 +126,9 @@ mod tests {
         while !databases.capture_step(usize::MAX, &mut copied) {}
         let mut loaded = Databases::new(2, (1, 2), Limits::default());
         for record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
-            let keyspace = loaded.place_of_record(record.database).unwrap();
+            let keyspace = loaded
+                .place_of_record(record.database, &record.key)
+                .unwrap();
             keyspace.set_recorded(record, ANY_TIME);
         }
         loaded.recall();

@@ -57,6 +57,8 @@ const MUST_HAPPEN: &[&str] = &[
     "ticks of idle lease holders",
     "expiries seen",
     "fast-path writes",
+    "uploads assembled",
+    "frames reassembled",
     "scripts applied by their effects",
     "stored scripts run",
     "clean stops",

@@ -101,6 +101,7 @@ impl SimNode {
         let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
         system.forces_two_phase_commit.set(is_forced);
         system.ages_groups.set(context.plan.ages_groups);
+        system.sends_in_parts.set(context.plan.sends_in_parts);
         context.probe.state().logs.remove(&machine);
         self.process = Some(Process::start(machine, system, self.clock, flags));
     }

@@ -154,6 +154,8 @@ pub struct Plan {
     pub sharing: Sharing,
     /// Retired groups are forgotten at once. If shards share groups from the start, ids and map versions soon exceed 16 bits.
     pub ages_groups: bool,
+    /// Most writes are uploaded in parts, and most entries are sent in fragments.
+    pub sends_in_parts: bool,
     /// String keys that are checked for linearizability.
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
@@ -325,6 +327,7 @@ impl Plan {
             evicts_at_maxmemory: false,
             sharing: Sharing::Never,
             ages_groups: false,
+            sends_in_parts: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             replicas: VOTERS,
@@ -358,6 +361,8 @@ impl Plan {
         }
         if bug.is_none() {
             plan.draw_age(&mut SimRng::new(seed ^ 0xA6ED));
+            plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
+                || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
         }
         plan
     }
@@ -565,6 +570,7 @@ impl Plan {
         Self {
             is_scripted: true,
             ages_groups: false,
+            sends_in_parts: false,
             faults: Vec::new(),
             founders: VOTERS,
             spares: 1,

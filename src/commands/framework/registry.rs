@@ -35,6 +35,8 @@ pub struct Registered {
     pub is_special: bool,
     /// Whether it runs a script or a function that may write.
     pub is_writing_script: bool,
+    /// Whether it stands for a write that was uploaded in parts.
+    pub is_assembly: bool,
     /// Whether it works on a single key and can be routed to that key's group with no further checks.
     pub is_simple: bool,
     /// Whether it only reads the keys that it names, in one database.
@@ -265,6 +267,7 @@ impl Registry {
             runs_on_groups: command.runs_on_groups(),
             may_wait: command.waits.is_some(),
             is_special,
+            is_assembly: command.name == crate::internal::uploads::ASSEMBLE,
             is_writing_script: command.is_scripting()
                 && command.is_write()
                 && !command.keys.is_empty(),

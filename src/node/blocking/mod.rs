@@ -24,6 +24,7 @@ use std::sync::Arc;
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
+use ringfort_commands::internal::uploads::uploaded_command;
 use ringfort_commands::{for_each_key, KeyFlags, Spread};
 use ringfort_durability::DiskWorker;
 use ringfort_protocol::OwnedArgs;
@@ -148,7 +149,14 @@ pub fn after_write(
         return;
     }
     let (command, args) = (invocation.command.command, &invocation.args);
-    let Some(kind) = BlockingType::added_by(command) else {
+    let uploaded = invocation
+        .command
+        .is_assembly
+        .then(|| uploaded_command(args));
+    let (write, arguments) = uploaded
+        .flatten()
+        .unwrap_or((invocation.command, args.len()));
+    let Some(kind) = BlockingType::added_by(write.command) else {
         return;
     };
     let blocking = worker.blocking().0;
@@ -156,7 +164,7 @@ pub fn after_write(
         if flags.writes() && !flags.has(KeyFlags::DELETE) {
             let key = BlockingKey::new(group, invocation.database, args.at(at).into());
             // No command adds more elements than it has arguments.
-            blocking.waiters.expect_elements(&key, kind, args.len());
+            blocking.waiters.expect_elements(&key, kind, arguments);
         }
     });
     // A chain of BLMOVEs may be too long for recursion, so the loop that is running follows it.

@@ -35,7 +35,7 @@ impl SnapshotKeys {
             if u32::from(database) < databases {
                 return Ok::<(), BadRecords>(());
             }
-            let place = metadata.place_of_record(database);
+            let place = metadata.place_of_record(database, key);
             let record = KeyRecord {
                 access: None,
                 database,

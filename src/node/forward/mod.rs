@@ -8,6 +8,7 @@ pub(crate) mod anchors;
 pub(crate) mod codec;
 pub(crate) mod frames;
 pub(crate) mod inbound;
+mod large_appends;
 pub(crate) mod misrouted;
 mod origins;
 pub(crate) mod peer_outbox;

@@ -10,6 +10,7 @@ use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 
 use super::frames::{FrameKind, Frames};
+use super::large_appends::{LargeAppends, FRAGMENTS_SINCE};
 use super::wire::{
     put_eviction, put_notifications, put_reply, put_reply_head, ForwardOutcome, GapMarker,
     Notification, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
@@ -42,6 +43,7 @@ const KEPT_BYTES_MAX: usize = 48 << 10;
 struct ToNode {
     node: NodeId,
     raft: FrameBuilder,
+    large: LargeAppends,
     /// It waits for responses to what it has sent since the last turn.
     is_waiting: bool,
     /// `raft` contains a message that must not be delayed.
@@ -79,6 +81,8 @@ pub struct PeerOutbox {
     waiting_bytes_max: usize,
     /// A Raft link with a larger backlog gets no more entries. A Forward link takes half as much.
     link_bytes_max: usize,
+    /// The semantics version that all nodes know.
+    pub semantics: u16,
 }
 
 impl PeerOutbox {
@@ -96,6 +100,7 @@ impl PeerOutbox {
             lost: Vec::new(),
             waiting_bytes_max,
             link_bytes_max: ENTRIES_BACKLOG_BYTES_MAX,
+            semantics: 0,
         }
     }
 
@@ -163,7 +168,9 @@ impl PeerOutbox {
 
     /// Whether the worker's own thread must end a turn to send what a helper thread has queued.
     pub fn waits_for_own_thread(&self) -> bool {
-        let has_any = |to: &ToNode| !to.raft.is_empty() || !to.frames.is_empty() || to.owes_all;
+        let has_any = |to: &ToNode| {
+            !to.raft.is_empty() || to.large.has_unsent() || !to.frames.is_empty() || to.owes_all
+        };
         self.links().is_none() && (!self.lost.is_empty() || self.nodes.iter().any(has_any))
     }
 
@@ -174,6 +181,7 @@ impl PeerOutbox {
         self.nodes.push(ToNode {
             node,
             raft: FrameBuilder::new(),
+            large: LargeAppends::default(),
             is_waiting: false,
             is_urgent: false,
             has_entries: false,
@@ -218,6 +226,11 @@ impl PeerOutbox {
         let at = self.to(node);
         if self.nodes[at].is_behind && !message.entries.is_empty() {
             return false;
+        }
+        let to = &mut self.nodes[at];
+        if to.large.takes(group, message) && self.semantics >= FRAGMENTS_SINCE {
+            to.is_urgent |= !to.raft.is_empty();
+            return to.large.add((group, epoch), message, self.link_bytes_max);
         }
         let push = |frame: &mut FrameBuilder| match is_awaited {
             true => frame.push(group, epoch, message),
@@ -481,6 +494,8 @@ impl PeerOutbox {
             if !self.nodes[at].raft.is_empty() && !self.nodes[at].keeps(now) {
                 self.send_raft(at);
             }
+            let to = &mut self.nodes[at];
+            to.large.send(&links, to.node);
             self.pay_what_is_owed(at);
             self.send_frames(self.nodes[at].node);
         }

@@ -8,6 +8,7 @@ use ringfort_cluster::{codec, Batch, LogEntry, Stamp};
 use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
+use ringfort_commands::internal::uploads;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
@@ -249,6 +250,12 @@ impl GroupReplica {
                 self.finish_write(pending, &args, run, applying, replies);
                 continue;
             }
+            if pending.command.is_assembly {
+                match self.run_uploaded(pending, &call, applying, replies) {
+                    Some(work) => return Some((at, work)),
+                    None => continue,
+                }
+            }
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
                 None if self.run_write(pending, &call, elements_max) => {}
@@ -261,6 +268,35 @@ impl GroupReplica {
             }
         }
         (self.load).count_writes(applying.progress.writes - writes_before);
+        None
+    }
+
+    /// Runs the write that an RF.ASSEMBLE stands for, or returns its work if it is a large write.
+    #[cold]
+    fn run_uploaded(
+        &mut self,
+        logged: &PendingCommand,
+        call: &Call,
+        applying: &mut Applying,
+        replies: &mut impl ReplySink,
+    ) -> Option<Work> {
+        let run = self.databases.sessions.run();
+        let Some((command, bytes, spans)) = uploads::assemble(&mut self.databases, &call.args)
+        else {
+            self.run_write(logged, call, usize::MAX);
+            self.finish_write(logged, &call.args, run, applying, replies);
+            return None;
+        };
+        crate::os::reached("uploads assembled", 1);
+        let (pending, bytes) = (PendingCommand { command, ..*logged }, bytes.into());
+        let (_zero_copy, args) = (zero_copy_scope(&bytes), Args::new(&bytes, &spans));
+        let call = Call { args, ..*call };
+        if !self.run_write(&pending, &call, replies.writes_elements_max()) {
+            let mut work = self.large_work(&pending, &call);
+            work.upload = Some(bytes);
+            return Some(work);
+        }
+        self.finish_write(&pending, &args, run, applying, replies);
         None
     }
 

@@ -30,8 +30,9 @@ pub struct LargeApply {
 }
 
 pub(super) struct Work {
-    /// The spans of the command's arguments in its entry.
+    /// The spans of the command's arguments in its entry, or in `upload`.
     args: Vec<Span>,
+    pub upload: Option<Bytes>,
     kind: WorkKind,
 }
 
@@ -116,8 +117,9 @@ impl Progress {
 impl LargeApply {
     /// Runs the write, or the slow part of it.
     pub fn run(self) -> Applied {
-        let _zero_copy = zero_copy_scope(&self.entry);
-        let args = Args::new(&self.entry, &self.work.args);
+        let bytes = self.work.upload.unwrap_or(self.entry);
+        let _zero_copy = zero_copy_scope(&bytes);
+        let args = Args::new(&bytes, &self.work.args);
         let done = match self.work.kind {
             WorkKind::Write(write) => Done::Written(write.run(args)),
             WorkKind::Decode(None) => decode(&args),
@@ -238,7 +240,11 @@ impl GroupReplica {
             }
         };
         let args = call.args.parts().1.to_vec();
-        Work { args, kind }
+        Work {
+            args,
+            upload: None,
+            kind,
+        }
     }
 
     /// Suspends an entry until `work` is done. Returns false, for [`GroupReplica::apply`].

@@ -17,6 +17,8 @@ pub struct LargeWriteTarget {
     pub(crate) database: u16,
     pub(crate) group: GroupId,
     pub(crate) target: ReplyTo,
+    /// It travels in parts instead.
+    pub(crate) is_uploaded: bool,
 }
 
 /// A command and the memory that it was read into.

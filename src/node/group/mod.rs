@@ -297,6 +297,7 @@ impl GroupReplica {
                 || self.frozen_for().is_some()
                 || self.has_unsaved_join()
                 || has_transactions
+                || self.databases.has_uploads()
                 || self.awaits_read_lease()
                 || !self.has_followed_clock(wall_ahead_ms))
     }

@@ -6,6 +6,7 @@ use ringfort_cluster::{Batch, Index, LogEntry};
 use ringfort_commands::internal::exclusive::changes_databases;
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
+use ringfort_commands::internal::uploads::{ASSEMBLE, DISCARD, UPLOAD};
 use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
 use ringfort_commands::transactions::packed::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
@@ -164,6 +165,8 @@ impl UnappliedKeys {
         let is_plain = matches!(spec.run, Run::Write(_));
         match (command.single_key, spec.name) {
             (Some(at), _) if is_plain && is_small => write(args.at(at)),
+            (Some(at), ASSEMBLE) => write(args.at(at)),
+            (_, UPLOAD | DISCARD) => {}
             (_, name) if is_plain && is_small && names_its_keys(spec.spread, name) => {
                 for_each_key(spec, args, |at, _| write(args.at(at)));
             }

@@ -1,9 +1,11 @@
-//! The zero-copy path for a single-key write with an argument of several megabytes: the request
+//! A single-key write of several megabytes. In a cluster it is [uploaded in parts](super::uploads). On a single node its request
 //! buffer becomes the log entry, and then the stored value.
 
-use ringfort_commands::{Session, SessionCheck};
+use ringfort_commands::internal::uploads::{is_uploadable, UPLOADS_SINCE};
+use ringfort_commands::Session;
+use ringfort_protocol::Args;
 
-use super::OffloadHost;
+use super::{uploads, OffloadHost};
 use crate::context::Dispatcher;
 use crate::forward::misrouted::is_misrouted;
 use crate::group::large_write::{LargeWrite, LargeWriteTarget};
@@ -11,30 +13,33 @@ use crate::request::caller::Caller;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
 
-/// Requests up to this size are copied, which is cheaper than handing over their buffer.
-pub const COPIED_REQUEST_BYTES_MAX: usize = 4 << 20;
+/// Every part of an upload repeats the key.
+const UPLOADED_KEY_BYTES_MAX: usize = 16 << 10;
 
-/// Admits a single-key write to this path if its session needs no per-command checks. Reserves the
-/// reply position, so [`submit`] must follow.
-pub fn admit(
+/// Requests up to this size are copied, which is cheaper than handing over their buffer.
+#[inline]
+pub fn copied_request_bytes_max() -> usize {
+    crate::os::large_size(4 << 20)
+}
+
+/// Admits a single-key write to this path. It must have passed its session's checks, and its connection must have no command in
+/// flight. Reserves the reply position, so [`submit`] must follow.
+pub(crate) fn admit(
     host: &mut impl Dispatcher,
     session: &mut Session,
     conn: ConnKey,
     prepared: PreparedCommand,
+    args: &Args,
 ) -> Option<LargeWriteTarget> {
-    let command = prepared.command?;
-    let checks = session.checks();
-    let is_eligible = session.is_simple()
-        && !checks.has(SessionCheck::Rights)
-        && !checks.has(SessionCheck::Slot)
-        && command.is_simple
-        && !command.is_new
-        && command.is_write;
-    let cx = host.cx();
-    let must_follow = command.signals || cx.io.is_one_group || cx.is_order_strict();
-    let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn)
-        || cx.io.outbox_of(conn)?.has_batched(Some(prepared.slot));
-    let group = prepared.group().filter(|_| is_eligible && !may_overtake)?;
+    let (cx, command) = (host.cx(), prepared.command?);
+    let key = args.at(command.single_key?);
+    let is_uploaded = is_uploadable(command)
+        && key.len() <= UPLOADED_KEY_BYTES_MAX
+        && cx.semantics() >= UPLOADS_SINCE.max(command.command.semantics)
+        && cx.shared.topology.current().nodes.len() > 1;
+    let most_bytes = args.payload_bytes() / 8 * 7;
+    let is_one_value = || !command.is_new && args.from(0).any(|it| it.len() > most_bytes);
+    let group = (is_uploaded || is_one_value()).then(|| cx.group_of(key))?;
     if command.takes_memory && !host.admits_growth(session.database) {
         return None;
     }
@@ -44,19 +49,23 @@ pub fn admit(
         command,
         database: session.database,
         group,
+        is_uploaded,
         target: host.cx_mut().io.target(conn, Caller::of(session), true),
     })
 }
 
-/// Queues `write` on the worker of its group. Its connection must not run another command until it
+/// Starts `write` on its way to its group. Its connection must not run another command until it
 /// is answered.
 pub fn submit(host: &mut impl OffloadHost, mut write: LargeWrite) {
+    host.cx_mut().flush_wanted = true;
+    if write.to.is_uploaded {
+        return uploads::start(host, write, 0);
+    }
     host.task(host.cx().worker_of(write.to.group), move |host| {
         write.asked_at = host.cx().io.last_reading();
         host.offload_mut().writes.push(write);
         host.cx_mut().flush_wanted = true;
     });
-    host.cx_mut().flush_wanted = true;
 }
 
 /// Proposes the queued writes. Call it at the end of a turn, after the turn's own proposals.

@@ -1,9 +1,10 @@
 //! Keeps large reads and writes from stalling a worker. Large replies are built, and large writes
-//! applied, on background threads; large requests reach the log without a copy.
+//! applied, on background threads; large requests reach the log in parts, or without a copy.
 
 pub(crate) mod large_applies;
 pub(crate) mod large_reads;
 pub mod large_writes;
+mod uploads;
 
 use ringfort_cluster::GroupId;
 
@@ -20,6 +21,7 @@ pub struct Offload {
     running_replies: usize,
     /// Writes that wait for a log entry of their own.
     writes: Vec<LargeWrite>,
+    uploads: uploads::Uploads,
     applies: Vec<ApplyJob>,
 }
 

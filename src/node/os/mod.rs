@@ -69,3 +69,13 @@ pub fn ages_groups() -> bool {
     }
     false
 }
+
+/// The size from which something is sent in parts. The simulator can lower it to that of its ordinary commands.
+#[inline(always)]
+pub(crate) fn large_size(bytes: usize) -> usize {
+    #[cfg(feature = "testing")]
+    if simulated::with(|machine| machine.sends_in_parts.get()) == Some(true) {
+        return bytes / 110_000;
+    }
+    bytes
+}

@@ -32,6 +32,8 @@ pub struct Machine {
     /// upgrade.
     pub forces_two_phase_commit: Cell<bool>,
     pub ages_groups: Cell<bool>,
+    /// It treats most writes and entries as large ones.
+    pub sends_in_parts: Cell<bool>,
     pub(super) boot_id: String,
     pub(super) monotonic_us: Cell<u64>,
     pub(super) wall_us: Cell<u64>,
@@ -49,6 +51,7 @@ impl Machine {
             reached: RefCell::default(),
             forces_two_phase_commit: Cell::new(false),
             ages_groups: Cell::new(false),
+            sends_in_parts: Cell::new(false),
             boot_id,
             monotonic_us: Cell::new(0),
             wall_us: Cell::new(0),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
 
 use super::backoff::Misses;
+use super::fragments::FragmentQueue;
 use super::frame::{FrameError, FrameReader, Payload, FRAME_BYTES_MAX, HEAD_BYTES};
 use super::links::SendError;
 use super::send_queue::SendQueue;
@@ -58,6 +59,9 @@ pub(super) struct PeerConnection {
     fault: RefCell<Option<String>>,
     has_received: Cell<bool>,
     out: RefCell<SendQueue>,
+    fragments: RefCell<FragmentQueue>,
+    /// The value of `written_bytes` at which `out` has no fragment left.
+    fragment_end: Cell<u64>,
     /// The total of bytes written.
     written_bytes: Cell<u64>,
     /// A write was incomplete; the task sends the rest.
@@ -107,6 +111,7 @@ impl PeerConnection {
         }
         *self.fault.borrow_mut() = Some(why.to_owned());
         *self.out.borrow_mut() = SendQueue::default();
+        self.fragments.take();
         self.is_blocked.set(false);
         self.driver.wake();
         self.borrower.wake();
@@ -130,6 +135,30 @@ impl PeerConnection {
         }
         frame.put(&mut self.out.borrow_mut());
         Ok(())
+    }
+
+    /// Queues a frame that later ones from [`PeerConnection::put`] may pass.
+    pub fn put_in_fragments(&self, frame: Vec<bytes::Bytes>) {
+        if !self.is_closed() {
+            self.fragments.borrow_mut().add(frame);
+            self.queue_fragment();
+            self.flush();
+        }
+    }
+
+    pub fn fragment_bytes(&self) -> usize {
+        self.fragments.borrow().bytes()
+    }
+
+    /// Moves the next fragment to the send queue, once the previous one has left it.
+    fn queue_fragment(&self) {
+        let written_bytes = self.written_bytes.get();
+        let is_due = written_bytes >= self.fragment_end.get();
+        if let Some(fragment) = is_due.then(|| self.fragments.borrow_mut().next()).flatten() {
+            Payload::Pieces(&fragment).put(&mut self.out.borrow_mut());
+            self.fragment_end
+                .set(written_bytes + self.backlog_bytes() as u64);
+        }
     }
 
     pub fn ping(&self) {
@@ -175,6 +204,7 @@ impl PeerConnection {
         self.written_bytes
             .set(self.written_bytes.get() + bytes as u64);
         self.out.borrow_mut().consume(bytes);
+        self.queue_fragment();
     }
 
     /// Drives the connection until it closes, calling `take` after each read. One task calls this.

@@ -124,6 +124,7 @@ pub(super) struct FrameReader {
     read_bytes: usize,
     /// Traffic is low, so a small buffer is enough.
     is_quiet: bool,
+    pub reassembly: super::fragments::Reassembly,
 }
 
 impl FrameReader {
@@ -133,6 +134,7 @@ impl FrameReader {
             bytes_max,
             read_bytes: 0,
             is_quiet: false,
+            reassembly: Default::default(),
         }
     }
 

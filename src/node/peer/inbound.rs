@@ -65,8 +65,12 @@ pub(super) fn hand_over(
 ) -> Result<(), FrameError> {
     let mut any = false;
     let end = loop {
-        match reader.next() {
-            Ok(Some(frame)) if frame.is_empty() => {} // A ping.
+        let next = match reader.next() {
+            Ok(Some(frame)) if channel == Channel::Raft => reader.reassembly.take(frame).map(Some),
+            other => other,
+        };
+        match next {
+            Ok(Some(frame)) if frame.is_empty() => {} // A ping or a fragment.
             Ok(Some(frame)) => {
                 any = true;
                 let bytes = frame.len();

@@ -76,6 +76,10 @@ impl Link {
         }
     }
 
+    pub fn connection(&self) -> Option<Rc<PeerConnection>> {
+        self.connection.borrow().clone()
+    }
+
     pub fn flush(&self) {
         if let Some(connection) = &*self.connection.borrow() {
             connection.flush();

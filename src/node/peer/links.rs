@@ -120,6 +120,20 @@ impl WorkerLinks {
         .unwrap_or(Err(SendError::Down))
     }
 
+    /// Sends a frame on the Raft link, if that is up. Frames from [`WorkerLinks::send`] may pass it. The caller limits
+    /// [`WorkerLinks::fragment_bytes`].
+    pub fn send_in_fragments(&self, to: NodeId, frame: Vec<bytes::Bytes>) {
+        if let Some(connection) = self.with(to, Channel::Raft, |it| it.connection()).flatten() {
+            connection.put_in_fragments(frame);
+        }
+    }
+
+    /// The part of those frames that others can still pass.
+    pub fn fragment_bytes(&self, to: NodeId) -> usize {
+        let connection = self.with(to, Channel::Raft, |it| it.connection()).flatten();
+        connection.map_or(0, |it| it.fragment_bytes())
+    }
+
     /// Writes once on each link with queued frames. The link's task sends any remainder.
     pub fn flush(&self) {
         for link in self.unsent.borrow_mut().drain(..) {

@@ -27,7 +27,7 @@
 //! frame        payload length u32 | CRC-32 of the payload u32 | payload
 //!
 //! Raft link    both      frames; an empty one is a ping. The dialer begins with a ping, and the
-//!                        acceptor sends data only after that
+//!                        acceptor sends data only after that. See also `fragments.rs`
 //! Forward link dialer    frames; an empty one is a ping
 //! control      dialer    one frame, the request      acceptor  one frame, the response
 //! reports      the same, repeatedly
@@ -53,6 +53,7 @@ mod backoff;
 mod connection;
 mod control;
 mod dial;
+mod fragments;
 mod frame;
 mod handshake;
 mod health;

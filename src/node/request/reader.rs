@@ -72,6 +72,11 @@ impl PreparedCommand {
         command.is_some_and(|it| it.is_simple && it.is_write && !it.is_new)
     }
 
+    /// Whether it is a simple write, for any worker.
+    pub fn is_single_key_write(&self) -> bool {
+        self.command.is_some_and(|it| it.is_simple && it.is_write)
+    }
+
     /// Whether CLIENT PAUSE holds the command. CLIENT passes, so that the pause can be ended.
     pub(crate) fn waits_for(&self, pause: Pause, session: &Session) -> bool {
         let Some(command) = self.command else {

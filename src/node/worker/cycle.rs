@@ -5,6 +5,7 @@ use crate::context::Dispatcher;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::expire_args;
+use ringfort_commands::internal::uploads::discard_args;
 use ringfort_commands::{limits_args, set_here, wall_args};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
@@ -70,7 +71,7 @@ impl Worker {
         }
         if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             self.sampler.busy_keys.second();
-            self.expire_sessions();
+            self.drop_unused_state();
             if self.cx.number == 0 {
                 self.shared.measure_writes();
             }
@@ -135,14 +136,18 @@ impl Worker {
         is_due
     }
 
-    /// Has the groups that are led here drop the sessions that are no longer used.
-    fn expire_sessions(&mut self) {
+    /// Has the groups that are led here drop the sessions and the uploads that are no longer used.
+    fn drop_unused_state(&mut self) {
         for at in 0..self.cx.active.places().len() {
             let group = &self.cx.groups[self.cx.active.places()[at]];
-            let time =
-                Timestamp((group.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
+            let (id, now) = (group.id, group.read_clock(self.cx.now()));
+            let time = Timestamp(now.0.saturating_sub(SESSION_IDLE_MS));
+            let uploads = group.databases.abandoned_uploads(now);
             if group.leads() && group.databases.sessions.has_unused_since(time) {
-                self.propose_own(&expire_args(time), 0, group.id);
+                self.propose_own(&expire_args(time), 0, id);
+            }
+            for upload in uploads {
+                self.propose_own(&discard_args(b"", &upload), 0, id);
             }
         }
     }

@@ -1,12 +1,41 @@
 //! What the worker provides to [`crate::offload`].
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::Session;
 use ringfort_durability::wal::record_bytes;
+use ringfort_protocol::Args;
 
 use super::Worker;
-use crate::group::large_write::LargeWrite;
-use crate::offload::{Offload, OffloadHost};
+use crate::group::large_write::{LargeWrite, LargeWriteTarget};
+use crate::offload::{large_writes, Offload, OffloadHost};
 use crate::request::invocation::Invocation;
+use crate::request::target::ConnKey;
+use crate::request::PipelinePart;
+
+impl Worker {
+    /// Admits the first request of `part`, a large single-key write, to [`large_writes`]. Its connection must have no command in flight.
+    /// `None` if it has to take the general path.
+    pub fn admit_large_write(
+        &mut self,
+        session: &mut Session,
+        conn: ConnKey,
+        part: &mut PipelinePart,
+    ) -> Option<LargeWriteTarget> {
+        session.is_ordered = self.cx.io.outbox(conn).is_ordered();
+        let prepared = part.requests[0].prepared;
+        // The checks are the same for a key of another worker.
+        part.requests[0].prepared.is_here = true;
+        let is_admitted = self.count_admitted(session, part, 0) > 0;
+        part.requests[0].prepared = prepared;
+        if !is_admitted || self.shared.pause.is_set() || self.shared.interests.is_monitored() {
+            return None;
+        }
+        let (bytes, spans) = part.args(0);
+        let target = large_writes::admit(self, session, conn, prepared, &Args::new(bytes, spans))?;
+        self.cx.io.stats.count_traffic(session.is_cluster, 1, 1);
+        Some(target)
+    }
+}
 
 impl OffloadHost for Worker {
     #[inline]

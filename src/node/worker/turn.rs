@@ -275,6 +275,7 @@ impl Worker {
         let Some(peers) = &mut self.peers else {
             return;
         };
+        peers.semantics = self.cx.semantics();
         for node in peers.flush(now) {
             forward::on_node_lost(self, node);
         }

@@ -88,7 +88,7 @@ impl QueryBuffer {
     }
 
     /// If no region can be mapped, the buffer grows by copying.
-    fn move_to_region(&mut self, limit: usize) {
+    pub fn move_to_region(&mut self, limit: usize) {
         let bytes = &self.buffer[self.consumed..];
         let Some(mut region) = Region::new(limit.max(bytes.len()) + READ_BYTES_MAX) else {
             return;

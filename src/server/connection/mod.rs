@@ -9,6 +9,7 @@ mod coalescer;
 mod fast_path;
 mod handle;
 mod input;
+mod large_write;
 mod login;
 mod memcached;
 mod migrate;
@@ -34,7 +35,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
-use ringfort_node::group::large_write::{LargeWrite, LargeWriteTarget};
+use ringfort_node::group::large_write::LargeWriteTarget;
 use ringfort_node::offload::large_writes;
 use ringfort_node::{
     planted, ConnectionPermit, ParsedRequest, PartStop, Pending, PipelinePart, Session, Slice,
@@ -351,6 +352,11 @@ impl Connection {
             let bytes = into.filled().len();
             return match read {
                 Poll::Pending => Poll::Pending,
+                Poll::Ready(Ok(())) if bytes > large_writes::copied_request_bytes_max() => {
+                    self.input.add(&buffer[..bytes]);
+                    self.input.move_to_region(bytes);
+                    Poll::Ready(self.run_input(bytes))
+                }
                 Poll::Ready(Ok(())) if bytes > 0 => {
                     let (consumed, ran) = self.run_requests(&mut buffer[..bytes], bytes);
                     self.input.add(&buffer[consumed..bytes]);
@@ -408,61 +414,6 @@ impl Connection {
         ran
     }
 
-    /// Hands the first request to the log together with its memory region.
-    fn write_large(&self, to: LargeWriteTarget, input: &mut QueryBuffer) {
-        let request = &self.requests[0];
-        let region = input.take_region(request.end - request.start);
-        let spans = &self.spans[request.first..request.last];
-        let (region, begin) = region.expect("the request has a region");
-        let write = LargeWrite::new(to, region, begin, spans);
-        let mut worker = self.local.worker.lock();
-        large_writes::submit(&mut *worker, write);
-        self.handle.hold_requests(&mut worker, input.len());
-        self.local.want_turn();
-    }
-
-    /// Cuts the parsed part before the first large request, or down to that request alone.
-    fn isolate_large(&mut self, parsed: ParsedPart) -> ParsedPart {
-        let is_large = |request: &ParsedRequest| {
-            request.end - request.start > large_writes::COPIED_REQUEST_BYTES_MAX
-        };
-        let Some(large) = self.requests.iter().position(is_large) else {
-            return parsed;
-        };
-        self.requests.truncate(large.max(1));
-        // The rest is parsed again later.
-        self.parser = RequestParser::new(self.parser.limits);
-        ParsedPart {
-            end: self.requests[large.max(1) - 1].end,
-            error: None,
-            is_more: true,
-        }
-    }
-
-    /// The target of the next request, if it can go to the log without a copy: it is large, and
-    /// mostly one argument.
-    fn next_large_write(&mut self, worker: &mut Worker) -> Option<LargeWriteTarget> {
-        let request = self.requests.first()?;
-        let bytes = request.end - request.start;
-        let spans = &self.spans[request.first..request.last];
-        let longest = spans
-            .iter()
-            .map(|(start, end)| (end - start) as usize)
-            .max();
-        let is_one = bytes > large_writes::COPIED_REQUEST_BYTES_MAX
-            && longest.is_some_and(|longest| longest > bytes / 8 * 7);
-        let is_paused = self.local.shared.pause.is_set();
-        match is_one && !is_paused && !worker.shared.interests.is_monitored() {
-            true => large_writes::admit(
-                &mut *worker,
-                &mut self.session,
-                self.handle.conn,
-                request.prepared,
-            ),
-            false => None,
-        }
-    }
-
     /// Resumes requests that a pause or a deferred command held back.
     fn run_held_back(&mut self) -> Ran {
         self.wait = None;
@@ -501,8 +452,7 @@ impl Connection {
         let ran = loop {
             if self.has_region {
                 parsed = self.isolate_large(parsed);
-                self.large = self.next_large_write(&mut worker);
-                if self.large.is_some() {
+                if self.stops_at_large_write(&mut worker, input) {
                     at = self.requests[0].start;
                     break Ran::Barred;
                 }
