@@ -3,7 +3,9 @@
 //! None of it counts against `maxmemory`. An exhausted budget throttles clients or makes a follower
 //! catch up by snapshot. It never loses data, and closes only connections that have stopped reading.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
 
 use ringfort_commands::report::{BudgetUse, OverheadReport};
 
@@ -75,6 +77,61 @@ pub struct OverheadGauges {
     pub(crate) workers: Box<[WorkerGauges]>,
     pub(crate) snapshots_sent: SnapshotGauge,
     snapshots_loaded: SnapshotGauge,
+    pub clients: ClientGauges,
+}
+
+/// The memory of clients, apart from their unsent replies.
+#[derive(Default)]
+pub struct ClientGauges {
+    /// Expected replies, and requests that are held back.
+    pub reserved: SharedGauge,
+    /// The requests of clients whose sockets are full.
+    pub blocked_requests: SharedGauge,
+}
+
+/// The sum of some [`Charge`]s.
+#[derive(Default)]
+pub struct SharedGauge(Arc<AtomicU64>);
+
+impl SharedGauge {
+    #[inline]
+    pub fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    pub fn charge(&self) -> Charge {
+        Charge {
+            sum: self.0.clone(),
+            bytes: Cell::new(0),
+        }
+    }
+}
+
+/// One connection's part of a [`SharedGauge`], until it is dropped.
+pub struct Charge {
+    sum: Arc<AtomicU64>,
+    bytes: Cell<u64>,
+}
+
+impl Charge {
+    #[inline]
+    pub fn get(&self) -> u64 {
+        self.bytes.get()
+    }
+
+    #[inline]
+    pub fn set(&self, bytes: u64) {
+        let before = self.bytes.replace(bytes);
+        if bytes != before {
+            self.sum.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 #[derive(Default)]
@@ -93,6 +150,7 @@ impl OverheadGauges {
             workers: (0..workers).map(|_| WorkerGauges::default()).collect(),
             snapshots_sent: SnapshotGauge::default(),
             snapshots_loaded: SnapshotGauge::default(),
+            clients: ClientGauges::default(),
         }
     }
 

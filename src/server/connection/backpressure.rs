@@ -7,7 +7,7 @@ use ringfort_node::reply::pieces::held_reply_bytes;
 use ringfort_node::state::budgets::MemoryBudgets;
 use tokio::io::ReadBuf;
 
-use super::{reschedule, Connection, PIPELINE_MAX};
+use super::{reschedule, stalled_readers, Connection, PIPELINE_MAX};
 
 /// A throttled connection may always buffer this many bytes of requests.
 const THROTTLED_INPUT_BYTES: usize = 1 << 20;
@@ -22,7 +22,6 @@ impl Connection {
             && !handle.is_closing.get()
             && self.wait.is_none()
             && self.items.is_none()
-            && !self.is_congested()
             && handle.client.commands.get() < self.full_at
     }
 
@@ -36,7 +35,7 @@ impl Connection {
     /// node's reply budget is full. The socket wakes the connection when the client reads.
     ///
     /// Many clients write a whole pipeline before they read, so requests are still buffered. They
-    /// run once they take more memory than the replies.
+    /// run once they take more memory than the replies. Beyond the limit for stalled clients, nothing is read or run.
     #[cold]
     pub(super) fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
         let local = self.local.clone();
@@ -48,6 +47,9 @@ impl Connection {
         };
         let input_max = self.handle.replies_held().max(THROTTLED_INPUT_BYTES);
         let input_max = input_max.min(query_limit as usize / 2);
+        if stalled_readers::must_stop(&local, &self.handle) {
+            return true;
+        }
         if held_reply_bytes() <= budget || self.buffered_bytes() >= input_max {
             return false;
         }
@@ -76,6 +78,21 @@ impl Connection {
             .hold_requests(&mut worker, self.buffered_bytes());
         reschedule(cx);
         true
+    }
+
+    /// Publishes the size of the requests that wait while the connection's task does.
+    #[inline]
+    pub(super) fn count_held_requests(&self) {
+        let (handle, bytes) = (&self.handle, self.buffered_bytes());
+        let is_held = self.is_held_back && !self.input.has_region();
+        handle
+            .window
+            .set_held_requests(if is_held { bytes } else { 0 });
+        handle.blocked_requests.set(if handle.is_blocked.get() {
+            bytes as u64
+        } else {
+            0
+        });
     }
 
     /// The size of the requests that have been read and not run.

@@ -126,7 +126,8 @@ impl Connection {
             if !parsed.is_more {
                 break Some(Ran::All);
             }
-            if thread.is_over(&self.slice) {
+            if thread.is_over(&self.slice) || self.commands_max == 0 || self.handle.is_blocked.get()
+            {
                 break Some(Ran::Yields);
             }
             if writes > 0 && local.writes.borrow().is_full() {

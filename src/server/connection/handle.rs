@@ -12,12 +12,14 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::TcpStream;
 
 use ringfort_node::items::ItemAnswers;
+use ringfort_node::state::budgets::{Charge, ClientGauges};
 use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
 use ringfort_settings::OutputLimit;
 
 use super::coalescer::LastAnswer;
 use super::stalled_readers::Progress;
 use super::tls::TlsLayer;
+use super::window::Window;
 use super::ClientThread;
 
 /// Bytes that a connection sends before it yields, however fast its client reads.
@@ -55,6 +57,8 @@ pub struct Handle {
     /// Since when the unsent replies have exceeded the soft limit.
     over_soft_since: Cell<Option<Instant>>,
     pub(super) progress: Progress,
+    pub(super) window: Window,
+    pub(super) blocked_requests: Charge,
 }
 
 impl Handle {
@@ -64,6 +68,7 @@ impl Handle {
         write: OwnedWriteHalf,
         tls: Option<TlsLayer>,
         client: Arc<Client>,
+        gauges: &ClientGauges,
     ) -> Self {
         Self {
             conn,
@@ -83,6 +88,8 @@ impl Handle {
             replies_held: Cell::new(0),
             over_soft_since: Cell::new(None),
             progress: Progress::default(),
+            window: Window::new(gauges),
+            blocked_requests: gauges.blocked_requests.charge(),
         }
     }
 
@@ -142,6 +149,7 @@ impl Handle {
         let is_plain =
             self.takes_replies() && !self.waits_for_replies.get() && self.replies_held.get() == 0;
         let outbox = worker.cx.io.outbox(self.conn);
+        self.window.set_in_flight(outbox.waiting());
         let is_short = (1..=BATCHED_SEND_BYTES_MAX).contains(&outbox.out.len());
         if !is_plain || !is_short || !outbox.backlog.is_empty() {
             return None;
@@ -210,7 +218,9 @@ impl Handle {
 
     #[inline]
     fn check_unsent(&self, worker: &mut Worker) {
-        let unsent = worker.cx.io.outbox(self.conn).unsent_bytes();
+        let outbox = worker.cx.io.outbox(self.conn);
+        self.window.set_in_flight(outbox.waiting());
+        let unsent = outbox.unsent_bytes();
         if unsent | self.replies_held.get() > 0 {
             self.hold_replies(worker, unsent);
         }

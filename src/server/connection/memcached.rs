@@ -10,15 +10,10 @@ use ringfort_node::{settings, Worker};
 use ringfort_protocol::memcached::ItemParser;
 use tokio::io::ReadBuf;
 
-use super::{Connection, Handle, Next, Ran};
+use super::{Connection, Handle, Next, Ran, SHARED_READ_BYTES};
 
 /// A larger buffer is freed when it is empty.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-
-/// A command with more words is one of several for a long multi-get.
-const LONG_GET_WORDS: usize = 32;
-/// The parts of a multi-get run concurrently for a client whose mean reply is smaller than this.
-const SMALL_REPLY_BYTES: u64 = 32 << 10;
 
 /// The largest value that a client may send before it has logged in.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
@@ -94,7 +89,7 @@ impl Connection {
             items.take(&[], is_known, semantics, answers);
         } else {
             let mut buffer = local.read_buffer.borrow_mut();
-            let mut into = ReadBuf::new(&mut buffer);
+            let mut into = ReadBuf::new(&mut buffer[..SHARED_READ_BYTES.min(self.read_bytes_max)]);
             let read = self.read_socket(cx, &mut into);
             new = into.filled().len();
             match read {
@@ -130,16 +125,6 @@ impl Connection {
         }
         self.hold_items(answers);
         Poll::Ready(ran)
-    }
-
-    /// Whether the last parsed command is a part of a multi-get whose reply the next part must wait
-    /// for. A client can only be throttled between parts, but each wait may cost a round trip.
-    pub(super) fn ends_with_paced_get(&self) -> bool {
-        let (client, last) = (&self.handle.client, self.requests.last());
-        last.is_some_and(|it| it.last - it.first > LONG_GET_WORDS) && {
-            let bytes = client.sent_bytes.get() + self.handle.replies_held() as u64;
-            bytes == 0 || bytes / client.commands.get().max(1) >= SMALL_REPLY_BYTES
-        }
     }
 
     /// Counts these buffers towards `maxmemory-clients`.

@@ -21,6 +21,7 @@ mod stalled_readers;
 mod thread;
 mod tls;
 mod transaction;
+mod window;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -47,7 +48,7 @@ pub use batch_write::{write_together, ReadyReplies};
 use blocked::Wait;
 pub use fast_path::{send_reads, submit_writes};
 pub use handle::{close_idle, close_over_limit, Handle};
-use input::QueryBuffer;
+use input::{QueryBuffer, SHARED_READ_BYTES};
 
 use memcached::ItemInput;
 pub use moving::take_moved;
@@ -136,6 +137,9 @@ struct Connection {
     is_slice_over: bool,
     /// The command count at which the pipeline may be full.
     full_at: u64,
+    /// What its [window](window) still allows it to run, and to read at once.
+    commands_max: usize,
+    read_bytes_max: usize,
     /// `None` after a move to another thread.
     permit: Option<ConnectionPermit>,
 }
@@ -147,7 +151,14 @@ impl Connection {
         loop {
             let mut next = match first.take() {
                 Some(first) => first,
-                None => std::future::poll_fn(|cx| self.poll(cx)).await,
+                None => {
+                    std::future::poll_fn(|cx| {
+                        let next = self.poll(cx);
+                        self.count_held_requests();
+                        next
+                    })
+                    .await
+                }
             };
             loop {
                 match next {
@@ -166,6 +177,7 @@ impl Connection {
                 }
                 // Held-back requests run before anything new is read.
                 (self.slice, self.is_slice_over) = (Slice::default(), false);
+                self.open_window();
                 let ran = self.run_held_back();
                 if !matches!(ran, Ran::Stopped(Next::Paused)) {
                     self.handle.client.set_paused(false);
@@ -229,12 +241,14 @@ impl Connection {
         loop {
             if self.handle.is_blocked.get() && !self.handle.is_broken.get() {
                 self.resume_write(cx);
+                stalled_readers::close_if_urgent(&self.local);
             }
             if self.handle.is_broken.get() {
                 return Poll::Ready(Next::Close);
             }
             let leaves = self.local.is_draining.get();
-            let (unsent, waiting) = match self.has_pipeline_room(leaves) {
+            let has_room = self.open_window() && !self.is_congested();
+            let (unsent, waiting) = match has_room && self.has_pipeline_room(leaves) {
                 true => (0, 0),
                 false => self.update_pipeline_room(),
             };
@@ -246,8 +260,7 @@ impl Connection {
                 return Poll::Pending;
             }
             self.is_barred &= waiting > 0;
-            let is_full =
-                waiting > PIPELINE_MAX || self.is_barred || waiting > 0 && self.is_congested();
+            let is_full = waiting > PIPELINE_MAX || self.is_barred || waiting > 0 && !has_room;
             self.handle.waits_for_replies.set(is_full || leaves);
             if is_full {
                 if self.wait.is_some() {
@@ -347,7 +360,7 @@ impl Connection {
         let local = self.local.clone();
         if self.input.is_empty() {
             let mut buffer = local.read_buffer.borrow_mut();
-            let mut into = ReadBuf::new(&mut buffer);
+            let mut into = ReadBuf::new(&mut buffer[..SHARED_READ_BYTES.min(self.read_bytes_max)]);
             let read = self.read_socket(cx, &mut into);
             let bytes = into.filled().len();
             return match read {
@@ -366,7 +379,9 @@ impl Connection {
             };
         }
         let limit = local.live.borrow().client_query_buffer_limit_bytes;
-        let mut into = ReadBuf::uninit(self.input.room(self.need, limit as usize));
+        let room = self.input.room(self.need, limit as usize);
+        let wanted = room.len().min(self.need.max(self.read_bytes_max));
+        let mut into = ReadBuf::uninit(&mut room[..wanted]);
         let read = match &self.handle.tls {
             None => Pin::new(&mut self.read).poll_read(cx, &mut into),
             Some(tls) => tls.poll_read(&mut self.read, cx, &mut into),
@@ -477,10 +492,7 @@ impl Connection {
             if !parsed.is_more {
                 break Ran::All;
             }
-            if self.items.is_some() && self.ends_with_paced_get() {
-                break Ran::Barred;
-            }
-            if worker.cx.io.is_slice_over() {
+            if worker.cx.io.is_slice_over() || self.commands_max == 0 {
                 break Ran::Yields;
             }
             if worker.cx.io.outbox(self.handle.conn).out.len() >= SEND_AT_ONCE_BYTES {
@@ -511,7 +523,7 @@ impl Connection {
     /// because the parser's limits depend on the outcome.
     fn parse_part(&mut self, input: &mut [u8], mut at: usize) -> ParsedPart {
         let part_max = if self.session.authenticated {
-            PIPELINE_PART_MAX
+            self.commands_max.clamp(1, PIPELINE_PART_MAX)
         } else {
             1
         };
@@ -543,10 +555,6 @@ impl Connection {
                         prepared,
                     });
                     at += consumed;
-                    if self.items.is_some() && self.ends_with_paced_get() {
-                        parsed.is_more = at < input.len();
-                        break;
-                    }
                 }
                 Parsed::Empty { consumed } => at += consumed,
                 Parsed::Incomplete { need } => {
@@ -559,6 +567,7 @@ impl Connection {
                 }
             }
         }
+        self.commands_max = self.commands_max.saturating_sub(self.requests.len());
         parsed.end = at;
         parsed
     }
@@ -595,7 +604,9 @@ impl Connection {
     #[inline]
     fn after_requests(&mut self, worker: &mut Worker, left: usize) {
         let conn = self.handle.conn;
-        let unsent = worker.cx.io.outbox(conn).out.len();
+        let outbox = worker.cx.io.outbox(conn);
+        self.handle.window.set_in_flight(outbox.waiting());
+        let unsent = outbox.out.len();
         let last = self.session.last_command;
         self.handle.client.was_active(worker.cx.now(), last, left);
         if std::mem::take(&mut self.session.is_changed)

@@ -89,6 +89,7 @@ pub fn take_moved(local: &Rc<ClientThread>, moved: MovedClient) {
         write,
         tls.map(TlsLayer::new),
         client,
+        &local.shared.overhead.clients,
     ));
     if handle.client.is_closing() {
         // CLIENT KILL hit it in transit.

@@ -86,7 +86,14 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     }
     let (read, write) = stream.into_split();
     let tls = new.tls.map(TlsLayer::new);
-    let handle = Rc::new(Handle::new(conn, session.is_items, write, tls, client));
+    let handle = Rc::new(Handle::new(
+        conn,
+        session.is_items,
+        write,
+        tls,
+        client,
+        &local.shared.overhead.clients,
+    ));
     spawn(local, handle, read, session, new.permit, &requests);
     Ok(())
 }
@@ -129,6 +136,8 @@ pub(super) fn spawn(
         slice: Slice::default(),
         is_slice_over: false,
         full_at: 0,
+        commands_max: usize::MAX,
+        read_bytes_max: usize::MAX,
         permit: Some(permit),
     };
     tokio::task::spawn_local(connection.run());

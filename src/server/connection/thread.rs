@@ -38,6 +38,8 @@ pub struct ClientThread {
     pub has_slices: tokio::sync::Notify,
     /// Whether each connection closes as soon as its requests are answered.
     pub(super) is_draining: Cell<bool>,
+    /// When it last looked for stalled clients.
+    pub(super) swept_at: Cell<Option<Instant>>,
     /// Connections read into this buffer, and keep only what they cannot run at once.
     pub(super) read_buffer: LazyCell<RefCell<Vec<u8>>>,
 }
@@ -68,6 +70,7 @@ impl ClientThread {
             reader: RefCell::new(reader),
             has_slices: Default::default(),
             is_draining: Cell::new(false),
+            swept_at: Cell::new(None),
             read_buffer: LazyCell::new(|| RefCell::new(vec![0; SHARED_READ_BYTES])),
             local,
         })
