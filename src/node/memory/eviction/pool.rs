@@ -40,6 +40,11 @@ const PERIOD_LOG2_MAX: u32 = 10;
 /// Keys and segments that one step visits, about half a millisecond, unless it has to keep up with
 /// writes.
 const VISITS_PER_STEP: usize = 8192;
+/// Victims that may be requested and not yet applied here, again unless it has to keep up with writes. Every replica removes them
+/// in one go, which takes a few milliseconds.
+const PENDING_VICTIMS_MAX: u64 = 8192;
+/// A step frees this much for the latest writes. The rest of a large value is made up for later, at the latest by the next one.
+const URGENT_BYTES_MAX: u64 = 2 << 20;
 /// A request that has had no effect after this time is considered lost.
 const REQUEST_TIMEOUT_MS: u64 = 2000;
 /// The policy adapts each time this part of the data was evicted.
@@ -166,6 +171,7 @@ struct PendingRequest {
     place: usize,
     database: u16,
     bytes: u64,
+    victims: u64,
     /// The request is over when its last victim is gone, or turns out to have been used.
     last_victim: (Box<[u8]>, AccessHistory),
     /// The hand's position before the request: it must not reach the same keys again.
@@ -325,8 +331,11 @@ impl EvictionPool {
             return false;
         }
         let wanted = own_bytes - pending;
+        let overdue = demand.bytes.saturating_sub(demand.growth);
         let goal = SweepGoal {
-            urgent: wanted.min(2 * demand.growth),
+            urgent: wanted
+                .min(2 * demand.growth)
+                .min(URGENT_BYTES_MAX + overdue),
             wanted,
             most: wanted + self.evictable_bytes() / 128,
         };
@@ -352,11 +361,14 @@ impl EvictionPool {
             .collect();
         let (mut found, mut victims, mut visits) = (0, 0, 0);
         let mut cold: SmallVec<[(f64, EvictionCandidate); 32]> = SmallVec::new();
+        let pending: u64 = self.pending.iter().map(|it| it.victims).sum();
         let is_out_of_time = loop {
             let Some(Reverse((stride, at))) = next.pop().filter(|_| found < goal.wanted) else {
                 break false;
             };
-            if visits >= VISITS_PER_STEP && found >= goal.urgent {
+            if (visits >= VISITS_PER_STEP || pending + victims >= PENDING_VICTIMS_MAX)
+                && found >= goal.urgent
+            {
                 break true;
             }
             let (hand, pass) = (&mut self.hands[at], &mut passes[at]);
@@ -402,7 +414,8 @@ impl EvictionPool {
             self.cutoff.includes_ties = true;
         }
         self.end_passes(context, passes, requests);
-        is_out_of_time || retries
+        // The entry with the pending victims causes the next step.
+        is_out_of_time && pending + victims < PENDING_VICTIMS_MAX || retries
     }
 
     /// How far each hand may move in this step.
@@ -442,6 +455,7 @@ impl EvictionPool {
                 place: hand.place,
                 database: hand.database,
                 bytes: pass.bytes,
+                victims: victims.iter().count() as u64,
                 last_victim: (key.into(), access),
                 position: pass.start,
                 applied: group.applied().0,
