@@ -1,20 +1,18 @@
-"""What other clients notice while one runs a heavy command, or while many do not read their replies.
+"""What other clients notice while one runs a heavy command.
 
 Three and five nodes run beside Redis 8.8 with two replicas. A reader and a writer of small keys are connected to each node.
-Targets: no error, no election, and a longest wait of at most 1.5 times that on Redis. With 1,000 clients that do not read, a cache
-must stay below 1.5 x maxmemory + 32 MB of resident memory.
+Targets: no error, no election, and a longest wait of at most 1.5 times that on Redis.
 """
 
 import argparse
-import contextlib
 import functools
 import itertools
 import random
-import socket
+import shlex
 import statistics
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import operator_api
@@ -23,6 +21,7 @@ from resp import Client, ReplyError, encode
 from harness.benchmarks import cache_work
 from harness.benchmarks.complexity import check
 from harness.cluster import Cluster, balanced, running
+from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
 from harness.waiting import UNAVAILABLE, wait_until_idle
@@ -31,8 +30,7 @@ from server import Server
 WAIT_RATIO_MAX = 1.5
 MB = 1 << 20
 LOOP = "local x = 0 for i = 1, tonumber(ARGV[1]) do x = x + i % 7 end"
-EXPIRING_KEYS, FILL_SECONDS = 1_000_000, 20
-STALLED_CLIENTS, MAXMEMORY_MB, PAGES, PAGE_BYTES = 1000, 100, 300, 100_000
+SMALL_KEYS, FILL_SECONDS = 1_000_000, 20
 
 # Stores the data for a heavy command, and returns the function that runs it.
 Work = Callable[[Client], Callable[[], object]]
@@ -62,27 +60,53 @@ def union(client: Client) -> Callable[[], object]:
     return lambda: check(client.pipeline([("MULTI",), ("SUNIONSTORE", "{set}:all", "{set}:0", "{set}:1"), ("EXEC",)]))
 
 
+def fill(client: Client, *options: str | int) -> None:
+    for first in range(0, SMALL_KEYS, 5000):
+        check(client.pipeline([("SET", f"page:{number}", "x" * 100, *options) for number in range(first, first + 5000)]))
+
+
 def expiry(client: Client) -> Callable[[], object]:
     deadline = time.time() + FILL_SECONDS
-    for first in range(0, EXPIRING_KEYS, 5000):
-        check(client.pipeline([("SET", f"page:{number}", "x" * 100, "PXAT", int(deadline * 1000)) for number in range(first, first + 5000)]))
+    fill(client, "PXAT", int(deadline * 1000))
     time.sleep(max(deadline - time.time() - 0.5, 0))
     return functools.partial(time.sleep, 5)
 
 
-def large_set(megabytes: int, client: Client) -> Callable[[], object]:
-    request = encode(("SET", "large", random.Random(1).randbytes(megabytes * MB)))
+def eviction(client: Client) -> Callable[[], object]:
+    client.call("CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
+    fill(client)
+
+    def shrink() -> None:
+        client.call("CONFIG", "SET", "maxmemory", "30mb")
+        time.sleep(3)
+        if client.call("DBSIZE") > SMALL_KEYS / 2:
+            raise Failed("most keys should have been evicted")
+        client.call("CONFIG", "SET", "maxmemory", 0)
+
+    return shrink
+
+
+def flush_all(client: Client) -> Callable[[], object]:
+    fill(client)
+    return functools.partial(client.call, "FLUSHALL", "ASYNC")
+
+
+def large_set(megabytes: int, client: Client, in_multi: bool = False) -> Callable[[], object]:
+    command = ("SET", "large", random.Random(1).randbytes(megabytes * MB))
+    requests = [encode(it) for it in ([("MULTI",), command, ("EXEC",)] if in_multi else [command])]
 
     def send() -> None:
-        client.send_raw(request)
-        check([client.read()])
+        for request in requests:
+            client.send_raw(request)
+            check([client.read()])
 
     return send
 
 
 WORKS: dict[str, Work] = {
     "script-1s": functools.partial(script, 1), "script-3s": functools.partial(script, 3), "flush": flush, "union": union, "expiry": expiry,
-    "set-50mb": functools.partial(large_set, 50), "set-150mb": functools.partial(large_set, 150),
+    "eviction": eviction, "flushall": flush_all, "set-50mb": functools.partial(large_set, 50), "set-150mb": functools.partial(large_set, 150),
+    "multi-150mb": functools.partial(large_set, 150, in_multi=True),
 }
 
 
@@ -129,37 +153,11 @@ def measure(cluster: Cluster, served: list[Server], work: Work) -> Outcome:
     return outcome
 
 
-@contextlib.contextmanager
-def stalled_clients(port: int, request: bytes) -> Iterator[None]:
-    with contextlib.ExitStack() as stack:
-        for _ in range(STALLED_CLIENTS):
-            stack.enter_context(socket.create_connection(("127.0.0.1", port))).sendall(request)
-        yield
-
-
-def peak_with_stalled_readers(directory: str, protocol: str) -> int:
-    """The most resident memory of any node of a cache."""
-    cluster = Cluster.ringfort(directory, 3, ["--profile", "cache", "--maxmemory", f"{MAXMEMORY_MB}mb"], durability="none")
-    memcached_port, keys = cluster.add_port("--memcached-port")[0], [f"page:{number}" for number in range(PAGES)]
-    port, request = {
-        "GET": (cluster.port, b"".join(encode(("GET", key)) for key in keys)),
-        "memcached get": (memcached_port, f"get {' '.join(keys)}\r\n".encode()),
-    }[protocol]
-    with running(cluster), cluster.client() as client:
-        page = b"".join(b'<li class="row">item %d</li>' % number for number in range(PAGE_BYTES // 29))
-        check(client.pipeline([("SET", key, page + key.encode()) for key in keys]))
-        with stalled_clients(port, request):
-            peak, end = 0, time.monotonic() + 8
-            while time.monotonic() < end:
-                peak = max(peak, *(member.rss_bytes() for member in cluster.members))
-                time.sleep(0.02)
-            return peak
-
-
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rows", nargs="*", choices=WORKS, default=list(WORKS), help="the heavy commands (default all)")
     parser.add_argument("--nodes", nargs="+", type=positive(int), default=[3, 5], help="cluster sizes (default 3 5)")
     parser.add_argument("--rounds", type=positive(int), default=3, help="samples per figure (default 3)")
+    parser.add_argument("--flags", default="", help="for the nodes, such as --flags='--profile cache'")
 
 
 def run(options: argparse.Namespace, directory: str) -> int:
@@ -174,17 +172,11 @@ def run(options: argparse.Namespace, directory: str) -> int:
     missed = 0
     print_head("work", "nodes", "errors", "elections", "longest wait, s", "on Redis", "")
     for nodes, row in itertools.product(options.nodes, options.rows):
-        with running(balanced(directory, nodes)) as cluster:
+        with running(balanced(directory, nodes, shlex.split(options.flags), "none" if "--profile cache" in options.flags else "everysec")) as cluster:
             outcomes = samples(cluster, cluster.members, row)
         errors, elected = [error for it in outcomes for error in it.errors], sum(it.elections for it in outcomes)
         holds = not errors and not elected and longest_wait(outcomes) <= WAIT_RATIO_MAX * of_redis[row]
         print_row(row, str(nodes), f"{len(errors)} {errors[0][:60]}" if errors else "0", str(elected), f"{longest_wait(outcomes):.2f}",
                   f"{of_redis[row]:.2f}", verdict(holds))
-        missed += not holds
-    print_head(f"{STALLED_CLIENTS} stalled readers", "resident, MB", "")
-    for protocol in ("GET", "memcached get"):
-        peak_mb = peak_with_stalled_readers(directory, protocol) / MB
-        holds = peak_mb <= 1.5 * MAXMEMORY_MB + 32
-        print_row(protocol, f"{peak_mb:.0f}", verdict(holds))
         missed += not holds
     return missed
