@@ -11,13 +11,15 @@ const BLOCK_BYTES: usize = 4 * 1024;
 /// After an entry larger than this, the builder starts a new block, so that the memory of one huge value is not
 /// retained forever.
 const REUSED_ENTRY_BYTES_MAX: usize = 256 * 1024;
+/// The new block fits another such entry, up to this size. Growing it step by step would copy every value again.
+const EXPECTED_ENTRY_BYTES_MAX: usize = 5 << 20;
 
 /// Builds one log entry after another.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     buf: BytesMut,
     commands: u32,
-    /// The size of the block from which the last entry was allocated.
+    /// The size of the block from which the last entry was allocated, or of the next one after a large entry.
     block_bytes: u32,
 }
 
@@ -169,7 +171,10 @@ impl BatchBuilder {
         self.block_bytes = u32::try_from(self.buf.capacity()).unwrap_or(0);
         let entry = self.buf.split().freeze();
         if entry.len() > REUSED_ENTRY_BYTES_MAX {
-            (self.buf, self.block_bytes) = (BytesMut::new(), 0);
+            let expected = Some(entry.len() + entry.len() / 8);
+            let expected =
+                expected.filter(|it| header.commands > 1 && *it <= EXPECTED_ENTRY_BYTES_MAX);
+            (self.buf, self.block_bytes) = (BytesMut::new(), expected.unwrap_or(0) as u32);
         }
         entry
     }
@@ -181,7 +186,13 @@ impl BatchBuilder {
         // memory after it is cold, and using it would evict other data.
         let _ = self.buf.try_reclaim(self.block_bytes as usize);
         if self.buf.capacity() < bytes {
-            self.buf.reserve(bytes.max(BLOCK_BYTES));
+            let is_after_large = self.buf.capacity() == 0 && bytes > BLOCK_BYTES / 4;
+            let expected = if is_after_large {
+                self.block_bytes as usize
+            } else {
+                0
+            };
+            self.buf.reserve(bytes.max(BLOCK_BYTES).max(expected));
         }
         self.buf.extend_from_slice(&[0; HEADER_BYTES]);
     }
