@@ -110,6 +110,8 @@ impl Executions {
 pub(crate) struct ExecutionTimer {
     current: Arc<Current>,
     ticks: quanta::Clock,
+    /// The tick count at which the current execution began.
+    began: Option<u64>,
     /// Since the last Raft tick.
     executed_ns: u64,
     /// How far the wait clock was behind at that tick.
@@ -121,6 +123,7 @@ impl ExecutionTimer {
         Self {
             current: executions.workers[usize::from(worker)].clone(),
             ticks: tick_counter(),
+            began: None,
             executed_ns: 0,
             paused_us: 0,
         }
@@ -135,12 +138,29 @@ impl ExecutionTimer {
         entry: Option<CommittedEntry>,
         execute: impl FnOnce() -> T,
     ) -> T {
-        *self.current.0.locked() = Some(Execution { since: now, entry });
-        let began = self.ticks.raw();
+        let is_nested = self.began.is_some();
+        self.begin(now, entry);
         let result = execute();
-        self.executed_ns += self.ticks.delta_as_nanos(began, self.ticks.raw());
-        *self.current.0.locked() = None;
+        if !is_nested {
+            self.end();
+        }
         result
+    }
+
+    /// As [`ExecutionTimer::run`], for code that needs the whole worker. The execution lasts until [`ExecutionTimer::end`], which
+    /// is also called before the worker waits for its log.
+    #[inline]
+    pub fn begin(&mut self, now: Monotonic, entry: Option<CommittedEntry>) {
+        *self.current.0.locked() = Some(Execution { since: now, entry });
+        self.began.get_or_insert_with(|| self.ticks.raw());
+    }
+
+    #[inline]
+    pub fn end(&mut self) {
+        if let Some(began) = self.began.take() {
+            self.executed_ns += self.ticks.delta_as_nanos(began, self.ticks.raw());
+            *self.current.0.locked() = None;
+        }
     }
 
     /// The time of its long executions since the last tick.

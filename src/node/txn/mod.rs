@@ -105,8 +105,12 @@ fn deliver_replies(host: &mut impl TxnHost) {
                 None => cx.io.slow.note_latency(&step),
             }
         }
+        // Planning a transaction over many keys takes as long as running it.
+        let now = host.cx().monotonic();
+        host.cx_mut().execution.begin(now, None);
         for step in std::mem::take(&mut host.cx_mut().io.queues.step_replies) {
             driver::on_reply(host, step.number, step.part, &step.reply, step.values);
         }
+        host.cx_mut().execution.end();
     }
 }

@@ -4,6 +4,7 @@ use ringfort_commands::{Flags, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::UncheckedCall;
+use super::turn::TURN_BYTES_MAX;
 use super::Worker;
 use crate::batched_reads;
 use crate::clients::{Client, ConnKey};
@@ -32,7 +33,12 @@ impl Worker {
         if (part.requests.first()).is_some_and(|it| it.prepared.map_version != version) {
             (part.requests.iter_mut()).for_each(|it| reader.relocate(&mut it.prepared));
         }
+        // Copying large arguments can take long, also when EXEC finds them queued.
+        if part.input.len() > TURN_BYTES_MAX || session.queue.is_some() {
+            self.cx.execution.begin(self.cx.monotonic(), None);
+        }
         let (ran, stop) = self.run_until_stop(session, conn, client, part);
+        self.cx.execution.end();
         self.sampler.time_part(&self.cx, conn, part, ran);
         let (mut commands, mut writes) = (0, 0);
         for command in part.requests[..ran]

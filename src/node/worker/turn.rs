@@ -41,6 +41,7 @@ impl Worker {
     /// Ends the turn and waits until everything is written, however long that takes. Returns false
     /// if the log had no room and the writes were refused.
     pub fn flush(&mut self) -> bool {
+        self.cx.execution.end();
         let was_awaited = large_applies::set_awaited(&mut self.cx, true);
         self.await_log();
         large_applies::wait_for_all(self);
@@ -78,6 +79,7 @@ impl Worker {
 
     /// `may_wait` allows writes and messages to be held back for a later turn.
     pub(super) fn end_turn(&mut self, may_wait: bool) -> bool {
+        self.cx.execution.end();
         self.cx.flush_wanted = false;
         let is_written = self.write_turn(may_wait);
         eviction::driver::end_turn(self);
