@@ -400,6 +400,11 @@ impl Clients {
         self.by_id.locked().get(&id).cloned()
     }
 
+    /// The number of `maxclients` slots in use.
+    pub fn connections(&self) -> usize {
+        self.permits.load(Relaxed)
+    }
+
     pub fn all(&self) -> Vec<Arc<Client>> {
         self.by_id.locked().values().cloned().collect()
     }

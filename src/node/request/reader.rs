@@ -77,6 +77,12 @@ impl PreparedCommand {
         self.command.is_some_and(|it| it.is_simple && it.is_write)
     }
 
+    /// Whether it is a command such as SET or HSET, whose reply is usually small.
+    pub fn stores_data(&self) -> bool {
+        self.command
+            .is_some_and(|it| it.takes_memory && !it.is_writing_script)
+    }
+
     /// Whether CLIENT PAUSE holds the command. CLIENT passes, so that the pause can be ended.
     pub(crate) fn waits_for(&self, pause: Pause, session: &Session) -> bool {
         let Some(command) = self.command else {

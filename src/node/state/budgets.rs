@@ -83,8 +83,10 @@ pub struct OverheadGauges {
 /// The memory of clients, apart from their unsent replies.
 #[derive(Default)]
 pub struct ClientGauges {
-    /// Expected replies, and requests that are held back.
-    pub reserved: SharedGauge,
+    /// The estimated replies of the commands in flight.
+    pub expected_replies: SharedGauge,
+    /// Requests that are read and held back.
+    pub held_requests: SharedGauge,
     /// The requests of clients whose sockets are full.
     pub blocked_requests: SharedGauge,
 }

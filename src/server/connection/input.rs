@@ -3,6 +3,7 @@
 
 use std::mem::MaybeUninit;
 
+use ringfort_node::offload::large_writes::copied_request_bytes_max;
 use ringfort_node::os::region::{Region, ROOM_BEFORE};
 
 /// The read size if the request's length is not known.
@@ -129,7 +130,8 @@ impl QueryBuffer {
         self.consumed += bytes;
         if self.is_empty() {
             self.clear();
-        } else if self.region.is_some() && self.len() <= READ_BYTES {
+        } else if self.region.is_some() && self.len() <= READ_BYTES.min(copied_request_bytes_max())
+        {
             // A small remainder does not need a region.
             let rest = self.bytes_mut().to_vec();
             *self = Self {

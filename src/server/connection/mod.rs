@@ -16,6 +16,7 @@ mod migrate;
 mod moving;
 mod opening;
 mod psync;
+mod reply_queue;
 mod ring;
 mod stalled_readers;
 mod thread;
@@ -80,6 +81,8 @@ enum Next {
     Paused,
     /// The input is large, and has to wait for the log.
     Behind,
+    /// Its replies are large, and too many are expected already.
+    Crowded,
     /// The last command has deferred work.
     Pending(Pending),
     /// The connection moves to this thread.
@@ -140,6 +143,8 @@ struct Connection {
     /// What its [window](window) still allows it to run, and to read at once.
     commands_max: usize,
     read_bytes_max: usize,
+    /// It has waited for room in the budget, and runs next.
+    has_turn: bool,
     /// `None` after a move to another thread.
     permit: Option<ConnectionPermit>,
 }
@@ -173,7 +178,15 @@ impl Connection {
                         tokio::time::sleep(PAUSE_POLL).await;
                     }
                     Next::Behind => self.wait_for_log().await,
-                    Next::Pending(pending) => self.wait_for(pending).await,
+                    Next::Crowded => {
+                        if !self.wait_for_turn().await {
+                            return;
+                        }
+                    }
+                    Next::Pending(pending) => {
+                        self.handle.window.release_first();
+                        self.wait_for(pending).await;
+                    }
                 }
                 // Held-back requests run before anything new is read.
                 (self.slice, self.is_slice_over) = (Slice::default(), false);
@@ -238,6 +251,7 @@ impl Connection {
             return Poll::Ready(Next::Moves(thread));
         }
         (self.slice, self.is_slice_over) = (Slice::default(), false);
+        let read_before = self.handle.client.input_bytes.get();
         loop {
             if self.handle.is_blocked.get() && !self.handle.is_broken.get() {
                 self.resume_write(cx);
@@ -268,7 +282,9 @@ impl Connection {
                 }
                 return Poll::Pending;
             }
-            if self.is_slice_over {
+            // The worker checks its budget for commands only between turns.
+            let read_bytes = self.handle.client.input_bytes.get() - read_before;
+            if self.is_slice_over || read_bytes >= self.read_bytes_max as u64 {
                 reschedule(cx);
                 return Poll::Pending;
             }
@@ -314,6 +330,9 @@ impl Connection {
     fn bar(&mut self) {
         (self.is_barred, self.is_held_back) = (true, true);
         self.wait = self.begin_wait();
+        if self.wait.is_some() {
+            self.handle.window.release_first();
+        }
     }
 
     fn close_after_replies(&self) {
@@ -358,21 +377,29 @@ impl Connection {
             return self.poll_read_items(cx);
         }
         let local = self.local.clone();
-        if self.input.is_empty() {
+        let kept = self.input.len();
+        // The shared buffer is in the CPU cache, so a short incomplete request continues there.
+        if kept == 0 || kept + self.need <= SHARED_READ_BYTES / 8 && !self.input.has_region() {
             let mut buffer = local.read_buffer.borrow_mut();
-            let mut into = ReadBuf::new(&mut buffer[..SHARED_READ_BYTES.min(self.read_bytes_max)]);
+            let wanted = (SHARED_READ_BYTES - kept).min(self.need.max(self.read_bytes_max));
+            let mut into = ReadBuf::new(&mut buffer[kept..kept + wanted]);
             let read = self.read_socket(cx, &mut into);
             let bytes = into.filled().len();
             return match read {
                 Poll::Pending => Poll::Pending,
                 Poll::Ready(Ok(())) if bytes > large_writes::copied_request_bytes_max() => {
-                    self.input.add(&buffer[..bytes]);
-                    self.input.move_to_region(bytes);
+                    self.input.add(&buffer[kept..kept + bytes]);
+                    self.input.move_to_region(kept + bytes);
                     Poll::Ready(self.run_input(bytes))
                 }
                 Poll::Ready(Ok(())) if bytes > 0 => {
-                    let (consumed, ran) = self.run_requests(&mut buffer[..bytes], bytes);
-                    self.input.add(&buffer[consumed..bytes]);
+                    let input = &mut buffer[..kept + bytes];
+                    if kept > 0 {
+                        input[..kept].copy_from_slice(self.input.bytes_mut());
+                        self.input.clear();
+                    }
+                    let (consumed, ran) = self.run_requests(input, bytes);
+                    self.input.add(&input[consumed..]);
                     Poll::Ready(ran)
                 }
                 Poll::Ready(end) => self.end_of_input(end.is_err()),
@@ -442,6 +469,11 @@ impl Connection {
     /// the worker is locked.
     fn run_requests(&mut self, input: &mut [u8], new: usize) -> (usize, Ran) {
         let local = self.local.clone();
+        if self.needs_turn() {
+            local.worker.lock().cx.io.stats.input_bytes.add(new as u64);
+            self.handle.client.input_bytes.add(new as u64);
+            return (0, Ran::Stopped(Next::Crowded));
+        }
         self.need = 0;
         self.parser.limits.bulk_bytes_max = self.bulk_bytes_max();
         let mut at = 0;
@@ -567,7 +599,8 @@ impl Connection {
                 }
             }
         }
-        self.commands_max = self.commands_max.saturating_sub(self.requests.len());
+        drop(reader);
+        self.use_window();
         parsed.end = at;
         parsed
     }
@@ -605,7 +638,7 @@ impl Connection {
     fn after_requests(&mut self, worker: &mut Worker, left: usize) {
         let conn = self.handle.conn;
         let outbox = worker.cx.io.outbox(conn);
-        self.handle.window.set_in_flight(outbox.waiting());
+        self.handle.window.started(outbox.waiting());
         let unsent = outbox.out.len();
         let last = self.session.last_command;
         self.handle.client.was_active(worker.cx.now(), last, left);

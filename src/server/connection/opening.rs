@@ -138,6 +138,7 @@ pub(super) fn spawn(
         full_at: 0,
         commands_max: usize::MAX,
         read_bytes_max: usize::MAX,
+        has_turn: false,
         permit: Some(permit),
     };
     tokio::task::spawn_local(connection.run());

@@ -15,6 +15,10 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(1);
 /// This many clients of a thread always get the full time, however large their replies are.
 const SPARED_CLIENTS: usize = 8;
+/// So does a client that waits for smaller replies and has sent nothing more. Its socket may be full only because the kernel is short of memory.
+const SPARED_REPLY_BYTES: usize = 64 << 10;
+/// The approximate memory of a busy connection, without its replies.
+const CONNECTION_BYTES: u64 = 24 << 10;
 
 /// The bytes that a connection has transferred, and since when that number has not changed.
 #[derive(Default)]
@@ -25,6 +29,10 @@ pub(super) struct Progress {
 }
 
 impl Handle {
+    fn holds_little(&self) -> bool {
+        self.replies_held() < SPARED_REPLY_BYTES && self.blocked_requests.get() == 0
+    }
+
     fn stalled_for(&self, now: Instant) -> Duration {
         let bytes = self.client.sent_bytes.get() + self.client.input_bytes.get();
         let last = self.progress.last.get().filter(|it| it.0 == bytes);
@@ -43,7 +51,14 @@ fn used_bytes(local: &ClientThread) -> u64 {
 fn budgets(local: &ClientThread) -> MemoryBudgets {
     let mut live = local.live.borrow_mut();
     live.refresh();
-    MemoryBudgets::of(live.maxmemory_bytes * u64::from(live.maxmemory_clients.is_default()))
+    let mut budgets =
+        MemoryBudgets::of(live.maxmemory_bytes * u64::from(live.maxmemory_clients.is_default()));
+    let connections = local.shared.clients.connections() as u64 * CONNECTION_BYTES;
+    budgets.stalled_replies = budgets
+        .stalled_replies
+        .saturating_sub(connections)
+        .max(budgets.replies);
+    budgets
 }
 
 /// Whether a client whose socket is full must not send more either. It then reads, stalls, or is woken when there is memory.
@@ -99,7 +114,7 @@ pub fn close_stalled(local: &ClientThread) {
                 handle.wake();
             }
         } else if stalled >= STALLED_AFTER
-            || is_urgent && rank >= SPARED_CLIENTS && !stalled.is_zero()
+            || is_urgent && rank >= SPARED_CLIENTS && !stalled.is_zero() && !handle.holds_little()
         {
             close(local, handle);
         }

@@ -14,6 +14,7 @@ use super::batch_write::ThreadRing;
 use super::coalescer::Coalescer;
 use super::fast_path::Reads;
 use super::input::SHARED_READ_BYTES;
+use super::reply_queue::ReplyQueue;
 use super::Handle;
 use crate::arrival::ArrivalSender;
 
@@ -40,6 +41,7 @@ pub struct ClientThread {
     pub(super) is_draining: Cell<bool>,
     /// When it last looked for stalled clients.
     pub(super) swept_at: Cell<Option<Instant>>,
+    pub(super) reply_queue: RefCell<ReplyQueue>,
     /// Connections read into this buffer, and keep only what they cannot run at once.
     pub(super) read_buffer: LazyCell<RefCell<Vec<u8>>>,
 }
@@ -71,6 +73,7 @@ impl ClientThread {
             has_slices: Default::default(),
             is_draining: Cell::new(false),
             swept_at: Cell::new(None),
+            reply_queue: RefCell::default(),
             read_buffer: LazyCell::new(|| RefCell::new(vec![0; SHARED_READ_BYTES])),
             local,
         })
