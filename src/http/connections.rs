@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::extract::ConnectInfo;
 use axum::http::header::{HeaderValue, CONNECTION};
 use axum::Router;
+use hyper::body::Body;
 use hyper::server::conn::http1;
 use hyper::service::{service_fn, Service};
 use hyper_util::rt::TokioIo;
@@ -21,11 +22,13 @@ use tokio_rustls::TlsAcceptor;
 use ringfort_node::clients::proxy_protocol::client_address;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::os::open_files::leaves_enough;
+use ringfort_node::state::budgets::MemoryBudgets;
 use ringfort_node::tls::ClientCertificates;
 use ringfort_node::NodeHandle;
 
 use super::admission::{ConnectionEntry, ConnectionTable, DescriptorPool};
 use super::guard::{GuardedStream, HttpCaller};
+use super::stalled_readers::ResponseSize;
 
 /// Bytes of a request's line and headers. Also the most that a connection buffers.
 const HEAD_BYTES_MAX: usize = 80 << 10;
@@ -137,6 +140,11 @@ impl HttpEndpoint {
                     let close = HeaderValue::from_static("close");
                     response.headers_mut().insert(CONNECTION, close);
                 }
+                let maxmemory_bytes = self.node.settings().live().maxmemory_bytes;
+                caller.responds(ResponseSize {
+                    bytes: response.body().size_hint().lower() + HEAD_BYTES_MAX as u64,
+                    limit_bytes: MemoryBudgets::of(maxmemory_bytes).stalled_replies,
+                });
                 Ok::<_, Infallible>(response)
             }
         });

@@ -20,6 +20,7 @@ use ringfort_node::NodeHandle;
 
 use super::admission::{ConnectionEntry, DescriptorPool};
 use super::line::CommandLine;
+use super::stalled_readers::{BlockedWriter, ResponseSize};
 
 /// How long a client may take to send a request, or to read part of the response.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +44,7 @@ struct CallerState {
     login: Mutex<Option<AcceptedLogin>>,
     /// The worker connection that runs its commands.
     line: Mutex<Option<CommandLine>>,
+    response: Mutex<Option<ResponseSize>>,
 }
 
 /// The credentials of a connection's previous request.
@@ -66,6 +68,7 @@ impl HttpCaller {
             certified: OnceLock::new(),
             login: Mutex::default(),
             line: Mutex::default(),
+            response: Mutex::default(),
         });
         Self { address, state }
     }
@@ -128,6 +131,11 @@ impl HttpCaller {
         AwaitedAnswer(self.state.clone())
     }
 
+    /// Records the size of the response that is sent next. Those of probes and operators are not limited.
+    pub fn responds(&self, size: ResponseSize) {
+        *lock(&self.state.response) = self.state.permit.get().map(|_| size);
+    }
+
     /// Takes the worker connection, if any. The caller returns it once all replies are read.
     pub fn take_line(&self) -> Option<CommandLine> {
         lock(&self.state.line).take()
@@ -155,6 +163,7 @@ pub struct GuardedStream {
     deadline: Pin<Box<Sleep>>,
     timeout: Duration,
     state: Arc<CallerState>,
+    blocked: Option<BlockedWriter>,
 }
 
 impl GuardedStream {
@@ -164,6 +173,7 @@ impl GuardedStream {
             deadline: Box::pin(tokio::time::sleep(timeout)),
             timeout,
             state: caller.state,
+            blocked: None,
         }
     }
 
@@ -190,7 +200,16 @@ impl GuardedStream {
         Poll::Pending
     }
 
+    fn count_as_blocked(&mut self) -> io::Result<()> {
+        if let (None, Some(size)) = (&self.blocked, *lock(&self.state.response)) {
+            let blocked = BlockedWriter::new(size, lock(&self.state.entry).eviction());
+            self.blocked = Some(blocked.ok_or(io::ErrorKind::OutOfMemory)?);
+        }
+        Ok(())
+    }
+
     fn wrote(&mut self) {
+        self.blocked = None;
         lock(&self.state.entry).touch();
         let deadline = Instant::now() + self.timeout;
         self.deadline.as_mut().reset(deadline);
@@ -225,7 +244,10 @@ impl AsyncWrite for GuardedStream {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write_vectored(cx, parts) {
-            Poll::Pending => self.wait(cx),
+            Poll::Pending => {
+                self.count_as_blocked()?;
+                self.wait(cx)
+            }
             Poll::Ready(result) => {
                 self.wrote();
                 Poll::Ready(result)

@@ -11,6 +11,7 @@ mod page;
 mod rest;
 mod room;
 mod series;
+mod stalled_readers;
 #[cfg(test)]
 mod tests;
 
