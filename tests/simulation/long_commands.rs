@@ -1,4 +1,4 @@
-//! Makes log entries take seconds to apply, on every replica, as a heavy script does.
+//! Makes log entries take seconds to apply, as a heavy script does: on every replica, or only on the leader.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,9 @@ impl LongCommands {
         // The leader is the first to apply an entry.
         let may_choose = group.leads() && group.meta.is_none() && !entry.data.is_empty();
         if let Some(takes) = self.next.take_if(|_| may_choose) {
+            if entry.index.get().is_multiple_of(3) {
+                return Some(takes);
+            }
             self.chosen.insert(key, takes);
         }
         self.chosen.get(&key).copied()

@@ -14,6 +14,7 @@ mod forgotten_groups;
 mod idle_groups;
 mod joins;
 mod json;
+mod large_values;
 mod leader_placement;
 mod load_divisions;
 mod long_commands;

@@ -119,7 +119,7 @@ mod tests {
     use ringfort_cluster::entry::SEMANTICS_VERSION;
     use ringfort_cluster::LogEntry;
     use ringfort_commands::registry;
-    use ringfort_store::{WriteId, WriteOutcome};
+    use ringfort_store::{Timestamp, WriteId, WriteOutcome};
 
     use super::super::tests::Lone;
     use super::*;
@@ -169,14 +169,15 @@ mod tests {
         let at = memchr::memmem::find(&data, b"redis.call").unwrap();
         data[at] = b'!';
         entry.data = data.into();
-        let follower = follower_of(&entry, effects);
+        let mut follower = follower_of(&entry, effects);
         assert_eq!(follower.databases.keyspace(0).len(), 3);
         assert!(follower.databases.digest() == leader.group.databases.digest());
-        let outcome = follower.databases.sessions.outcome(WriteId {
+        let last = WriteId {
             session: 7,
             sequence: 1,
-        });
-        assert!(outcome == WriteOutcome::Applied(b"$4\r\ndone\r\n"));
+        };
+        let (_, outcomes) = follower.databases.sessions.settle(last, &[1], Timestamp(0));
+        assert_eq!(outcomes, [WriteOutcome::Applied(b"$4\r\ndone\r\n")]);
     }
 
     #[test]

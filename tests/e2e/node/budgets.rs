@@ -160,7 +160,6 @@ fn a_client_that_does_not_read_is_throttled_and_then_gets_every_reply() {
     expect(&mut blind, &"+OK\r\n".repeat(250));
 }
 
-/// Overwrites 2 MB of data in each round.
 /// Messages keep coming while a client's requests are paused. One such client held three times `maxmemory`.
 #[test]
 fn a_subscriber_that_does_not_read_is_closed_and_one_that_reads_is_not() {
@@ -184,6 +183,37 @@ fn a_subscriber_that_does_not_read_is_closed_and_one_that_reads_is_not() {
     assert!(memory(&mut publisher, "mem_reply_buffers") < MIB);
 }
 
+/// Each connection of a follower ran a whole batch of commands before the size of their replies was known.
+#[test]
+fn hundreds_of_clients_that_do_not_read_take_little_memory() {
+    const KEYS: usize = 300;
+    let cluster = TestCluster::start_with(&[("--profile", "cache"), ("--maxmemory", "32mb")]);
+    until("the cluster is whole", || cluster.is_whole());
+    let connect = |at: usize| connect_to(cluster.members[at % 3].port);
+    let (mut watchers, value) = ([0, 1, 2].map(connect), |key: usize| {
+        format!("{key:05}").repeat(2000)
+    });
+    for key in 0..KEYS {
+        assert_eq!(
+            ask(&mut watchers[0], &["SET", &key.to_string(), &value(key)]),
+            "+OK"
+        );
+    }
+    let gets: String = (0..KEYS / 2).map(|key| format!("GET {key}\r\n")).collect();
+    let mut stalled = Vec::from_iter((0..300).map(connect));
+    stalled.iter_mut().for_each(|client| send(client, &gets));
+    for key in 0..KEYS {
+        let reply = ask(&mut watchers[key % 3], &["GET", &key.to_string()]);
+        assert!(reply == value(key), "{key}: {reply:.200}");
+        sleep(Duration::from_millis(5));
+    }
+    for watcher in &mut watchers {
+        let overhead = peak_overhead(watcher);
+        assert!(overhead < 48 * MIB, "{overhead}");
+    }
+}
+
+/// Overwrites 2 MB of data in each round.
 fn write_rounds(connection: &mut TestConnection, rounds: std::ops::Range<usize>) {
     for round in rounds {
         let value = format!("{round:08}").repeat(2_500);

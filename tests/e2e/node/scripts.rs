@@ -105,8 +105,13 @@ fn begin_to_write(node: &NodeProcess, key: &str) -> TestConnection {
     let mut writer = node.connect();
     let asked = write!(writer.0.get_mut(), "EVAL \"{WRITES}\" 1 {key}\r\n");
     asked.expect("the node listens");
+    until_unkillable(node.port);
+    writer
+}
+
+fn until_unkillable(port: u16) {
     until("others are told that it writes", || {
-        let mut other = connect_to(node.port);
+        let mut other = connect_to(port);
         // One that has come before the script was known to take long has to wait.
         let stream = other.0.get_mut();
         let limit = stream.set_read_timeout(Some(Duration::from_millis(300)));
@@ -116,7 +121,6 @@ fn begin_to_write(node: &NodeProcess, key: &str) -> TestConnection {
         let heard = asked.and_then(|()| other.0.read_line(&mut reply));
         heard.is_ok() && reply.starts_with("-UNKILLABLE ")
     });
-    writer
 }
 
 /// The end of a script that runs into its bound: a busy machine needs half a minute.
@@ -147,6 +151,34 @@ fn who_comes_while_a_script_holds_the_only_worker_hears_so() {
         ask(&mut other, &["GET", "k"]).parse().unwrap_or(0) > 7_200_000
     });
     assert!(ask(&mut other, &["SCRIPT", "KILL"]).starts_with("-NOTBUSY "));
+}
+
+#[test]
+fn followers_answer_busy_while_a_script_holds_their_leader() {
+    let cluster = TestCluster::start_with(&[
+        ("--threads", "1"),
+        ("--busy-reply-threshold", "300"),
+        ("--script-instructions-max", "100000000000"),
+    ]);
+    until("the cluster is whole", || cluster.is_whole());
+    let mut clients = [0, 1, 2].map(|at| connect_to(cluster.members[at].port));
+    let view = cluster.view(0);
+    let mut nodes = view["nodes"].as_array().into_iter().flatten();
+    let port = &nodes
+        .find(|it| it["leads"] == 8)
+        .expect("three nodes have one group")["port"];
+    let leader = cluster
+        .members
+        .iter()
+        .position(|it| *port == it.port)
+        .expect("a member");
+    let script = "redis.call('incr', KEYS[1]) while true do end";
+    write!(clients[leader].0.get_mut(), "EVAL \"{script}\" 1 k\r\n").expect("the node listens");
+    // An open connection is served by the follower's worker, which is therefore not running the script.
+    let follower = &mut clients[(leader + 1) % 3];
+    until_unkillable(cluster.members[(leader + 1) % 3].port);
+    assert_eq!(ask(follower, &["SET", "k", "v"]), BUSY);
+    assert_eq!(ask(follower, &["PING"]), "+PONG");
 }
 
 #[test]

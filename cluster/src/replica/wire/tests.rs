@@ -127,6 +127,9 @@ proptest! {
         let (group, replica) = (GroupId(gone.0.into()), ReplicaId(gone.1));
         frame.push_gone(group, replica).unwrap();
         expected.push(Packet::Gone { group, replica });
+        let (index, data) = (Index(gone.1), Bytes::from_static(b"effects"));
+        frame.push_effects((group, replica), index, &data).unwrap();
+        expected.push(Packet::Effects { group, to: replica, index, data });
         let bytes = frame.bytes();
         let frame = joined(&frame.finish());
         prop_assert_eq!(frame.len(), bytes);
