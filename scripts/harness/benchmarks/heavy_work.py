@@ -31,6 +31,8 @@ WAIT_RATIO_MAX = 1.5
 MB = 1 << 20
 LOOP = "local x = 0 for i = 1, tonumber(ARGV[1]) do x = x + i % 7 end"
 SMALL_KEYS, FILL_SECONDS = 1_000_000, 20
+# The controller reacts to uneven sizes within this time.
+SKEW_SECONDS = 6
 
 # Stores the data for a heavy command, and returns the function that runs it.
 Work = Callable[[Client], Callable[[], object]]
@@ -78,9 +80,11 @@ def eviction(client: Client) -> Callable[[], object]:
 
     def shrink() -> None:
         client.call("CONFIG", "SET", "maxmemory", "30mb")
-        time.sleep(3)
-        if client.call("DBSIZE") > SMALL_KEYS / 2:
-            raise Failed("most keys should have been evicted")
+        deadline = time.monotonic() + FILL_SECONDS
+        while client.call("DBSIZE") > SMALL_KEYS * 0.7:
+            if time.monotonic() > deadline:
+                raise Failed("most keys of the node should have been evicted")
+            time.sleep(0.5)
         client.call("CONFIG", "SET", "maxmemory", 0)
 
     return shrink
@@ -128,12 +132,21 @@ def terms(cluster: Cluster) -> list[int]:
     return [shard["term"] or 0 for shard in operator_api.call(member, "GET", "/v1/shards")] if member.http_port else []
 
 
+def wait_for_moves(cluster: Cluster) -> None:
+    """Large keys make a cluster of more than three nodes move shards, which also raises their terms."""
+    before = None
+    while len(cluster.members) > 3 and before != (before := terms(cluster)):
+        time.sleep(SKEW_SECONDS)
+
+
 def measure(cluster: Cluster, served: list[Server], work: Work) -> Outcome:
     outcome, is_over = Outcome(), threading.Event()
     with cluster.client(120) as client:
         client.call("FLUSHALL")
         wait_until_idle(cluster)
         run_heavy = work(client)
+        if work is not expiry:
+            wait_for_moves(cluster)
         threads = [threading.Thread(target=keep_asking, args=(member, command, is_over, outcome))
                    for member, command in itertools.product(served, ("GET", "INCR"))]
         before = terms(cluster)

@@ -16,12 +16,16 @@ from harness.report import print_head, print_row, verdict
 
 CPU_RATIO_MAX, LOGGED_BYTES_MAX = 1.2, 3000
 SECONDS = 3
+# As in programs/node/common.mjs.
+DATABASE = 6
 
 
 def totals(cluster: Cluster) -> tuple[float, float, int]:
     """CPU seconds, the bytes in one copy of the log, and the jobs so far."""
     logs = [groups.total(groups.metrics(member), "ringfort_worker_wal_bytes") for member in cluster.members if member.http_port]
-    return cluster.cpu_seconds(), sum(logs) / 3, int(cluster.call(cluster.members[0], "GET", "bull:jobs:id") or 0)
+    with cluster.client() as client:
+        client.call("SELECT", DATABASE)
+        return cluster.cpu_seconds(), sum(logs) / 3, int(client.call("GET", "bull:jobs:id") or 0)
 
 
 def measure(cluster: Cluster) -> tuple[float, float]:

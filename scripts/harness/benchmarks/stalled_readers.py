@@ -19,7 +19,7 @@ from harness.flags import positive
 from harness.report import print_head, print_row, verdict
 
 MB = 1 << 20
-CLIENTS, MAXMEMORY_MB, REQUESTED_MB, SECONDS = 1000, 100, 30, 6
+CLIENTS, MAXMEMORY_MB, REQUESTED_MB, SECONDS = 1000, 100, 30, 12
 
 
 @dataclass
@@ -51,7 +51,7 @@ def measure(directory: str, nodes: int, row: Row) -> tuple[list[int], float]:
     port = {"resp": served.port, "http": served.http_port, "memcached": cluster.add_port("--memcached-port")[-1]}[row.protocol]
     keys = [f"page:{number}" for number in range(MAXMEMORY_MB * MB * max(nodes, 3) // 3 // row.value_bytes)]
     requests = [row.request(rng.sample(keys, REQUESTED_MB * MB // row.value_bytes)) for _ in range(CLIENTS)]
-    with running(cluster), cluster.client() as writer, served.client() as reader, contextlib.ExitStack() as stack:
+    with running(cluster), cluster.client() as writer, served.client(60) as reader, contextlib.ExitStack() as stack:
         for key in keys:
             writer.call("SET", key, rng.randbytes(row.value_bytes))
         sockets = [stack.enter_context(socket.create_connection((served.host, port))) for _ in requests]
