@@ -13,7 +13,8 @@ use crate::{Call, CommandResult};
 const STORED_SCRIPTS_SINCE: u16 = 10;
 /// A shorter script is no longer than the rest of its call, and a longer one would displace all others.
 const STORED_SCRIPT_BYTES: std::ops::Range<usize> = 128..1 << 20;
-const ANEW: &str = "ANEW";
+/// The option of RF.CODE that clears the stored code. Released versions log this spelling.
+const CLEAR_OPTION: &str = "ANEW";
 
 /// The code that a call carries, and that its group could store.
 pub struct CalledCode<'a> {
@@ -84,9 +85,9 @@ pub(super) fn with_callee(args: &Args, callee: &[u8]) -> OwnedArgs {
     whole
 }
 
-/// RF.CODE: stores code in the group under its digest. With ANEW, drops all other stored code first.
+/// RF.CODE: stores code in the group under its digest. With [`CLEAR_OPTION`], drops all other stored code first.
 pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.is_word(3, ANEW) {
+    if call.is_word(3, CLEAR_OPTION) {
         databases.drop_codes();
     }
     databases.put_code(call.arg(1), call.arg(2));
@@ -95,8 +96,8 @@ pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> C
 }
 
 /// The arguments of RF.CODE.
-pub fn code_args(called: &CalledCode, is_anew: bool) -> OwnedArgs {
-    let anew = is_anew.then_some(ANEW.as_bytes());
+pub fn code_args(called: &CalledCode, must_clear: bool) -> OwnedArgs {
+    let option = must_clear.then_some(CLEAR_OPTION.as_bytes());
     let words = [&b"RF.CODE"[..], &called.digest, called.code];
-    OwnedArgs::new(words.into_iter().chain(anew))
+    OwnedArgs::new(words.into_iter().chain(option))
 }

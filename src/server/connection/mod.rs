@@ -387,6 +387,7 @@ impl Connection {
             let bytes = into.filled().len();
             return match read {
                 Poll::Pending => Poll::Pending,
+                // Only in the simulator, where small writes can count as large.
                 Poll::Ready(Ok(())) if bytes > large_writes::copied_request_bytes_max() => {
                     self.input.add(&buffer[kept..kept + bytes]);
                     self.input.move_to_region(kept + bytes);

@@ -18,7 +18,7 @@ const TURN_POLLS_MAX: u32 = 10;
 /// The waiting connections of one thread.
 #[derive(Default)]
 pub(super) struct ReplyQueue {
-    /// By the value of `served_bytes` at which they are due, and by client id.
+    /// In serving order. The key is the value that `served_bytes` should have at a connection's turn, and its client id.
     waiting: BTreeMap<(u64, u64), Rc<Handle>>,
     served_bytes: u64,
 }
