@@ -22,6 +22,7 @@ use crate::context::{Context, Dispatcher};
 use crate::forward::LinkContext;
 use crate::peer::PeerWorker;
 use crate::reply::io::{ChangedBy, Message, Published};
+use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver, GAPS_SINCE};
@@ -48,7 +49,11 @@ pub struct Notifier {
 impl Notifier {
     /// Writes a message to this worker's subscribers.
     pub(crate) fn deliver(&self, cx: &mut Context, published: &Published) {
-        let send = |conn, bytes: &[u8]| cx.io.push(conn, bytes);
+        let mut fan_out = FanOut::default();
+        let send = |conn, bytes: &[u8]| match fan_out.share(bytes) {
+            Some(shared) => cx.io.push_shared(conn, shared),
+            None => cx.io.push(conn, bytes),
+        };
         let outdated = self
             .pubsub
             .deliver(published, cx.view.current(&cx.shared.view), send);

@@ -10,6 +10,8 @@ use super::pieces::{count_unshared, ReplyPieces, SHARED_BYTES_MIN};
 
 /// Small replies are coalesced up to this size, to avoid a per-reply overhead.
 const PIECE_BYTES: usize = 64 << 10;
+/// The capacity that an empty backlog keeps.
+const KEPT_PIECES_MAX: usize = 16;
 
 /// A byte queue.
 #[derive(Debug, Default)]
@@ -21,7 +23,19 @@ pub struct ReplyBacklog {
 #[derive(Debug)]
 enum Piece {
     Own(OwnBytes),
-    Shared(Bytes),
+    Shared(SharedBytes),
+}
+
+/// The cost of a reference in a queue that grows by doubling. It matters for messages with many subscribers.
+const REFERENCE_BYTES: usize = 2 * size_of::<Piece>();
+
+#[derive(Debug)]
+struct SharedBytes(Bytes);
+
+impl Drop for SharedBytes {
+    fn drop(&mut self) {
+        count_unshared(REFERENCE_BYTES, 0);
+    }
 }
 
 /// Counts towards the node's held reply bytes until it is dropped.
@@ -49,7 +63,7 @@ impl Piece {
     fn unsent(&self) -> &[u8] {
         match self {
             Self::Own(own) => &own.bytes[own.sent..],
-            Self::Shared(bytes) => bytes,
+            Self::Shared(shared) => &shared.0,
         }
     }
 }
@@ -95,10 +109,15 @@ impl ReplyBacklog {
             if piece.len() < SHARED_BYTES_MIN {
                 self.push_short(&piece);
             } else {
-                self.bytes += piece.len();
-                self.pieces.push_back(Piece::Shared(piece));
+                self.push_shared(piece);
             }
         }
+    }
+
+    pub(super) fn push_shared(&mut self, piece: Bytes) {
+        self.bytes += piece.len();
+        count_unshared(0, REFERENCE_BYTES);
+        self.pieces.push_back(Piece::Shared(SharedBytes(piece)));
     }
 
     fn push_short(&mut self, bytes: &[u8]) {
@@ -138,12 +157,13 @@ impl ReplyBacklog {
             if bytes < left {
                 return match first {
                     Piece::Own(own) => own.sent += bytes,
-                    Piece::Shared(shared) => shared.advance(bytes),
+                    Piece::Shared(shared) => shared.0.advance(bytes),
                 };
             }
             bytes -= left;
             self.pieces.pop_front();
         }
+        self.pieces.shrink_to(KEPT_PIECES_MAX);
     }
 }
 

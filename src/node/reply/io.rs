@@ -394,6 +394,14 @@ impl ReplyRouter {
         }
     }
 
+    /// Like [`Self::push`], without a copy.
+    pub(crate) fn push_shared(&mut self, conn: ConnKey, message: bytes::Bytes) {
+        if let Some(outbox) = self.outbox_if_open(conn) {
+            outbox.push_shared(message);
+            self.touch(conn);
+        }
+    }
+
     /// Reserves the next reply position of the call's connection.
     #[inline(always)]
     pub(crate) fn target_of(&mut self, call: &ClientCall) -> ReplyTo {

@@ -336,6 +336,15 @@ impl Outbox {
         }
     }
 
+    /// Like [`Outbox::push`], but avoids the copy if the message can be sent now.
+    pub(super) fn push_shared(&mut self, message: bytes::Bytes) {
+        if self.set_aside.is_some() || self.holds_messages() {
+            return self.push(&message);
+        }
+        self.move_to_backlog();
+        self.backlog.push_shared(message);
+    }
+
     /// Makes later push messages wait for all replies that are reserved so far.
     pub fn hold_messages(&mut self) {
         self.held_until = self.next_place().0;

@@ -90,7 +90,37 @@ fn piece_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < SHARED_BYTES_MIN {
         return Bytes::copy_from_slice(bytes);
     }
+    shared(bytes)
+}
+
+fn shared(bytes: &[u8]) -> Bytes {
     find(bytes).unwrap_or_else(|fingerprint| insert(fingerprint, bytes.to_vec(), 0..bytes.len()))
+}
+
+/// Stores a message once, as soon as its copies for subscribers add up.
+#[derive(Default)]
+pub(crate) struct FanOut {
+    copied_bytes: usize,
+    last: Bytes,
+}
+
+impl FanOut {
+    const COPIED_BYTES_MAX: usize = 64 << 10;
+    /// A reference to a smaller message would save little.
+    const MESSAGE_BYTES_MIN: usize = 256;
+
+    /// `None` if the next subscriber should get a copy.
+    #[inline]
+    pub fn share(&mut self, message: &[u8]) -> Option<Bytes> {
+        if self.copied_bytes < Self::COPIED_BYTES_MAX || message.len() < Self::MESSAGE_BYTES_MIN {
+            self.copied_bytes += message.len();
+            return None;
+        }
+        if self.last != message {
+            self.last = shared(message);
+        }
+        Some(self.last.clone())
+    }
 }
 
 /// The bytes of one or more replies, in pieces. Those of at least [`SHARED_BYTES_MIN`] are shared.
