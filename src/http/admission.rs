@@ -87,6 +87,12 @@ impl ConnectionTable {
         (entry, has_evicted)
     }
 
+    /// The connections of clients, and those that may become such.
+    pub fn possible_clients(&self) -> usize {
+        let table = self.lock();
+        table.clients + table.pools[DescriptorPool::Shared as usize].anonymous.len()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

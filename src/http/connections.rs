@@ -22,16 +22,12 @@ use tokio_rustls::TlsAcceptor;
 use ringfort_node::clients::proxy_protocol::client_address;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::os::open_files::leaves_enough;
-use ringfort_node::state::budgets::MemoryBudgets;
 use ringfort_node::tls::ClientCertificates;
 use ringfort_node::NodeHandle;
 
 use super::admission::{ConnectionEntry, ConnectionTable, DescriptorPool};
-use super::guard::{GuardedStream, HttpCaller};
-use super::stalled_readers::ResponseSize;
+use super::guard::{GuardedStream, HttpCaller, HEAD_BYTES_MAX};
 
-/// Bytes of a request's line and headers. Also the most that a connection buffers.
-const HEAD_BYTES_MAX: usize = 80 << 10;
 /// Backoff after a failed accept, such as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the rest of a refused request is read and discarded.
@@ -99,6 +95,9 @@ impl HttpEndpoint {
         entry: ConnectionEntry,
     ) -> io::Result<()> {
         stream.set_nodelay(true)?;
+        if let Some(memory) = self.node.reply_memory() {
+            memory.limit_socket(&stream, self.connections.possible_clients());
+        }
         let address = client_address(self.node.settings(), &mut stream, peer);
         let address = timeout(self.client_timeout, address).await??;
         let caller = HttpCaller::new(address, entry);
@@ -140,11 +139,7 @@ impl HttpEndpoint {
                     let close = HeaderValue::from_static("close");
                     response.headers_mut().insert(CONNECTION, close);
                 }
-                let maxmemory_bytes = self.node.settings().live().maxmemory_bytes;
-                caller.responds(ResponseSize {
-                    bytes: response.body().size_hint().lower() + HEAD_BYTES_MAX as u64,
-                    limit_bytes: MemoryBudgets::of(maxmemory_bytes).stalled_replies,
-                });
+                caller.responds(&*self.node, response.body().size_hint().lower());
                 Ok::<_, Infallible>(response)
             }
         });

@@ -16,12 +16,15 @@ use tokio::time::{Instant, Sleep};
 use ringfort_node::auth::http_login::Users;
 use ringfort_node::handle::bridge::HttpPermit;
 use ringfort_node::os::open_files::NO_FILES_LEFT;
+use ringfort_node::state::reply_memory::{ReplyMemory, LARGE_REPLY_BYTES};
 use ringfort_node::NodeHandle;
 
 use super::admission::{ConnectionEntry, DescriptorPool};
 use super::line::CommandLine;
-use super::stalled_readers::{BlockedWriter, ResponseSize};
+use super::stalled_readers::BlockedResponse;
 
+/// Bytes of a request's line and headers. Also the most that a connection buffers.
+pub const HEAD_BYTES_MAX: usize = 80 << 10;
 /// How long a client may take to send a request, or to read part of the response.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,7 +47,8 @@ struct CallerState {
     login: Mutex<Option<AcceptedLogin>>,
     /// The worker connection that runs its commands.
     line: Mutex<Option<CommandLine>>,
-    response: Mutex<Option<ResponseSize>>,
+    /// Where its latest response counts, and the size of the body.
+    response: Mutex<Option<(Arc<ReplyMemory>, u64)>>,
 }
 
 /// The credentials of a connection's previous request.
@@ -132,8 +136,21 @@ impl HttpCaller {
     }
 
     /// Records the size of the response that is sent next. Those of probes and operators are not limited.
-    pub fn responds(&self, size: ResponseSize) {
-        *lock(&self.state.response) = self.state.permit.get().map(|_| size);
+    pub fn responds(&self, node: &dyn NodeHandle, bytes: u64) {
+        let memory = self.state.permit.get().and(node.reply_memory());
+        *lock(&self.state.response) = memory.map(|it| (it.clone(), bytes));
+    }
+
+    /// Waits until the node has room for another response like the latest one.
+    pub async fn wait_for_turn(&self, node: &dyn NodeHandle) {
+        let Some(memory) = node.reply_memory().filter(|it| it.is_crowded()) else {
+            return;
+        };
+        let latest = lock(&self.state.response).as_ref().map(|it| it.1);
+        if let bytes @ LARGE_REPLY_BYTES.. = latest.unwrap_or(memory.first_reply_bytes(1)) {
+            let _answering = self.answering();
+            Box::pin(memory.turn(bytes, || {})).await;
+        }
     }
 
     /// Takes the worker connection, if any. The caller returns it once all replies are read.
@@ -163,7 +180,7 @@ pub struct GuardedStream {
     deadline: Pin<Box<Sleep>>,
     timeout: Duration,
     state: Arc<CallerState>,
-    blocked: Option<BlockedWriter>,
+    blocked: Option<BlockedResponse>,
 }
 
 impl GuardedStream {
@@ -200,12 +217,20 @@ impl GuardedStream {
         Poll::Pending
     }
 
-    fn count_as_blocked(&mut self) -> io::Result<()> {
-        if let (None, Some(size)) = (&self.blocked, *lock(&self.state.response)) {
-            let blocked = BlockedWriter::new(size, lock(&self.state.entry).eviction());
-            self.blocked = Some(blocked.ok_or(io::ErrorKind::OutOfMemory)?);
+    fn count_as_blocked(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if let (None, Some((memory, bytes))) = (&self.blocked, &*lock(&self.state.response)) {
+            self.blocked = Some(BlockedResponse::new(
+                memory.clone(),
+                bytes + HEAD_BYTES_MAX as u64,
+            ));
         }
-        Ok(())
+        let checked = (self.blocked.as_mut()).map_or(Ok(()), |it| it.check(&self.stream, cx));
+        if checked.is_err() {
+            // It must not linger: others are waiting for its memory.
+            self.blocked = None;
+            self.deadline.as_mut().reset(Instant::now());
+        }
+        checked
     }
 
     fn wrote(&mut self) {
@@ -245,7 +270,7 @@ impl AsyncWrite for GuardedStream {
     ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write_vectored(cx, parts) {
             Poll::Pending => {
-                self.count_as_blocked()?;
+                self.count_as_blocked(cx)?;
                 self.wait(cx)
             }
             Poll::Ready(result) => {

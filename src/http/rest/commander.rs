@@ -53,6 +53,7 @@ impl Commander {
     pub async fn new(parts: &mut Parts, node: &Node, database: u16) -> Result<Self, HttpRefusal> {
         let context = RequestContext::from_request_parts(parts, node).await?;
         context.acquire_permit()?;
+        context.caller.wait_for_turn(&*context.node).await;
         Ok(Self {
             client: HttpClient {
                 user: context.user,

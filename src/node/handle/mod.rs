@@ -26,6 +26,7 @@ use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
 use crate::shared::Shared;
+use crate::state::reply_memory::ReplyMemory;
 
 /// This node's part of the console's figures, and what it costs to collect them.
 #[derive(Clone, Debug, Default)]
@@ -103,6 +104,11 @@ pub trait NodeHandle: Send + Sync + 'static {
     /// not serving or is full.
     fn open_client(&self, _client: &HttpClient, _permit: &HttpPermit) -> io::Result<UnixStream> {
         Err(io::Error::other("this node does not serve yet"))
+    }
+
+    /// `None` while the node serves no clients yet.
+    fn reply_memory(&self) -> Option<&Arc<ReplyMemory>> {
+        None
     }
 
     /// Answers a single-key read immediately; `None` if it needs a connection.
@@ -193,6 +199,10 @@ impl NodeHandle for Shared {
 
     fn open_client(&self, client: &HttpClient, permit: &HttpPermit) -> io::Result<UnixStream> {
         self.http.connect(client, permit)
+    }
+
+    fn reply_memory(&self) -> Option<&Arc<ReplyMemory>> {
+        Some(&self.overhead.clients)
     }
 
     fn read_at_once(&self, client: &HttpClient, args: &OwnedArgs) -> Option<Vec<u8>> {

@@ -21,6 +21,7 @@ use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
 use crate::shared::Shared;
+use crate::state::reply_memory::ReplyMemory;
 
 /// The initial reason for not being ready.
 const DISCOVERING: &str = "waiting to find this node's cluster";
@@ -151,6 +152,10 @@ impl NodeHandle for StartingNode {
             Some(node) => node.open_client(client, permit),
             None => Err(io::Error::other(DISCOVERING)),
         }
+    }
+
+    fn reply_memory(&self) -> Option<&Arc<ReplyMemory>> {
+        self.node.get()?.reply_memory()
     }
 
     fn read_at_once(&self, client: &HttpClient, args: &OwnedArgs) -> Option<Vec<u8>> {

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::TcpStream as StdStream;
-use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -52,19 +51,13 @@ pub(super) fn set_options(stream: &TcpStream, timing: &PeerTiming) -> io::Result
 /// Whether the peer's host has acknowledged neither data nor keepalives for `limit`. Its kernel
 /// does so however busy the process is.
 fn is_host_silent(stream: &TcpStream, limit: Duration) -> bool {
-    let mut info = std::mem::MaybeUninit::<libc::tcp_info>::zeroed();
-    let mut bytes = size_of::<libc::tcp_info>() as libc::socklen_t;
-    let at = info.as_mut_ptr().cast();
-    // SAFETY: `at` is valid for writing `bytes` bytes, and all zeros is a valid `tcp_info`.
-    let (done, info) = unsafe {
-        let socket = stream.as_raw_fd();
-        let done = libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, at, &mut bytes);
-        (done, info.assume_init())
+    let Some(info) = crate::os::socket::tcp_info(stream) else {
+        return false;
     };
     // While the peer's window is closed, the kernel's probes back off exponentially.
     let is_full = info.tcpi_unacked == 0 && info.tcpi_backoff > 0;
     let silent_ms = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
-    done == 0 && !is_full && u128::from(silent_ms) >= limit.as_millis()
+    !is_full && u128::from(silent_ms) >= limit.as_millis()
 }
 
 impl PeerStream {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ringfort_commands::report::{BudgetUse, OverheadReport};
 
 use super::permits::{SnapshotGauge, SnapshotPermit};
+use super::reply_memory::ReplyMemory;
 use crate::metrics::stats::Counter;
 use crate::reply::pieces::held_reply_bytes;
 
@@ -48,7 +49,7 @@ impl MemoryBudgets {
             catch_up_log: one_in(4),
             link: one_in(16).saturating_add(FLOOR_BYTES),
             replies: one_in(16),
-            stalled_replies: one_in(4).saturating_add(FLOOR_BYTES),
+            stalled_replies: one_in(4),
             commands: one_in(16),
             snapshots: one_in(8),
         }
@@ -77,18 +78,7 @@ pub struct OverheadGauges {
     pub(crate) workers: Box<[WorkerGauges]>,
     pub(crate) snapshots_sent: SnapshotGauge,
     snapshots_loaded: SnapshotGauge,
-    pub clients: ClientGauges,
-}
-
-/// The memory of clients, apart from their unsent replies.
-#[derive(Default)]
-pub struct ClientGauges {
-    /// The estimated replies of the commands in flight.
-    pub expected_replies: SharedGauge,
-    /// Requests that are read and held back.
-    pub held_requests: SharedGauge,
-    /// The requests of clients whose sockets are full.
-    pub blocked_requests: SharedGauge,
+    pub clients: Arc<ReplyMemory>,
 }
 
 /// The sum of some [`Charge`]s.
@@ -152,7 +142,7 @@ impl OverheadGauges {
             workers: (0..workers).map(|_| WorkerGauges::default()).collect(),
             snapshots_sent: SnapshotGauge::default(),
             snapshots_loaded: SnapshotGauge::default(),
-            clients: ClientGauges::default(),
+            clients: Arc::default(),
         }
     }
 

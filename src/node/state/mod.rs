@@ -9,6 +9,7 @@ pub mod lifecycle;
 mod logins;
 mod peers;
 pub mod permits;
+pub mod reply_memory;
 pub mod snapshots;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};

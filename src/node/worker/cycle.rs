@@ -310,8 +310,13 @@ impl Worker {
 
     fn publish_groups(&mut self, is_thorough: bool) {
         let (stats, now) = (&self.cx.io.stats, self.cx.now());
-        self.published
-            .publish_data(&mut self.cx.groups, now, stats, is_thorough);
+        self.published.publish_data(
+            &mut self.cx.groups,
+            now,
+            stats,
+            &self.cx.shared.overhead.clients,
+            is_thorough,
+        );
         (self.published).publish_replicas(
             &self.cx.groups,
             &self.cx.shared.topology.current(),

@@ -6,6 +6,7 @@ use ringfort_store::{CompressedTotals, Keyspace, Observer, Timestamp};
 
 use crate::group::GroupReplica;
 use crate::metrics::stats::WorkerStats;
+use crate::state::reply_memory::ReplyMemory;
 
 /// Decides when the totals may be out of date.
 #[derive(Default)]
@@ -29,6 +30,7 @@ impl Published {
         shards: &mut [GroupReplica],
         now: Timestamp,
         stats: &WorkerStats,
+        replies: &ReplyMemory,
         is_thorough: bool,
     ) {
         let (mut bytes, mut applied, mut is_changed) = (0, 0, is_thorough);
@@ -49,12 +51,17 @@ impl Published {
         stats.memory_bytes.set(bytes as u64);
         stats.entries_applied.set(applied);
         if is_changed {
-            publish_sizes(shards, now, stats);
+            publish_sizes(shards, now, stats, replies);
         }
     }
 }
 
-fn publish_sizes(shards: &[GroupReplica], now: Timestamp, stats: &WorkerStats) {
+fn publish_sizes(
+    shards: &[GroupReplica],
+    now: Timestamp,
+    stats: &WorkerStats,
+    replies: &ReplyMemory,
+) {
     let (mut sizes, mut led_sizes) = (Vec::new(), Vec::new());
     let mut compressed = CompressedTotals::default();
     for shard in shards {
@@ -74,6 +81,10 @@ fn publish_sizes(shards: &[GroupReplica], now: Timestamp, stats: &WorkerStats) {
                 add_size(&mut led_sizes, size);
             }
         }
+    }
+    let (bytes, keys) = (sizes.iter()).fold((0, 0), |sum, it| (sum.0 + it.bytes, sum.1 + it.keys));
+    if let Some(mean) = bytes.checked_div(keys) {
+        replies.set_mean_value_bytes(mean);
     }
     stats.publish_databases(sizes);
     stats.cache.publish_led(led_sizes);

@@ -1,6 +1,8 @@
 //! Limits a connection's commands in flight, and applies backpressure while a memory budget is
 //! full.
 
+use std::future::{poll_fn, Future};
+use std::pin::pin;
 use std::task::{Context, Poll};
 
 use ringfort_node::reply::pieces::held_reply_bytes;
@@ -31,6 +33,35 @@ impl Connection {
         self.local.shared.overhead.is_congested(self.local.number)
     }
 
+    /// Whether the connection must [wait](Connection::wait_for_turn) before it runs more.
+    #[inline]
+    pub(super) fn needs_turn(&mut self) -> bool {
+        !std::mem::take(&mut self.has_turn)
+            && self.handle.window.has_large_replies()
+            && !self.has_region
+            && self.local.reply_memory().is_crowded()
+    }
+
+    /// Waits for room for its reply, and keeps sending meanwhile. Returns false if the connection is closed.
+    pub(super) async fn wait_for_turn(&mut self) -> bool {
+        let (local, reply_bytes) = (self.local.clone(), self.handle.window.reply_bytes());
+        self.handle.window.set_held_requests(self.buffered_bytes());
+        let close_stalled = || stalled_readers::close_if_urgent(&local);
+        let mut turn = pin!(local.reply_memory().turn(reply_bytes, close_stalled));
+        self.has_turn = poll_fn(|cx| {
+            self.handle.remember(cx.waker());
+            if self.handle.is_blocked.get() && !self.handle.is_broken.get() {
+                self.resume_write(cx);
+            }
+            if self.handle.is_broken.get() {
+                return Poll::Ready(false);
+            }
+            turn.as_mut().poll(cx).map(|()| true)
+        })
+        .await;
+        self.has_turn
+    }
+
     /// For a client that does not read its replies: whether its requests must wait because the
     /// node's reply budget is full. The socket wakes the connection when the client reads.
     ///
@@ -50,7 +81,8 @@ impl Connection {
         if stalled_readers::must_stop(&local, &self.handle) {
             return true;
         }
-        if held_reply_bytes() <= budget || self.buffered_bytes() >= input_max {
+        let has_room = held_reply_bytes() <= budget && !local.reply_memory().is_crowded();
+        if has_room || self.buffered_bytes() >= input_max {
             return false;
         }
         if self.has_sent_all {

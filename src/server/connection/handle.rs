@@ -12,7 +12,8 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::TcpStream;
 
 use ringfort_node::items::ItemAnswers;
-use ringfort_node::state::budgets::{Charge, ClientGauges};
+use ringfort_node::state::budgets::Charge;
+use ringfort_node::state::reply_memory::ReplyMemory;
 use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
 use ringfort_settings::OutputLimit;
 
@@ -27,7 +28,7 @@ const SEND_BYTES_MAX: usize = 1 << 20;
 /// Larger replies are sent under the worker's lock.
 const BATCHED_SEND_BYTES_MAX: usize = 64 << 10;
 /// Pieces of the backlog that are sent in one write.
-const SLICES_MAX: usize = 32;
+const SLICES_MAX: usize = 128;
 
 /// The sending side of a connection.
 pub struct Handle {
@@ -59,6 +60,7 @@ pub struct Handle {
     pub(super) progress: Progress,
     pub(super) window: Window,
     pub(super) blocked_requests: Charge,
+    pub(super) blocked_replies: Charge,
 }
 
 impl Handle {
@@ -68,7 +70,7 @@ impl Handle {
         write: OwnedWriteHalf,
         tls: Option<TlsLayer>,
         client: Arc<Client>,
-        gauges: &ClientGauges,
+        memory: &ReplyMemory,
     ) -> Self {
         Self {
             conn,
@@ -88,8 +90,9 @@ impl Handle {
             replies_held: Cell::new(0),
             over_soft_since: Cell::new(None),
             progress: Progress::default(),
-            window: Window::new(gauges),
-            blocked_requests: gauges.blocked_requests.charge(),
+            window: Window::new(memory),
+            blocked_requests: memory.blocked_requests.charge(),
+            blocked_replies: memory.blocked_replies.charge(),
         }
     }
 
@@ -297,6 +300,10 @@ impl Handle {
             self.is_broken.set(true);
         }
         self.replies_held.set(unsent);
+        // Others must not wait for a client that is never closed.
+        let counts = self.is_blocked.get() && !self.is_broken.get() && !self.client.is_spared();
+        let capped = worker.cx.shared.overhead.clients.capped(unsent as u64);
+        self.blocked_replies.set(if counts { capped } else { 0 });
         self.report_held(worker);
     }
 

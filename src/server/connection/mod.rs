@@ -16,7 +16,6 @@ mod migrate;
 mod moving;
 mod opening;
 mod psync;
-mod reply_queue;
 mod ring;
 mod stalled_readers;
 mod thread;
@@ -555,7 +554,8 @@ impl Connection {
     /// Parses a batch of requests, starting at `at`. An unauthenticated client gets one at a time,
     /// because the parser's limits depend on the outcome.
     fn parse_part(&mut self, input: &mut [u8], mut at: usize) -> ParsedPart {
-        let part_max = if self.session.authenticated {
+        let wide_args = self.wide_args();
+        let mut part_max = if self.session.authenticated {
             self.commands_max.clamp(1, PIPELINE_PART_MAX)
         } else {
             1
@@ -580,6 +580,9 @@ impl Connection {
                     let args = Args::new(&input[at..], &self.spans[first..]);
                     let before = self.requests.last().map(|request| &request.prepared);
                     let prepared = reader.prepare_asked(&args, before);
+                    if args.len() >= wide_args && !prepared.stores_data() {
+                        part_max = self.requests.len() + 1;
+                    }
                     self.requests.push(ParsedRequest {
                         start: at,
                         end: at + consumed,

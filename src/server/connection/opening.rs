@@ -69,6 +69,10 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     } else {
         requests
     };
+    super::stalled_readers::update_limits(local);
+    local
+        .reply_memory()
+        .limit_socket(&new.stream, local.shared.clients.connections());
     let stream = TcpStream::from_std(new.stream)?;
     let mut worker = local.worker.lock();
     worker.take_up_changes();

@@ -4,21 +4,12 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use ringfort_node::reply::pieces::held_reply_bytes;
-use ringfort_node::state::budgets::MemoryBudgets;
+use ringfort_node::state::reply_memory::{is_stalled, STALL_TIMEOUT_MIN};
 
 use super::{ClientThread, Handle};
 
-/// A client that has neither sent nor accepted a byte for this long is stalled.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// Beyond the limit, the clients are checked this often. Many of them can fill the node within a second.
-const URGENT_INTERVAL: Duration = Duration::from_millis(1);
-/// This many clients of a thread always get the full time, however large their replies are.
-const SPARED_CLIENTS: usize = 8;
-/// So does a client that waits for smaller replies and has sent nothing more. Its socket may be full only because the kernel is short of memory.
-const SPARED_REPLY_BYTES: usize = 64 << 10;
-/// The approximate memory of a busy connection, without its replies.
-const CONNECTION_BYTES: u64 = 24 << 10;
+/// Beyond the limit, the clients are checked this often.
+const URGENT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The bytes that a connection has transferred, and since when that number has not changed.
 #[derive(Default)]
@@ -29,10 +20,6 @@ pub(super) struct Progress {
 }
 
 impl Handle {
-    fn holds_little(&self) -> bool {
-        self.replies_held() < SPARED_REPLY_BYTES && self.blocked_requests.get() == 0
-    }
-
     fn stalled_for(&self, now: Instant) -> Duration {
         let bytes = self.client.sent_bytes.get() + self.client.input_bytes.get();
         let last = self.progress.last.get().filter(|it| it.0 == bytes);
@@ -42,29 +29,25 @@ impl Handle {
     }
 }
 
-/// The unsent replies of all clients, and the requests that wait behind them.
-fn used_bytes(local: &ClientThread) -> u64 {
-    held_reply_bytes() + local.shared.overhead.clients.blocked_requests.get()
-}
-
-/// Unlimited if `maxmemory-clients` replaces this rule.
-fn budgets(local: &ClientThread) -> MemoryBudgets {
+/// Applies the current settings and number of clients.
+pub(super) fn update_limits(local: &ClientThread) {
     let mut live = local.live.borrow_mut();
     live.refresh();
-    let mut budgets =
-        MemoryBudgets::of(live.maxmemory_bytes * u64::from(live.maxmemory_clients.is_default()));
-    let connections = local.shared.clients.connections() as u64 * CONNECTION_BYTES;
-    budgets.stalled_replies = budgets
-        .stalled_replies
-        .saturating_sub(connections)
-        .max(budgets.replies);
-    budgets
+    let connections = local.shared.clients.connections() as u64;
+    local.reply_memory().set_limits(
+        live.maxmemory_bytes,
+        live.maxmemory_clients.is_default(),
+        connections,
+    );
+}
+
+fn is_over_limit(local: &ClientThread) -> bool {
+    local.reply_memory().used_bytes() > local.reply_memory().limit_bytes()
 }
 
 /// Whether a client whose socket is full must not send more either. It then reads, stalls, or is woken when there is memory.
 pub(super) fn must_stop(local: &ClientThread, handle: &Handle) -> bool {
-    let must_stop =
-        used_bytes(local) > budgets(local).stalled_replies && !handle.client.is_spared();
+    let must_stop = is_over_limit(local) && !handle.client.is_spared();
     handle.progress.is_stopped.set(must_stop);
     if must_stop && local.swept_at.get().is_none() {
         local.swept_at.set(Some(Instant::now()));
@@ -72,51 +55,50 @@ pub(super) fn must_stop(local: &ClientThread, handle: &Handle) -> bool {
     must_stop
 }
 
-/// To be called when a client's socket is full.
+/// To be called when a client's socket is full, or a client waits for memory.
 #[cold]
 pub(super) fn close_if_urgent(local: &ClientThread) {
-    if used_bytes(local) > budgets(local).stalled_replies
+    if is_over_limit(local)
         && (local.swept_at.get()).is_none_or(|at| at.elapsed() >= URGENT_INTERVAL)
     {
         close_stalled(local);
     }
 }
 
-/// Closes this thread's stalled clients while they exceed their limit. From a quarter above it, one that has made no progress since
-/// the last call counts as stalled.
+/// Closes this thread's stalled clients while memory is short, the largest first.
 pub fn close_stalled(local: &ClientThread) {
-    let budgets = budgets(local);
-    let (limit, was_watching) = (budgets.stalled_replies, local.swept_at.take().is_some());
-    let is_watching = used_bytes(local) > budgets.replies;
+    update_limits(local);
+    let memory = local.reply_memory();
+    let (limit, was_watching) = (memory.limit_bytes(), local.swept_at.take().is_some());
+    let is_watching = memory.used_bytes() > limit / 4;
     if !is_watching && !was_watching {
         return;
     }
     let (now, conns) = (Instant::now(), local.conns.borrow());
     local.swept_at.set(is_watching.then_some(now));
-    let blocked = conns
-        .iter()
-        .flatten()
-        .filter(|it| it.is_blocked.get() && !it.is_broken.get());
-    let mut blocked = Vec::from_iter(blocked.map(|it| (it.stalled_for(now), it)));
-    let largest = blocked
-        .iter()
-        .map(|it| it.1.replies_held() as u64)
-        .max()
-        .unwrap_or(0);
-    // A single large reply must not cost other clients their connections.
-    let ignored = if largest > limit { largest } else { 0 };
-    let is_urgent = used_bytes(local).saturating_sub(ignored) > limit.saturating_add(limit / 4);
-    blocked.retain(|it| !it.1.client.is_spared());
-    blocked.sort_by_key(|it| (it.0.min(STALLED_AFTER), it.1.replies_held()));
-    for (rank, (stalled, handle)) in blocked.into_iter().enumerate().rev() {
-        if used_bytes(local) <= limit {
-            if handle.progress.is_stopped.take() {
-                handle.wake();
-            }
-        } else if stalled >= STALLED_AFTER
-            || is_urgent && rank >= SPARED_CLIENTS && !stalled.is_zero() && !handle.holds_little()
+    let is_blocked = |it: &Handle| it.is_blocked.get() && !it.is_broken.get();
+    let mut blocked = Vec::from_iter(conns.iter().flatten().filter(|it| is_blocked(it)));
+    blocked.sort_by_key(|it| it.replies_held());
+    let timeout = memory.stall_timeout(now);
+    for handle in blocked.into_iter().rev() {
+        // Messages cannot be paused, and many subscribers fill the node within a second.
+        let is_urgent = handle.client.is_subscriber()
+            && memory.used_bytes().min(memory.blocked_replies.get())
+                > limit.saturating_add(limit / 4);
+        let timeout = if is_urgent {
+            STALL_TIMEOUT_MIN
+        } else {
+            timeout
+        };
+        let idle = handle.stalled_for(now);
+        if !handle.client.is_spared()
+            && memory.is_short(now)
+            && is_stalled(handle.socket(), idle, timeout)
         {
+            memory.note_closed(now);
             close(local, handle);
+        } else if !is_over_limit(local) && handle.progress.is_stopped.take() {
+            handle.wake();
         }
     }
 }
@@ -130,6 +112,7 @@ fn close(local: &ClientThread, handle: &Handle) {
     );
     handle.close();
     handle.blocked_requests.set(0);
+    handle.blocked_replies.set(0);
     let io = &mut local.worker.lock().cx.io;
     io.stats.evicted_clients.add(1);
     // Shared replies are freed with their last reader, so only this shows whether more must go.

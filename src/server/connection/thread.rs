@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfort_node::state::reply_memory::ReplyMemory;
 use ringfort_node::Local;
 use ringfort_node::{ConnKey, RequestReader, ThreadTurn};
 use ringfort_settings::LiveView;
@@ -14,7 +15,6 @@ use super::batch_write::ThreadRing;
 use super::coalescer::Coalescer;
 use super::fast_path::Reads;
 use super::input::SHARED_READ_BYTES;
-use super::reply_queue::ReplyQueue;
 use super::Handle;
 use crate::arrival::ArrivalSender;
 
@@ -41,7 +41,6 @@ pub struct ClientThread {
     pub(super) is_draining: Cell<bool>,
     /// When it last looked for stalled clients.
     pub(super) swept_at: Cell<Option<Instant>>,
-    pub(super) reply_queue: RefCell<ReplyQueue>,
     /// Connections read into this buffer, and keep only what they cannot run at once.
     pub(super) read_buffer: LazyCell<RefCell<Vec<u8>>>,
 }
@@ -73,7 +72,6 @@ impl ClientThread {
             has_slices: Default::default(),
             is_draining: Cell::new(false),
             swept_at: Cell::new(None),
-            reply_queue: RefCell::default(),
             read_buffer: LazyCell::new(|| RefCell::new(vec![0; SHARED_READ_BYTES])),
             local,
         })
@@ -83,6 +81,11 @@ impl ClientThread {
         let conns = self.conns.borrow();
         let handle = conns.get(conn.place as usize)?.as_ref()?;
         (handle.conn == conn).then(|| handle.clone())
+    }
+
+    #[inline]
+    pub(super) fn reply_memory(&self) -> &ReplyMemory {
+        &self.shared.overhead.clients
     }
 
     pub fn connections(&self) -> usize {

@@ -3,13 +3,12 @@
 
 use std::cell::Cell;
 
-use ringfort_node::reply::pieces::held_reply_bytes;
-use ringfort_node::state::budgets::{Charge, ClientGauges, MemoryBudgets};
+use ringfort_node::state::budgets::Charge;
+use ringfort_node::state::reply_memory::{ReplyMemory, LARGE_REPLY_BYTES};
 
 use super::Connection;
 
-/// The assumed size of a new connection's replies, and the limits of the estimate.
-const FIRST_REPLY_BYTES: u64 = 64 << 10;
+/// The limits of the estimate.
 const REPLY_BYTES_MIN: u64 = 256;
 const REPLY_BYTES_MAX: u64 = 4 << 20;
 /// The estimate halves after this many smaller replies.
@@ -17,8 +16,8 @@ const HALVING_REPLIES: u64 = 4;
 /// A connection may use this part of the free memory, and at least [`SHARE_BYTES_MIN`].
 const SHARES: u64 = 4;
 const SHARE_BYTES_MIN: u64 = 8 << 10;
-/// A connection with smaller replies may always run one command. Others take turns while the budget is full.
-const LARGE_REPLY_BYTES: u64 = 16 << 10;
+/// With large replies, this part of the share may be read at once.
+const REQUEST_SHARES: u64 = 4;
 /// A command with this many arguments may read many keys.
 const WIDE_ARGS_MIN: usize = 8;
 
@@ -39,15 +38,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub fn new(gauges: &ClientGauges) -> Self {
+    pub fn new(memory: &ReplyMemory) -> Self {
         Self {
-            reply_bytes: Cell::new(FIRST_REPLY_BYTES),
+            reply_bytes: Cell::new(memory.first_reply_bytes(1)),
             seen: Cell::default(),
             ahead: Cell::new(0),
             wide_args: Cell::new(0),
-            replies: gauges.expected_replies.charge(),
-            first_reply: gauges.expected_replies.charge(),
-            requests: gauges.held_requests.charge(),
+            replies: memory.expected_replies.charge(),
+            first_reply: memory.expected_replies.charge(),
+            requests: memory.held_requests.charge(),
         }
     }
 
@@ -82,12 +81,12 @@ impl Window {
     }
 
     /// Whether commands with this many arguments each raise the estimate, as a connection's first MGET does.
-    fn is_widened_by(&self, args: usize) -> bool {
+    fn is_widened_by(&self, args: usize, memory: &ReplyMemory) -> bool {
         if args < self.wide_args.get() {
             return false;
         }
         self.wide_args.set(WIDE_ARGS_MIN.max(args * 4));
-        let estimate = (args as u64 * LARGE_REPLY_BYTES).clamp(FIRST_REPLY_BYTES, REPLY_BYTES_MAX);
+        let estimate = (memory.first_reply_bytes(args.saturating_sub(1))).min(REPLY_BYTES_MAX);
         estimate
             > self
                 .reply_bytes
@@ -132,20 +131,38 @@ impl Connection {
             (self.commands_max, self.read_bytes_max) = (usize::MAX, usize::MAX);
             return true;
         }
-        let (handle, gauges) = (&self.handle, &self.local.shared.overhead.clients);
-        let budgets = MemoryBudgets::of(maxmemory_bytes);
-        let unused = (budgets.stalled_replies)
-            .saturating_sub(held_reply_bytes() + gauges.held_requests.get());
-        let free = (unused.min(budgets.replies) + handle.window.replies.get())
-            .saturating_sub(gauges.expected_replies.get());
-        let share = (free / SHARES).max(SHARE_BYTES_MIN);
+        let (handle, memory) = (&self.handle, self.local.reply_memory());
+        let unused =
+            (memory.limit_bytes()).saturating_sub(memory.used_bytes() + memory.held_requests.get());
+        let free = (unused.min(memory.room_bytes().unwrap_or(0))).saturating_sub(
+            memory
+                .expected_replies
+                .get()
+                .saturating_sub(handle.window.replies.get()),
+        );
+        let must_queue = handle.window.has_large_replies() && memory.is_crowded();
+        let share = if must_queue { 0 } else { free / SHARES }.max(SHARE_BYTES_MIN);
         let unsent = handle.replies_held() + handle.ready.borrow().len();
         let bytes = handle.client.sent_bytes.get() + unsent as u64;
         let room = handle
             .window
             .room(handle.client.commands.get(), bytes, share);
-        (self.commands_max, self.read_bytes_max) = (room.max(1) as usize, share as usize);
+        // Requests with large replies run a few at a time, and the others can wait in the socket.
+        let read_bytes = match handle.window.has_large_replies() {
+            true => share / REQUEST_SHARES,
+            false => share,
+        };
+        (self.commands_max, self.read_bytes_max) = (room.max(1) as usize, read_bytes as usize);
         room > 0
+    }
+
+    /// A batch ends after a read with this many arguments, because the window was not computed for it.
+    #[inline]
+    pub(super) fn wide_args(&self) -> usize {
+        match self.commands_max {
+            usize::MAX => usize::MAX,
+            _ => self.handle.window.wide_args.get().max(WIDE_ARGS_MIN),
+        }
     }
 
     /// Counts the parsed requests against the window.
@@ -155,9 +172,11 @@ impl Connection {
             return;
         }
         self.commands_max = self.commands_max.saturating_sub(self.requests.len());
+        let last = self.requests.last().filter(|it| !it.prepared.stores_data());
+        let args = last.map_or(0, |it| it.last - it.first);
         if self.requests.iter().all(|it| it.prepared.stores_data()) {
             self.handle.window.expect_small_replies();
-        } else if (self.handle.window).is_widened_by(self.spans.len() / self.requests.len()) {
+        } else if (self.handle.window).is_widened_by(args, self.local.reply_memory()) {
             self.commands_max = 0;
         }
     }
@@ -169,19 +188,19 @@ mod tests {
 
     #[test]
     fn the_window_follows_the_size_of_recent_replies() {
-        let gauges = ClientGauges::default();
-        let (window, share) = (Window::new(&gauges), 8 << 20);
+        let memory = ReplyMemory::default();
+        let (window, share) = (Window::new(&memory), 8 << 20);
         assert_eq!(window.room(0, 0, share), 128);
         window.set_in_flight(128);
         assert_eq!(window.room(128, 0, share), 0);
-        assert_eq!(gauges.expected_replies.get(), 127 * FIRST_REPLY_BYTES);
+        assert_eq!(memory.expected_replies.get(), 127 * (64 << 10));
         window.set_in_flight(0);
         assert!(window.room(128, 640, share) > 4000);
         assert_eq!(window.room(129, 640 + (1 << 20), share), 8);
-        assert!(window.is_widened_by(128) && !window.is_widened_by(200));
+        assert!(window.is_widened_by(129, &memory) && !window.is_widened_by(200, &memory));
         window.started(1);
-        assert_eq!(gauges.expected_replies.get(), 2 << 20);
+        assert_eq!(memory.expected_replies.get(), 2 << 20);
         drop(window);
-        assert_eq!(gauges.expected_replies.get(), 0);
+        assert_eq!(memory.expected_replies.get(), 0);
     }
 }

@@ -191,7 +191,7 @@ fn hundreds_of_clients_that_do_not_read_take_little_memory() {
     until("the cluster is whole", || cluster.is_whole());
     let connect = |at: usize| connect_to(cluster.members[at % 3].port);
     let (mut watchers, value) = ([0, 1, 2].map(connect), |key: usize| {
-        format!("{key:05}").repeat(2000)
+        format!("{key:05}").repeat(6000)
     });
     for key in 0..KEYS {
         assert_eq!(
@@ -199,7 +199,9 @@ fn hundreds_of_clients_that_do_not_read_take_little_memory() {
             "+OK"
         );
     }
-    let gets: String = (0..KEYS / 2).map(|key| format!("GET {key}\r\n")).collect();
+    let gets: String = (0..2 * KEYS)
+        .map(|at| format!("GET {}\r\n", at % KEYS))
+        .collect();
     let mut stalled = Vec::from_iter((0..300).map(connect));
     stalled.iter_mut().for_each(|client| send(client, &gets));
     for key in 0..KEYS {
@@ -211,6 +213,61 @@ fn hundreds_of_clients_that_do_not_read_take_little_memory() {
         let overhead = peak_overhead(watcher);
         assert!(overhead < 48 * MIB, "{overhead}");
     }
+}
+
+/// Clients that had made no progress for a millisecond were closed when many of them waited for large replies.
+#[test]
+fn many_slow_readers_of_large_values_wait_and_none_is_closed() {
+    const CLIENTS: usize = 40;
+    let node = NodeProcess::start(&["--profile", "cache", "--maxmemory", "64mb"]);
+    let (mut watcher, value) = (node.connect(), |key: usize| {
+        format!("{key:08}").repeat(125_000)
+    });
+    for key in 0..CLIENTS {
+        assert_eq!(
+            ask(&mut watcher, &["SET", &key.to_string(), &value(key)]),
+            "+OK"
+        );
+    }
+    std::thread::scope(|scope| {
+        for key in 0..CLIENTS {
+            let (mut client, reply) = (node.connect(), bulk(&value(key)));
+            scope.spawn(move || {
+                send(&mut client, &format!("GET {key}\r\n").repeat(8));
+                for _ in 0..8 {
+                    sleep(Duration::from_millis(50));
+                    expect(&mut client, &reply);
+                }
+            });
+        }
+    });
+    assert_eq!(watcher.stat("stats", "evicted_clients"), 0);
+}
+
+/// Each subscriber had its own copy of every message of a turn.
+#[test]
+fn subscribers_share_messages_and_get_them_in_order() {
+    let node = NodeProcess::start(&["--durability", "none"]);
+    let (mut publisher, mut subscribers) = (
+        node.connect(),
+        Vec::from_iter((0..200).map(|_| node.connect())),
+    );
+    for client in &mut subscribers {
+        send(client, "SUBSCRIBE news\r\n");
+        expect(client, "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+    }
+    let each = |name: &str| -> String {
+        let texts = (0..100).map(|at| format!("{at:04}").repeat(1 + at % 2 * 2500));
+        (texts.map(|text| format!("*3\r\n{}{}{}", bulk(name), bulk("news"), bulk(&text)))).collect()
+    };
+    send(
+        &mut publisher,
+        &format!("MULTI\r\n{}EXEC\r\n", each("PUBLISH")),
+    );
+    let messages = each("message");
+    subscribers.iter_mut().for_each(|it| expect(it, &messages));
+    let overhead = peak_overhead(&mut node.connect());
+    assert!(overhead < 30 * MIB, "{overhead}");
 }
 
 /// Overwrites 2 MB of data in each round.

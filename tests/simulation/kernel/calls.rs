@@ -250,6 +250,13 @@ replace! {
         Some(0)
     }
 
+    // Nodes only ask about one socket, without waiting.
+    fn poll(entry: *mut libc::pollfd, count: libc::nfds_t, timeout_ms: c_int) -> c_int {
+        let socket = socket_of((count == 1 && timeout_ms == 0).then(|| (*entry).fd)?)?;
+        (*entry).revents = (*entry).events & with(|kernel| kernel.readiness(socket)) as i16;
+        Some(c_int::from((*entry).revents != 0))
+    }
+
     fn recv(descriptor: c_int, out: *mut u8, count: usize, flags: c_int) -> isize {
         receive(descriptor, out, count, flags)
     }
