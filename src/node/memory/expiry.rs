@@ -20,6 +20,8 @@ const SLICE: Duration = Duration::from_millis(1);
 const SWEEPS_PER_SLICE: usize = 64;
 /// About the time that a replica takes to remove one key or hash field.
 const REMOVAL: Duration = Duration::from_nanos(400);
+/// In a database with search indexes, a removal counts as this many: it is also queued and removed from each index.
+const INDEXED_REMOVALS: usize = 32;
 /// Segments scanned between two clock readings.
 const SEGMENTS_PER_STEP: usize = 256;
 /// If no hash field expires within this time, fields are not checked again until then.
@@ -165,12 +167,18 @@ fn scan_keyspace(
     sweeps: &mut Vec<Sweep>,
 ) -> (u64, Timestamp) {
     let (number, is_charged) = (group.id, group.leads() && !group.standing.decides_alone);
-    let mut add = |args, removals| {
+    let tokens = group.databases.in_use()[usize::from(database)].index_tokens();
+    let weight = if tokens.is_empty() {
+        1
+    } else {
+        INDEXED_REMOVALS
+    };
+    let mut add = |args, removals: usize| {
         sweeps.push(Sweep {
             args,
             database,
             group: number,
-            removals: if is_charged { removals } else { 0 },
+            removals: if is_charged { removals * weight } else { 0 },
         })
     };
     // Not `keyspace`: every observer would visit each database after this.
