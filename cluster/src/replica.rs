@@ -155,6 +155,8 @@ pub struct Replica {
     lease_messages: Vec<Message>,
     heard: LastContact,
     was_restarted: bool,
+    /// The last term in which it has asked for votes without a leadership transfer.
+    campaigned_in: u64,
     vote_restriction: Option<VoteRestriction>,
     forcing: Option<Forcing>,
     transfer: Option<LeadershipTransfer>,
@@ -249,6 +251,7 @@ impl Replica {
             lease_messages: Vec::new(),
             heard: LastContact::default(),
             was_restarted,
+            campaigned_in: 0,
             vote_restriction: None,
             forcing: None,
             transfer: None,
@@ -611,6 +614,11 @@ impl Replica {
                 // Invariant 13: no new leader while a read lease lasts. This is sent when the last lease ends.
                 MessageType::MsgTimeoutNow if !self.grants.is_empty() => {}
                 _ => {
+                    if message.msg_type == MessageType::MsgRequestVote
+                        && message.context != lease::CAMPAIGN_TRANSFER
+                    {
+                        self.campaigned_in = message.term;
+                    }
                     let message = follower::to_wire(message, self.raw.raft.term);
                     outputs.messages.push(message);
                 }

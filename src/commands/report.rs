@@ -479,6 +479,8 @@ pub struct WorkerReport {
     pub shards_learning: u64,
     /// The remote replicas of the shards it leads that lag by more than the newest entries or do not respond.
     pub copies_behind: u64,
+    /// Raft elections that this node has won, not counting leadership transfers.
+    pub elections: u64,
     /// 1 on the meta leader while the shard leaders follow one node's writes.
     pub leaders_on_writer: u64,
     /// On the meta leader: shards that lack a replica for which no node has room.

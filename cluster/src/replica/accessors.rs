@@ -24,6 +24,12 @@ impl Replica {
         self.raw.raft.state == StateRole::Leader
     }
 
+    /// Whether it leads because the group had no leader, rather than after a transfer.
+    #[must_use]
+    pub fn has_won_election(&self) -> bool {
+        self.is_leader() && self.campaigned_in == self.raw.raft.term
+    }
+
     /// The group's leader, as far as this replica knows.
     #[must_use]
     pub fn leader(&self) -> Option<ReplicaId> {

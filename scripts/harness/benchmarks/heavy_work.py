@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+import groups
 import operator_api
 from resp import Client, ReplyError, encode
 
@@ -43,6 +44,8 @@ class Outcome:
     waits: list[float] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     elections: int = 0
+    # Leadership transfers and divisions begin a term too.
+    terms: int = 0
 
 
 def script(seconds: float, client: Client) -> Callable[[], object]:
@@ -132,6 +135,10 @@ def terms(cluster: Cluster) -> list[int]:
     return [shard["term"] or 0 for shard in operator_api.call(member, "GET", "/v1/shards")] if member.http_port else []
 
 
+def elections(cluster: Cluster) -> int:
+    return int(sum(groups.total(groups.metrics(member), "ringfort_elections_total") for member in cluster.members if member.http_port))
+
+
 def wait_for_moves(cluster: Cluster) -> None:
     """Large keys make a cluster of more than three nodes move shards, which also raises their terms."""
     before = None
@@ -149,7 +156,7 @@ def measure(cluster: Cluster, served: list[Server], work: Work) -> Outcome:
             wait_for_moves(cluster)
         threads = [threading.Thread(target=keep_asking, args=(member, command, is_over, outcome))
                    for member, command in itertools.product(served, ("GET", "INCR"))]
-        before = terms(cluster)
+        before, elected = terms(cluster), elections(cluster)
         for thread in threads:
             thread.start()
         try:
@@ -162,7 +169,8 @@ def measure(cluster: Cluster, served: list[Server], work: Work) -> Outcome:
             is_over.set()
             for thread in threads:
                 thread.join()
-    outcome.elections = max((new - old for old, new in zip(before, terms(cluster), strict=False)), default=0)
+    outcome.elections = elections(cluster) - elected
+    outcome.terms = max((new - old for old, new in zip(before, terms(cluster), strict=False)), default=0)
     return outcome
 
 
@@ -183,13 +191,13 @@ def run(options: argparse.Namespace, directory: str) -> int:
     with running(cache_work.redis_with_replicas(directory)) as cluster:
         of_redis = {row: longest_wait(samples(cluster, cluster.members[:1], row)) for row in options.rows}
     missed = 0
-    print_head("work", "nodes", "errors", "elections", "longest wait, s", "on Redis", "")
+    print_head("work", "nodes", "errors", "elections", "new terms", "longest wait, s", "on Redis", "")
     for nodes, row in itertools.product(options.nodes, options.rows):
         with running(balanced(directory, nodes, shlex.split(options.flags), "none" if "--profile cache" in options.flags else "everysec")) as cluster:
             outcomes = samples(cluster, cluster.members, row)
         errors, elected = [error for it in outcomes for error in it.errors], sum(it.elections for it in outcomes)
         holds = not errors and not elected and longest_wait(outcomes) <= WAIT_RATIO_MAX * of_redis[row]
-        print_row(row, str(nodes), f"{len(errors)} {errors[0][:60]}" if errors else "0", str(elected), f"{longest_wait(outcomes):.2f}",
-                  f"{of_redis[row]:.2f}", verdict(holds))
+        print_row(row, str(nodes), f"{len(errors)} {errors[0][:60]}" if errors else "0", str(elected), str(sum(it.terms for it in outcomes)),
+                  f"{longest_wait(outcomes):.2f}", f"{of_redis[row]:.2f}", verdict(holds))
         missed += not holds
     return missed

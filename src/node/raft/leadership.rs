@@ -35,6 +35,9 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let previous_term = std::mem::replace(&mut group.standing.term, term);
     let led = std::mem::replace(&mut group.standing.leads, leads);
     let same_term = previous_term == term;
+    if !same_term && group.replica.has_won_election() {
+        cx.io.stats.elections.add(1);
+    }
     if !same_term && previous_term.is_some() {
         group.former_term = previous_term;
     }
