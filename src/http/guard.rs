@@ -219,9 +219,10 @@ impl GuardedStream {
 
     fn count_as_blocked(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if let (None, Some((memory, bytes))) = (&self.blocked, &*lock(&self.state.response)) {
+            // The buffer of the body has grown by doubling.
             self.blocked = Some(BlockedResponse::new(
                 memory.clone(),
-                bytes + HEAD_BYTES_MAX as u64,
+                2 * bytes + HEAD_BYTES_MAX as u64,
             ));
         }
         let checked = (self.blocked.as_mut()).map_or(Ok(()), |it| it.check(&self.stream, cx));

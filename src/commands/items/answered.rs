@@ -69,6 +69,8 @@ pub struct ItemAnswers {
     won: Vec<Vec<u8>>,
     /// A key of a multi-key request has failed, so the rest of its response is suppressed.
     has_failed: bool,
+    /// The size to expect of a value; 0 if it does not matter.
+    pub value_bytes: usize,
 }
 
 /// Consumed text is drained once it exceeds this many bytes.

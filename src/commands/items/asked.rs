@@ -14,6 +14,9 @@ use super::EXTEND_SEMANTICS;
 const CALLS_BYTES_MAX: usize = 256 << 10;
 /// A longer multi-get runs as several calls, so that its response is built no faster than the client reads it.
 const GET_KEYS_MAX: usize = 32;
+/// With large values a call has fewer keys, for a reply of about this size.
+const GET_REPLY_BYTES: usize = 512 << 10;
+const GET_KEYS_MIN: usize = 7;
 /// Larger expiry values are Unix timestamps, which only our internal commands accept.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
 
@@ -263,7 +266,8 @@ impl Calls<'_> {
                 b"RF.ITEMS"
             };
             let mut left = keys.count;
-            for keys in keys.chunks(GET_KEYS_MAX) {
+            let fitting = GET_REPLY_BYTES / self.answers.value_bytes.max(1);
+            for keys in keys.chunks(fitting.clamp(GET_KEYS_MIN, GET_KEYS_MAX)) {
                 self.header(b'*', 1 + keys.count);
                 self.arg(name);
                 keys.iter().for_each(|key| self.arg(key));

@@ -23,9 +23,10 @@ const VALUE_BYTES_MAX: u64 = 1 << 20;
 const CONNECTION_BYTES: u64 = 24 << 10;
 /// Fewer clients than this cannot make others wait, however large their replies are.
 const BLOCKING_CLIENTS_MIN: u64 = 4;
-/// Expected replies may be stuck, so they delay a turn by at most this many polls.
 const TURN_POLL: Duration = Duration::from_millis(1);
-const TURN_POLLS_MAX: u32 = 10;
+/// Expected replies may be stuck, so they delay a turn by a limited number of polls, which grows with its reply.
+const TURN_POLLS_MIN: u64 = 10;
+const TURN_POLLS_MAX: u64 = 100;
 /// A client that has transferred no byte for this long is stalled.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The timeout shrinks to this while one round of stalled clients after another holds up the queue.
@@ -50,6 +51,7 @@ pub struct ReplyMemory {
     queue: Mutex<Queue>,
     waiting: AtomicUsize,
     shortened: Mutex<Option<ShortTimeout>>,
+    closed_at: Mutex<Option<Instant>>,
 }
 
 /// Each client gets about the same bytes, so one with small replies passes those with large ones.
@@ -82,6 +84,7 @@ impl Default for ReplyMemory {
             queue: Mutex::default(),
             waiting: AtomicUsize::new(0),
             shortened: Mutex::default(),
+            closed_at: Mutex::default(),
         }
     }
 }
@@ -98,6 +101,14 @@ impl ReplyMemory {
             false => (u64::MAX, u64::MAX),
         };
         self.expected_bytes_max.store(budgets.replies, Relaxed);
+        // The memory of connections that were just closed is still resident.
+        let is_closing =
+            (self.closed_at.locked()).is_some_and(|at| at.elapsed() < STALL_TIMEOUT_MAX);
+        let unsent = if is_closing {
+            unsent.min(self.limit_bytes())
+        } else {
+            unsent
+        };
         (self.unsent_bytes_max).store(unsent.max(budgets.replies), Relaxed);
         self.socket_bytes_max.store(socket, Relaxed);
     }
@@ -114,9 +125,14 @@ impl ReplyMemory {
         (self.value_bytes).store(bytes.clamp(LARGE_REPLY_BYTES, VALUE_BYTES_MAX), Relaxed);
     }
 
+    /// The size to assume for one value.
+    pub fn value_bytes(&self) -> u64 {
+        self.value_bytes.load(Relaxed)
+    }
+
     /// The size to assume for a client's first reply with this many values.
     pub fn first_reply_bytes(&self, values: usize) -> u64 {
-        (values as u64 * self.value_bytes.load(Relaxed)).max(FIRST_REPLY_BYTES)
+        (values as u64 * self.value_bytes()).max(FIRST_REPLY_BYTES)
     }
 
     /// The limit for [`Self::used_bytes`].
@@ -152,14 +168,14 @@ impl ReplyMemory {
     /// Waits until there is room for a reply. Calls `close_stalled` while it is first in the queue and there is none.
     pub async fn turn(&self, reply_bytes: u64, close_stalled: impl Fn()) {
         let place = Place::take(self, reply_bytes);
-        let mut polls = 0;
+        let mut polls = (reply_bytes / LARGE_REPLY_BYTES).clamp(TURN_POLLS_MIN, TURN_POLLS_MAX);
         loop {
             place.until_first().await;
             match self.room_bytes() {
                 None => close_stalled(),
                 Some(room) if self.expected_replies.get() <= room => return,
-                Some(_) if polls == TURN_POLLS_MAX => return,
-                Some(_) => polls += 1,
+                Some(_) if polls == 0 => return,
+                Some(_) => polls -= 1,
             }
             tokio::time::sleep(TURN_POLL).await;
         }
@@ -180,6 +196,7 @@ impl ReplyMemory {
 
     /// To be called when a stalled client is closed. At a second per round, a queue of such clients would last for minutes.
     pub fn note_closed(&self, now: Instant) {
+        *self.closed_at.locked() = Some(now);
         let timeout = (self.stall_timeout(now) / 4).max(STALL_TIMEOUT_MIN);
         let mut shortened = self.shortened.locked();
         let is_new_round = shortened.is_none_or(|it| now - it.since >= it.timeout);

@@ -9,7 +9,7 @@ use ringfort_node::reply::pieces::held_reply_bytes;
 use ringfort_node::state::budgets::MemoryBudgets;
 use tokio::io::ReadBuf;
 
-use super::{reschedule, stalled_readers, Connection, PIPELINE_MAX};
+use super::{reschedule, stalled_readers, Connection, Next, Ran, PIPELINE_MAX};
 
 /// A throttled connection may always buffer this many bytes of requests.
 const THROTTLED_INPUT_BYTES: usize = 1 << 20;
@@ -35,11 +35,25 @@ impl Connection {
 
     /// Whether the connection must [wait](Connection::wait_for_turn) before it runs more.
     #[inline]
-    pub(super) fn needs_turn(&mut self) -> bool {
-        !std::mem::take(&mut self.has_turn)
+    pub(super) fn needs_turn(&self) -> bool {
+        !self.has_turn
             && self.handle.window.has_large_replies()
             && !self.has_region
             && self.local.reply_memory().is_crowded()
+    }
+
+    /// `new` bytes have just arrived, and are kept until its turn.
+    pub(super) fn queue_for_turn(&self, new: usize) -> Ran {
+        self.local
+            .worker
+            .lock()
+            .cx
+            .io
+            .stats
+            .input_bytes
+            .add(new as u64);
+        self.handle.client.input_bytes.add(new as u64);
+        Ran::Stopped(Next::Crowded)
     }
 
     /// Waits for room for its reply, and keeps sending meanwhile. Returns false if the connection is closed.

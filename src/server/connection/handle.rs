@@ -301,8 +301,13 @@ impl Handle {
         }
         self.replies_held.set(unsent);
         // Others must not wait for a client that is never closed.
-        let counts = self.is_blocked.get() && !self.is_broken.get() && !self.client.is_spared();
-        let capped = worker.cx.shared.overhead.clients.capped(unsent as u64);
+        let counts = unsent > 0
+            && self.is_blocked.get()
+            && !self.is_broken.get()
+            && !self.client.is_spared();
+        // A reply stays in memory whole until its last byte is sent.
+        let retained = (unsent as u64).max(self.window.reply_bytes());
+        let capped = worker.cx.shared.overhead.clients.capped(retained);
         self.blocked_replies.set(if counts { capped } else { 0 });
         self.report_held(worker);
     }

@@ -82,6 +82,7 @@ impl Connection {
             LOGIN_BYTES_MAX
         };
         let semantics = local.shared.topology.semantics();
+        answers.borrow_mut().value_bytes = local.reply_memory().value_bytes() as usize;
         let mut new = 0;
         if answers.borrow().has_won() {
             answers.borrow_mut().note_won(&mut items.calls);
@@ -93,6 +94,12 @@ impl Connection {
             let read = self.read_socket(cx, &mut into);
             new = into.filled().len();
             match read {
+                // Translated requests would take several times the memory while they wait.
+                Poll::Ready(Ok(())) if new > 0 && self.needs_turn() => {
+                    items.add(&buffer[..new]);
+                    self.items = Some(items);
+                    return Poll::Ready(self.queue_for_turn(new));
+                }
                 Poll::Ready(Ok(())) if new > 0 => {
                     items.take(&buffer[..new], is_known, semantics, answers)
                 }

@@ -470,11 +470,9 @@ impl Connection {
     fn run_requests(&mut self, input: &mut [u8], new: usize) -> (usize, Ran) {
         let local = self.local.clone();
         if self.needs_turn() {
-            local.worker.lock().cx.io.stats.input_bytes.add(new as u64);
-            self.handle.client.input_bytes.add(new as u64);
-            return (0, Ran::Stopped(Next::Crowded));
+            return (0, self.queue_for_turn(new));
         }
-        self.need = 0;
+        (self.need, self.has_turn) = (0, false);
         self.parser.limits.bulk_bytes_max = self.bulk_bytes_max();
         let mut at = 0;
         let mut parsed = self.parse_part(input, at);
