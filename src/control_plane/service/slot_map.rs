@@ -26,6 +26,7 @@ impl ControlPlane {
             self.down.borrow(),
             self.unfit_masters(&topology),
         );
+        self.shared.links.set_down(&down);
         let mut next = view::of_topology(&topology, &leaders, self.me(), &down, &unfit);
         let (shown, due) = (self.shared.view.current(), self.slot_map_changes_at.take());
         let is_change = topology.semantics >= MASTERS_SINCE.into() && !next.has_masters_of(&shown);

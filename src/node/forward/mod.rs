@@ -136,6 +136,18 @@ impl ForwardView for LinkContext<'_> {
         (!standing.is_held || !has_joined).then_some(&standing.nodes)
     }
 
+    #[inline]
+    fn is_dead(&self, group: GroupId) -> bool {
+        let shared = &self.cx.shared;
+        let [(_, node)] = self.cx.groups[self.cx.place(group)].standing.nodes[..] else {
+            return false;
+        };
+        // The meta leader may be the only one that cannot reach it.
+        node != shared.node_id()
+            && shared.links.is_dead(node)
+            && (!self.has_link(node) || shared.impairments.is_silent(node))
+    }
+
     fn restarted_at(&self, group: GroupId) -> Epoch {
         self.cx.shared.topology.restarted_at(group)
     }

@@ -107,6 +107,10 @@ pub trait ForwardView {
     fn is_retired(&self, _group: GroupId) -> bool {
         false
     }
+    /// Whether the group's only replica is on a dead node, so that no election is worth waiting for.
+    fn is_dead(&self, _group: GroupId) -> bool {
+        false
+    }
     /// The group to which this node has sent a request.
     fn group_of_request(&self, request: u64) -> GroupId;
     /// Records the latency of a write that a leader has answered.
@@ -369,6 +373,7 @@ impl Forwarding {
         let must_wait =
             self.has_waiting(group) || view.is_deposed(group) || !self.may_send(&mut held, view);
         match self.next_node(group, view) {
+            _ if view.is_dead(group) => self.fail(&held, NO_LEADER),
             Some(to) if !must_wait || planted!(ForwardOvertakes) => self.send(held, to, view),
             _ => {
                 self.held.entry(group).or_default().push_back(held);
@@ -496,7 +501,7 @@ impl Forwarding {
     fn fail_overdue(&mut self, group: GroupId, view: &impl ForwardView) {
         let (mut queue, deadline) = (VecDeque::new(), self.deadline(view.wait_us(), view));
         for mut held in self.held.remove(&group).unwrap_or_default() {
-            match self.is_past(*held.until.get_or_insert(deadline), view) {
+            match self.is_past(*held.until.get_or_insert(deadline), view) || view.is_dead(group) {
                 true => self.fail(&held, NO_LEADER),
                 false => queue.push_back(held),
             }
@@ -529,7 +534,7 @@ impl Forwarding {
         } else if runs_here {
             self.held_bytes -= held.cost();
             self.actions.push_back(ForwardAction::Run(held.command));
-        } else if self.is_past(until, view) {
+        } else if self.is_past(until, view) || view.is_dead(group) {
             self.fail(&held, NO_LEADER);
         } else if let Some(to) =
             (self.next_node(group, view)).filter(|_| self.may_send(&mut held, view))

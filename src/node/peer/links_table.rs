@@ -1,6 +1,6 @@
 //! The peer links of all workers that are up. Not on the path of any frame.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use ringfort_cluster::NodeId;
@@ -39,11 +39,35 @@ pub struct LinksTable {
     links: Mutex<BTreeMap<LinkName, Timestamp>>,
     /// The number of workers that a node stated on each of its links, in the order of their arrival.
     workers: Mutex<BTreeMap<NodeId, Vec<(LinkName, u16)>>>,
+    /// The nodes that have refused a connection, and those that the meta leader considers down, unless a link has come up since.
+    refusing: Mutex<BTreeSet<NodeId>>,
+    down: Mutex<BTreeSet<NodeId>>,
 }
 
 impl LinksTable {
     pub fn up(&self, link: LinkName) {
         self.links.locked().insert(link, wall_clock());
+        self.refusing.locked().remove(&link.node);
+        self.down.locked().remove(&link.node);
+    }
+
+    pub fn note_refusal(&self, node: NodeId) {
+        if !self.has(node) {
+            self.refusing.locked().insert(node);
+        }
+    }
+
+    pub fn refusing(&self) -> BTreeSet<NodeId> {
+        self.refusing.locked().clone()
+    }
+
+    pub fn set_down(&self, nodes: &BTreeSet<NodeId>) {
+        self.down.locked().clone_from(nodes);
+    }
+
+    /// Whether a node is unlikely to answer soon.
+    pub(crate) fn is_dead(&self, node: NodeId) -> bool {
+        self.refusing.locked().contains(&node) || self.down.locked().contains(&node)
     }
 
     pub fn down(&self, link: &LinkName) {

@@ -166,7 +166,10 @@ impl PeerHandler for Sink {
     }
 
     fn connection_refused(&self, to: NodeId) {
-        self.with(|local| raft::liveness::node_is_gone(&mut local.worker.lock().cx, to));
+        self.with(|local| {
+            local.shared.links.note_refusal(to);
+            raft::liveness::node_is_gone(&mut local.worker.lock().cx, to);
+        });
     }
 
     fn wrong_node(&self, expected: NodeId, found: NodeId, address: &str) {

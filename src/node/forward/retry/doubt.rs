@@ -109,7 +109,7 @@ impl Forwarding {
         let records = self.sent.values().filter(|it| is_of_group(it));
         let mut wanted: Vec<u64> = records.filter_map(|it| it.record).collect();
         let needs_fence = (doubt.needs_fence || !wanted.is_empty()) && !view.is_retired(group);
-        if !needs_fence || self.is_past(doubt.until, view) {
+        if !needs_fence || self.is_past(doubt.until, view) || view.is_dead(group) {
             self.give_up(
                 |sent, _| is_of_group(sent),
                 |_| WriteOutcome::Unknown,
@@ -228,6 +228,9 @@ impl Forwarding {
             };
         }
         for (group, silent) in silent {
+            if view.is_dead(group) {
+                self.doubt(group, view);
+            }
             let replicas = view.remote_replicas(group).unwrap_or_default().iter();
             let others = replicas.filter(|it| it.1 != silent && self.is_usable(it.1, view));
             let request = self.request_of(group, PROBE).request;
