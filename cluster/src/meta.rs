@@ -7,6 +7,7 @@
 
 mod apply;
 mod error;
+mod exclusions;
 mod heal;
 mod record;
 mod recover;
@@ -16,6 +17,7 @@ mod restarts;
 mod split;
 
 pub use error::MetaError;
+pub use exclusions::{ExclusionRequest, PAIRS_SINCE};
 pub use heal::HealCommand;
 pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 pub use resets::{Reset, ResetHistory};
@@ -133,6 +135,12 @@ pub enum MetaCommand {
     /// Forgets the changes of the group map up to this version, and the sources of those joins. It stops at a source that is
     /// not retired. Proposed from [`FORGETTING_SINCE`](crate::topology::FORGETTING_SINCE) on.
     ForgetChanges { up_to: MapVersion },
+    /// Lets groups go on without one voter of a pair. It takes effect when it is repeated with `confirms`. Proposed from
+    /// [`PAIRS_SINCE`] on.
+    Exclude {
+        requests: Vec<ExclusionRequest>,
+        confirms: bool,
+    },
 }
 
 /// The result of an accepted command.

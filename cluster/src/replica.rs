@@ -34,6 +34,7 @@ mod busy;
 mod change;
 mod child;
 mod config;
+mod exclusion;
 mod fast_failover;
 mod follower;
 mod forced;
@@ -61,6 +62,7 @@ pub use config::{
     Config, ReplicaStartError, Restored, APPENDS_INFLIGHT_MAX, APPEND_BYTES_MAX,
     COMMITTED_BYTES_MAX,
 };
+pub use exclusion::{Exclusion, PeerCondition};
 pub use forced::Force;
 pub use membership::{
     ChangeError, ChangeOutcome, ChangeTicket, Matched, Membership, MembershipChange,
@@ -78,6 +80,7 @@ use crate::types::{GroupId, Index, Monotonic, ReplicaId, Term};
 use bytes::Bytes;
 use change::LeadershipTransfer;
 use config::ReplicaTiming;
+use exclusion::PairState;
 use fast_failover::FastFailover;
 use follower::Freshness;
 use forced::Forcing;
@@ -154,6 +157,7 @@ pub struct Replica {
     grants: Grants,
     lease_messages: Vec<Message>,
     heard: LastContact,
+    pair: PairState,
     was_restarted: bool,
     /// The last term in which it has asked for votes without a leadership transfer.
     campaigned_in: u64,
@@ -250,6 +254,7 @@ impl Replica {
             grants: Grants::default(),
             lease_messages: Vec::new(),
             heard: LastContact::default(),
+            pair: PairState::default(),
             was_restarted,
             campaigned_in: 0,
             vote_restriction: None,
@@ -344,6 +349,7 @@ impl Replica {
         if !self.keeps_promise(&message) {
             return;
         }
+        self.note_vote(&message);
         let from = ReplicaId(message.from);
         if let Some(message) = LeaseMessage::of(&message) {
             return self.step_read_lease(from, message);
@@ -359,6 +365,7 @@ impl Replica {
             true => self.step_acknowledgement(message),
             false => _ = self.raw.step(follower::from_wire(message)),
         }
+        self.use_exclusion();
         self.review_role();
         if asks_for_snapshot {
             self.forget_request_of(from);
@@ -497,6 +504,7 @@ impl Replica {
             self.group.name(),
             self.committed()
         );
+        self.use_exclusion();
         self.take_in_held();
     }
 

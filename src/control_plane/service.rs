@@ -199,6 +199,7 @@ impl ControlPlane {
         spawn_local(plane.clone().clock_loop());
         spawn_local(plane.clone().suspects_loop());
         spawn_local(plane.clone().check_in_loop());
+        spawn_local(plane.clone().exclusion_loop());
         spawn_local(plane.clone().meta_restart_loop());
         spawn_local(plane.clone().discovery_loop());
         spawn_local(plane.clone().activity_loop());

@@ -69,6 +69,8 @@ pub enum OrderRefused {
     Splitting,
     #[error("the group is not ready to be split")]
     NotReadyToSplit,
+    #[error("the node of the new voter is impaired or stopping")]
+    Unfit,
     #[error("{0}")]
     Change(#[from] ChangeError),
     #[error("{0}")]
@@ -140,6 +142,7 @@ pub fn carry_out(
     now: Monotonic,
 ) -> Result<BegunOrder, OrderRefused> {
     check(order, replica)?;
+    let voters = replica.membership().voters.len();
     let change = match &order.task {
         Task::AddLearner(id) => MembershipChange::AddLearner(*id),
         Task::Remove(id) => MembershipChange::Remove(*id),
@@ -149,9 +152,9 @@ pub fn carry_out(
         }
         Task::Split(_) | Task::Freeze(_) => return Ok(BegunOrder::Split),
         Task::ChangeVoters { promote, demote } => match (&promote[..], &demote[..]) {
-            // Changing a single voter needs no joint membership.
-            ([id], []) => MembershipChange::Promote(*id),
-            ([], [id]) => MembershipChange::Demote(*id),
+            // Changing a single voter needs no joint membership, except to or from a pair: one of its voters may be a quorum.
+            ([id], []) if voters > 2 => MembershipChange::Promote(*id),
+            ([], [id]) if voters > 3 => MembershipChange::Demote(*id),
             _ => MembershipChange::ChangeVoters {
                 promote: promote.clone(),
                 demote: demote.clone(),

@@ -5,9 +5,10 @@
 //!
 //! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
+use super::lease::lease_over_us;
 use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
-use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX};
-use crate::suspects::is_majority;
+use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX, PAIRS_SINCE};
+use crate::suspects::{is_majority, is_majority_or_half_of_pair};
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::{NodeId, ObservedClock};
@@ -47,6 +48,8 @@ pub struct GroupResets {
     proposed: (Vec<HealCommand>, Monotonic),
     /// The epoch of a topology without abandoned groups, which need not be searched again.
     intact_at: Option<Epoch>,
+    /// The nodes whose peer ports refuse connections. The caller keeps this current.
+    pub refusing: BTreeSet<NodeId>,
 }
 
 /// A group that waits for its reset.
@@ -77,6 +80,7 @@ impl GroupResets {
             leaderless: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             intact_at: None,
+            refusing: BTreeSet::new(),
             proposed: (Vec::new(), now),
         }
     }
@@ -127,6 +131,14 @@ impl GroupResets {
                 continue;
             }
             self.abandoned.remove(&group);
+            if place
+                .replicas
+                .values()
+                .all(|it| self.has_exited(it.node, now, topology))
+            {
+                abandon.push((group, place.next_replica));
+                continue;
+            }
             if is_led(group) {
                 self.leaderless.remove(&group);
                 continue;
@@ -136,7 +148,7 @@ impl GroupResets {
                 abandon.push((group, place.next_replica));
             }
         }
-        let mut commands = Vec::from_iter(self.lease_command(topology, policy));
+        let mut commands = Vec::from_iter(self.lease_command(now, topology, policy));
         commands.extend((!abandon.is_empty()).then_some(HealCommand::Abandon(abandon)));
         commands.extend((!reset.is_empty()).then_some(HealCommand::Reset(reset)));
         let (before, at) = &self.proposed;
@@ -148,9 +160,24 @@ impl GroupResets {
     }
 
     /// Turns leases on or off as the setting says, and records the nodes that have confirmed them.
-    fn lease_command(&self, topology: &Topology, policy: ResetPolicy) -> Option<HealCommand> {
+    fn lease_command(
+        &self,
+        now: Monotonic,
+        topology: &Topology,
+        policy: ResetPolicy,
+    ) -> Option<HealCommand> {
         let wanted = policy.grace_us > 0 && topology.nodes.len() > 1;
         let current = topology.leases_since();
+        let short =
+            topology.replicas == 1 && policy.is_diskless && topology.semantics >= PAIRS_SINCE;
+        if wanted && short && current.is_none() {
+            return Some(HealCommand::SetShortLeases);
+        }
+        // A node that is down would lose its confirmation.
+        let are_all_up = || topology.nodes.keys().all(|it| self.up(*it, now).is_some());
+        if current.is_some() && short != topology.has_short_leases() && are_all_up() {
+            return Some(HealCommand::SetLeases(false));
+        }
         if wanted != current.is_some() {
             return Some(HealCommand::SetLeases(wanted));
         }
@@ -160,6 +187,15 @@ impl GroupResets {
         });
         let nodes: Vec<NodeId> = confirm.map(|(node, _)| *node).collect();
         (!nodes.is_empty()).then_some(HealCommand::ConfirmLeases { since, nodes })
+    }
+
+    /// Whether a node's process and data appear to be gone. A firewall may refuse connections too, so its lease must be over as well.
+    fn has_exited(&self, node: NodeId, now: Monotonic, topology: &Topology) -> bool {
+        self.refusing.contains(&node)
+            && topology.has_short_leases()
+            && self.check_ins.get(&node).is_none_or(|it| it.0.is_diskless)
+            && self.silent_us(node, now) >= lease_over_us(topology)
+            && topology.has_confirmed_leases(node)
     }
 
     /// Whether a group without a leader is to be abandoned.
@@ -192,6 +228,13 @@ impl GroupResets {
             !is_gone
         };
         if !is_majority(&place.members, is_left) {
+            // The rest of a pair takes over, unless it is the excluded one.
+            if is_majority_or_half_of_pair(&place.members, is_left) {
+                let left = place.members.voters.iter().filter(|id| is_left(id));
+                let mut nodes = left.filter_map(|id| place.node_of(*id));
+                return leaderless_us >= 2 * ELECTION_US
+                    && nodes.all(|it| self.up(it, now).is_some());
+            }
             return leaderless_us >= ELECTION_US || !may_be_quorum(place, is_left);
         }
         // The recorded voters are a quorum, but a learner that is gone may have been promoted.
@@ -226,8 +269,8 @@ impl GroupResets {
             topology.nodes.contains_key(node) && !has_dropped
         };
         let may_serve = |node: NodeId| {
-            let is_fenced =
-                self.silent_us(node, now) >= LEASE_OVER_US && topology.has_confirmed_leases(node);
+            let is_fenced = self.silent_us(node, now) >= lease_over_us(topology)
+                && topology.has_confirmed_leases(node);
             may_hold(&node) && !is_fenced
         };
         let mut nodes = place.replicas.values().map(|replica| replica.node);
@@ -250,7 +293,10 @@ impl GroupResets {
         place: &GroupPlacement,
         votes: &mut BTreeMap<NodeId, u64>,
     ) -> Option<Vec<NodeId>> {
-        let up = |node: &NodeId| self.up(*node, now);
+        let up = |node: &NodeId| {
+            self.up(*node, now)
+                .filter(|_| !self.has_exited(*node, now, topology))
+        };
         let old = place.members.voters.iter();
         let old = old.filter_map(|id| place.node_of(*id));
         let old: BTreeSet<NodeId> = old.filter(|id| topology.nodes.contains_key(id)).collect();
@@ -295,8 +341,12 @@ fn may_be_quorum(place: &GroupPlacement, counts: impl Fn(&ReplicaId) -> bool) ->
     place.members.all().into_iter().filter(counts).count() > fewest_voters(place) / 2
 }
 
+/// A pair can demote one of its voters at any time.
 fn fewest_voters(place: &GroupPlacement) -> usize {
-    place.members.voters.len().min(place.desired.voters.len())
+    match place.members.voters.len().min(place.desired.voters.len()) {
+        2 => 1,
+        voters => voters,
+    }
 }
 
 /// In how many groups each node votes.

@@ -12,6 +12,18 @@ pub const LEASE_US: u64 = 6_000_000;
 /// setting can shorten the wait.
 pub const LEASE_OVER_US: u64 = 8_000_000;
 
+/// The same for [short leases](Topology::has_short_leases), which may lapse for a moment during such an election.
+const SHORT_LEASE_US: u64 = 1_200_000;
+const SHORT_LEASE_OVER_US: u64 = 1_850_000;
+
+/// How long the leader waits for the end of a lease under this topology.
+pub(super) fn lease_over_us(topology: &Topology) -> u64 {
+    match topology.has_short_leases() {
+        true => SHORT_LEASE_OVER_US,
+        false => LEASE_OVER_US,
+    }
+}
+
 const NEVER_ENDS: Monotonic = Monotonic(u64::MAX);
 
 /// The deadline until which one worker may serve.
@@ -20,7 +32,7 @@ pub struct NodeLease {
     until: Monotonic,
     /// [`Topology::leases_since`] of the topology that the worker follows.
     required_since: Option<Epoch>,
-    /// The last grant. It takes effect once the worker has adopted a topology of at least that epoch.
+    /// The last grant, and when it was requested. It takes effect once the worker has adopted a topology of at least that epoch.
     granted: Option<(Epoch, Monotonic)>,
 }
 
@@ -51,20 +63,27 @@ impl NodeLease {
 
     /// Records that the leader, whose topology had `epoch`, has answered a check-in that was sent at `sent`.
     pub fn grant(&mut self, epoch: Epoch, sent: Monotonic) {
-        self.granted = Some((epoch, sent.plus_us(LEASE_US)));
+        self.granted = Some((epoch, sent));
     }
 
     /// Adopts a topology. The worker must have dropped all replicas that it marks as lost or removed.
     pub fn follow(&mut self, topology: &Topology, now: Monotonic) {
         let before = std::mem::replace(&mut self.required_since, topology.leases_since());
+        let lease_us = if topology.has_short_leases() {
+            SHORT_LEASE_US
+        } else {
+            LEASE_US
+        };
         match (before, self.required_since) {
             (_, None) => self.until = NEVER_ENDS,
             // No gap in service: no leader relies on this node's lease before its next check-in.
-            (None, Some(_)) => self.until = now.plus_us(LEASE_US),
-            (Some(_), Some(_)) => {}
+            (before, since) if before != since => {
+                self.until = self.until.min(now.plus_us(lease_us))
+            }
+            _ => {}
         }
-        if let Some((_, until)) = self.granted.take_if(|(epoch, _)| *epoch <= topology.epoch) {
-            self.until = self.until.max(until);
+        if let Some((_, sent)) = self.granted.take_if(|(epoch, _)| *epoch <= topology.epoch) {
+            self.until = self.until.max(sent.plus_us(lease_us));
         }
     }
 }

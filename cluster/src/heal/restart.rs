@@ -6,7 +6,7 @@ use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, PlacedReplica, Topology};
 use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl GroupPlacement {
     /// Whether the recorded membership still counts on the vote of a replica that is lost.
@@ -84,7 +84,21 @@ pub fn groups_to_refill(
     groups.map(|(group, _)| group).collect()
 }
 
-/// The groups that would lose their quorum if `node` stopped now, but not if it waits: they are replacing a lost voter on a node that
+/// The groups that should have two voters and have one current copy, each with the node of that copy.
+pub fn pairs_with_one_copy(topology: &Topology) -> impl Iterator<Item = (GroupId, NodeId)> + '_ {
+    let exclusions = topology.exclusions();
+    let pairs = topology
+        .data_groups()
+        .filter(|it| it.1.desired.voters.len() == 2);
+    pairs.filter_map(move |(group, place)| {
+        Some((
+            group,
+            place.node_of(place.only_copy(exclusions.get(&group))?)?,
+        ))
+    })
+}
+
+/// The groups that would lose their quorum if `node` stopped now, but not if it waits: they are replacing a lost or demoted voter on a node that
 /// is up.
 #[must_use]
 pub fn groups_that_delay_a_stop(
@@ -93,7 +107,11 @@ pub fn groups_that_delay_a_stop(
     is_up: impl Fn(NodeId) -> bool,
 ) -> Vec<GroupId> {
     let is_other = |other: NodeId| other != node && is_up(other);
-    let groups = topology.places().filter(|(_, place)| {
+    let pairs = BTreeMap::from_iter(pairs_with_one_copy(topology));
+    let groups = topology.places().filter(|(group, place)| {
+        if pairs.get(group) == Some(&node) {
+            return place.desired.voters.iter().any(|on| is_other(*on));
+        }
         let votes_on = |on| place.voters().any(|(_, it)| it.node == on && !it.lost);
         place.has_lost_voter()
             && (place.desired.voters.iter()).any(|on| is_other(*on) && !votes_on(*on))

@@ -1,6 +1,7 @@
 //! The messages of self-healing, and their encoding.
 
 use crate::control_codec::{decode, encode, ControllerMessageError};
+use crate::meta::ExclusionRequest;
 use crate::types::{Epoch, ReplicaId};
 use bincode::{Decode, Encode};
 
@@ -46,6 +47,8 @@ pub enum HealRequest {
     /// Asks a node to give up its replica of the meta group, and to start none of a lower ballot. `base` is the encoded topology from
     /// which the group is to restart.
     Promise { ballot: Epoch, base: Vec<u8> },
+    /// To the leader of the meta group.
+    Exclude(Vec<ExclusionRequest>),
 }
 
 /// The response to a request of the same kind.
@@ -57,6 +60,8 @@ pub enum HealAnswer {
     Survey(MetaStatus),
     /// Whether the promise is given and stored.
     Promised(bool),
+    /// The leader's encoded topology, which shows what was granted.
+    Exclusions(Vec<u8>),
 }
 
 impl HealRequest {

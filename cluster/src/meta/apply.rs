@@ -70,6 +70,7 @@ impl Topology {
                 at,
             } => self.begin_split(group_id, at)?,
             MetaCommand::EndSplit { child } => self.end_split(*child)?,
+            MetaCommand::Exclude { requests, confirms } => self.exclude(requests, *confirms)?,
             MetaCommand::ShareGroups => self.share_groups()?,
             MetaCommand::BeginRegroup {
                 based_on,

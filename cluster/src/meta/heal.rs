@@ -11,6 +11,8 @@ use bincode::{Decode, Encode};
 
 /// The cluster setting that exists while leases are on. Its value is the epoch at which they were turned on.
 const LEASES: &str = "ringfort.leases";
+/// It exists if they are the short ones. That changes only while leases are off.
+const SHORT_LEASES: &str = "ringfort.short-leases";
 /// Key prefix, followed by the id of a node that has confirmed them.
 const CONFIRMED: &str = "ringfort.leases.";
 
@@ -30,6 +32,8 @@ pub enum HealCommand {
     Reset(Vec<(GroupId, ReplicaId, Vec<NodeId>)>),
     /// The undated shards of [`Topology::resets`] restarted at this time. There are none before semantics version 9.
     DateResets { unix_ms: u64 },
+    /// Like `SetLeases(true)`, with [short leases](Topology::has_short_leases). Proposed from [`PAIRS_SINCE`](super::PAIRS_SINCE) on.
+    SetShortLeases,
 }
 
 impl Topology {
@@ -40,6 +44,12 @@ impl Topology {
         text.parse().ok().map(Epoch)
     }
 
+    /// Whether leases are short, as in a cache with one replica, where every lost node needs a reset.
+    #[must_use]
+    pub fn has_short_leases(&self) -> bool {
+        self.settings.contains_key(SHORT_LEASES)
+    }
+
     /// Whether a node is known to stop serving when its lease ends.
     #[must_use]
     pub fn has_confirmed_leases(&self, node: NodeId) -> bool {
@@ -48,7 +58,8 @@ impl Topology {
 
     pub(super) fn heal(&mut self, command: &HealCommand) -> ApplyResult {
         match command {
-            HealCommand::SetLeases(on) => self.set_leases(*on),
+            HealCommand::SetLeases(on) => self.set_leases(*on, false),
+            HealCommand::SetShortLeases => self.set_leases(true, true),
             HealCommand::ConfirmLeases { since, nodes } => self.confirm_leases(*since, nodes),
             HealCommand::Abandon(groups) => Ok(self.abandon(groups)),
             HealCommand::Reset(groups) => self.reset(groups),
@@ -56,7 +67,7 @@ impl Topology {
         }
     }
 
-    fn set_leases(&mut self, on: bool) -> ApplyResult {
+    fn set_leases(&mut self, on: bool, are_short: bool) -> ApplyResult {
         if on == self.leases_since().is_some() {
             return Ok(false);
         }
@@ -64,8 +75,10 @@ impl Topology {
         next.retain(|name, _| !name.starts_with(CONFIRMED));
         if on {
             next.insert(LEASES.into(), self.epoch.next().to_string().into_bytes());
+            next.extend(are_short.then(|| (SHORT_LEASES.into(), Vec::new())));
         } else if next.len() == self.settings.len() {
             next.remove(LEASES);
+            next.remove(SHORT_LEASES);
         }
         self.replace_settings(next)
     }
@@ -85,7 +98,7 @@ impl Topology {
         self.replace_settings(next)
     }
 
-    fn replace_settings(&mut self, next: MetadataMap) -> ApplyResult {
+    pub(super) fn replace_settings(&mut self, next: MetadataMap) -> ApplyResult {
         if !metadata_fits(&next) {
             return Err(MetaError::MetadataFull);
         }
@@ -121,6 +134,16 @@ impl Topology {
         };
         let due: BTreeMap<_, _> = groups.iter().filter(is_due).map(|it| (it.0, it)).collect();
         self.note_restarts(&due.keys().copied().collect::<Vec<_>>())?;
+        // The new replicas count their epochs from the recorded one, which the old ones may have passed.
+        let mut exclusions = self.exclusions();
+        let child = self
+            .pending_child()
+            .filter(|it| due.contains_key(&it.0))
+            .map(|it| it.1);
+        exclusions.retain(|group, _| !due.contains_key(group) && Some(*group) != child);
+        if !due.is_empty() {
+            self.store_exclusions(exclusions)?;
+        }
         for (group, next, nodes) in due.values() {
             let place = &mut self.groups[*group];
             place.restart(nodes, *next, place.changed.next());

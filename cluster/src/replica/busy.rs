@@ -48,7 +48,7 @@ impl Replica {
     }
 
     /// `raft` uses this flag to check that the leader still has a quorum.
-    fn count_as_active(&mut self, id: ReplicaId) {
+    pub(super) fn count_as_active(&mut self, id: ReplicaId) {
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(id.get()) {
             progress.recent_active = true;
         }

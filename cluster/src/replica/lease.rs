@@ -163,7 +163,10 @@ impl Replica {
     pub fn lease_valid(&self, now: Monotonic) -> bool {
         let term = self.raw.raft.term;
         self.is_leader()
-            && (self.one_voter || self.lease.holds(term, now) || self.ties.lease_holds(term, now))
+            && (self.one_voter
+                || self.lease.holds(term, now)
+                || self.ties.lease_holds(term, now)
+                || self.is_quorum_alone())
     }
 
     /// The end of the lease, for metrics and tests; `None` without one.

@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ringfort_cluster::heal::restart::{groups_that_delay_a_stop, groups_to_refill};
+use ringfort_cluster::heal::restart::{
+    groups_that_delay_a_stop, groups_to_refill, pairs_with_one_copy,
+};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{Monotonic, NodeId, ObservedClock, Slot, SLOTS};
+use ringfort_cluster::{GroupId, Monotonic, NodeId, ObservedClock, Slot, SLOTS};
 use ringfort_node::api::{
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, Role, ShardView,
 };
@@ -135,11 +137,23 @@ fn groups_behind(shared: &Shared, shards: Option<&[ShardView]>) -> (usize, bool)
     let (me, lost) = (shared.node_id(), shared.topology.doubts().lost);
     let topology = shared.topology.current();
     let mut behind = groups_to_refill(&topology, me, &lost);
+    let is_second = |(group, on): &(GroupId, NodeId)| {
+        *on != me && topology.groups[*group].desired.voters.contains(&me)
+    };
+    behind.extend(
+        pairs_with_one_copy(&topology)
+            .filter(is_second)
+            .map(|it| it.0),
+    );
     let mut led = BTreeSet::from_iter(shards.map(|_| META_GROUP));
     let me = me.to_string();
     let is_behind = |it: &ReplicaView| {
         let lags = matches!(it.state, ReplicaState::Behind | ReplicaState::Down);
-        it.node == me && it.role == Role::Voter && lags
+        // This node's topology may be from before its demotion.
+        let is_demoted = it.role == Role::Learner
+            && it.state != ReplicaState::Leaving
+            && topology.voters_among(2) == 2;
+        it.node == me && (it.role == Role::Voter && lags || is_demoted)
     };
     // By slot: leaders of older releases do not name groups, and this node's topology may be older than the view.
     if let Some(map) = topology.group_map() {

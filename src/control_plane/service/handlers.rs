@@ -120,7 +120,7 @@ impl ControlPlane {
                 })
                 .await
             }
-            Request::Heal(request) => Response::Heal(self.handle_heal(from, request)),
+            Request::Heal(request) => Response::Heal(self.handle_heal(from, request).await),
             Request::Clock(reading) => self.handle_clock(from, reading),
             Request::Feed(request) => {
                 self.handle_blocking(move |node| {

@@ -1,5 +1,6 @@
 //! Recovery of groups that have lost their quorum.
 
+mod exclusions;
 mod heal;
 mod recover;
 mod survivor;

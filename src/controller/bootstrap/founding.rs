@@ -239,7 +239,7 @@ mod tests {
     fn groups_begin_where_the_placement_wants_them_with_leaders_spread() {
         for (count, replicas, voters) in [(3, 3, 3), (4, 3, 3), (5, 3, 3), (5, 5, 5), (5, 4, 3)]
             .into_iter()
-            .chain([(3, 1, 1), (3, 2, 1), (3, 7, 3), (50, 3, 3)])
+            .chain([(3, 1, 1), (3, 2, 2), (3, 7, 3), (50, 3, 3)])
         {
             let what = format!("{count} nodes, {replicas} replicas");
             let topology = founded(1024, replicas, &nodes(count));

@@ -235,17 +235,22 @@ pub(super) fn desired_shards(
     let desired = (shards().zip(sets))
         // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
         .filter(|(_, nodes)| !nodes.is_empty())
-        .map(|((group, place), nodes)| (group, with_roles(place, nodes, replicas)));
+        .map(|((group, place), nodes)| (group, with_roles(topology, place, nodes, replicas)));
     (desired.collect(), shortage)
 }
 
-/// Divides `nodes` into voters and learners. The number of voters is odd, except that a shard with fewer than
+/// Divides `nodes` into voters and learners. The number of voters is [`Topology::voters_among`], except that a shard with fewer than
 /// `replicas` nodes keeps as many voters as it can, because a single voter would acknowledge writes alone. If the nodes
 /// are unchanged, so are their roles. Otherwise current voters are preferred as voters.
-fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -> DesiredPlacement {
+fn with_roles(
+    topology: &Topology,
+    place: &GroupPlacement,
+    mut nodes: Vec<NodeId>,
+    replicas: usize,
+) -> DesiredPlacement {
     let desired = &place.desired;
     let kept = desired.voters.len().min(odd(replicas)).min(nodes.len());
-    let voters = odd(nodes.len()).max(kept);
+    let voters = topology.voters_among(nodes.len()).max(kept);
     let is_desired =
         |node: &NodeId| desired.voters.contains(node) || desired.learners.contains(node);
     let as_many = desired.voters.len() + desired.learners.len() == nodes.len();

@@ -22,6 +22,8 @@ pub struct WorkerLog {
     pub wal: Option<Wal>,
     /// `--durability always`: sync before anything is acknowledged.
     pub sync_always: bool,
+    /// The record that is being built must be synced in any case.
+    pub(crate) sync_once: bool,
     /// Why writes are being refused, such as a full disk.
     pub write_error: Option<String>,
     /// A large record that another thread is writing.
@@ -38,6 +40,7 @@ impl WorkerLog {
         Self {
             wal,
             sync_always,
+            sync_once: false,
             write_error: None,
             async_write: None,
             may_follow: true,

@@ -72,6 +72,18 @@ impl Conditions {
         self.avoided.get(&node) == Some(&Impairment::SlowDisk)
     }
 
+    /// Whether a peer's disk is full or slow while this node is well, or their link is known to be bad.
+    pub fn delays_commits(&self, node: NodeId) -> bool {
+        match self.yields_for {
+            None => matches!(
+                self.avoided.get(&node),
+                Some(Impairment::DiskFull | Impairment::SlowDisk)
+            ),
+            Some(Impairment::BadLink) => self.unsteady.contains(&node),
+            Some(_) => false,
+        }
+    }
+
     /// Whether a peer would make a better leader than this node.
     pub fn is_better_off(&self, node: NodeId) -> bool {
         let own = self.yields_for.map_or(0, Impairment::grade);

@@ -172,7 +172,9 @@ fn has_quorum_of_others(parts: &RaftParts, place: usize) -> bool {
             && parts.raft.conditions.is_better_off(node)
             && !parts.raft.conditions.unsteady.contains(&node)
     });
-    group.membership.outgoing.is_empty() && healthy.count() > group.membership.voters.len() / 2
+    let may_be_excluded = super::pairs::has_pair(group) && super::pairs::is_unbound(parts, group);
+    group.membership.outgoing.is_empty()
+        && healthy.count() + usize::from(may_be_excluded) > group.membership.voters.len() / 2
 }
 
 /// The log has no room for the turn of the group at `place`. Returns whether another replica takes

@@ -138,10 +138,6 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
     let place = place.ok_or(OrderRefused::OtherGroup(order.group))?;
     let (group, pending) = (&cx.groups[place], children::pending_split(cx));
     let pending = pending.filter(|it| it.0 == place).map(|it| it.1);
-    // The topology gives a child its parent's membership, which must not change until it has.
-    let has_split = pending
-        .as_ref()
-        .is_some_and(|it| group.ownership().covers(it));
     match order.task {
         _ if group.standing.splitting.is_some() || group.delayed_split().is_some() => {
             return Err(OrderRefused::Splitting);
@@ -164,12 +160,13 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
             host.begin_split(place, freeze.ok_or(OrderRefused::NotReadyToSplit)?.1);
             return Ok(BegunOrder::Split);
         }
-        // A frozen group may have to replace a replica before its join can complete.
-        _ if has_split || group.standing.is_misaligned && group.frozen_for().is_none() => {
-            return Err(OrderRefused::Splitting)
-        }
+        _ if is_splitting(cx, place) => return Err(OrderRefused::Splitting),
         _ => {}
     }
+    if super::pairs::is_premature(&host.raft_parts(), place, order) {
+        return Err(OrderRefused::Unfit);
+    }
+    let cx = host.cx_mut();
     let now = cx.refresh_monotonic();
     cx.mark_ready(place);
     let replica = &mut cx.groups[place].replica;
@@ -178,6 +175,16 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
         return begun;
     }
     controller::carry_out(order, replica, now)
+}
+
+/// Whether the membership of the group at `place` must not change, because the topology has yet to give it to a child.
+pub(super) fn is_splitting(cx: &Context, place: usize) -> bool {
+    let (group, pending) = (&cx.groups[place], children::pending_split(cx));
+    group.standing.splitting.is_some()
+        || group.delayed_split().is_some()
+        || pending.is_some_and(|it| it.0 == place && group.ownership().covers(&it.1))
+        // A frozen group may have to replace a replica before its join can complete.
+        || group.standing.is_misaligned && group.frozen_for().is_none()
 }
 
 impl RaftDriver {

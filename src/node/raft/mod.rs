@@ -16,6 +16,7 @@ mod link_check;
 pub mod liveness;
 pub mod messages;
 pub mod meta;
+pub(crate) mod pairs;
 mod read_leases;
 pub mod recover;
 pub mod replicas;
@@ -56,6 +57,7 @@ pub struct RaftDriver {
     pub healing: healing::Healing,
     contacts: liveness::NodeContacts,
     conditions: conditions::Conditions,
+    exclusions: pairs::KnownExclusions,
     pub supports: Supports,
     /// The workers that may have blocked commands or locks on this node.
     pub(crate) watch: watch::PeerWatch,
@@ -140,6 +142,7 @@ impl RaftDriver {
             healing: healing::Healing::new(topology),
             contacts: Default::default(),
             conditions: Default::default(),
+            exclusions: Default::default(),
             supports: Supports::new(worker, seed),
             watch: Default::default(),
             handover: None,
@@ -231,7 +234,7 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
         }
         raft.fortify(cx, place);
         let group = &mut cx.groups[place];
-        let needs_tick = !group.replica.is_quiescent();
+        let mut needs_tick = !group.replica.is_quiescent();
         group
             .replica
             .stand_back(raft.conditions.yields_for.is_some());
@@ -247,8 +250,9 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
         let has_timeouts = !group.is_drained()
             || group.standing.is_handing_over()
             || group.standing.awaits_clock_check;
+        needs_tick |= pairs::has_pair(group) && pairs::tick(host.raft_parts(), place);
         if needs_tick {
-            cx.mark_ready(place);
+            host.cx_mut().mark_ready(place);
         }
         if needs_tick || has_timeouts {
             leadership::refresh(host, place);

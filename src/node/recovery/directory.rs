@@ -214,6 +214,7 @@ fn found_again(
     again.epoch = before.epoch.next();
     again.removed.clone_from(&before.removed);
     again.settings.clone_from(&before.settings);
+    again.forget_exclusions();
     again.users.clone_from(&before.users);
     again.functions.clone_from(&before.functions);
     again.indexes.clone_from(&before.indexes);

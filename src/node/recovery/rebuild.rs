@@ -149,7 +149,16 @@ impl<'a> Rebuild<'a> {
             // It was added after the topology that this node has stored.
             None => **id >= place.next_replica,
         };
-        let has_quorum = |ids: &[ReplicaId]| ids.iter().filter(is_intact).count() > ids.len() / 2;
+        // The other voter of a pair can go on alone, unless it is excluded itself.
+        let topology = &self.inputs.topology;
+        let may_be_excluded = group != META_GROUP
+            && topology.voters_among(2) == 2
+            && (topology.exclusions().get(&group))
+                .is_none_or(|it| it.replica == own || !it.binds(place.changed));
+        let has_quorum = |ids: &[ReplicaId]| {
+            let excused = usize::from(ids.len() == 2 && ids.contains(&own) && may_be_excluded);
+            ids.iter().filter(is_intact).count() + excused > ids.len() / 2
+        };
         has_quorum(voters) && (outgoing.is_empty() || has_quorum(outgoing))
     }
 }

@@ -30,6 +30,7 @@ use crate::api::AdminQueue;
 use crate::auth::users::{NodeUsers, UserSources};
 use crate::clients::{ClientPause, Clients, ConnectionPermit};
 use crate::membership::clock_check::ClockCheck;
+use crate::membership::exclusion_requests::ExclusionRequests;
 use crate::membership::impairment::Impairments;
 use crate::membership::leadership::Leadership;
 use crate::membership::script_generation::SHARED_SCRIPTS_SINCE;
@@ -88,6 +89,7 @@ pub struct NodeState {
     pub sentinel_master: MasterCheck,
     pub clock_check: ClockCheck,
     pub impairments: Impairments,
+    pub exclusion_requests: ExclusionRequests,
     pub executions: Executions,
     /// Unset without a peer port.
     pub home: OnceLock<Arc<LocalNode>>,
@@ -140,6 +142,7 @@ impl NodeState {
             sentinel_master: MasterCheck::default(),
             clock_check: ClockCheck::default(),
             impairments: Impairments::default(),
+            exclusion_requests: ExclusionRequests::default(),
             executions: Executions::new(workers),
             home: OnceLock::new(),
             peer_certificate: OnceLock::new(),

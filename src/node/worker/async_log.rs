@@ -45,7 +45,7 @@ impl Worker {
         };
         let (sender, ended) = sync_channel(1);
         let (shared, number) = (self.cx.shared.clone(), self.cx.number);
-        let must_sync = self.cx.log.sync_always;
+        let must_sync = std::mem::take(&mut self.cx.log.sync_once) || self.cx.log.sync_always;
         shared.large_records.fetch_add(1, Relaxed);
         let write = move || {
             let written = record.write(must_sync).map(|()| record);

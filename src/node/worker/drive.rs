@@ -117,6 +117,7 @@ impl Worker {
         let commit = group.replica.known_commit_if_persisted();
         for entry in &self.cx.turn.outputs.entries {
             wal.push(group.file_id, commit, entry);
+            self.cx.log.sync_once |= group.meta.is_some() && raft::pairs::grants_exclusion(entry);
         }
         let hard_state = self.cx.turn.outputs.hard_state;
         if let Some(state) = hard_state.filter(|_| !planted!(VoteNotWritten)) {
@@ -135,7 +136,8 @@ impl Worker {
         let (begun, bytes) = (cx.io.ticks.raw(), wal.record_len());
         wal.write().unwrap_or_else(|error| stop_the_process(&error));
         let mut ended = note_disk_time(cx, "aof-write", begun);
-        let must_sync = cx.log.sync_always && !planted!(AnswerBeforeSync);
+        let must_sync = std::mem::take(&mut cx.log.sync_once)
+            || cx.log.sync_always && !planted!(AnswerBeforeSync);
         if let Some(wal) = cx.log.wal.as_mut().filter(|_| must_sync) {
             wal.sync().unwrap_or_else(|error| stop_the_process(&error));
             cx.io.stats.log_syncs.add(1);

@@ -116,7 +116,7 @@ impl Grants {
     }
 
     /// The last index that may be committed in `term`.
-    fn commit_limit(&self, term: u64) -> u64 {
+    pub fn commit_limit(&self, term: u64) -> u64 {
         let limit = |it: &Grant| if it.term == term { it.acknowledged } else { 0 };
         self.grants.iter().map(limit).min().unwrap_or(u64::MAX)
     }

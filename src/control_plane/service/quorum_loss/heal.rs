@@ -26,7 +26,7 @@ use crate::service::ControlPlane;
 use crate::wire::{ControlRequest, Response};
 
 const CHECK_IN_POLL: Duration = Duration::from_millis(200);
-/// The interval between check-ins, unless the topology changes.
+/// The interval between check-ins, unless the topology changes or leases are short.
 const CHECK_IN_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A promise is synced to disk.
@@ -42,9 +42,10 @@ const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
 const NAMED_MAX: usize = 16;
 
 impl ControlPlane {
-    pub(crate) fn handle_heal(&self, from: NodeId, request: HealRequest) -> HealAnswer {
+    pub(crate) async fn handle_heal(&self, from: NodeId, request: HealRequest) -> HealAnswer {
         match request {
             HealRequest::CheckIn(check_in) => HealAnswer::Lease(self.grant_lease(from, check_in)),
+            HealRequest::Exclude(requests) => self.grant_exclusions(requests).await,
             HealRequest::Survey { epoch, changed } => HealAnswer::Survey(
                 raft::healing::meta_status(&self.local.worker.lock().cx, (epoch, changed)),
             ),
@@ -58,7 +59,7 @@ impl ControlPlane {
     }
 
     /// Asks nodes concurrently, possibly including this one, and omits those that do not respond.
-    async fn ask_heal(
+    pub(super) async fn ask_heal(
         &self,
         nodes: BTreeSet<NodeId>,
         request: HealRequest,
@@ -67,7 +68,7 @@ impl ControlPlane {
         let (request, control) = (&request, &ControlRequest::Heal(request.clone()));
         let calls = nodes.into_iter().map(|node| async move {
             if node == self.me() {
-                return Some((node, self.handle_heal(node, request.clone())));
+                return Some((node, self.handle_heal(node, request.clone()).await));
             }
             match self.call(node, control, limit).await {
                 Ok(Response::Heal(answer)) => Some((node, answer)),
@@ -88,7 +89,9 @@ impl ControlPlane {
                     || topology.groups.iter().any(|place| place.has_lost_replica()));
             unwanted_at = (!is_wanted).then_some(topology.epoch);
             let is_due = last_granted.is_none_or(|(at, last)| {
-                at.elapsed() >= CHECK_IN_INTERVAL || last.follows < topology.epoch
+                at.elapsed() >= CHECK_IN_INTERVAL
+                    || last.follows < topology.epoch
+                    || topology.has_short_leases()
             });
             if !is_wanted || !is_due || topology.semantics < HEAL_SEMANTICS {
                 continue;
@@ -173,6 +176,7 @@ impl ControlPlane {
                 );
             }
             let is_led = |group| state.controller.is_led(group);
+            state.resets.refusing = self.shared.links.refusing();
             state.resets.tick(now, topology, policy, is_led)
         });
         let date = (topology.resets().shards_undated > 0).then(|| HealCommand::DateResets {
@@ -301,6 +305,7 @@ impl ControlPlane {
 fn log_data_loss(command: &HealCommand) {
     let (what, shards): (_, Vec<GroupId>) = match command {
         HealCommand::SetLeases(_)
+        | HealCommand::SetShortLeases
         | HealCommand::ConfirmLeases { .. }
         | HealCommand::DateResets { .. } => return,
         HealCommand::Abandon(shards) => {
