@@ -62,6 +62,17 @@ groups:
             gives the time. Look for nodes without a disk that restarted together, or for nodes that were down for longer
             than reset-lost-shards-after.
 
+      - alert: RingfortShardsWithOneCopy
+        expr: sum by (job) (ringfort_shards_with_one_copy) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards have only one up-to-date copy"
+          description: >-
+            Their writes are acknowledged by one node, so stop no other node. `ringfort status` names the node that is down
+            or impaired. The second copy is restored when it is back, or on another node after replace-after.
+
       - alert: RingfortShardsWithoutRoom
         expr: max by (job) (ringfort_shards_without_room) > 0
         for: 5m

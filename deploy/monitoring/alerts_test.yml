@@ -77,6 +77,8 @@ tests:
         values: 4x240
       - series: ringfort_shards_without_leader{job="ringfort", instance="b:8379"}
         values: 3x240
+      - series: ringfort_shards_with_one_copy{job="ringfort", instance="a:8379"}
+        values: 21x240
       - series: ringfort_shards_without_room{job="ringfort", instance="a:8379"}
         values: 7x240
       - series: ringfort_copies_behind{job="ringfort", instance="a:8379"}
@@ -134,6 +136,7 @@ tests:
           - { labels: '{alertname="RingfortNotReady", instance="waits:8379", severity="critical"}', value: 1 }
           - { labels: '{alertname="RingfortClientsGetErrors", instance="oom:8379", severity="critical"}', value: 1 }
           - { labels: '{alertname="RingfortShardsWithoutLeader", severity="critical"}', value: 1 }
+          - { labels: '{alertname="RingfortShardsWithOneCopy", severity="critical"}', value: 1 }
           - { labels: '{alertname="RingfortShardsWithoutRoom", severity="warning"}', value: 1 }
           - { labels: '{alertname="RingfortCopiesBehind", severity="warning"}', value: 1 }
           - { labels: '{alertname="RingfortWritesRefused", instance="full:8379", severity="critical"}', value: 1 }

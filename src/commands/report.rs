@@ -481,6 +481,8 @@ pub struct WorkerReport {
     pub copies_behind: u64,
     /// Raft elections that this node has won, not counting leadership transfers.
     pub elections: u64,
+    /// Shards that this node leads without another replica in sync, although they should have one.
+    pub shards_with_one_copy: u64,
     /// 1 on the meta leader while the shard leaders follow one node's writes.
     pub leaders_on_writer: u64,
     /// On the meta leader: shards that lack a replica for which no node has room.

@@ -158,6 +158,7 @@ pub(super) static SINGLE: &[Single] = &[
     ("ringfort_groups", Gauge, "Raft groups that hold the shards of the cluster", |p| p.report.cluster.groups.into()),
     ("ringfort_groups_active", Gauge, "Raft groups on this node that have had work in the last second; the others are idle", |p| sum(p, |w| w.groups_active)),
     ("ringfort_elections", Counter, "Raft elections that this node has won, not counting leadership transfers", |p| sum(p, |w| w.elections)),
+    ("ringfort_shards_with_one_copy", Gauge, "Shards that this node leads without another replica in sync, although they should have one", |p| sum(p, |w| w.shards_with_one_copy)),
     ("ringfort_copies_behind", Gauge, "Lagging or unresponsive followers of the shards that this node leads", |p| sum(p, |w| w.copies_behind)),
     ("ringfort_disk_size_bytes", Gauge, "Size of the disk that holds the data directory; 0 if unknown", |p| p.report.disk.size_bytes as f64),
     ("ringfort_disk_free_bytes", Gauge, "Free space on the disk that holds the data directory", |p| p.report.disk.free_bytes as f64),

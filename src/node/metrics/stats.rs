@@ -115,6 +115,7 @@ pub struct WorkerStats {
     pub shards_learning: Counter,
     /// Lagging followers of the groups that this worker leads.
     pub copies_behind: Counter,
+    pub shards_with_one_copy: Counter,
     pub elections: Counter,
     /// 1 on the meta leader's worker while the group leaders follow one node's writes.
     pub leaders_on_writer: Counter,
@@ -338,6 +339,7 @@ impl WorkerStats {
             shards_learning: self.shards_learning.get(),
             leaders_on_writer: self.leaders_on_writer.get(),
             elections: self.elections.get(),
+            shards_with_one_copy: self.shards_with_one_copy.get(),
             shards_without_room: self.shards_without_room.get(),
             shards_oversized: self.shards_oversized.get(),
             shards_hot: self.shards_hot.get(),

@@ -135,6 +135,10 @@ impl Published {
         let votes = |shard: &GroupReplica| shard.membership.votes(shard.replica.id());
         stats.groups.set(count(&|_| true));
         stats.shards_led.set(count(&GroupReplica::leads));
+        let should_have_more = topology.replicas > 1 && topology.staying().nth(2).is_some();
+        let is_alone =
+            |it: &GroupReplica| should_have_more && it.leads() && it.membership.is_one_voter();
+        stats.shards_with_one_copy.set(count(&is_alone));
         (stats.shards_voting).set(count(&|it| it.standing.is_held && votes(it)));
         (stats.shards_learning).set(count(&|it| it.standing.is_held && !votes(it)));
     }

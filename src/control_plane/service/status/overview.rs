@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::meta::Reset;
 use ringfort_cluster::topology::ShardPart;
 use ringfort_cluster::topology::{GroupPlacement, Members, Node, PlacedReplica, Topology};
@@ -84,6 +85,8 @@ pub(super) struct DegradedShards {
     pub leaderless: Vec<ShardId>,
     /// These have a leader, but too few voters or replicas that are up and in sync.
     pub under_replicated: Vec<ShardId>,
+    /// Those of them whose writes reach only one node.
+    pub with_one_copy: Vec<ShardId>,
 }
 
 impl<'a> Overview<'a> {
@@ -198,11 +201,11 @@ impl<'a> Overview<'a> {
         self.topology.place(self.parts.get(shard.as_usize())?.group)
     }
 
-    /// Per shard: at most one replica for each node that is not draining, and an odd number vote.
+    /// Per shard: at most one replica for each node that is not draining, and how many of them vote.
     pub fn wanted_replicas_and_voters(&self) -> (usize, usize) {
         let nodes = self.topology.staying().count();
         let replicas = usize::from(self.topology.replicas).min(nodes).max(1);
-        (replicas, (replicas - 1) / 2 * 2 + 1)
+        (replicas, self.topology.voters_among(replicas))
     }
 
     /// The newest known membership of a group.
@@ -256,6 +259,7 @@ impl<'a> Overview<'a> {
     fn degraded_shards(&self) -> DegradedShards {
         let (replicas, voters) = self.wanted_replicas_and_voters();
         let mut degraded = DegradedShards::default();
+        let alone = BTreeMap::from_iter(pairs_with_one_copy(self.topology));
         for (shard, part, place) in self.shards() {
             let Some(LeaderReport { group, .. }) = self.leader_of(part.group) else {
                 if !self.electing.contains(&part.group) {
@@ -269,8 +273,12 @@ impl<'a> Overview<'a> {
                 let is_up = place.node_of(**id).is_some_and(|node| self.is_up(node));
                 is_up && group.caught_up.contains(id)
             };
+            let has_one_copy =
+                voters == 2 && (alone.contains_key(&part.group) || group.members.voters.len() == 1);
+            degraded.with_one_copy.extend(has_one_copy.then_some(shard));
             // The shard's leader may have reported before it noticed the loss.
-            if place.has_lost_voter()
+            if has_one_copy
+                || place.has_lost_voter()
                 || group.members.voters.iter().filter(is_healthy).count() < voters
                 || group.members.all().iter().filter(is_healthy).count() < replicas
             {
@@ -442,6 +450,8 @@ impl<'a> Overview<'a> {
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let is_filling = |id: &ReplicaId| {
             !members.voters.contains(id)
+                // A demoted voter receives nothing while its node is down.
+                && (place.desired.voters.len() != 2 || place.node_of(*id).is_some_and(|it| self.is_up(it)))
                 && leader.is_some_and(|it| !it.group.caught_up.contains(id))
         };
         let desired = || place.desired.nodes().map(|node| place.replica_on(node));

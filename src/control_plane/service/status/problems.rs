@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use ringfort_cluster::meta::Reset;
-use ringfort_cluster::topology::Node;
+use ringfort_cluster::topology::{Node, ReplicaIdState};
 use ringfort_cluster::NodeId;
 use ringfort_cluster::ShardId;
 use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
@@ -63,6 +63,7 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
     let mut warnings: Vec<String> = recent.map(describe_reset).collect();
     warnings.extend(nodes.clone().flat_map(expiring));
     warnings.extend(leaders::unknown_zone(all.topology, &all.leader_reasons));
+    warnings.extend(describe_learners(all));
     if differ(all.topology) {
         warnings.push("the nodes were started with different passwords, and each accepts only its own: give all the same requirepass, or set it for all with CONFIG SET requirepass".into());
     }
@@ -73,6 +74,15 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Says what an even number of replicas does not survive.
+fn describe_learners(all: &Overview) -> Option<String> {
+    match all.wanted_replicas_and_voters() {
+        (2, 1) if all.topology.staying().count() == 2 => Some("two nodes cannot fail over: if a shard's leader is lost, its other copy does not take over and may lack acknowledged writes; add a third node".into()),
+        (replicas @ 4.., voters) if voters < replicas => Some(format!("{replicas} replicas survive no more failures than {voters}, because one of them does not vote")),
+        _ => None,
+    }
 }
 
 fn describe_reset(reset: Reset) -> String {
@@ -143,7 +153,10 @@ impl Problems {
                 "Free space on that disk; the node recovers by itself. Or move its shards with `ringfort node drain`.",
             );
         }
-        if let suspect @ 1.. = report.suspect.len() {
+        // A node reports a suspect replica even after it has been replaced.
+        let is_placed =
+            |(group, id): &&(_, _)| topology.replica_state(*group, *id) != ReplicaIdState::Removed;
+        if let suspect @ 1.. = report.suspect.iter().filter(is_placed).count() {
             self.add(
                 format!("node {name} may have lost the newest writes of {suspect} groups when its machine stopped: these groups wait for their other replicas"),
                 "Start the nodes that are down: their replicas show which writes were committed.",
@@ -174,7 +187,13 @@ impl Problems {
             };
             self.add(format!("no leader for {shards}"), advice);
         }
-        if !degraded.under_replicated.is_empty() {
+        if !degraded.with_one_copy.is_empty() {
+            self.add(
+                format!("only one copy is up to date for {}", named_shards(&degraded.with_one_copy, NAMED_MAX)),
+                "Stop no other node. The second copy is restored when its node is back, or on another node after replace-after.",
+            );
+        }
+        if degraded.under_replicated.len() > degraded.with_one_copy.len() {
             let shards = named_shards(&degraded.under_replicated, NAMED_MAX);
             let wanted = match all.wanted_replicas_and_voters() {
                 (replicas, voters) if replicas == voters => format!("{voters} voting replicas"),
