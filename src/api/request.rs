@@ -78,6 +78,10 @@ pub enum OperatorRequest {
         #[serde(default)]
         force: bool,
     },
+    /// Plans a change of the number of replicas.
+    PlanReplicas { count: u8 },
+    /// Changes it, if the nodes have room.
+    SetReplicas { count: u8 },
     /// Rebalances leaders and replicas more evenly than automatic placement does.
     Rebalance,
     /// Transfers leadership of the shard to the node, which must have a voting replica.
@@ -184,6 +188,7 @@ impl OperatorRequest {
             | Self::Undrain { .. }
             | Self::Remove { .. }
             | Self::Rebalance
+            | Self::SetReplicas { .. }
             | Self::Functions { .. }
             | Self::Indexes { .. }
             | Self::Users { .. }
@@ -215,6 +220,7 @@ impl OperatorRequest {
             | Self::NodeSettings
             | Self::PlanAdd { .. }
             | Self::PlanRemove { .. }
+            | Self::PlanReplicas { .. }
             | Self::Verify { .. } => false,
         }
     }

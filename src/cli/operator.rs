@@ -89,6 +89,9 @@ enum Order {
         node: String,
         is_forced: bool,
     },
+    PlanReplicas {
+        count: u8,
+    },
     ConfigGet {
         pattern: String,
     },
@@ -228,6 +231,7 @@ fn carry_out(
         Order::PlanRemove { node, is_forced } => {
             plan::remove(&session, terminal, &named(node), *is_forced)
         }
+        Order::PlanReplicas { count } => plan::replicas(&session, terminal, *count),
         Order::ConfigGet { pattern } => config::get(&session, terminal, pattern),
         Order::ConfigSet { set } => config::change(&session, terminal, set, &[]),
         Order::ConfigUnset { names } => config::change(&session, terminal, &[], names),

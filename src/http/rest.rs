@@ -65,6 +65,7 @@ pub(super) const INDEX: &str = "/v1/cluster                 cluster health, node
 /v1/shards/{shard}/transfer POST: transfer leadership to another node
 /v1/shards/{shard}/split    POST: split the shard in two
 /v1/plan/add                preview adding nodes; /v1/plan/remove/{node} for a removal
+/v1/plan/replicas           preview another number of replicas
 /v1/config                  live settings on all nodes; POST changes several, PUT and DELETE /v1/config/{name} one
 /v1/rebalance               POST: rebalance replicas and leaders
 /v1/verify                  POST: check that replicas are identical
@@ -93,6 +94,7 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(nodes::undrain))
         .routes(routes!(nodes::plan_add))
         .routes(routes!(nodes::plan_remove))
+        .routes(routes!(nodes::plan_replicas))
         .routes(routes!(recover::recover))
         .routes(routes!(config::settings, config::change_settings))
         .routes(routes!(

@@ -225,7 +225,7 @@ settings! {
     PeerTlsKeyFilePass: "peer-tls-key-file-pass", SettingKind::Secret, "", Startup, Cluster, "Passphrase of that key; empty: unencrypted.";
     PeerTlsKeyFilePassFile: "peer-tls-key-file-pass-file", SettingKind::Text, "", Startup, Cluster, "File whose first line is peer-tls-key-file-pass. Read at start-up.";
     PeerTlsCaFile: "peer-tls-ca-file", SettingKind::Text, "", Startup, Cluster, "CA certificates (PEM) used to verify other nodes.";
-    Replicas: "replicas", int(1, 7), "3", Startup, Cluster, "Replicas per shard, limited by the number of nodes. Applies when the cluster is bootstrapped.";
+    Replicas: "replicas", int(1, 7), "3", Startup, Cluster, "Replicas per shard, limited by the number of nodes. Applies when the cluster is bootstrapped; `ringfort config set replicas` changes it later.";
     Replicaof: "replicaof" or "slaveof", SettingKind::Server, "", Startup, Cluster, "Host and port of a Redis server to replicate from, beginning at the cluster's first start, as with REPLICAOF; none: disabled.";
     Masteruser: "masteruser", SettingKind::Text, "", Live, Cluster, "User for authenticating to the replication source; none: default.";
     Masterauth: "masterauth", SettingKind::Secret, "", Live, Cluster, "Password for the replication source; empty: none.";

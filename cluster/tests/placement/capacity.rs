@@ -71,10 +71,11 @@ fn fullest_percent(world: &PlacementWorld) -> u64 {
 }
 
 fn plan_remove(world: &PlacementWorld, id: u128, force: bool) -> Forecast {
-    let change = PlannedChange::Remove {
-        node: NodeId(id),
-        force,
-    };
+    let node = NodeId(id);
+    plan_change(world, PlannedChange::Remove { node, force })
+}
+
+fn plan_change(world: &PlacementWorld, change: PlannedChange) -> Forecast {
     let (none, usage) = (BTreeSet::new(), world.observe().usage.as_ref());
     forecast(
         &world.topology,
@@ -143,6 +144,20 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
     assert_eq!(shortage.shards, [group.only_shard()].into());
     let (steps, reservations) = plan_with_reservations(topology, observed, limits);
     assert!(steps.is_empty() && reservations.is_empty());
+}
+
+#[test]
+fn more_replicas_are_refused_without_room_and_fewer_need_no_copies() {
+    let plan = |percent, replicas| {
+        plan_change(
+            &filled(5, percent, Resource::Memory),
+            PlannedChange::Replicas(replicas),
+        )
+    };
+    assert_eq!(plan(70, 5).refused, Some(ForecastRefused::NoRoom));
+    assert_eq!(plan(40, 5).refused, None);
+    let fewer = plan(86, 2);
+    assert_eq!((fewer.copies(), fewer.refused), (0, None));
 }
 
 #[test]

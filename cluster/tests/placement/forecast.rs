@@ -88,6 +88,11 @@ fn made(world: &mut PlacementWorld, change: &PlannedChange, predicted: &Forecast
                 .apply(&MetaCommand::Leave { node, force })
                 .expect("it was not refused");
         }
+        &PlannedChange::Replicas(replicas) => {
+            world
+                .apply(&MetaCommand::SetReplicas { replicas })
+                .expect("it was not refused");
+        }
         PlannedChange::Add { nodes } => {
             for (&id, (weight, zone)) in predicted.new_nodes.iter().zip(nodes) {
                 join(world, id, *weight, zone);

@@ -262,6 +262,21 @@ fn plan() -> Command {
         )
         .arg(output()),
     )
+    .subcommand(
+        command(
+            "replicas",
+            "Preview `config set replicas`",
+            "  ringfort plan replicas 2",
+        )
+        .arg(
+            Arg::new("count")
+                .required(true)
+                .value_name("NUMBER")
+                .value_parser(value_parser!(u8).range(1..))
+                .help("Replicas per shard"),
+        )
+        .arg(output()),
+    )
 }
 
 /// The subcommands of `ringfort config` that connect to a cluster.
@@ -557,6 +572,9 @@ fn order(first: &str, second: &str, matches: &ArgMatches) -> Option<Order> {
         ("plan", "remove") => Order::PlanRemove {
             node: node(),
             is_forced: flag("force"),
+        },
+        ("plan", "replicas") => Order::PlanReplicas {
+            count: *matches.get_one("count")?,
         },
         ("rebalance", _) => Order::Rebalance,
         ("verify", _) => Order::Verify {

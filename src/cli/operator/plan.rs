@@ -40,6 +40,17 @@ pub(super) fn remove(
     print(session, terminal, &answer)
 }
 
+pub(super) fn replicas(
+    session: &Session,
+    terminal: &mut Terminal,
+    count: u8,
+) -> Result<Completion, CommandFailure> {
+    let answer = session
+        .client
+        .get::<PlanView>(&format!("/v1/plan/replicas?count={count}"))?;
+    print(session, terminal, &answer)
+}
+
 pub(super) fn removal_path(node: &str, is_forced: bool) -> String {
     format!("/v1/plan/remove/{}?force={is_forced}", segment(node))
 }

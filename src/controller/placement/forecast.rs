@@ -1,4 +1,4 @@
-//! Predicts what would move if nodes were added or one was removed. Pure: it runs the placement on a copy of the
+//! Predicts what would move if nodes were added or removed, or the number of replicas changed. Pure: it runs the placement on a copy of the
 //! topology and compares the results. It models neither the duration nor the intermediate steps.
 
 use super::room::Ledger;
@@ -29,6 +29,8 @@ pub enum PlannedChange {
     Add { nodes: Vec<(u16, String)> },
     /// A node leaves.
     Remove { node: NodeId, force: bool },
+    /// The number of replicas changes.
+    Replicas(u8),
 }
 
 /// A replica that would be created, dropped or moved.
@@ -176,6 +178,15 @@ impl Sandbox<'_> {
                 self.topology.apply(&MetaCommand::Leave { node, force })?;
                 self.decide();
                 if groups(&self.topology).any(|(_, nodes)| nodes.contains(&node)) {
+                    return Err(ForecastRefused::NoRoom);
+                }
+            }
+            &PlannedChange::Replicas(replicas) => {
+                let grows = replicas > self.topology.replicas;
+                self.topology
+                    .apply(&MetaCommand::SetReplicas { replicas })?;
+                self.decide();
+                if grows && !self.shortage.shards.is_empty() {
                     return Err(ForecastRefused::NoRoom);
                 }
             }

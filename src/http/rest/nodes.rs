@@ -134,6 +134,22 @@ pub(super) async fn plan_remove(
     plan(&context, OperatorRequest::PlanRemove { node, force }).await
 }
 
+/// Previews a change of the number of replicas. Changes nothing.
+#[utoipa::path(get, path = "/v1/plan/replicas", tag = "plans",
+    params(("count" = u8, Query, description = "Replicas per shard, 1 to 7")),
+    responses((status = 200, description = "The plan", body = PlanView), HttpRefusal))]
+pub(super) async fn plan_replicas(
+    context: RequestContext,
+    query: Query,
+) -> Result<Json<PlanView>, HttpRefusal> {
+    query.only(&["count"])?;
+    let count = u8::try_from(query.number("count", 0)?)
+        .ok()
+        .filter(|it| *it > 0);
+    let count = count.ok_or_else(|| HttpRefusal::invalid("count must be a number of replicas"))?;
+    plan(&context, OperatorRequest::PlanReplicas { count }).await
+}
+
 async fn plan(
     context: &RequestContext,
     request: OperatorRequest,

@@ -119,9 +119,9 @@ fn fitting(request: &OperatorRequest) -> OperatorAnswer {
         OperatorRequest::Shards | OperatorRequest::ShardsFrom { .. } => {
             OperatorAnswer::Shards(vec![ShardView::default(); 3])
         }
-        OperatorRequest::PlanAdd { .. } | OperatorRequest::PlanRemove { .. } => {
-            OperatorAnswer::Plan(PlanView::default())
-        }
+        OperatorRequest::PlanAdd { .. }
+        | OperatorRequest::PlanRemove { .. }
+        | OperatorRequest::PlanReplicas { .. } => OperatorAnswer::Plan(PlanView::default()),
         OperatorRequest::Verify { .. } => OperatorAnswer::Verify(VerifyView::default()),
         _ => OperatorAnswer::Done(Done {
             epoch: 7,

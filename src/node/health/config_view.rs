@@ -36,7 +36,9 @@ pub fn node_settings(shared: &NodeState) -> Vec<NodeSetting> {
         setting
     };
     let settings = shared.settings.live_values().into_iter();
-    settings.map(setting).collect()
+    let replicas = TABLE.iter().find(|row| row.id == Id::Replicas);
+    let replicas = replicas.map(|row| (row, topology.replicas.to_string(), ValueSource::Cluster));
+    settings.chain(replicas).map(setting).collect()
 }
 
 /// Compares what the nodes have reported; `None` stands for a node that has not.
@@ -52,7 +54,9 @@ pub fn config_view(
         });
         setting_view(row, topology, of_nodes)
     };
-    let rows = TABLE.iter().filter(|row| row.is_mutable());
+    let rows = TABLE
+        .iter()
+        .filter(|row| row.is_mutable() || row.id == Id::Replicas);
     let missing = reports.iter().filter(|(_, settings)| settings.is_none());
     ConfigView {
         settings: rows.map(view_of).collect(),
@@ -87,7 +91,10 @@ fn setting_view<'a>(
     let stored = topology.settings.get(row.name);
     SettingView {
         name: row.name.into(),
-        cluster_value: stored.map(|text| shown(row, &String::from_utf8_lossy(text))),
+        cluster_value: match row.id {
+            Id::Replicas => Some(topology.replicas.to_string()),
+            _ => stored.map(|text| shown(row, &String::from_utf8_lossy(text))),
+        },
         differs,
         values: groups.into_iter().map(in_use).collect(),
     }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use ringfort_cluster::meta::PAIRS_SINCE;
+use ringfort_cluster::topology::REPLICAS_MAX;
 use ringfort_cluster::Epoch;
 use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 use ringfort_node::health::config_view::{config_view, node_settings};
@@ -15,15 +17,18 @@ use crate::service::ControlPlane;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const PASSWORD: &str = "requirepass";
+/// It is part of the topology. The setting of this name applies only to a new cluster.
+const REPLICAS: &str = "replicas";
 
 impl ControlPlane {
     /// The live settings whose names match `pattern`, on all nodes that respond.
     pub(super) async fn config(&self, pattern: &str) -> OperatorResult {
         let not_found = |reason| OperatorError::new(Refusal::NotFound, reason);
-        let pattern = match glob::is_pattern(pattern.as_bytes()) {
-            true => pattern,
-            false => find_live(pattern).map_err(not_found)?.name,
-        };
+        let pattern =
+            match glob::is_pattern(pattern.as_bytes()) || pattern.eq_ignore_ascii_case(REPLICAS) {
+                true => pattern,
+                false => find_live(pattern).map_err(not_found)?.name,
+            };
         let request = OperatorRequest::NodeSettings;
         let answers = self.broadcast(request, CLUSTER_VALUES_SINCE, NODE_TIMEOUT);
         let others = (answers.await.into_iter()).map(|(node, answer)| match answer {
@@ -38,6 +43,12 @@ impl ControlPlane {
     }
 
     pub(super) async fn configure(&self, set: &[Named], unset: &[String]) -> OperatorResult {
+        if let Some((_, value)) = set.iter().find(|it| it.0.eq_ignore_ascii_case(REPLICAS)) {
+            return match set.len() + unset.len() {
+                1 => self.configure_replicas(value).await,
+                _ => Err(invalid("setting 'replicas' must be changed by itself")),
+            };
+        }
         let checked = self.shared.settings.check_for_cluster(set, unset);
         let (set, unset) = checked.map_err(invalid)?;
         if self.topology().semantics < CLUSTER_VALUES_SINCE {
@@ -56,6 +67,23 @@ impl ControlPlane {
             )),
             _ => Ok(self.ask_leader(&OperatorRequest::Configure { set, unset }).await),
         }
+    }
+
+    async fn configure_replicas(&self, value: &str) -> OperatorResult {
+        let count = value
+            .parse()
+            .ok()
+            .filter(|it| (1..=REPLICAS_MAX).contains(it));
+        let count = count
+            .ok_or_else(|| invalid(format!("setting 'replicas' must be 1 to {REPLICAS_MAX}")))?;
+        if self.topology().semantics < PAIRS_SINCE {
+            return Err(conflict(
+                "the number of replicas can be changed only when all nodes run this version",
+            ));
+        }
+        Ok(self
+            .ask_leader(&OperatorRequest::SetReplicas { count })
+            .await)
     }
 
     /// Only the hash leaves this node.

@@ -184,6 +184,8 @@ impl ControlPlane {
                 zone,
             } => self.plan_add(*count, *weight, zone).await,
             Request::PlanRemove { node, force } => self.plan_remove(node, *force).await,
+            Request::PlanReplicas { count } => self.plan_replicas(*count).await,
+            Request::SetReplicas { count } => self.set_replicas(*count).await,
             Request::Rebalance => self.rebalance(),
             Request::Functions { command } => self.change_functions(command).await,
             Request::Indexes { command } => self.change_indexes(command).await,

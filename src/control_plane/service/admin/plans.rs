@@ -1,10 +1,10 @@
-//! `ringfort plan`: forecasts the moves that adding or removing nodes would cause.
+//! `ringfort plan`: forecasts the moves that a change of the nodes or of the number of replicas would cause.
 //! `ringfort_controller::placement` computes them, on a blocking thread because it visits every shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::topology::{Node, NodePorts, Topology};
-use ringfort_cluster::{GroupId, NodeId, Split};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, Split};
 use ringfort_controller::placement::{
     assume_split, copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits,
     PlannedChange, FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
@@ -55,6 +55,22 @@ impl ControlPlane {
         self.plan(PlannedChange::Remove { node, force }).await
     }
 
+    pub(super) async fn plan_replicas(&self, count: u8) -> OperatorResult {
+        self.plan(PlannedChange::Replicas(count)).await
+    }
+
+    pub(super) async fn set_replicas(&self, replicas: u8) -> OperatorResult {
+        let change = PlannedChange::Replicas(replicas);
+        let (forecast, _) = self.forecast(change.clone(), &[]).await?;
+        if let Some(reason) = refusal(&self.topology(), &change, &forecast) {
+            return Err(conflict(reason));
+        }
+        let reply = self.commit(&MetaCommand::SetReplicas { replicas }).await?;
+        let message =
+            format!("replicas is set to {replicas}; `ringfort status` shows the progress");
+        super::done(reply.epoch, reply.changed, message)
+    }
+
     /// Refuses to drain a node whose replicas do not fit on the others.
     pub(super) async fn check_room_to_drain(
         &self,
@@ -97,7 +113,13 @@ impl ControlPlane {
             splits: splits.map(split_view).collect(),
             too_few_shards,
             ends_full_replication: topology.is_fully_replicated()
-                && matches!(&change, PlannedChange::Add { nodes } if !topology.is_fully_replicated_with(nodes.len())),
+                && match &change {
+                    PlannedChange::Add { nodes } => !topology.is_fully_replicated_with(nodes.len()),
+                    PlannedChange::Replicas(count) => {
+                        usize::from(*count) < topology.staying().count()
+                    }
+                    PlannedChange::Remove { .. } => false,
+                },
             refused: refusal(&topology, &change, &forecast),
             warning: lack.map(|(problem, advice)| format!("{problem}. {advice}")),
             ..view(&forecast, &leaders, bytes_per_sec)
@@ -164,6 +186,9 @@ fn refusal(topology: &Topology, change: &PlannedChange, forecast: &Forecast) -> 
         return Some(refused.to_string());
     };
     let force = match change {
+        PlannedChange::Replicas(count) => {
+            return Some(format!("with {count} replicas, {problem}. {advice}"))
+        }
         PlannedChange::Remove { force: true, .. } => {
             "Even --force does not drop the only replica of a shard."
         }

@@ -35,6 +35,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/v1/nodes/{node}/undrain"),
     ("get", "/v1/plan/add"),
     ("get", "/v1/plan/remove/{node}"),
+    ("get", "/v1/plan/replicas"),
     ("post", "/v1/rebalance"),
     ("post", "/v1/recover"),
     ("get", "/v1/shards"),
