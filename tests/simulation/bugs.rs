@@ -280,6 +280,12 @@ RetiredAtOnce,
     /// A reset does not show in the metrics.
     ResetNotReported,
 
+    // Two replicas.
+    /// A voter goes on alone without asking the meta group.
+    ExclusionNotAgreed,
+    /// It uses an old exclusion again after the other voter has returned.
+    ExclusionReused,
+
     // Made by the simulator.
     /// A node that has lost its disk comes back as the founder that it once was.
     WipedVoterReturns,
@@ -287,6 +293,8 @@ RetiredAtOnce,
     ReplicaIdReused,
     /// A leader proposes a change of several voters as several changes at once.
     ChangeUncheckedForOthers,
+    /// A pair gains or loses a voter without a joint membership.
+    PairChangedInOneStep,
     /// A leader commits entries that a lease holder lacks.
     CommitIgnoresReadLeases,
     /// It transfers its leadership while followers hold read leases.
@@ -708,6 +716,21 @@ impl Bug {
                 (plan.segment_bytes, plan.log_bytes_max) = (4096, 4096);
                 vec![PowerCut, CrashInDiskCall, CrashInDiskCall, CrashInDiskCall]
             }
+            ExclusionNotAgreed | ExclusionReused => {
+                (plan.replicas, plan.shards, plan.fault_every) = (2, 3, 2500 * MILLISECOND);
+                vec![LeaderCutOff]
+            }
+            PairChangedInOneStep => {
+                busy(plan);
+                (
+                    plan.replicas,
+                    plan.shards,
+                    plan.changes_replicas,
+                    plan.cuts_changes,
+                ) = (2, 3, true, true);
+                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
+                vec![LinkReset]
+            }
             MembershipForgotten => vec![Crash, Wipe],
             WipedVoterReturns | ReplicaIdReused => vec![Wipe, LeaderCutOff],
             // The demoted voters must still run, with others that have not heard of the change.
@@ -778,4 +801,22 @@ pub fn change_voters_one_by_one(
         replica.propose_change_meanwhile(change)?;
     }
     Ok(begun)
+}
+
+/// [`Bug::PairChangedInOneStep`].
+pub fn change_one_voter_directly(
+    order: &Order,
+    replica: &mut Replica,
+    now: Monotonic,
+) -> Result<BegunOrder, OrderRefused> {
+    let Task::ChangeVoters { promote, demote } = &order.task else {
+        return carry_out(order, replica, now);
+    };
+    ringfort_controller::check(order, replica)?;
+    let change = match (&promote[..], &demote[..]) {
+        ([id], []) => MembershipChange::Promote(*id),
+        ([], [id]) => MembershipChange::Demote(*id),
+        _ => return carry_out(order, replica, now),
+    };
+    Ok(BegunOrder::Change(replica.propose_change(change)?))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ringfort::node::group::GroupReplica;
 use ringfort::store::Timestamp;
+use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
 use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 use ringfort_controller::GroupReport;
@@ -203,6 +204,13 @@ impl Simulation {
         // The node that is to be replaced then remains a member, and so a learner of the meta group.
         let lacks_room = self.lacks_room();
         let is_exempt = |group| lacks_room && (group == META_GROUP || self.is_too_large(group));
+        if let Some((group, _)) = pairs_with_one_copy(&topology).find(|it| !is_exempt(it.0)) {
+            return Some(format!(
+                "group {group} has one copy: {:?}, {:?}",
+                topology.groups[group],
+                topology.exclusions().get(&group)
+            ));
+        }
         let mut places = topology.places();
         places.find_map(|(group, place)| {
             self.unsettled_group(group, Some(place).filter(|_| !is_exempt(group)))
@@ -239,12 +247,11 @@ impl Simulation {
             (local.replica.group() == group).then(|| (local.replica.id(), local.applied().0))
         });
         let replicas: Vec<(ReplicaId, Index)> = replicas.into_iter().flatten().collect();
-        let replicas_wanted = self.context.plan.replicas;
-        // With an even number, one replica is a learner.
-        let voters = if group == META_GROUP {
-            VOTERS
-        } else {
-            (replicas_wanted - 1) | 1
+        let voters = match usize::from(self.newest_topology()?.replicas) {
+            _ if group == META_GROUP => VOTERS,
+            2 => 2,
+            // With any other even number, one replica is a learner.
+            wanted => (wanted - 1) | 1,
         };
         let leaders = self.map_replicas(|local| {
             let leads = local.replica.group() == group && local.leads();

@@ -7,12 +7,19 @@ use ringfort_cluster::{GroupId, Membership, ReplicaId, Topology};
 
 type GroupReplica = (GroupId, ReplicaId);
 
+/// A request for an exclusion shows in the topology within this time.
+const CALM_TICKS_MIN: u64 = 12;
+
 #[derive(Default)]
 pub struct Losses {
     machines: BTreeMap<GroupReplica, usize>,
     unsound: BTreeSet<GroupReplica>,
     memberships: BTreeMap<GroupId, Membership>,
     retired: BTreeSet<GroupId>,
+    /// For how many ticks no voter of a pair can have had a reason to exclude the other one.
+    calm_ticks: u64,
+    /// Any group may be about to give up voters.
+    pub may_shrink: bool,
 }
 
 impl Losses {
@@ -61,6 +68,25 @@ impl Losses {
         true
     }
 
+    pub fn tick(&mut self, is_calm: bool) {
+        self.calm_ticks = if is_calm { self.calm_ticks + 1 } else { 0 };
+    }
+
+    /// Whether a group with fewer than three voters has lost the one that it depends on.
+    pub fn has_lost_only_copy(&self, topology: &Topology) -> bool {
+        let exclusions = topology.exclusions();
+        self.memberships.iter().any(|(group, it)| {
+            let excluded = exclusions
+                .get(group)
+                .filter(|known| known.binds(it.epoch))
+                .map(|known| known.replica);
+            let is_gone =
+                |id: &ReplicaId| Some(*id) == excluded || self.unsound.contains(&(*group, *id));
+            let is_lost = |half: &[ReplicaId]| !half.is_empty() && half.iter().all(is_gone);
+            !self.retired.contains(group) && (is_lost(&it.voters) || is_lost(&it.outgoing))
+        })
+    }
+
     /// Whether a machine may lose all its data: every group keeps a quorum of sound voters, even if
     /// a learner takes a sound voter's place just now.
     pub fn may_lose(&self, machine: usize) -> bool {
@@ -81,16 +107,23 @@ impl Losses {
             .memberships
             .iter()
             .filter(|it| !self.retired.contains(it.0));
-        groups.all(|(&group, membership)| {
-            let (voters, outgoing) = (&membership.voters, &membership.outgoing);
-            let lists = [voters, outgoing, &membership.learners];
-            let all: BTreeSet<ReplicaId> = lists.into_iter().flatten().copied().collect();
-            let missing = all.iter().filter(|&&id| !is_left(group, id));
-            // A promotion that is under way shows only when it is applied.
-            let survives_promotion = !all.iter().any(|&id| is_here(group, id))
-                || missing.count() <= voters.len().saturating_sub(1) / 2;
-            survives_promotion && has_quorum(group, voters) && has_quorum(group, outgoing)
-        })
+        !self.may_shrink
+            && groups.all(|(&group, membership)| {
+                let (voters, outgoing) = (&membership.voters, &membership.outgoing);
+                let lists = [voters, outgoing, &membership.learners];
+                let all: BTreeSet<ReplicaId> = lists.into_iter().flatten().copied().collect();
+                let missing = all.iter().filter(|&&id| !is_left(group, id));
+                if voters.len() == 2
+                    && matches!(outgoing.len(), 0 | 2)
+                    && self.calm_ticks >= CALM_TICKS_MIN
+                {
+                    return missing.count() <= 1;
+                }
+                // A promotion that is under way shows only when it is applied.
+                let survives_promotion = !all.iter().any(|&id| is_here(group, id))
+                    || missing.count() <= voters.len().saturating_sub(1) / 2;
+                survives_promotion && has_quorum(group, voters) && has_quorum(group, outgoing)
+            })
     }
 
     /// All replicas of a machine have forgotten something, or everything.

@@ -1,4 +1,4 @@
-//! The operator, who adds, removes and replaces nodes, splits shards, and divides and joins groups.
+//! The operator, who adds, removes and replaces nodes, splits shards, divides and joins groups, and changes the number of replicas.
 
 use ringfort::durability::DurabilityMode;
 use ringfort::node::raft::meta;
@@ -11,7 +11,7 @@ use crate::cluster::machine_of;
 use crate::context::Event;
 use crate::node::SimNode;
 use crate::plan::Sharing;
-use crate::plan::{Fault, MILLISECOND};
+use crate::plan::{Fault, MILLISECOND, VOTERS};
 use crate::process::Process;
 use crate::simulation::Simulation;
 
@@ -40,6 +40,7 @@ impl Simulation {
         };
         self.split_a_shard(&topology);
         self.regroup(&topology);
+        self.change_replicas();
         self.context.losses.note_retired(&topology);
         for machine in 0..self.nodes.len() {
             let node = &self.nodes[machine];
@@ -62,6 +63,15 @@ impl Simulation {
             } else if !draining && self.is_replaced(node) && !topology.holds_data(node) {
                 self.command(MetaCommand::Leave { node, force: true });
             }
+        }
+    }
+
+    fn change_replicas(&mut self) {
+        let context = &mut self.context;
+        if context.plan.changes_replicas && !context.is_calm() && context.rng.one_in(4) {
+            let replicas = 1 + context.rng.index(VOTERS) as u8;
+            context.count("changes of replicas", 1);
+            self.command(MetaCommand::SetReplicas { replicas });
         }
     }
 
@@ -242,7 +252,7 @@ impl Simulation {
             !is_lost && !self.nodes[machine_of(node.id)].is_gone && !self.leaving.contains(&node.id)
         };
         let staying: Vec<NodeId> = topology.staying().filter(stays).map(|it| it.id).collect();
-        if !staying.contains(&id) || staying.len() <= self.context.plan.replicas {
+        if !staying.contains(&id) || staying.len() <= self.context.plan.replicas.max(VOTERS) {
             return false;
         }
         self.leaving.insert(id);

@@ -139,6 +139,8 @@ pub struct Plan {
     /// Machines that may join it.
     pub spares: usize,
     pub replicas: usize,
+    /// The operator changes that number, between one and three.
+    pub changes_replicas: bool,
     /// The machines are in three zones.
     pub has_zones: bool,
     pub splits_automatically: bool,
@@ -331,6 +333,7 @@ impl Plan {
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             replicas: VOTERS,
+            changes_replicas: false,
             has_zones: false,
             splits_automatically: false,
             has_subscribers: false,
@@ -361,10 +364,31 @@ impl Plan {
         }
         if bug.is_none() {
             plan.draw_age(&mut SimRng::new(seed ^ 0xA6ED));
+            plan.draw_replicas(&mut SimRng::new(seed ^ 0x9A12));
             plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
                 || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
         }
         plan
+    }
+
+    fn draw_replicas(&mut self, rng: &mut SimRng) {
+        let is_drawn = rng.one_in(3) && !self.is_three_nodes_in_one_group();
+        // A change of durability needs a quorum of the other nodes.
+        if (is_drawn || std::env::var_os("RINGFORT_SIM_PAIRS").is_some())
+            && !self.faults.contains(&Fault::DurabilityChange)
+        {
+            self.changes_replicas = rng.one_in(3);
+            self.replicas = if self.changes_replicas {
+                1 + rng.index(VOTERS)
+            } else {
+                2
+            };
+        }
+    }
+
+    /// Whether a group may have fewer than three voters.
+    pub fn has_few_replicas(&self) -> bool {
+        self.replicas < VOTERS || self.changes_replicas
     }
 
     fn draw_age(&mut self, rng: &mut SimRng) {
@@ -467,7 +491,7 @@ impl Plan {
     }
 
     pub fn is_three_nodes_in_one_group(&self) -> bool {
-        self.sharing == Sharing::Default && self.machines() == VOTERS
+        self.sharing == Sharing::Default && self.machines() == VOTERS && !self.has_few_replicas()
     }
 
     /// One group has all keys throughout, so pipelines must keep their full order.
@@ -479,7 +503,9 @@ impl Plan {
     /// Whether all commands of a pipeline take effect in order.
     pub fn has_full_order(&self) -> bool {
         let is_shared = matches!(self.sharing, Sharing::Default | Sharing::FromFounding);
-        self.is_strict || self.shards == 1 || is_shared && self.machines() <= self.replicas
+        self.is_strict
+            || self.shards == 1
+            || is_shared && self.machines() <= self.replicas && !self.changes_replicas
     }
 
     /// One workload with many fast clients reaches states that a mix of slow ones does not.
@@ -540,6 +566,8 @@ impl Plan {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
+            replicas: plan.replicas.max(2),
+            changes_replicas: false,
             // A cluster client gets MOVED and CLUSTERDOWN errors when the slot map changes.
             has_cluster_client: false,
             loses_quorums: false,
@@ -569,6 +597,8 @@ impl Plan {
     pub fn scripted(seed: u64, sharing: Sharing) -> Self {
         Self {
             is_scripted: true,
+            replicas: VOTERS,
+            changes_replicas: false,
             ages_groups: false,
             sends_in_parts: false,
             faults: Vec::new(),

@@ -17,7 +17,9 @@ use ringfort_controller::{carry_out, BegunOrder, Order, OrderRefused};
 use tracing::field::Field;
 use tracing::{span, Level, Metadata, Subscriber};
 
-use crate::bugs::{change_voters_one_by_one, forget_read_leases, plant_flaw, Bug};
+use crate::bugs::{
+    change_one_voter_directly, change_voters_one_by_one, forget_read_leases, plant_flaw, Bug,
+};
 use crate::cluster::machine_at;
 use crate::context::print_line;
 use crate::kernel;
@@ -144,6 +146,7 @@ impl Observer for Probe {
     fn carry_out(&self, order: &Order, replica: &mut Replica) -> Result<BegunOrder, OrderRefused> {
         let begun = match self.bug {
             Some(Bug::ChangeUncheckedForOthers) => change_voters_one_by_one,
+            Some(Bug::PairChangedInOneStep) => change_one_voter_directly,
             _ => carry_out,
         }(order, replica, monotonic_clock())?;
         self.state().notes.push(Note::OrderBegun(order.clone()));

@@ -1,10 +1,12 @@
 //! Decides when a cache may restart a shard empty: after faults have taken a quorum's data, or have
 //! kept nodes apart for long. Any other reset has lost data without a need.
 
+use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::sim::{Micros, Shape};
 
 use crate::plan::{SECOND, TICK_US};
 use crate::simulation::Simulation;
+use crate::single_failures::has_lagging_voter;
 
 /// `reset-lost-shards-after` is 10 s. Reconnecting and an election add to an outage.
 const OUTAGE_US_MIN: Micros = 6 * SECOND;
@@ -14,6 +16,7 @@ pub struct Resets {
     /// The total time for which a node was running and could not reach another.
     outage_us: Micros,
     are_allowed: bool,
+    has_lost_copy: bool,
 }
 
 impl Simulation {
@@ -30,6 +33,9 @@ impl Simulation {
 
     /// To be called every tick.
     pub fn check_resets(&mut self) {
+        if self.context.plan.has_few_replicas() {
+            self.watch_pairs();
+        }
         if !self.context.plan.is_cache() {
             return;
         }
@@ -45,6 +51,30 @@ impl Simulation {
             ));
         }
         self.has_ended |= self.is_ended_by_reset();
+    }
+
+    /// A pair survives the loss of either voter only if no earlier fault has made it depend on that one.
+    fn watch_pairs(&mut self) {
+        let Some(topology) = self.newest_topology() else {
+            return self.context.losses.tick(false);
+        };
+        let is_calm = !self.has_outage()
+            && !self.processes().any(|it| it.is_shutting_down)
+            && pairs_with_one_copy(&topology).next().is_none()
+            && !self.map_replicas(has_lagging_voter).contains(&true);
+        let (losses, plan) = (&mut self.context.losses, &self.context.plan);
+        losses.tick(is_calm);
+        losses.may_shrink = plan.changes_replicas
+            && topology
+                .data_groups()
+                .any(|it| it.1.members.all().len() > topology.replicas.into());
+        // With short leases, a partition that refuses connections is soon taken for the end of a process.
+        let is_lost = losses.has_lost_only_copy(&topology) && !plan.has_single_failures
+            || topology.has_short_leases() && !is_calm && plan.refuses_when_cut;
+        if plan.is_cache() && !std::mem::replace(&mut self.resets.has_lost_copy, is_lost) && is_lost
+        {
+            self.allow_reset();
+        }
     }
 
     /// Most workloads cannot be checked across a reset, so a run with them ends at one.

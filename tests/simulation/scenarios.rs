@@ -27,3 +27,4 @@ mod sick_nodes;
 mod split_clients;
 mod support;
 mod synced_writes;
+mod two_replicas;

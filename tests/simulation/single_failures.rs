@@ -2,6 +2,7 @@
 //! their connections, and wait at most two seconds.
 
 use ringfort::node::group::GroupReplica;
+use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::sim::{Micros, Shape};
 
 use crate::context::{Context, Event};
@@ -57,7 +58,10 @@ impl Simulation {
         if self.context.failed.is_some() {
             if !self.processes().all(Process::is_inspectable) {
                 return self.context.agenda.after(MILLISECOND, Event::Fault);
-            } else if self.map_replicas(has_lagging_voter).contains(&true) {
+            } else if self.map_replicas(has_lagging_voter).contains(&true)
+                || (self.newest_topology())
+                    .is_some_and(|it| pairs_with_one_copy(&it).next().is_some())
+            {
                 return self.context.agenda.after(SECOND / 10, Event::Fault);
             }
         }
@@ -108,7 +112,7 @@ impl Simulation {
     }
 }
 
-fn has_lagging_voter(shard: &GroupReplica) -> bool {
+pub fn has_lagging_voter(shard: &GroupReplica) -> bool {
     let (replica, mut voters) = (&shard.replica, shard.membership.voters.iter());
     replica.is_leader() && voters.any(|&id| id != replica.id() && !replica.has_caught_up(id))
 }
