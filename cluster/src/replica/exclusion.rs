@@ -155,11 +155,16 @@ impl Replica {
         let is_recent = |at| self.now.since_us(at) < self.timing.election_timeout_us;
         match (self.raw.raft.state, condition) {
             // The request overlaps with the rest of its promise to a leader that has exited or stepped down.
-            (StateRole::Follower, _) => {
-                let halfway = self.now.plus_us(self.timing.election_timeout_us / 2);
-                self.hurries() && self.leader() == Some(id) && halfway >= self.promise.until
+            (StateRole::Follower, _) if self.gone_leader() == Some(id) => {
+                self.now.plus_us(self.timing.election_timeout_us / 2) >= self.promise.until
             }
             (_, PeerCondition::Busy) => false,
+            // An impaired replica delays both its campaign and its request, and these delays must not add up.
+            (StateRole::Follower, _) => {
+                self.jitter.ticks_behind_others() > 0
+                    && self.leader() == Some(id)
+                    && !self.has_promised()
+            }
             (_, PeerCondition::Unfit) => true,
             (StateRole::Leader, _) => {
                 !self.answers(id)

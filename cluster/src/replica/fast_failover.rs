@@ -60,6 +60,11 @@ impl Replica {
             .is_some_and(|(_, led_in)| led_in == term)
     }
 
+    /// That leader, even after this replica has let go of it.
+    pub(super) fn gone_leader(&self) -> Option<ReplicaId> {
+        (self.fast_failover.gone.map(|it| it.0)).filter(|_| self.hurries())
+    }
+
     /// Cancels the fast failover, because the leader is alive after all.
     pub(super) fn hear_of_leader(&mut self) {
         (self.fast_failover.gone, self.leader_executing_ticks) = (None, 0);
