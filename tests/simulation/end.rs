@@ -23,6 +23,8 @@ use crate::simulation::Simulation;
 const ANSWERS_WITHIN: u64 = 16 * SECOND;
 /// And the cluster has settled within this time.
 const SETTLES_WITHIN: u64 = 40 * SECOND;
+/// The time for a new node: its moves, the joins after them, and 15 seconds until their sources are retired.
+const NEW_NODE_SETTLES_WITHIN: u64 = 30 * SECOND;
 
 /// A settled cluster has had no election for this long.
 const STABLE_FOR: u64 = 1500 * MILLISECOND;
@@ -32,7 +34,7 @@ impl Simulation {
     pub fn end_if_settled(&mut self) {
         let calm_for = self.context.now() - self.context.calm_since.expect("faults have ended");
         let is_hidden = |it: &Process| it.shared.is_some() && !it.is_inspectable();
-        if calm_for <= SETTLES_WITHIN && self.processes().any(is_hidden) {
+        if calm_for <= self.settles_within() && self.processes().any(is_hidden) {
             return self.context.agenda.after(MILLISECOND, Event::End);
         }
         for (queue, key) in self.clients.awaited_queues() {
@@ -47,7 +49,10 @@ impl Simulation {
         }
         let (problem, limit) = match self.clients.unanswered() {
             Some(problem) => (Some(problem), ANSWERS_WITHIN),
-            None => (self.unsettled(), SETTLES_WITHIN + self.throttled_us()),
+            None => (
+                self.unsettled(),
+                self.settles_within() + self.throttled_us(),
+            ),
         };
         match problem {
             Some(_) if calm_for <= limit => {
@@ -67,6 +72,18 @@ impl Simulation {
             }
         }
         self.has_ended = true;
+    }
+
+    /// A drain can end long after the last fault, and its machine then joins as a new node.
+    fn settles_within(&self) -> u64 {
+        let joined_at = self.nodes.iter().map(|it| it.emptied_at).max();
+        let joined_at = joined_at
+            .filter(|_| self.context.plan.has_few_replicas())
+            .unwrap_or(0);
+        SETTLES_WITHIN.max(
+            (joined_at + NEW_NODE_SETTLES_WITHIN)
+                .saturating_sub(self.context.calm_since.unwrap_or(0)),
+        )
     }
 
     /// How long `move-bytes-per-sec` has made the snapshots of a node take. The bound keeps transfers

@@ -29,6 +29,8 @@ pub struct SimNode {
     pub mode_before: Option<DurabilityMode>,
     /// Counts the disks that it has lost.
     pub generation: u64,
+    /// When it last got an empty disk.
+    pub emptied_at: Micros,
     /// Counts its processes.
     pub life: u64,
     boot: u64,
@@ -57,6 +59,7 @@ impl SimNode {
             mode: context.plan.mode,
             mode_before: None,
             generation: 0,
+            emptied_at: 0,
             life: 0,
             boot: 0,
             process: None,
@@ -177,6 +180,7 @@ impl SimNode {
     pub fn replace_disk(&mut self, generation: u64, context: &mut Context) {
         context.losses.loses(self.machine);
         (self.generation, self.disk_state) = (generation, Arc::default());
+        self.emptied_at = context.now();
         self.disk = new_disk(self.id(), context);
         (self.is_damaged, self.is_gone) = (false, false);
     }
