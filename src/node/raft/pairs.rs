@@ -42,7 +42,8 @@ pub(super) fn has_pair(group: &GroupReplica) -> bool {
 pub(super) fn tick(parts: RaftParts, place: usize) -> bool {
     let local = &parts.cx.groups[place];
     let (group, by, epoch) = (local.id, local.replica.id(), local.replica.epoch());
-    let conditions = (local.standing.nodes.iter()).map(|it| (it.0, condition_of(&parts, it.1)));
+    let conditions =
+        (local.standing.nodes.iter()).map(|it| (it.0, condition_of(&parts, local, it.1)));
     let conditions = BTreeMap::from_iter(conditions);
     let RaftParts { raft, cx, .. } = parts;
     let local = &cx.groups[place];
@@ -95,11 +96,12 @@ pub(super) fn is_unbound(parts: &RaftParts, group: &GroupReplica) -> bool {
         .is_none_or(|it| !it.binds(group.replica.epoch()))
 }
 
-fn condition_of(parts: &RaftParts, node: NodeId) -> PeerCondition {
+/// A candidate has already waited for a busy node, which may answer probes for ever although its replica is gone.
+fn condition_of(parts: &RaftParts, local: &GroupReplica, node: NodeId) -> PeerCondition {
     let now = parts.cx.monotonic();
     if parts.shutdowns.has_left(node) || parts.raft.conditions.delays_commits(node) {
         PeerCondition::Unfit
-    } else if liveness::is_excused(parts.raft, node, now)
+    } else if local.replica.leader().is_some() && liveness::is_excused(parts.raft, node, now)
         || parts.cx.shared.executions.others(now).contains(&node)
     {
         PeerCondition::Busy
@@ -114,7 +116,7 @@ pub(super) fn is_premature(parts: &RaftParts, place: usize, order: &Order) -> bo
         return false;
     };
     let is_unfit = |node| {
-        condition_of(parts, node) == PeerCondition::Unfit
+        condition_of(parts, group, node) == PeerCondition::Unfit
             || parts.raft.conditions.unsteady.contains(&node)
     };
     group.membership.is_one_voter()
