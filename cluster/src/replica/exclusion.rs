@@ -41,7 +41,7 @@ impl Exclusion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerCondition {
     Normal,
-    /// Its silence is due to load.
+    /// It is alive, but too loaded to answer.
     Busy,
     /// It is shutting down, or its disk or link cannot keep up.
     Unfit,

@@ -29,7 +29,7 @@ const TURN_POLLS_MIN: u64 = 10;
 const TURN_POLLS_MAX: u64 = 100;
 /// A client that has transferred no byte for this long is stalled.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// The timeout shrinks to this while one round of stalled clients after another holds up the queue.
+/// The timeout shrinks to this while stalled clients keep blocking the queue.
 pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(15);
 
 /// The node's accounts of client memory, and the queue of clients that wait for it.
