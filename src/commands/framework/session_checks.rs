@@ -148,6 +148,14 @@ impl Session {
         )
     }
 
+    /// Whether its client gets one RESP reply for each request, and nothing else.
+    pub fn is_request_reply(&self) -> bool {
+        self.replies == ReplyMode::On
+            && self.tracking.is_none()
+            && !self.subscribed.is_any()
+            && !self.is_items
+    }
+
     /// Whether its single-key commands may take the fast path, which checks only the permissions on the key and the
     /// key's leader.
     #[inline]

@@ -24,6 +24,9 @@ const FUNCTION_RUNS: &str =
 /// Characters of a script that [`LongScript::excerpt`] keeps.
 const EXCERPT_CHARS_MAX: usize = 100;
 
+/// How often a script that occupies a worker calls the thread's [hook](set_hook).
+const HOOK_INTERVAL: Duration = Duration::from_millis(20);
+
 /// A long-running script.
 pub struct Busy {
     /// The function name; `None` for a script.
@@ -114,6 +117,20 @@ thread_local! {
     static WORKER: Cell<Option<u16>> = const { Cell::new(None) };
     /// The script that this thread runs speculatively.
     static SPECULATING: RefCell<Option<Entered>> = const { RefCell::new(None) };
+    static HOOK: RefCell<Option<Hook>> = const { RefCell::new(None) };
+}
+
+struct Hook {
+    call: Box<dyn Fn(Duration)>,
+    called_at: Option<Instant>,
+}
+
+/// Has long scripts on this worker thread call `hook` periodically, with the time that they have run. The worker is locked then.
+pub fn set_hook(hook: impl Fn(Duration) + 'static) {
+    HOOK.set(Some(Hook {
+        call: Box::new(hook),
+        called_at: None,
+    }));
 }
 
 impl Entered {
@@ -145,6 +162,19 @@ impl Entered {
             .holding
             .fetch_add(usize::from(worker.is_some()), Relaxed);
         Self(busy, all)
+    }
+
+    /// Calls the thread's hook if that is due.
+    pub(super) fn call_hook(&self) {
+        HOOK.with_borrow_mut(|hook| {
+            if let Some(hook) = hook
+                .as_mut()
+                .filter(|it| it.called_at.is_none_or(|at| at.elapsed() >= HOOK_INTERVAL))
+            {
+                (hook.call)(self.0.since.elapsed());
+                hook.called_at = Some(Instant::now());
+            }
+        });
     }
 
     pub(super) fn set_recorded(&self, is_recorded: bool) {

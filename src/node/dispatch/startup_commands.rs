@@ -11,7 +11,7 @@ use ringfort_commands::{
 };
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
-pub use ringfort_commands::scripting::busy::SCRIPT_RUNS;
+pub use ringfort_commands::scripting::busy::{set_hook as set_script_hook, SCRIPT_RUNS};
 
 use crate::host::NodeHost;
 use crate::metrics::report::ServingState;
@@ -66,9 +66,8 @@ impl EarlyCommands {
         }
     }
 
-    /// For when scripts occupy all workers.
+    /// For when scripts occupy a client's worker. The thread must have joined the node's `busy_scripts`.
     pub fn for_busy_scripts(shared: Arc<Shared>) -> Self {
-        shared.busy_scripts.join(None);
         Self {
             names: CommandNames::of(shared.settings.startup()),
             host: NodeHost::new(shared, 0),
@@ -104,12 +103,16 @@ impl EarlyCommands {
                 reply.ok();
             }
             (Some("discard"), true) => {
-                session.queue = None;
+                (session.queue, session.watched) = (None, None);
                 reply.ok();
             }
             (Some("exec"), true) => {
-                session.queue = None;
+                (session.queue, session.watched) = (None, None);
                 reply.error(why);
+            }
+            (Some("unwatch"), false) => {
+                session.watched = None;
+                reply.ok();
             }
             _ => _ = refuse(session, reply, why),
         }

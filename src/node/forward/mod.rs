@@ -26,7 +26,6 @@ use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_commands::internal::NAMES_SINCE;
-use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_protocol::OwnedArgs;
 
 use crate::context::{Context, Dispatcher, LocalRead};
@@ -37,6 +36,7 @@ use crate::request::identity::group_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
+use crate::state::execution::Occupancy;
 use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
 use retry::{ForwardAction, ForwardView, Released};
@@ -148,6 +148,11 @@ impl ForwardView for LinkContext<'_> {
             && (!self.has_link(node) || shared.impairments.is_silent(node))
     }
 
+    #[inline]
+    fn occupancy(&self, node: NodeId) -> Occupancy {
+        self.cx.shared.executions.occupancy(node, self.now())
+    }
+
     fn restarted_at(&self, group: GroupId) -> Epoch {
         self.cx.shared.topology.restarted_at(group)
     }
@@ -181,30 +186,12 @@ pub fn submit(
     if is_misrouted(worker.cx(), invocation, group, &target) {
         return worker.reroute(invocation, group, target);
     }
-    if is_refused_for_a_script(worker, group, &target) {
-        return worker.cx_mut().complete_error(target, SCRIPT_RUNS);
-    }
     if anchors::take(worker, invocation, group, target) {
         return;
     }
     let (forwarding, links) = worker.forwarding();
     forwarding.send_or_hold(invocation, group, target, &links);
     run_actions(worker);
-}
-
-/// Whether a client's command would go to a node whose own clients get BUSY.
-#[inline]
-fn is_refused_for_a_script(
-    worker: &mut impl ForwardHost,
-    group: GroupId,
-    target: &ReplyTo,
-) -> bool {
-    let (forwarding, links) = worker.forwarding();
-    let (executions, now) = (&links.cx.shared.executions, links.cx.monotonic());
-    executions.has_others(now)
-        && matches!(target.waiter, Waiter::Client { .. })
-        && (forwarding.next_node(group, &links))
-            .is_some_and(|it| executions.refuses_clients(it, now))
 }
 
 /// Takes commands of one group that this node has accepted as its leader, and certainly not applied.
@@ -225,6 +212,9 @@ pub fn take_back(worker: &mut impl ForwardHost, commands: Vec<Forwarded>) {
 pub fn tick(worker: &mut impl ForwardHost) {
     let (forwarding, links) = worker.forwarding();
     forwarding.tick(&links);
+    if links.cx.shared.executions.has_others(links.now()) {
+        forwarding.refuse_for_scripts(&links);
+    }
     links.cx.io.anchored.tick();
     run_actions(worker);
 }

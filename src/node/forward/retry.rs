@@ -13,6 +13,7 @@
 //! Before semantics version 8 there are no sessions. The previous leader then gets some time to
 //! reply, and a write whose reply is lost is answered UNKNOWN.
 
+mod busy;
 mod doubt;
 mod hints;
 mod reads;
@@ -41,6 +42,7 @@ use crate::reply::io::Forwarded;
 use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
+use crate::state::execution::Occupancy;
 pub use session::SESSION_IDLE_MS;
 pub(super) use splits::Released;
 
@@ -110,6 +112,9 @@ pub trait ForwardView {
     /// Whether the group's only replica is on a dead node, so that no election is worth waiting for.
     fn is_dead(&self, _group: GroupId) -> bool {
         false
+    }
+    fn occupancy(&self, _node: NodeId) -> Occupancy {
+        Occupancy::Free
     }
     /// The group to which this node has sent a request.
     fn group_of_request(&self, request: u64) -> GroupId;
@@ -372,7 +377,7 @@ impl Forwarding {
         self.held_bytes += held.cost();
         let must_wait =
             self.has_waiting(group) || view.is_deposed(group) || !self.may_send(&mut held, view);
-        match self.next_node(group, view) {
+        match self.next_free_node(group, view) {
             _ if view.is_dead(group) => self.fail(&held, NO_LEADER),
             Some(to) if !must_wait || planted!(ForwardOvertakes) => self.send(held, to, view),
             _ => {
@@ -537,7 +542,7 @@ impl Forwarding {
         } else if self.is_past(until, view) || view.is_dead(group) {
             self.fail(&held, NO_LEADER);
         } else if let Some(to) =
-            (self.next_node(group, view)).filter(|_| self.may_send(&mut held, view))
+            (self.next_free_node(group, view)).filter(|_| self.may_send(&mut held, view))
         {
             self.send(held, to, view);
         } else {

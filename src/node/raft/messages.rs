@@ -118,6 +118,7 @@ fn pass_on(cx: &mut Context, worker: u16, from: NodeId, packet: Packet) {
 fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet, now: Monotonic) {
     let parts = host.raft_parts();
     parts.raft.contacts.heard(from, now);
+    parts.cx.shared.executions.heard_worker(from, now);
     let may_tie = parts.raft.may_tie(parts.cx, place);
     let local = &mut parts.cx.groups[place];
     let mine = local.standing.is_held.then(|| Mine {

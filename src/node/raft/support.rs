@@ -20,6 +20,7 @@ pub(super) fn tick(parts: RaftParts, now: Monotonic) {
 
 pub(super) fn receive(parts: RaftParts, from: NodeId, beat: &Beat, now: Monotonic) {
     parts.raft.contacts.heard(from, now);
+    parts.cx.shared.executions.heard_worker(from, now);
     if (parts.raft.supports).receive(from, beat, now, steady_at(now).0) {
         let (node, worker) = (from, beat.from_worker);
         parts.raft.watch.on_answer(Peer { node, worker });

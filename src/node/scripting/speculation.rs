@@ -27,6 +27,7 @@ use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
+use crate::state::execution::Occupancy;
 use crate::txn::driver;
 use crate::txn::offload::{Work, Worked};
 
@@ -204,7 +205,7 @@ pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> b
     }
     // Such a node would answer only when its script has ended.
     let (executions, now) = (&cx.shared.executions, cx.monotonic());
-    if (executions.others(now).iter()).any(|it| executions.refuses_clients(*it, now)) {
+    if (executions.others(now).iter()).any(|it| executions.occupancy(*it, now) != Occupancy::Free) {
         host.cx_mut()
             .answer_error(call.conn, call.wanted, UNKILLABLE);
         return true;

@@ -29,8 +29,17 @@ pub struct CommittedEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ExecutionReport {
     pub entries: Vec<CommittedEntry>,
-    /// Scripts have occupied all its workers for longer than `busy-reply-threshold`.
-    pub refuses_clients: bool,
+    pub scripts: Occupancy,
+}
+
+/// Whether scripts occupy all workers of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Occupancy {
+    #[default]
+    Free,
+    /// For longer than `busy-reply-threshold`.
+    Overdue,
+    Occupied,
 }
 
 #[derive(Clone, Copy)]
@@ -47,8 +56,8 @@ struct Current(Mutex<Option<Execution>>);
 /// The node-wide state.
 pub struct Executions {
     workers: Box<[Arc<Current>]>,
-    /// Until when each other node counts as executing, and [`ExecutionReport::refuses_clients`].
-    others: Mutex<BTreeMap<NodeId, (Monotonic, bool)>>,
+    /// Until when each other node counts as executing, and what it has reported.
+    others: Mutex<BTreeMap<NodeId, (Monotonic, Occupancy)>>,
     /// The latest of those times.
     others_until: AtomicU64,
 }
@@ -73,14 +82,14 @@ impl Executions {
         let repeated = long.iter().filter(|it| !sends_effects(it.0));
         (!long.is_empty()).then(|| ExecutionReport {
             entries: repeated.filter_map(|it| it.1.entry).collect(),
-            refuses_clients: false,
+            scripts: Occupancy::Free,
         })
     }
 
     pub(crate) fn heard(&self, node: NodeId, report: &ExecutionReport, now: Monotonic) {
         let (mut others, until) = (self.others.locked(), now.plus_us(REPORT_US));
         others.retain(|_, it| now < it.0);
-        others.insert(node, (until, report.refuses_clients));
+        others.insert(node, (until, report.scripts));
         self.others_until.fetch_max(until.0, Relaxed);
     }
 
@@ -97,11 +106,26 @@ impl Executions {
         current.map(|(node, _)| *node).collect()
     }
 
-    /// See [`ExecutionReport::refuses_clients`].
     #[inline]
-    pub(crate) fn refuses_clients(&self, node: NodeId, now: Monotonic) -> bool {
-        self.has_others(now)
-            && (self.others.locked().get(&node)).is_some_and(|it| now < it.0 && it.1)
+    pub(crate) fn occupancy(&self, node: NodeId, now: Monotonic) -> Occupancy {
+        let reported = self
+            .has_others(now)
+            .then(|| self.others.locked().get(&node).copied());
+        reported
+            .flatten()
+            .filter(|it| now < it.0)
+            .map_or(Occupancy::Free, |it| it.1)
+    }
+
+    /// A worker of another node has sent a message, so scripts do not occupy all of them.
+    #[inline]
+    pub(crate) fn heard_worker(&self, node: NodeId, now: Monotonic) {
+        if self.has_others(now) {
+            self.others
+                .locked()
+                .entry(node)
+                .and_modify(|it| it.1 = Occupancy::Free);
+        }
     }
 }
 

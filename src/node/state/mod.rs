@@ -51,7 +51,7 @@ use crate::reply::inbox::Inbox;
 use crate::reply::io::{Message, Task};
 use crate::tls::ClientCertificates;
 use budgets::OverheadGauges;
-use execution::{ExecutionReport, Executions};
+use execution::{ExecutionReport, Executions, Occupancy};
 use lifecycle::Lifecycle;
 use snapshots::SnapshotStatus;
 
@@ -222,9 +222,12 @@ impl NodeState {
     /// What other nodes are told while a worker executes a long command.
     pub fn execution_report(&self) -> Option<ExecutionReport> {
         let mut report = (self.executions).report(|it| self.busy_scripts.is_recorded_by(it))?;
-        let mut held = (0..self.workers()).map(|it| self.busy_scripts.held_for(it));
-        report.refuses_clients =
-            held.all(|it| it.is_some_and(|it| self.exceeds_busy_threshold(it)));
+        let held = (0..self.workers()).map(|it| self.busy_scripts.held_for(it));
+        report.scripts = match held.min().flatten() {
+            Some(shortest) if self.exceeds_busy_threshold(shortest) => Occupancy::Overdue,
+            Some(_) => Occupancy::Occupied,
+            None => Occupancy::Free,
+        };
         Some(report)
     }
 

@@ -80,6 +80,7 @@ fn receive(
     workers: &[ArrivalSender],
     arrivals: mpsc::Receiver<Arrival>,
 ) -> io::Result<()> {
+    shared.busy_scripts.join(None);
     let server = EarlyServer {
         commands: EarlyCommands::for_busy_scripts(shared.clone()),
         shared: shared.clone(),

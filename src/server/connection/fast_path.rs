@@ -192,6 +192,7 @@ impl Handle {
     /// Moves the replies of unlocked reads to the outbox, ahead of later replies.
     #[inline]
     pub(super) fn queue_ready_replies(&self, local: &ClientThread, worker: &mut Worker) {
+        self.is_answered.set(false);
         let mut ready = self.ready.take();
         if !ready.is_empty() {
             worker.cx.io.outbox(self.conn).out.append(&mut ready);

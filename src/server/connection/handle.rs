@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{ErrorKind, IoSlice};
+use std::rc::Weak;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Instant;
@@ -17,6 +18,7 @@ use ringfort_node::state::reply_memory::ReplyMemory;
 use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
 use ringfort_settings::OutputLimit;
 
+use super::busy::Parking;
 use super::coalescer::LastAnswer;
 use super::stalled_readers::Progress;
 use super::tls::TlsLayer;
@@ -44,6 +46,9 @@ pub struct Handle {
     /// The connection's task waits for replies to go out before it reads on.
     pub(super) waits_for_replies: Cell<bool>,
     waker: RefCell<Option<Waker>>,
+    /// The worker is known to owe the client nothing.
+    pub(super) is_answered: Cell<bool>,
+    pub(super) parking: RefCell<Weak<Parking>>,
     /// Replies of unlocked reads. They precede everything in the outbox.
     pub(super) ready: RefCell<Vec<u8>>,
     /// A turn of this thread, and how many of the connection's writes are staged in it.
@@ -81,6 +86,8 @@ impl Handle {
             is_closing: Cell::new(false),
             waits_for_replies: Cell::new(false),
             waker: RefCell::default(),
+            is_answered: Cell::new(true),
+            parking: RefCell::default(),
             ready: RefCell::default(),
             staged_writes: Cell::default(),
             client,
@@ -160,6 +167,7 @@ impl Handle {
         if self.answers.is_some() {
             return self.take_text(worker);
         }
+        self.is_answered.set(outbox.waiting() == 0);
         Some(std::mem::take(&mut outbox.out))
     }
 
@@ -224,6 +232,7 @@ impl Handle {
         let outbox = worker.cx.io.outbox(self.conn);
         self.window.set_in_flight(outbox.waiting());
         let unsent = outbox.unsent_bytes();
+        self.is_answered.set(outbox.waiting() | unsent == 0);
         if unsent | self.replies_held.get() > 0 {
             self.hold_replies(worker, unsent);
         }

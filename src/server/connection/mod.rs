@@ -5,6 +5,7 @@
 mod backpressure;
 mod batch_write;
 mod blocked;
+mod busy;
 mod coalescer;
 mod fast_path;
 mod handle;
@@ -46,6 +47,7 @@ use ringfort_protocol::{Args, Parsed, ProtocolError, RequestParser, Span};
 
 pub use batch_write::{write_together, ReadyReplies};
 use blocked::Wait;
+pub use busy::answer_during_scripts;
 pub use fast_path::{send_reads, submit_writes};
 pub use handle::{close_idle, close_over_limit, Handle};
 use input::{QueryBuffer, SHARED_READ_BYTES};
@@ -149,19 +151,27 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(mut self) {
+    async fn run(mut self: Box<Self>) {
+        let parking = Rc::new(busy::Parking::default());
+        self.handle.parking.replace(Rc::downgrade(&parking));
+        let unpark = || parking.take().expect("others borrow it only between polls");
         // A client from the start-up phase may have to log in again first.
         let mut first = self.session.pending.take().map(Next::Pending);
         loop {
             let mut next = match first.take() {
                 Some(first) => first,
                 None => {
-                    std::future::poll_fn(|cx| {
-                        let next = self.poll(cx);
-                        self.count_held_requests();
+                    parking.set(Some(self));
+                    let next = std::future::poll_fn(|cx| {
+                        let mut connection = unpark();
+                        let next = connection.poll(cx);
+                        connection.count_held_requests();
+                        parking.set(Some(connection));
                         next
                     })
-                    .await
+                    .await;
+                    self = unpark();
+                    next
                 }
             };
             loop {
@@ -185,6 +195,7 @@ impl Connection {
                     Next::Pending(pending) => {
                         self.handle.window.release_first();
                         self.wait_for(pending).await;
+                        self.handle.is_answered.set(self.outstanding() == (0, 0));
                     }
                 }
                 // Held-back requests run before anything new is read.
@@ -641,6 +652,9 @@ impl Connection {
         let conn = self.handle.conn;
         let outbox = worker.cx.io.outbox(conn);
         self.handle.window.started(outbox.waiting());
+        self.handle
+            .is_answered
+            .set(outbox.waiting() | outbox.unsent_bytes() == 0);
         let unsent = outbox.out.len();
         let last = self.session.last_command;
         self.handle.client.was_active(worker.cx.now(), last, left);

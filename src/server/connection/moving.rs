@@ -29,7 +29,7 @@ impl Connection {
     }
 
     /// Returns the connection if it cannot move now.
-    pub(super) fn move_to(mut self, thread: usize) -> Option<Self> {
+    pub(super) fn move_to(mut self: Box<Self>, thread: usize) -> Option<Box<Self>> {
         let there = self.local.siblings[thread].clone();
         let Ok(place) = there.try_reserve() else {
             return Some(self);

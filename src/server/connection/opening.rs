@@ -83,7 +83,8 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     local.shared.clients.add(client.clone());
     worker.cx.io.stats.connections_received.add(1);
     local.stats().connected_clients.add(1);
-    if !replies.is_empty() {
+    let is_answered = replies.is_empty();
+    if !is_answered {
         worker.cx.io.outbox(conn).out = replies;
         worker.cx.io.touch(conn);
         local.want_turn();
@@ -98,6 +99,7 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
         client,
         &local.shared.overhead.clients,
     ));
+    handle.is_answered.set(is_answered);
     spawn(local, handle, read, session, new.permit, &requests);
     Ok(())
 }
@@ -145,7 +147,7 @@ pub(super) fn spawn(
         has_turn: false,
         permit: Some(permit),
     };
-    tokio::task::spawn_local(connection.run());
+    tokio::task::spawn_local(Box::new(connection).run());
 }
 
 /// Deregisters a connection that has ended.

@@ -61,30 +61,32 @@ impl TlsLayer {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        match self.read(&mut Incoming(socket, cx), into.initialize_unfilled()) {
+            Ok(bytes) => {
+                into.advance(bytes);
+                Poll::Ready(Ok(()))
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
+            Err(error) => {
+                // Send the alert, if the socket accepts it.
+                let _ = self.resume_send(socket.as_ref());
+                Poll::Ready(Err(error))
+            }
+        }
+    }
+
+    /// Like a non-blocking read from `socket`.
+    pub fn read(&self, socket: &mut dyn Read, into: &mut [u8]) -> io::Result<usize> {
         let mut tls = self.0.borrow_mut();
         loop {
-            match tls.reader().read(into.initialize_unfilled()) {
-                Ok(bytes) => {
-                    into.advance(bytes);
-                    return Poll::Ready(Ok(()));
-                }
+            match tls.reader().read(into) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 // Many clients close without sending close_notify.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                    return Poll::Ready(Ok(()));
-                }
-                Err(error) => return Poll::Ready(Err(error)),
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
+                read => return read,
             }
-            match tls.read_tls(&mut Incoming(socket, cx)) {
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
-                Err(error) => return Poll::Ready(Err(error)),
-            }
-            if let Err(error) = tls.process_new_packets() {
-                // Send the alert, if the socket accepts it.
-                let _ = send_records(&mut tls, socket.as_ref());
-                return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, error)));
-            }
+            tls.read_tls(socket)?;
+            (tls.process_new_packets()).map_err(|it| io::Error::new(ErrorKind::InvalidData, it))?;
         }
     }
 

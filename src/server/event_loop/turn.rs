@@ -88,6 +88,7 @@ async fn serve_arrivals(
     peers: Option<&WorkerPeers>,
     mut inbox: ThreadInbox,
 ) {
+    connection::answer_during_scripts(local);
     let mut tasks = vec![
         spawn_local(turns(local.clone())),
         spawn_local(connection::send_reads(local.clone())),

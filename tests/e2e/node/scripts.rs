@@ -153,6 +153,39 @@ fn who_comes_while_a_script_holds_the_only_worker_hears_so() {
     assert!(ask(&mut other, &["SCRIPT", "KILL"]).starts_with("-NOTBUSY "));
 }
 
+/// Only new connections got BUSY. Those of a pool waited for the end of the script.
+#[test]
+fn open_connections_get_busy_in_order_and_go_on_afterwards() {
+    let bound = ["--threads", "1", "--script-instructions-max", WRITES_BOUND];
+    let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
+    let (mut pooled, mut blocked) = (node.connect(), node.connect());
+    assert_eq!(ask(&mut pooled, &["SET", "kept", "old"]), "+OK");
+    write!(blocked.0.get_mut(), "BRPOPLPUSH jobs taken 0\r\nPING\r\n").expect("the node listens");
+    until("it is blocked", || {
+        pooled.stat("clients", "blocked_clients") == 1
+    });
+    let mut writer = begin_to_write(&node, "k");
+    assert_eq!(ask(&mut pooled, &["SET", "kept", "new"]), BUSY);
+    assert!(ask(&mut pooled, &["SCRIPT", "KILL"]).starts_with("-UNKILLABLE "));
+    // The script ends in the middle of a transaction and of a request.
+    write!(
+        pooled.0.get_mut(),
+        "MULTI\r\nDEL kept\r\n*2\r\n$3\r\nDEL\r\n$4\r\nke"
+    )
+    .expect("the node listens");
+    assert_eq!([(); 2].map(|()| next_line(&mut pooled)), ["+OK", BUSY]);
+    next_line(&mut writer);
+    write!(pooled.0.get_mut(), "pt\r\n").expect("the node listens");
+    assert_eq!(next_line(&mut pooled), "+QUEUED");
+    assert!(ask(&mut pooled, &["EXEC"]).starts_with("-EXECABORT"));
+    assert_eq!(ask(&mut pooled, &["GET", "kept"]), "old");
+    assert_eq!(ask(&mut pooled, &["LPUSH", "jobs", "job"]), ":1");
+    assert_eq!(
+        [(); 3].map(|()| next_line(&mut blocked)),
+        ["$3", "job", "+PONG"]
+    );
+}
+
 #[test]
 fn followers_answer_busy_while_a_script_holds_their_leader() {
     let cluster = TestCluster::start_with(&[
@@ -176,6 +209,8 @@ fn followers_answer_busy_while_a_script_holds_their_leader() {
     write!(clients[leader].0.get_mut(), "EVAL \"{script}\" 1 k\r\n").expect("the node listens");
     // An open connection is served by the follower's worker, which is therefore not running the script.
     let follower = &mut clients[(leader + 1) % 3];
+    // A read that was forwarded before the threshold gets it too.
+    until("a read is refused", || ask(follower, &["GET", "k"]) == BUSY);
     until_unkillable(cluster.members[(leader + 1) % 3].port);
     assert_eq!(ask(follower, &["SET", "k", "v"]), BUSY);
     assert_eq!(ask(follower, &["PING"]), "+PONG");

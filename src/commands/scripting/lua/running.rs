@@ -205,6 +205,7 @@ impl RunningScript<'_> {
         }
         let busy = self.busy.as_ref()?;
         busy.set_recorded(super::super::effects::is_recording());
+        busy.call_hook();
         busy.is_killed().then_some(Excess::Killed)
     }
 
