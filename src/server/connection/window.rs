@@ -148,7 +148,7 @@ impl Connection {
             .window
             .room(handle.client.commands.get(), bytes, share);
         // Requests with large replies run a few at a time, and the others can wait in the socket.
-        let read_bytes = match handle.window.has_large_replies() {
+        let read_bytes = match handle.window.reply_bytes() >= SHARE_BYTES_MIN / REQUEST_SHARES {
             true => share / REQUEST_SHARES,
             false => share,
         };

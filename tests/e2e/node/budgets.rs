@@ -215,6 +215,28 @@ fn hundreds_of_clients_that_do_not_read_take_little_memory() {
     }
 }
 
+#[test]
+fn rest_clients_that_do_not_read_are_closed_and_others_are_served() {
+    let cluster = TestCluster::start_with(&[("--profile", "cache"), ("--maxmemory", "32mb")]);
+    until("the cluster is whole", || cluster.is_whole());
+    let (member, value) = (&cluster.members[0], "v".repeat(1 << 20));
+    let mut watcher = connect_to(member.port);
+    assert_eq!(ask(&mut watcher, &["SET", "page", &value]), "+OK");
+    let requests = "GET /v1/keys/page/value HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(30);
+    let mut stalled = Vec::from_iter((0..60).map(|_| connect_to(member.http_port)));
+    stalled
+        .iter_mut()
+        .for_each(|client| send(client, &requests));
+    // Otherwise they are closed after 30 seconds.
+    let began = std::time::Instant::now();
+    until("most are closed", || {
+        assert!(ask(&mut watcher, &["GET", "page"]) == value);
+        assert!(began.elapsed() < Duration::from_secs(28));
+        stalled.retain_mut(|client| client.0.get_mut().write_all(b"\r\n").is_ok());
+        stalled.len() < 30
+    });
+}
+
 /// Clients that had made no progress for a millisecond were closed when many of them waited for large replies.
 #[test]
 fn many_slow_readers_of_large_values_wait_and_none_is_closed() {
