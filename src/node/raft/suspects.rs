@@ -44,7 +44,15 @@ pub fn agree(host: &mut impl RaftHost, request: &Agree) -> bool {
             == (request.replica, request.suspect, request.last, false)
     });
     let is_affected = request.suspect || request.elected == request.replica;
-    is_unchanged && (!is_affected || restrict_vote(host, place, request.elected, request.term))
+    let agrees =
+        is_unchanged && (!is_affected || restrict_vote(host, place, request.elected, request.term));
+    let cx = host.cx_mut();
+    // The candidate agrees last. Its election timeout can be longer than the time to the next agreement, which restarts it.
+    if agrees && request.elected == request.replica && !cx.groups[place].replica.is_leader() {
+        cx.groups[place].replica.campaign();
+        cx.mark_ready(place);
+    }
+    agrees
 }
 
 /// Activates a replica that votes only for `candidate`, and only in terms after `term`.
