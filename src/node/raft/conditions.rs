@@ -155,7 +155,8 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     for node in parts.raft.silent_nodes(now) {
         parts.raft.conditions.links.suspect(node);
     }
-    if parts.raft.conditions.links.is_idle() {
+    // Findings are still published if the checks were reset.
+    if parts.raft.conditions.links.is_idle() && parts.raft.conditions.unsteady.is_empty() {
         return;
     }
     let (peers, mut loaded) = (peers_of(parts.cx), liveness::loaded_nodes(parts));
