@@ -62,7 +62,6 @@ const MUST_HAPPEN: &[&str] = &[
     "scripts applied by their effects",
     "stored scripts run",
     "exclusions requested",
-    "exclusions synced",
     "changes of replicas",
     "clean stops",
     "sessions settled",

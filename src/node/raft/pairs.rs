@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::meta::{ExclusionRequest, PAIRS_SINCE};
 use ringfort_cluster::replica::{Exclusion, PeerCondition};
-use ringfort_cluster::{Batch, Epoch, GroupId, LogEntry, MetaCommand, NodeId};
+use ringfort_cluster::{Epoch, GroupId, NodeId};
 use ringfort_controller::{Order, Task};
 
 use super::{liveness, meta, RaftParts};
@@ -121,27 +121,4 @@ pub(super) fn is_premature(parts: &RaftParts, place: usize, order: &Order) -> bo
     };
     group.membership.is_one_voter()
         && matches!(promote[..], [id] if group.node_of(id).is_some_and(is_unfit))
-}
-
-/// Whether an entry of the meta group grants an exclusion. No power cut may undo that, whatever the durability setting.
-pub(crate) fn grants_exclusion(entry: &LogEntry) -> bool {
-    let Ok(batch) = Batch::decode(&entry.data) else {
-        return false;
-    };
-    let (mut cursor, mut spans) = (batch.cursor(), Vec::new());
-    while let Ok(Some(_)) = cursor.next_into(&mut spans) {}
-    let mut args = spans
-        .iter()
-        .filter_map(|it| batch.bytes().get(it.0 as usize..it.1 as usize));
-    let grants = args.any(|it| {
-        matches!(
-            MetaCommand::decode(it),
-            Ok(MetaCommand::Exclude {
-                confirms: false,
-                ..
-            })
-        )
-    });
-    reached("exclusions synced", grants.into());
-    grants
 }

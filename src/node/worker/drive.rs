@@ -117,7 +117,10 @@ impl Worker {
         let commit = group.replica.known_commit_if_persisted();
         for entry in &self.cx.turn.outputs.entries {
             wal.push(group.file_id, commit, entry);
-            self.cx.log.sync_once |= group.meta.is_some() && raft::pairs::grants_exclusion(entry);
+            // Nodes store a topology and act on it at once, so no power cut may undo it.
+            self.cx.log.sync_once |= group.meta.as_ref().is_some_and(|it| it.nodes.len() > 1)
+                && !entry.data.is_empty()
+                && !planted!(MetaEntryNotSynced);
         }
         let hard_state = self.cx.turn.outputs.hard_state;
         if let Some(state) = hard_state.filter(|_| !planted!(VoteNotWritten)) {

@@ -1,5 +1,6 @@
 //! Two replicas survive the loss of any one node, a stale copy never serves, and the number of replicas changes online.
 
+use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 
 use super::support::{ask, exchange, page, simulated, sleep, until, with, MoreFlags, TestCluster};
@@ -141,6 +142,67 @@ fn a_stale_copy_does_not_take_over_when_the_meta_group_loses_power_after_the_exc
             .iter()
             .all(|it| it == "old" || it == "new"));
         cluster.verify();
+    });
+}
+
+/// Whether the meta group's log on disk has lost an exclusion that was in use when all nodes lost power.
+fn is_exclusion_forgotten_in_a_power_cut() -> bool {
+    let cluster = start(STORE, 2);
+    let exclusions = || {
+        with(|it| it.newest_topology())
+            .expect("nodes run")
+            .exclusions()
+    };
+    (0..6).any(|round| {
+        sleep(2 * SECOND + round as u64 * 170 * MILLISECOND);
+        let before = exclusions();
+        let in_use = || {
+            exclusions()
+                .into_iter()
+                .find(|(group, it)| it.is_confirmed && before.get(group) != Some(it))
+        };
+        cluster.kill(round % 3);
+        until("a replica is excluded", || in_use().is_some());
+        let (group, used) = in_use().expect("it was just seen");
+        (1..3).for_each(|at| with(|it| it.nodes[(round + at) % 3].crash(true, &mut it.context)));
+        (0..3).for_each(|at| cluster.start_node_with(at, STORE));
+        let of_leader = || {
+            with(|it| {
+                it.map_replicas(|it| {
+                    it.meta
+                        .as_ref()
+                        .filter(|_| it.leads())
+                        .map(|it| it.exclusions())
+                })
+            })
+            .into_iter()
+            .flatten()
+            .next()
+        };
+        until("the meta group has a leader", || of_leader().is_some());
+        let is_kept = of_leader()
+            .expect("it was just seen")
+            .get(&group)
+            .is_some_and(|it| it.replica == used.replica && it.applies_in(used.last));
+        if is_kept {
+            until_voters(&cluster, 2);
+        }
+        !is_kept
+    })
+}
+
+/// A group also stayed without a leader: the agreement on its candidate was repeated before that had campaigned.
+#[test]
+fn no_exclusion_is_forgotten_in_a_power_cut() {
+    simulated(|| assert!(!is_exclusion_forgotten_in_a_power_cut()));
+}
+
+/// The seeds cannot find this deliberate bug: they never cut the power of a quorum under `everysec`, because that may lose writes.
+#[test]
+fn an_exclusion_that_is_not_synced_is_found() {
+    simulated(|| {
+        PLANTED_BUG.get_or_init(|| "MetaEntryNotSynced");
+        assert!(is_exclusion_forgotten_in_a_power_cut());
     });
 }
 
