@@ -16,7 +16,7 @@ mod link_check;
 pub mod liveness;
 pub mod messages;
 pub mod meta;
-pub(crate) mod pairs;
+mod pairs;
 mod read_leases;
 pub mod recover;
 pub mod replicas;
@@ -52,6 +52,8 @@ const WARNING_INTERVAL_US: u64 = 5_000_000;
 pub struct RaftDriver {
     /// The epoch of the topology that this worker has applied.
     pub topology_epoch: Epoch,
+    /// That topology is applied again until they are dropped.
+    has_replicas_to_drop: bool,
     /// The cluster has removed this node.
     pub is_removed: bool,
     pub healing: healing::Healing,
@@ -138,6 +140,7 @@ impl RaftDriver {
     pub(crate) fn new(topology: &Topology, worker: u16, seed: u64) -> Self {
         Self {
             topology_epoch: Epoch::ZERO,
+            has_replicas_to_drop: false,
             is_removed: false,
             healing: healing::Healing::new(topology),
             contacts: Default::default(),

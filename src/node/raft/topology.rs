@@ -21,8 +21,8 @@ pub struct ReplicaChanges {
     pub drop: Vec<(GroupId, ReplicaId)>,
     /// To be started empty.
     pub start: Vec<(GroupId, ReplicaId)>,
-    /// A replica is to be dropped later, when no other one depends on it.
-    is_partial: bool,
+    /// To be dropped later, when no other replica depends on them.
+    needed: Vec<GroupId>,
 }
 
 impl ReplicaChanges {
@@ -58,7 +58,7 @@ impl ReplicaChanges {
         drop.retain(|it| !needed.contains(&it.0));
         start.retain(|it| !needed.contains(&it.0));
         Self {
-            is_partial: !needed.is_empty(),
+            needed,
             topology,
             drop,
             start,
@@ -91,7 +91,7 @@ impl RaftDriver {
     /// Whether the node knows a topology that this worker has not applied.
     #[inline]
     pub fn has_new_topology(&self, cx: &Context) -> bool {
-        cx.shared.topology.epoch() > self.topology_epoch
+        cx.shared.topology.epoch() > self.topology_epoch || self.has_replicas_to_drop
     }
 
     /// A replica change has failed: the topology is applied again on the next tick.
@@ -129,7 +129,13 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
     let peers = topology.nodes.keys().filter(|node| **node != me).count();
     open_files::keep_back(cx.reader.workers.into(), peers);
     raft.topology_epoch = topology.epoch;
-    if changes.is_partial {
+    raft.has_replicas_to_drop = !changes.needed.is_empty();
+    // The source of a join serves no keys, so it need not hold up the node lease. Its target needs that lease to catch up.
+    if changes
+        .needed
+        .iter()
+        .any(|it| !cx.reader.map.has_joined(*it))
+    {
         raft.retry_topology();
     }
     if topology.removed.contains_key(&me) && !std::mem::replace(&mut raft.is_removed, true) {
