@@ -30,6 +30,22 @@ const NEW_NODE_SETTLES_WITHIN: u64 = 30 * SECOND;
 const STABLE_FOR: u64 = 1500 * MILLISECOND;
 
 impl Simulation {
+    /// Shows in a verbose run what each replica is stuck at.
+    pub fn log_replicas(&self) {
+        for (machine, node) in self.nodes.iter().enumerate() {
+            let describe = |it: &GroupReplica| {
+                let replica = &it.replica;
+                format!(
+                    "machine {machine} group {} replica {}: term {}, leader {:?}, last {}, committed {}, applied {}, {:?}",
+                    it.id, replica.id(), replica.term(), replica.leader(), replica.last_index(), replica.committed(), it.applied().0, it.membership
+                )
+            };
+            for line in node.process.iter().flat_map(|it| it.map_replicas(describe)) {
+                self.context.log(|| line);
+            }
+        }
+    }
+
     /// Ends the run, or checks again later.
     pub fn end_if_settled(&mut self) {
         let calm_for = self.context.now() - self.context.calm_since.expect("faults have ended");
@@ -58,7 +74,10 @@ impl Simulation {
             Some(_) if calm_for <= limit => {
                 return self.context.agenda.after(4 * TICK_US, Event::End)
             }
-            Some(problem) => self.context.check(Err(format!("no progress: {problem}"))),
+            Some(problem) => {
+                self.log_replicas();
+                self.context.check(Err(format!("no progress: {problem}")));
+            }
             None => {
                 let probe = self.context.probe;
                 self.map_replicas(|group| {

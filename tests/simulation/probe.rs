@@ -108,6 +108,9 @@ impl Observer for Probe {
         plant_flaw(self.bug, &mut worker.raft.supports);
         for group in &mut worker.cx.groups {
             forget_read_leases(self.bug, &mut group.replica);
+            if self.bug == Some(Bug::ExclusionEndsPromise) {
+                group.replica.break_promise_to_excluded_leader();
+            }
             self.state().oracle.note_term(group);
         }
     }

@@ -116,6 +116,14 @@ impl Process {
             .collect()
     }
 
+    /// Whether it tells other nodes that it executes a long command.
+    pub fn is_executing(&self) -> bool {
+        kernel::with(|it| it.enter(self.pid));
+        self.shared
+            .as_ref()
+            .is_some_and(|it| it.execution_report().is_some())
+    }
+
     /// Whether all workers run, and [`Process::map_workers`] skips none.
     pub fn is_inspectable(&self) -> bool {
         let workers = self.shared.as_ref().map(|it| usize::from(it.workers()));

@@ -10,6 +10,7 @@ use crate::single_failures::has_lagging_voter;
 
 /// `reset-lost-shards-after` is 10 s. Reconnecting and an election add to an outage.
 const OUTAGE_US_MIN: Micros = 6 * SECOND;
+const META_OVERDUE_US: Micros = 5 * SECOND;
 
 #[derive(Default)]
 pub struct Resets {
@@ -38,6 +39,10 @@ impl Simulation {
         }
         if !self.context.plan.is_cache() {
             return;
+        }
+        // Its voters have been without a leader for so long that they restart the meta group as soon as one is lost.
+        if self.elections.last() == Some(&0) && self.context.now() >= META_OVERDUE_US {
+            self.context.probe.state().oracle.may_restart_meta = true;
         }
         if self.has_outage() {
             self.resets.outage_us += TICK_US;

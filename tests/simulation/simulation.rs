@@ -269,7 +269,10 @@ impl Simulation {
                 .entry((machine, other.machine))
                 .or_default();
             *ticks = if is_orphaned { *ticks + 1 } else { 0 };
-            if *ticks > ORPHANED_TICKS_MAX {
+            // A worker that is paused inside a long command is still reported as executing it.
+            if *ticks > ORPHANED_TICKS_MAX
+                && !other.process.as_ref().is_some_and(Process::is_executing)
+            {
                 self.context.check(Err(format!(
                     "machine {machine} keeps a waiter of the paused machine {}",
                     other.machine

@@ -9,6 +9,8 @@ use raft::StateRole;
 
 /// A voter is missed for this many ticks before its exclusion is requested. After a pause of this process, it answers by then.
 const MISSED_TICKS_MIN: usize = 3;
+/// The same before a group's first election: the founders of a cluster do not start at the same moment.
+const FOUNDING_TICKS_MIN: usize = 20;
 /// A voter that answers counts as missing once it has acknowledged none of the entries that it lacks for this long.
 const STUCK_TICKS_MIN: usize = 12;
 
@@ -73,7 +75,7 @@ impl Membership {
         halves.filter(|it| it.len() == 2).flatten().copied()
     }
 
-    /// Whether the voters for which `counts` holds are a quorum while `excluded` is.
+    /// Whether the voters for which `counts` holds are a quorum, given the exclusion of one voter.
     fn is_quorum_without(&self, excluded: ReplicaId, counts: impl Fn(ReplicaId) -> bool) -> bool {
         [&self.voters, &self.outgoing].into_iter().all(|half| {
             let agrees = |id: &&ReplicaId| counts(**id) || half.len() == 2 && **id == excluded;
@@ -104,6 +106,7 @@ impl Replica {
             self.use_exclusion();
         }
         let is_due = |id| match self.jitter.ticks_behind_others() {
+            _ if self.raw.raft.term == 0 => self.pair.missed_ticks >= FOUNDING_TICKS_MIN,
             0 if condition(id) == PeerCondition::Unfit => true,
             delay => self.pair.missed_ticks >= MISSED_TICKS_MIN + delay,
         };
@@ -123,6 +126,15 @@ impl Replica {
     /// Whether it is in every quorum of this membership and the next one, and so needs no lease.
     pub(super) fn is_quorum_alone(&self) -> bool {
         self.excluded().is_some() && !self.raw.raft.store().membership().is_joint()
+    }
+
+    /// Campaigns as soon as the leader is excluded. A deliberate bug for the simulator.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn break_promise_to_excluded_leader(&mut self) {
+        if self.excluded().is_some() && self.excluded() == self.leader() && !self.is_writing() {
+            self.promise.until = self.now;
+            let _ = self.raw.campaign();
+        }
     }
 
     fn watch_voters(&mut self) {

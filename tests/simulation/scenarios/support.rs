@@ -87,10 +87,10 @@ pub fn sleep(duration_us: Micros) {
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = with(|it| it.context.now()) + WAIT_US_MAX;
     while !holds() {
-        assert!(
-            with(|it| it.context.now()) < deadline,
-            "timed out waiting until {what}"
-        );
+        if with(|it| it.context.now()) >= deadline {
+            with(|it| it.log_replicas());
+            panic!("timed out waiting until {what}");
+        }
         sleep(POLL_US);
     }
 }
