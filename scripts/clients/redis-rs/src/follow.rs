@@ -134,7 +134,12 @@ impl Link for Cluster {
 
     /// This client looks at the slots anew where a node answers MOVED, and nowhere else: what a dead node led it would ask of that node
     /// until it is back. So the others are asked by their addresses; one of them says MOVED, or leads it and serves it.
+    ///
+    /// It asks its first connection for the slots, and keeps that even if it is broken, as after the removal of a node. Only a command
+    /// that is routed to that node makes it drop the connection.
     fn look_anew(&mut self, key: &str) {
+        let any = RoutingInfo::SingleNode(SingleNodeRoutingInfo::RandomPrimary);
+        let _ = self.ask_node(&cmd("PING"), &Some(any));
         for node in self.known.clone() {
             let _ = self.ask_node(cmd("EXISTS").arg(key), &node);
         }
