@@ -11,8 +11,8 @@ mod place;
 mod shard_parts;
 mod sharing;
 
-pub(crate) use check::metadata_fits;
 pub use check::TopologyError;
+pub(crate) use check::{metadata_fits, takes_reserve};
 pub use leaders::Leaders;
 pub use masters::MASTERS_SINCE;
 pub use node::{

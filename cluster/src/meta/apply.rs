@@ -4,8 +4,8 @@
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
 use crate::slot::ShardMap;
 use crate::topology::{
-    metadata_fits, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX, NODES_MAX,
-    NODES_REMOVED_MAX, REPLICAS_MAX,
+    metadata_fits, takes_reserve, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX,
+    NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
 };
 use crate::types::Epoch;
 use crate::NodeId;
@@ -251,6 +251,8 @@ impl Topology {
         map: MetadataKey,
         items: impl IntoIterator<Item = (&'a String, &'a Option<Vec<u8>>)>,
     ) -> ApplyResult {
+        let keeps_reserve =
+            matches!(map, MetadataKey::Settings) && self.semantics >= super::PAIRS_SINCE;
         let map = match map {
             MetadataKey::Settings => &mut self.settings,
             MetadataKey::Users => &mut self.users,
@@ -270,7 +272,7 @@ impl Topology {
         if *map == next {
             return Ok(false);
         }
-        if !metadata_fits(&next) {
+        if !metadata_fits(&next) || keeps_reserve && takes_reserve(map, &next) {
             return Err(MetaError::MetadataFull);
         }
         *map = next;

@@ -24,14 +24,22 @@ pub enum TopologyError {
     Shard(GroupId, &'static str),
 }
 
-/// Whether a metadata map is within its limits.
-pub(crate) fn metadata_fits(metadata: &MetadataMap) -> bool {
-    let bytes: usize = metadata
+fn bytes_of(metadata: &MetadataMap) -> usize {
+    metadata
         .iter()
         .map(|(name, value)| name.len() + value.len())
-        .sum();
+        .sum()
+}
+
+/// Whether the settings would grow into the part of their map that failovers and resets need for their records.
+pub(crate) fn takes_reserve(before: &MetadataMap, after: &MetadataMap) -> bool {
+    bytes_of(after) > bytes_of(before).max(METADATA_BYTES_MAX - METADATA_BYTES_MAX / 8)
+}
+
+/// Whether a metadata map is within its limits.
+pub(crate) fn metadata_fits(metadata: &MetadataMap) -> bool {
     metadata.len() <= ITEMS_MAX
-        && bytes <= METADATA_BYTES_MAX
+        && bytes_of(metadata) <= METADATA_BYTES_MAX
         && metadata
             .keys()
             .all(|name| !name.is_empty() && name.len() <= NAME_BYTES_MAX)
@@ -136,5 +144,20 @@ impl GroupPlacement {
             Some((_, what)) => Err(what),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_may_shrink_within_the_reserve_but_not_grow() {
+        let [most, nearly_all, all] = [80, 90, 99].map(|percent| {
+            MetadataMap::from([("a".into(), vec![0; METADATA_BYTES_MAX / 100 * percent])])
+        });
+        assert!(!takes_reserve(&MetadataMap::new(), &most));
+        assert!(takes_reserve(&most, &nearly_all) && metadata_fits(&nearly_all));
+        assert!(!takes_reserve(&all, &nearly_all));
     }
 }
