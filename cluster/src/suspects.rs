@@ -182,14 +182,6 @@ pub(crate) fn is_majority(members: &Members, counts: impl Fn(&ReplicaId) -> bool
     most(&members.voters) && (members.outgoing.is_empty() || most(&members.outgoing))
 }
 
-/// Like [`is_majority`], but one voter of a pair is enough, because the other one can be excluded.
-pub(crate) fn is_majority_or_half_of_pair(
-    members: &Members,
-    counts: impl Fn(&ReplicaId) -> bool,
-) -> bool {
-    is_majority(members, &counts) || members.voters.len() == 2 && members.voters.iter().any(counts)
-}
-
 /// The nodes or replicas that must still respond. This includes allocated replicas that are in no known membership: one
 /// may be a member whose addition the others have lost.
 fn missing(

@@ -8,7 +8,7 @@
 use super::lease::lease_over_us;
 use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
 use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX, PAIRS_SINCE};
-use crate::suspects::{is_majority, is_majority_or_half_of_pair};
+use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::{NodeId, ObservedClock};
@@ -229,7 +229,7 @@ impl GroupResets {
         };
         if !is_majority(&place.members, is_left) {
             // The rest of a pair takes over, unless it is the excluded one.
-            if is_majority_or_half_of_pair(&place.members, is_left) {
+            if place.members.voters.len() == 2 && place.members.voters.iter().any(is_left) {
                 let left = place.members.voters.iter().filter(|id| is_left(id));
                 let mut nodes = left.filter_map(|id| place.node_of(*id));
                 return leaderless_us >= 2 * ELECTION_US

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ringfort_cluster::heal::{HealAnswer, HealRequest};
 use ringfort_cluster::meta::ExclusionRequest;
@@ -13,11 +12,8 @@ use ringfort_node::os::tasks::spawn_local;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
 
+use super::heal::{NAMED_MAX, REQUEST_TIMEOUT};
 use crate::service::ControlPlane;
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Groups listed in a log line.
-const NAMED_MAX: usize = 16;
 
 impl ControlPlane {
     /// One request is in flight per leader, because the missing node may be the previous leader.

@@ -28,7 +28,7 @@ use crate::wire::{ControlRequest, Response};
 const CHECK_IN_POLL: Duration = Duration::from_millis(200);
 /// The interval between check-ins, unless the topology changes or leases are short.
 const CHECK_IN_INTERVAL: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A promise is synced to disk.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before each survey of the meta group. An election takes less.
@@ -38,8 +38,8 @@ const OVERDUE_AFTER_US: u64 = 5_000_000;
 /// A longer gap between two surveys means that this node was paused.
 const SURVEY_STEP_US_MAX: u64 = (SURVEY_INTERVAL.as_micros() + REQUEST_TIMEOUT.as_micros()) as u64;
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// Shards listed in a log line.
-const NAMED_MAX: usize = 16;
+/// Shards or groups listed in a log line.
+pub(super) const NAMED_MAX: usize = 16;
 
 impl ControlPlane {
     pub(crate) async fn handle_heal(&self, from: NodeId, request: HealRequest) -> HealAnswer {
