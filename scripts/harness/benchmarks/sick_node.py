@@ -1,8 +1,9 @@
-"""What clients notice when one of three nodes is killed, hangs, is cut off, or has a bad disk or link.
+"""What clients notice when one node is killed, hangs, is cut off, or has a bad disk or link.
 
 The fault hits the Sentinel master, or with --leader the group's leader.
-Clients of all nodes send GET, SET, MULTI, scripts and BRPOP, and those of the two healthy nodes are measured.
-Targets: no error, no wait above 2 s, and from 5 s after the fault 0.8 of the throughput after a kill. With --sentinel-clients, redis-py, ioredis and
+Clients of all nodes send GET, SET, MULTI, scripts and BRPOP, and those of the healthy nodes are measured.
+Targets: no error, no acknowledged write lost, no wait above 2 s, and from 5 s after the fault 0.8 of the throughput after a kill.
+With --sentinel-clients, redis-py, ioredis and
 redis-rb also write through Sentinel, with a socket timeout and otherwise default options. Each must write again within that timeout plus 3 s.
 
 Needs root, iproute2, nftables and a C compiler. --short reports the times without a target, and fails on an error reply.
@@ -31,7 +32,7 @@ from harness.workloads.sick_cluster import FAULTS, PORT, SENTINEL_PORT, SickClus
 
 SHORT_DEFAULTS = {"rounds": 1, "seconds": 6.0, "faults": "full-disk,slow-sync,packet-loss"}
 KINDS = ("GET", "SET", "MULTI", "script", "BRPOP")
-KEYS = 1000
+KEYS, COUNTERS = 1000, 100
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('DECR', KEYS[2])"
 WARM_UP_SECONDS, SETTLED_SECONDS = 2.0, 5.0
 WAIT_SECONDS_MAX, THROUGHPUT_MIN = 2.0, 0.8
@@ -50,6 +51,8 @@ class Outcome:
     per_second: float = 0.0
     # The longest time without a successful write, for each Sentinel client.
     gaps: list[float] = field(default_factory=list)
+    # The acknowledged increments of each key, also those of the sick node's clients.
+    counts: dict[str, int] = field(default_factory=dict)
 
 
 def request(kind: str, rng: random.Random, value: bytes) -> list[tuple[str | int | bytes, ...]]:
@@ -66,6 +69,23 @@ def request(kind: str, rng: random.Random, value: bytes) -> list[tuple[str | int
     return [("LPUSH", f"queue{one}", "job"), ("BRPOP", f"queue{one}", 1)]
 
 
+def count(client: Client, key: str, outcome: Outcome) -> None:
+    began = time.time()
+    (reply,) = client.pipeline([("INCR", key)])
+    outcome.times.append((began, time.time()))
+    if isinstance(reply, ReplyError):
+        outcome.errors.append(f"INCR: {reply}")
+    else:
+        outcome.counts[key] = outcome.counts.get(key, 0) + 1
+
+
+def check_counts(host: str, counts: dict[str, int]) -> None:
+    with Client(PORT, host=host) as client:
+        found = client.pipeline([("GET", key) for key in counts])
+    if lost := [key for key, value in zip(counts, found, strict=True) if isinstance(value, ReplyError) or int(value or 0) < counts[key]]:
+        raise Failed(f"acknowledged increments of {len(lost)} keys cannot be read, such as {lost[0]!r}")
+
+
 def work(host: str, kind: str, options: argparse.Namespace, stop: threading.Event, outcome: Outcome) -> None:
     rng = random.Random(f"{options.seed} {host[-2:]} {kind}")
     value = rng.randbytes(options.value_bytes)
@@ -75,6 +95,8 @@ def work(host: str, kind: str, options: argparse.Namespace, stop: threading.Even
                 began = time.time()
                 outcome.errors += [f"{kind}: {reply}" for reply in client.pipeline(request(kind, rng, value)) if isinstance(reply, ReplyError)]
                 outcome.times.append((began, time.time()))
+                if kind == "SET":
+                    count(client, f"count {host} {rng.randrange(COUNTERS)}", outcome)
     except UNAVAILABLE as error:
         outcome.errors.append(f"{kind}: {error!r}")
 
@@ -94,7 +116,7 @@ def start_writers(cluster: SickCluster, sick: int, commands: dict[str, list[str]
 
 
 def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[str]], directory: Path) -> Outcome:
-    with sick_cluster(directory, shlex.split(options.flags)) as cluster, contextlib.ExitStack() as stack:
+    with sick_cluster(directory, shlex.split(options.flags), options.nodes) as cluster, contextlib.ExitStack() as stack:
         master, outcome, stop, stop_sick = cluster.master(), Outcome(), threading.Event(), threading.Event()
         sick = cluster.leader() if options.leader else master
         stack.callback(stop.set)
@@ -102,7 +124,7 @@ def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[st
         writers, measured = start_writers(cluster, sick, commands, stack), []
         for node, host in enumerate(cluster.hosts):
             for kind in KINDS:
-                until, into = (stop_sick, Outcome()) if node == sick else (stop, outcome)
+                until, into = (stop_sick, Outcome(counts=outcome.counts)) if node == sick else (stop, outcome)
                 thread = threading.Thread(target=work, args=(host, kind, options, until, into), daemon=True)
                 thread.start()
                 measured += [thread] * (node != sick)
@@ -121,6 +143,7 @@ def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[st
         for writer in writers:
             successes = [at for at, result in writer.results() if result == "ok"]
             outcome.gaps.append(max(later - earlier for earlier, later in pairwise([*successes, time.time()])))
+        check_counts(cluster.hosts[sick - 1], outcome.counts.copy())
         return outcome
 
 
@@ -132,6 +155,7 @@ def fault_list(text: str) -> list[str]:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--faults", type=fault_list, default=",".join(FAULTS), help="default: %(default)s")
+    parser.add_argument("--nodes", type=int, choices=range(3, 10), default=3, help="default: %(default)s")
     parser.add_argument("--rounds", type=positive(int), default=3, help="default: %(default)s")
     parser.add_argument("--seconds", type=positive(float), default=10.0, help="how long a fault lasts (default %(default)s)")
     parser.add_argument("--value-bytes", type=positive(int), default=1000, help="default: %(default)s")

@@ -1,4 +1,4 @@
-"""Three nodes, each with its own network namespace and disk, and the faults that one of them can have."""
+"""Nodes, each with its own network namespace and disk, and the faults that one of them can have."""
 
 import contextlib
 import signal
@@ -16,20 +16,19 @@ from harness.key_placement import shard_leaders
 from harness.waiting import UNAVAILABLE, wait_until
 
 FAULTS = ("kill", "hang", "cut", "one-way-cut", "full-disk", "slow-sync", "packet-loss")
-NODES = range(3)
 PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 8379, 16379, 26379
 DISK_SIZE = "600m"
 LOSS_PERCENT = 20
 
 
 class SickCluster:
-    def __init__(self, directory: Path, network: fault_network.Network) -> None:
+    def __init__(self, directory: Path, network: fault_network.Network, nodes: int) -> None:
         self.directory, self.network = directory, network
-        self.hosts: list[str] = [network.address(node) for node in NODES]
+        self.hosts: list[str] = [network.address(node) for node in range(nodes)]
         self.servers: list[servers.Server] = []
 
     def master(self) -> int:
-        """The Sentinel master, once all nodes have caught up and list two replicas."""
+        """The Sentinel master, once all nodes have caught up and list the others as replicas."""
         named: set[str] = set()
 
         def agree() -> bool:
@@ -38,7 +37,7 @@ class SickCluster:
                 urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{host}:{HTTP_PORT}/readyz?caught-up", timeout=5).close()
                 with Client(SENTINEL_PORT, host=host) as sentinel:
                     named.add(sentinel.call("SENTINEL", "get-master-addr-by-name", "mymaster")[0].decode())
-                    if [row[row.index(b"flags") + 1] for row in sentinel.call("SENTINEL", "replicas", "mymaster")] != [b"slave"] * 2:
+                    if [row[row.index(b"flags") + 1] for row in sentinel.call("SENTINEL", "replicas", "mymaster")] != [b"slave"] * (len(self.hosts) - 1):
                         return False
             return len(named) == 1
 
@@ -50,7 +49,7 @@ class SickCluster:
         return self.hosts.index(shard_leaders(f"{self.hosts[0]}:{HTTP_PORT}")[0][2]["host"])
 
     def inject(self, fault: str, node: int, master: int) -> None:
-        others = [other for other in NODES if other != node]
+        others = [other for other in range(len(self.hosts)) if other != node]
         if fault in ("kill", "hang"):
             process_of(self.servers[node]).send_signal(signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
         elif fault in ("cut", "one-way-cut"):
@@ -72,12 +71,12 @@ class SickCluster:
 
 
 @contextlib.contextmanager
-def sick_cluster(directory: Path, flags: Sequence[str]) -> Iterator[SickCluster]:
+def sick_cluster(directory: Path, flags: Sequence[str], nodes: int = 3) -> Iterator[SickCluster]:
     directory.mkdir()
     library = directory / "slow_sync.so"
     tools.execute([tools.need("cc", "gcc"), "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_name("slow_sync.c"))], "cannot build slow_sync.c")
     with contextlib.ExitStack() as stack:
-        cluster = SickCluster(directory, fault_network.Network(len(NODES)))
+        cluster = SickCluster(directory, fault_network.Network(nodes), nodes)
         stack.callback(cluster.network.remove)
         join = ",".join(f"{host}:{PEER_PORT}" for host in cluster.hosts)
         for node, host in enumerate(cluster.hosts):
@@ -87,8 +86,9 @@ def sick_cluster(directory: Path, flags: Sequence[str]) -> Iterator[SickCluster]
             stack.callback(fault_network.run, "umount", "--lazy", str(disk))
             line: list[str] = [
                 *cluster.network.inside(node), "env", f"LD_PRELOAD={library}", f"SLOW_SYNC_SWITCH={directory}/slow{node}", servers.ringfort_binary(), "serve",
-                "--dir", str(disk), "--bind", host, "--http-bind", host, "--peer-bind", host, "--join", join, "--bootstrap-expect", "3", "--threads", "1",
-                "--cluster-secret", "the secret of this benchmark", "--protected-mode", "no", "--sentinel-port", str(SENTINEL_PORT), *flags,
+                "--dir", str(disk), "--bind", host, "--http-bind", host, "--peer-bind", host, "--join", join, "--bootstrap-expect", str(nodes),
+                "--cluster-secret", "the secret of this benchmark", "--protected-mode", "no", "--sentinel-port", str(SENTINEL_PORT),
+                "--threads", "1", *flags,
             ]
             cluster.servers.append(servers.Server(f"node {node}", line[0], line[1:], str(disk), PORT))
             cluster.servers[node].spawn()
