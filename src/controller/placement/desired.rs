@@ -125,9 +125,38 @@ pub fn continue_plan(
         division = division.or_else(|| division_for_room(&health, &desired, is_led));
     }
     desired.retain(|(group, _)| !topology.is_regrouping_of(*group));
+    desired.extend(reunited(&health).into_iter().flatten());
     let mut commands = commands(topology, desired, desired_meta(&health));
     commands.extend(division);
     (commands, shortage)
+}
+
+/// One placement for both groups of a join, which needs them on the same nodes. They can be apart because a move was proposed just
+/// before it began, or because the target's move cannot end on a node that is down.
+fn reunited(health: &Health) -> Option<[(GroupId, DesiredPlacement); 2]> {
+    let topology = health.topology;
+    let (source, target) = topology.pending_join()?;
+    let (of_source, place) = (&topology.place(source)?.desired, topology.place(target)?);
+    let lacks_source = |node: &NodeId| !of_source.nodes().any(|it| it == *node);
+    let voters = place
+        .members
+        .voters
+        .iter()
+        .filter_map(|id| place.node_of(*id));
+    let substitutes = voters.filter(|it| lacks_source(it) && health.is_alive(*it));
+    let mut both = of_source.clone();
+    for (down, substitute) in both
+        .voters
+        .iter_mut()
+        .filter(|it| !health.is_alive(**it))
+        .zip(substitutes)
+    {
+        *down = substitute;
+    }
+    let are_apart = both != *of_source || place.desired.voters.iter().any(lacks_source);
+    both.voters.sort_unstable();
+    (are_apart && !topology.pending_regroup()?.drops_keys)
+        .then(|| [(source, both.clone()), (target, both)])
 }
 
 /// Adopts the wishes of the most shards that move in the same way. Planning the others again then finds fewer sets of nodes.

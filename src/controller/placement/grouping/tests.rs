@@ -442,3 +442,43 @@ fn a_consolidation_gives_way_to_a_failure_a_drain_and_a_new_node() {
         assert_eq!(next_of(&plan, &topology), None);
     }
 }
+
+/// Regression: with two replicas, such a join never ended.
+#[test]
+fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
+    let mut topology = shared(4, 0, 16, 1);
+    let map = topology.group_map().unwrap();
+    let (source, target) = (map.serving()[0], map.serving()[1]);
+    let change = Regroup::Join { source, target };
+    topology
+        .apply(&MetaCommand::BeginRegroup {
+            based_on: map.version(),
+            change,
+            destination: None,
+        })
+        .unwrap();
+    let [of_source, of_target] = [source, target].map(|it| topology.groups[it].desired.clone());
+    let lacks_target = *of_source
+        .voters
+        .iter()
+        .find(|it| !of_target.voters.contains(it))
+        .unwrap();
+    for (silent_ticks, expected) in [(0, of_source), (100_000, of_target)] {
+        let (mut topology, mut seen) = (topology.clone(), observed(&topology));
+        seen.silent_ticks.insert(lacks_target, silent_ticks);
+        let (commands, _) = continue_plan(
+            &mut PendingMoves::default(),
+            &topology,
+            &seen,
+            &PlacementLimits::default(),
+            false,
+        );
+        commands
+            .iter()
+            .for_each(|it| _ = topology.apply(it).unwrap());
+        assert_eq!(
+            [source, target].map(|it| &topology.groups[it].desired),
+            [&expected; 2]
+        );
+    }
+}
