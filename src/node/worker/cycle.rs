@@ -2,6 +2,7 @@
 
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
+use crate::group::GroupReplica;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::expire_args;
@@ -270,11 +271,21 @@ impl Worker {
     /// Proposes the encoding limits to groups that have other values. Call again when the semantics
     /// version rises, because older nodes do not know all limits.
     pub(crate) fn take_up_limits(&mut self) {
+        self.log_limits(|group, limits| group.databases.limits() != limits);
+    }
+
+    /// At the start. The only founder of a group begins with the limits of its settings, which may be others when it replays the log.
+    /// SPOP, for example, would then remove other members.
+    pub(super) fn log_initial_limits(&mut self) {
+        self.log_limits(|group, limits| group.databases.limits() == limits);
+    }
+
+    fn log_limits(&mut self, is_due: fn(&GroupReplica, &Limits) -> bool) {
         let limits = limits(&self.cx.live);
         let mut changed = Vec::new();
         for group in &self.cx.groups {
             let limits = limits.known_under(group.semantics());
-            if group.leads() && group.meta.is_none() && *group.databases.limits() != limits {
+            if group.leads() && group.meta.is_none() && is_due(group, &limits) {
                 changed.push((group.id, limits));
             }
         }

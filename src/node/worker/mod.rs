@@ -277,6 +277,7 @@ impl Worker {
         worker.advance_splits();
         (0..worker.cx.groups.len())
             .for_each(|place| worker.raft.publish_topology(&worker.cx, place));
+        worker.log_initial_limits();
         worker.take_up_settings();
         worker.flush();
         worker.cycle();

@@ -7,8 +7,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
+use crate::support::cluster::ask;
 use crate::support::connection::{connect_to, TestConnection};
 use crate::support::ports::free_port;
+use crate::support::NodeProcess;
 use rustix::process::{kill_process, Pid, Signal};
 
 /// A node with these flags; its output goes where the test says. Ends with the test.
@@ -281,4 +283,37 @@ fn settings_are_checked_without_a_start() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains(part), "{text}");
     }
+}
+
+/// Regression: the log was replayed with the new encoding limits, and popped members came back.
+#[test]
+fn a_restart_with_other_encoding_limits_keeps_the_data() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let members = Vec::from_iter((0..40).map(|it| it.to_string()));
+    let left = |node: &NodeProcess| {
+        let mut client = node.connect();
+        Vec::from_iter(
+            members
+                .iter()
+                .filter(|it| ask(&mut client, &["SISMEMBER", "set", it]) == ":1"),
+        )
+    };
+    let node = NodeProcess::start_in(dir.path(), port, &["--durability", "always"]);
+    let mut client = node.connect();
+    members
+        .iter()
+        .for_each(|it| assert_eq!(ask(&mut client, &["SADD", "set", it]), ":1"));
+    assert_eq!(ask(&mut client, &["SPOP", "set", "20"]), "*20");
+    let before = left(&node);
+    drop(node);
+    let flags = [
+        "--set-max-intset-entries",
+        "0",
+        "--set-max-listpack-entries",
+        "0",
+    ];
+    assert_eq!(
+        left(&NodeProcess::start_in(dir.path(), port, &flags)),
+        before
+    );
 }
