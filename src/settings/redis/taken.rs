@@ -22,6 +22,11 @@ pub struct TakenSetting {
     pub origin: SettingOrigin,
 }
 
+/// The settings of the modules that come with Redis 8 have no dot in their names.
+const MODULE_PREFIXES: [&str; 4] = ["search-", "ts-", "bf-", "cf-"];
+/// Stands for the 0 with which Redis sets no limit.
+const SEARCH_TIMEOUT_MAX: &str = "3600000";
+
 /// What a file comes to.
 #[derive(Default)]
 pub struct RedisConf {
@@ -76,7 +81,7 @@ fn take_all(reader: LineReader) -> RedisConf {
     for line in reader.lines {
         match known(&line) {
             Ok(Some(known)) => note(&mut all, known, line),
-            // A setting of a module, none of which is here.
+            // A setting of a module.
             Ok(None) => conf.unused.push(line.words[0].clone()),
             Err(mistake) => conf.mistakes.push(mistake),
         }
@@ -114,7 +119,11 @@ fn known(line: &ConfLine) -> Result<Option<Known>, SettingsError> {
         Some(_) => failed(&format!("'{name}': {ARGUMENTS}")),
         None if name == "include" => failed(&format!("'{name}': {ARGUMENTS}")),
         None if name == "sentinel" => failed("sentinel directive while not in sentinel mode"),
-        None if name.contains('.') && own.is_none() => Ok(None),
+        None if (name.contains('.') || MODULE_PREFIXES.iter().any(|it| name.starts_with(it)))
+            && own.is_none() =>
+        {
+            Ok(None)
+        }
         None => Err(SettingsError::unknown(
             own.unwrap_or(name),
             line.origin.clone(),
@@ -173,6 +182,10 @@ fn dir_of(all: &[Said]) -> PathBuf {
 impl RedisConf {
     fn take(&mut self, said: &Said, dir: &Path) -> Result<(), String> {
         let directive = match said.known {
+            Known::Own(row) if row.name == "search-timeout" && said.value() == "0" => {
+                self.put(row, SEARCH_TIMEOUT_MAX.into(), said);
+                return Ok(());
+            }
             Known::Own(row) => {
                 self.put(row, said.value(), said);
                 return Ok(());

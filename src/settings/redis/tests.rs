@@ -135,6 +135,17 @@ fn without_bind_a_node_listens_where_a_redis_would() {
 }
 
 #[test]
+fn the_directives_of_the_modules_in_redis_8_do_not_stop_the_start() {
+    let settings = read("search-workers 4\nts-num-threads 3\nsearch-timeout 0\n");
+    let unused = remark(&settings, "that have no effect");
+    assert!(
+        unused.ends_with(": search-workers, ts-num-threads"),
+        "{unused}"
+    );
+    assert_eq!(settings.live().search_timeout_ms, 3_600_000);
+}
+
+#[test]
 fn what_means_nothing_here_is_named_once_and_what_would_mislead_is_explained() {
     let settings = read(
         "bind 127.0.0.1\nsave 900 1\nsave 300 10\nrdbchecksum yes\nslave-priority 7\ncluster-enabled no\n\
