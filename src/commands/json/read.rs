@@ -116,8 +116,14 @@ fn expect_text(reply: &Reply, bytes: usize) -> CommandResult {
     Ok(reply.expect(bytes / BYTES_PER_STEP)?)
 }
 
+/// The first semantics version in which FORMAT is an option of JSON.GET.
+const FORMAT_SINCE: u16 = 10;
+const UNSUPPORTED_FORMAT: CommandError =
+    CommandError::Fixed(&"ERR FORMAT argument is not supported, other than STRING");
+
 pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let (mut style, mut paths, mut args) = (Style::default(), Vec::new(), call.args.from(2));
+    let (mut style, mut paths, mut args) =
+        (Style::default(), Vec::new(), call.args.from(2).peekable());
     while let Some(arg) = args.next() {
         let is = |word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
         let option = match arg {
@@ -125,6 +131,17 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
             _ if is("NEWLINE") => &mut style.newline,
             _ if is("SPACE") => &mut style.space,
             _ if is("NOESCAPE") => continue,
+            // A legacy path may be `format` too, so the value decides.
+            _ if is("FORMAT") && call.semantics >= FORMAT_SINCE => {
+                match args.peek().map(|it| it.to_ascii_uppercase()).as_deref() {
+                    Some(b"STRING") => _ = args.next(),
+                    Some(b"STRINGS" | b"EXPAND" | b"EXPAND1" | b"JSON") => {
+                        return Err(UNSUPPORTED_FORMAT)
+                    }
+                    _ => paths.push(Path::parse(arg, true)?),
+                }
+                continue;
+            }
             _ => {
                 paths.push(Path::parse(arg, call.has_semantics_9())?);
                 continue;
