@@ -102,7 +102,7 @@ pub enum OperatorRequest {
     /// The arguments of a client's FUNCTION LOAD, DELETE, FLUSH or RESTORE; a no-op if empty.
     /// Answered by [`OperatorAnswer::Changed`].
     Functions { command: Vec<Packed> },
-    /// A change of the search indexes: the number of a database, then a client's FT.CREATE, FT.DROPINDEX, FLUSHDB or
+    /// A change of the search indexes: the number of a database, then a client's FT.* command, FLUSHDB or
     /// FLUSHALL. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 9.
     Indexes { command: Vec<Packed> },
     /// The arguments of a client's ACL SETUSER or DELUSER, with passwords replaced by digests.

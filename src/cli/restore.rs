@@ -248,8 +248,8 @@ fn to_cluster(
         functions
             .iter()
             .try_for_each(|code| restored.library(code))?;
-        for (database, arguments) in &indexes {
-            restored.index(*database, arguments)?;
+        for (database, command) in &indexes {
+            restored.index(*database, command)?;
         }
         let (mut sent, mut failure) = (0, None);
         let shown = point_in_time.for_each_key(|database, key, marks, value| {
@@ -287,9 +287,9 @@ fn write_whole(point_in_time: &PointInTime, path: &Path) -> Result<u64, String> 
     })?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(path).map_err(|error| failed(error.error))?;
-    for (database, arguments) in point_in_time.indexes().map_err(|error| error.to_string())? {
+    for (database, command) in point_in_time.indexes().map_err(|error| error.to_string())? {
         let name = clean(&String::from_utf8_lossy(
-            arguments.first().map_or(&[], |it| it),
+            command.get(1).map_or(&[], |it| it),
         ));
         complain(format_args!("ringfort: the search index '{name}' of database {database} was left out; only a restore to a cluster creates it"));
     }

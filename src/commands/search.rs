@@ -7,6 +7,8 @@ use crate::{Call, CommandResult, Host, Pending, Session};
 
 /// The first semantics version with search.
 pub const SEARCH_SINCE: u16 = 9;
+/// The first one with aliases, FT.ALTER, FT.HYBRID and FT.TAGVALS.
+const EXTENDED_SINCE: u16 = 10;
 
 /// `RF.POSITION`
 pub const POSITION: &str = "RF.POSITION";
@@ -28,7 +30,15 @@ const READS: Command = Command {
     ..Command::BASE
 };
 
-/// As in Redis, `@read` and `@write` do not include FT._LIST, FT.CREATE and FT.INFO.
+const ALIASES: Command = Command {
+    arity: Arity::Exact(3),
+    args: &[Arg::string("alias"), INDEX],
+    flags: FLAGS.and(Flags::WRITE).and(Flags::MODULE),
+    semantics: EXTENDED_SINCE,
+    ..READS
+};
+
+/// As in Redis, `@read` and `@write` do not include FT._LIST, FT.CREATE, FT.ALTER, FT.INFO and the commands for aliases.
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "FT._LIST",
@@ -48,6 +58,36 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(3),
         args: QUERY,
         ..READS
+    },
+    Command {
+        name: "FT.ALIASADD",
+        summary: "Gives a search index a further name.",
+        ..ALIASES
+    },
+    Command {
+        name: "FT.ALIASDEL",
+        summary: "Removes an alias of a search index.",
+        arity: Arity::Exact(2),
+        args: &[Arg::string("alias")],
+        ..ALIASES
+    },
+    Command {
+        name: "FT.ALIASUPDATE",
+        summary: "Points an alias at a search index, and creates it if necessary.",
+        ..ALIASES
+    },
+    Command {
+        name: "FT.ALTER",
+        complexity: "O(N) in the background, N: documents",
+        summary: "Adds fields to a search index.",
+        arity: Arity::AtLeast(5),
+        args: &[
+            INDEX,
+            Arg::word("schema", "SCHEMA"),
+            Arg::string("field").after("ADD").multiple(),
+        ],
+        flags: ALIASES.flags.and(Flags::DENYOOM),
+        ..ALIASES
     },
     Command {
         name: "FT.CREATE",
@@ -108,6 +148,22 @@ pub static COMMANDS: &[Command] = &[
         ..READS
     },
     Command {
+        name: "FT.HYBRID",
+        since: "8.4.0",
+        complexity: "O(N), N: matching documents",
+        summary: "Combines the results of a text query and a vector query.",
+        arity: Arity::AtLeast(7),
+        args: &[
+            INDEX,
+            Arg::string("query").after("SEARCH"),
+            Arg::string("field").after("VSIM"),
+            Arg::string("vector"),
+            OPTIONS,
+        ],
+        semantics: EXTENDED_SINCE,
+        ..READS
+    },
+    Command {
         name: "FT.INFO",
         summary: "Returns the definition, the size and the progress of a search index.",
         arity: Arity::Exact(2),
@@ -121,6 +177,16 @@ pub static COMMANDS: &[Command] = &[
         summary: "Returns the documents that match a query.",
         arity: Arity::AtLeast(3),
         args: QUERY,
+        ..READS
+    },
+    Command {
+        name: "FT.TAGVALS",
+        complexity: "O(N), N: documents",
+        summary: "Returns the distinct values of a tag field.",
+        arity: Arity::Exact(3),
+        args: &[INDEX, Arg::string("field_name")],
+        acl: Acl::SEARCH.and(Acl::DANGEROUS).and(Acl::SLOW),
+        semantics: EXTENDED_SINCE,
         ..READS
     },
     Command {

@@ -1,5 +1,5 @@
-//! Searches at another node's follower, while the leader is still building its index. Forwarded commands reach only leaders,
-//! so these are control requests.
+//! Searches at another node's follower, while the leader is still building its index, and reads of another node's cursors.
+//! Forwarded commands reach only leaders, so these are control requests.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,17 @@ use ringfort_cluster::topology::Node;
 use ringfort_cluster::{GroupId, SlotSet};
 use ringfort_node::peer::{self, DialTarget, CONTROL_BYTES_MAX};
 use ringfort_node::search::serve::answer_as_replica;
-use ringfort_node::search::{Outcome, ReplicaRequest, Request};
-use ringfort_node::{Local, Shared};
+use ringfort_node::search::{CursorAnswer, CursorRequest, Outcome, ReplicaRequest, Request};
+use ringfort_node::{steady_clock, Local, Shared};
 use tokio::sync::oneshot;
 
 use crate::wire::{ControlRequest, Response};
 
 /// A node that hangs must not use up the time of a search.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(5);
+
+pub(crate) const OVERLOADED: &str = "too many searches are running";
 
 /// The other nodes that are up and have a replica of the group, if they can be asked.
 pub fn other_replicas(shared: &Shared, group: GroupId) -> Vec<Node> {
@@ -45,6 +48,39 @@ pub async fn ask(
     group: GroupId,
     slots: SlotSet,
 ) -> Option<Outcome> {
+    let sent = ControlRequest::Search(ReplicaRequest::new(request, group, slots));
+    match call(shared, node, &sent, REQUEST_TIMEOUT, request.deadline).await? {
+        Response::Search(reply) => Some(Outcome::Encoded(reply)),
+        _ => None,
+    }
+}
+
+/// `None` if the node does not answer in time. It may have changed the cursor all the same.
+pub async fn ask_cursor(
+    shared: &Shared,
+    node: &Node,
+    request: CursorRequest,
+    deadline: Instant,
+) -> Option<CursorAnswer> {
+    let request = ControlRequest::Cursor(Box::new(request));
+    loop {
+        match call(shared, node, &request, Duration::MAX, deadline).await? {
+            Response::Cursor(answer) => return Some(*answer),
+            Response::Refused(reason) if reason == OVERLOADED => {
+                tokio::time::sleep(OVERLOAD_BACKOFF).await
+            }
+            _ => return None,
+        }
+    }
+}
+
+async fn call(
+    shared: &Shared,
+    node: &Node,
+    request: &ControlRequest,
+    limit: Duration,
+    deadline: Instant,
+) -> Option<Response> {
     let _permit = shared.search.rpcs_sent.acquire().await;
     let home = shared.home.get()?;
     let target = DialTarget {
@@ -52,20 +88,23 @@ pub async fn ask(
         node: node.id,
         worker: 0,
     };
-    let limit = REQUEST_TIMEOUT.min(request.deadline.saturating_duration_since(Instant::now()));
-    let request = ControlRequest::Search(ReplicaRequest::new(request, group, slots));
+    let limit = limit.min(deadline.checked_duration_since(Instant::now())?);
     let (_, response) = peer::ask(home, target, &request.encode().ok()?, limit)
         .await
         .ok()?;
-    match Response::decode(&response) {
-        Ok(Response::Search(reply)) => Some(Outcome::Encoded(reply)),
-        _ => None,
-    }
+    Response::decode(&response).ok()
+}
+
+/// It blocks.
+pub(crate) fn answer_cursor(shared: &Shared, request: CursorRequest) -> Response {
+    Response::Cursor(Box::new(
+        shared.search.cursors().answer(request, steady_clock()),
+    ))
 }
 
 pub(crate) async fn answer(local: &Local, request: &ReplicaRequest) -> Response {
     let Ok(_permit) = local.shared.search.rpcs_served.try_acquire() else {
-        return Response::Refused("too many searches are running".into());
+        return Response::Refused(OVERLOADED.into());
     };
     let (sender, reply) = oneshot::channel();
     let done = Box::new(move |outcome: Outcome| drop(sender.send(outcome.to_reply())));

@@ -20,7 +20,7 @@ use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
-use ringfort_node::search::ReplicaRequest;
+use ringfort_node::search::{CursorAnswer, CursorRequest, ReplicaRequest};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
 
 /// The layout of a [`ReportAnswer`].
@@ -46,6 +46,7 @@ const REPORT_WITH_USAGE: u8 = 17;
 const RESERVE: u8 = 24;
 const SHORT_REPORT: u8 = 20;
 const SEARCH: u8 = 25;
+const CURSOR: u8 = 26;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -88,6 +89,8 @@ pub enum ControlRequest {
     Reserve(Vec<Reservation>),
     /// For the receiver's search index. Requires semantics version 10.
     Search(ReplicaRequest),
+    /// For a search cursor that the receiver has. Requires semantics version 10.
+    Cursor(Box<CursorRequest>),
 }
 
 /// The response to the request of the same name.
@@ -114,6 +117,7 @@ pub enum Response {
     Fitness(Fitness),
     Reserve,
     Search(Vec<u8>),
+    Cursor(Box<CursorAnswer>),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -217,6 +221,7 @@ impl ControlRequest {
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::Cursor(request) => tagged(CURSOR, &codec::encode(request)?),
             Self::Search(request) => tagged(SEARCH, &codec::encode(request)?),
             Self::Fitness => tagged(FITNESS, &[]),
             Self::Reserve(reservations) => tagged(RESERVE, &codec::encode(reservations)?),
@@ -261,6 +266,7 @@ impl ControlRequest {
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealRequest::decode(rest)?),
             FITNESS if rest.is_empty() => Self::Fitness,
+            CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(codec::decode(rest)?),
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
@@ -286,6 +292,7 @@ impl Response {
         Ok(match self {
             Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
             Self::Report(answer) => tagged(REPORT, &answer.encode()?),
+            Self::Cursor(answer) => tagged(CURSOR, &codec::encode(answer)?),
             Self::Search(reply) => tagged(SEARCH, reply),
             Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
             Self::ShortReport(Some((version, answer))) => {
@@ -338,6 +345,7 @@ impl Response {
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
+            CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(rest.to_vec()),
             FITNESS => Self::Fitness(codec::decode(rest)?),
             RESERVE if rest.is_empty() => Self::Reserve,

@@ -30,12 +30,12 @@ impl<'i> RestoredKeys<'i> {
         self.import.take_item(RdbItem::Library(code))
     }
 
-    /// Creates a search index from the arguments of FT.CREATE.
+    /// Creates a search index or an alias, with its FT.CREATE or FT.ALIASADD.
     ///
     /// # Errors
     /// If the connection is lost.
-    pub fn index(&mut self, database: u16, arguments: &[Vec<u8>]) -> Result<(), ImportError> {
-        self.import.take_index(database.into(), arguments)
+    pub fn index(&mut self, database: u16, command: &[Vec<u8>]) -> Result<(), ImportError> {
+        self.import.take_index(database.into(), command)
     }
 
     /// Sends a key, whose expiry is a wall-clock time. It is fastest if the keys of a database are sent consecutively.

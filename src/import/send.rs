@@ -449,9 +449,9 @@ impl Import {
     pub(crate) fn take_index(
         &mut self,
         database: u64,
-        arguments: &[Vec<u8>],
+        command: &[Vec<u8>],
     ) -> Result<(), ImportError> {
-        let Some(name) = arguments.first().filter(|_| self.is_wanted(database)) else {
+        let Some(name) = command.get(1).filter(|_| self.is_wanted(database)) else {
             return Ok(());
         };
         self.select(database)?;
@@ -459,12 +459,17 @@ impl Import {
             return self.refuse(&error, name);
         }
         self.sender.settle()?;
-        if self.options.replaces {
+        let is_index = command[0] == b"FT.CREATE";
+        // FT.DROPINDEX of an alias would drop the index that it names.
+        if self.options.replaces
+            && matches!(
+                self.sender.link().ask(&[b"FT.ALIASDEL", name])?,
+                Answer::Error(_)
+            )
+        {
             self.sender.link().ask(&[b"FT.DROPINDEX", name])?;
         }
-        let words: Vec<&[u8]> = std::iter::once(&b"FT.CREATE"[..])
-            .chain(arguments.iter().map(|it| &it[..]))
-            .collect();
+        let words = Vec::from_iter(command.iter().map(|it| &it[..]));
         match self.sender.link().ask(&words)? {
             Answer::Error(error) if error.ends_with("already exists") => {
                 let remark = format!(
@@ -474,7 +479,7 @@ impl Import {
                 self.sender.tally().remark(remark);
             }
             Answer::Error(error) => self.sender.tally().refuse(&error, name, 1),
-            _ => self.sender.tally().indexes += 1,
+            _ => self.sender.tally().indexes += u64::from(is_index),
         }
         Ok(())
     }

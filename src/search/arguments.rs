@@ -69,10 +69,13 @@ impl<'a> Arguments<'a> {
         Ok(list)
     }
 
-    pub fn language(&mut self) -> Result<()> {
-        match self.value("LANGUAGE")? {
-            name if name.eq_ignore_ascii_case(b"english") => Ok(()),
-            name => Err(unsupported("language", name)),
-        }
+    /// The value after `keyword`, if that comes next.
+    pub fn option(&mut self, keyword: &str) -> Result<Option<&'a [u8]>> {
+        self.takes(keyword).then(|| self.value(keyword)).transpose()
+    }
+
+    /// Takes ASC or DESC, if one comes next.
+    pub fn is_descending(&mut self) -> bool {
+        !self.takes("ASC") && self.takes("DESC")
     }
 }

@@ -1,11 +1,12 @@
-//! The time limit of a query.
+//! The time and the memory that a query may use.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_commands::CommandError;
 
-use crate::Result;
+use crate::{Account, Result};
 
 pub const TIMED_OUT: &str = "ERR Timeout limit was reached";
 
@@ -15,12 +16,17 @@ const STEPS_PER_CHECK: usize = 4096;
 pub struct Budget {
     deadline: Instant,
     steps: Cell<usize>,
+    pub(crate) memory: Arc<Account>,
 }
 
 impl Budget {
-    pub fn until(deadline: Instant) -> Self {
+    pub fn new(deadline: Instant, memory: Arc<Account>) -> Self {
         let steps = Cell::new(STEPS_PER_CHECK);
-        Self { deadline, steps }
+        Self {
+            deadline,
+            steps,
+            memory,
+        }
     }
 
     /// # Errors

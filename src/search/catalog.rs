@@ -1,16 +1,21 @@
 //! The definitions of all indexes of a cluster, and their stored form: the key is `DATABASE:NAME`, and the value holds
-//! the arguments of FT.CREATE in a [versioned format](crate::format).
+//! the arguments of FT.CREATE in a [versioned format](crate::format). For an alias, they are `NAME ALIAS INDEX`.
+
+mod change;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfort_commands::CommandError;
 
-use crate::arguments::{invalid, quoted, upper};
-use crate::{format, Definition, Result};
+use crate::arguments::quoted;
+use crate::{format, Definition};
+pub use change::change_catalog;
+
+const ALIAS: &[u8] = b"ALIAS";
 
 type Stored = BTreeMap<String, Vec<u8>>;
-/// A database, and the arguments of FT.CREATE.
+/// A database, and the words of a definition.
 pub type StoredDefinition = (u16, Vec<Vec<u8>>);
 /// Items to set, or with `None` to remove.
 pub type StoredItems = Vec<(String, Option<Vec<u8>>)>;
@@ -19,6 +24,8 @@ pub type StoredItems = Vec<(String, Option<Vec<u8>>)>;
 pub struct Catalog {
     stored: Stored,
     pub databases: BTreeMap<u16, Arc<DatabaseIndexes>>,
+    /// The name of the index, by database and alias.
+    aliases: BTreeMap<(u16, Vec<u8>), Vec<u8>>,
     /// Sorted by their stored keys.
     pub unreadable: Vec<UnreadableIndex>,
 }
@@ -75,17 +82,30 @@ pub fn unknown_index(name: &[u8]) -> CommandError {
     ))
 }
 
-/// Decodes all stored definitions.
+/// The commands that create all stored indexes, and then their aliases.
 ///
 /// # Errors
 /// The first one that cannot be decoded.
-pub fn stored_definitions(
-    stored: &Stored,
-) -> std::result::Result<Vec<StoredDefinition>, UnreadableIndex> {
-    let each = |(key, value): (&String, &Vec<u8>)| {
-        decode(key, value).map_err(|reason| UnreadableIndex::new(key, reason))
-    };
-    stored.iter().map(each).collect()
+pub fn stored_definitions(stored: &Stored) -> Result<Vec<StoredDefinition>, UnreadableIndex> {
+    let (mut indexes, mut aliases) = (Vec::new(), Vec::new());
+    for (key, value) in stored {
+        let (database, words) =
+            decode(key, value).map_err(|reason| UnreadableIndex::new(key, reason))?;
+        match alias_in(key, value) {
+            Some((_, alias, index)) => {
+                aliases.push((database, vec![b"FT.ALIASADD".into(), alias, index]))
+            }
+            None => indexes.push((database, [vec![b"FT.CREATE".into()], words].concat())),
+        }
+    }
+    Ok([indexes, aliases].concat())
+}
+
+/// The database, the name and the index of a stored item that is an alias.
+fn alias_in(key: &str, value: &[u8]) -> Option<(u16, Vec<u8>, Vec<u8>)> {
+    let (database, words) = decode(key, value).ok()?;
+    let [alias, marker, index] = words.try_into().ok()?;
+    (marker == ALIAS).then_some((database, alias, index))
 }
 
 fn split_key(key: &str) -> Option<(u16, &str)> {
@@ -93,50 +113,12 @@ fn split_key(key: &str) -> Option<(u16, &str)> {
     Some((database.parse().ok()?, name))
 }
 
-fn decode(key: &str, value: &[u8]) -> std::result::Result<StoredDefinition, String> {
+fn decode(key: &str, value: &[u8]) -> Result<StoredDefinition, String> {
     let (database, _) = split_key(key).ok_or("it names no database")?;
     let config = bincode::config::standard().with_limit::<{ 64 << 20 }>();
     let (arguments, _) = bincode::decode_from_slice(format::body(value)?, config)
         .map_err(|_| "its encoding is invalid")?;
     Ok((database, arguments))
-}
-
-/// What FT.CREATE, FT.DROPINDEX, FLUSHDB or FLUSHALL changes in the stored definitions, in a cluster at the
-/// version `semantics`.
-///
-/// # Errors
-/// The command is invalid, or the index exists or is missing.
-pub fn change_catalog(
-    stored: &Stored,
-    semantics: u16,
-    database: u16,
-    command: &[Vec<u8>],
-) -> Result<StoredItems> {
-    let prefix = format!("{database}:");
-    let removals = |prefix: &str| {
-        let keys = stored.keys().filter(|key| key.starts_with(prefix));
-        keys.map(|key| (key.clone(), None)).collect()
-    };
-    let (name, arguments) = command.split_first().ok_or(CommandError::Syntax)?;
-    match (&upper(name)[..], arguments) {
-        ("FT.CREATE", _) => {
-            let key = prefix + &Definition::parse(arguments)?.name;
-            if stored.contains_key(&key) {
-                return Err(CommandError::new("Index already exists"));
-            }
-            let body = bincode::encode_to_vec(arguments, bincode::config::standard());
-            let value = [format::header(semantics), &body.map_err(invalid)?].concat();
-            Ok(vec![(key, Some(value))])
-        }
-        ("FT.DROPINDEX", [name, ..]) => {
-            let key = std::str::from_utf8(name).map(|name| prefix + name).ok();
-            let key = key.filter(|key| stored.contains_key(key));
-            Ok(vec![(key.ok_or(NO_INDEX_TO_DROP)?, None)])
-        }
-        ("FLUSHDB", _) => Ok(removals(&prefix)),
-        ("FLUSHALL", _) => Ok(removals("")),
-        _ => Err(CommandError::Syntax),
-    }
 }
 
 impl Catalog {
@@ -146,8 +128,12 @@ impl Catalog {
             return self.clone();
         }
         let mut lists: BTreeMap<u16, Vec<Arc<Definition>>> = BTreeMap::new();
-        let mut unreadable = Vec::new();
+        let (mut unreadable, mut aliases) = (Vec::new(), BTreeMap::new());
         for (key, value) in stored {
+            if let Some((database, alias, index)) = alias_in(key, value) {
+                aliases.insert((database, alias), index);
+                continue;
+            }
             match self.definition_in(key, value) {
                 Ok((database, definition)) => lists.entry(database).or_default().push(definition),
                 Err(reason) => unreadable.push(UnreadableIndex::new(key, reason)),
@@ -169,16 +155,13 @@ impl Catalog {
         Arc::new(Self {
             stored: stored.clone(),
             databases: databases.collect(),
+            aliases,
             unreadable,
         })
     }
 
     /// The definition in a stored item. It is not parsed again if this catalog has it.
-    fn definition_in(
-        &self,
-        key: &str,
-        value: &Vec<u8>,
-    ) -> std::result::Result<(u16, Arc<Definition>), String> {
+    fn definition_in(&self, key: &str, value: &Vec<u8>) -> Result<(u16, Arc<Definition>), String> {
         let (database, arguments) = decode(key, value)?;
         let known = arguments.first().and_then(|name| self.find(database, name));
         let definition = match known.filter(|_| self.stored.get(key) == Some(value)) {
@@ -190,6 +173,12 @@ impl Catalog {
 
     pub fn unreadable_in(&self, database: u16) -> impl Iterator<Item = &UnreadableIndex> {
         (self.unreadable.iter()).filter(move |it| it.database == Some(database))
+    }
+
+    /// The index with this name or alias.
+    pub fn resolve(&self, database: u16, name: &[u8]) -> Option<&Arc<Definition>> {
+        self.find(database, name)
+            .or_else(|| self.find(database, self.aliases.get(&(database, name.to_vec()))?))
     }
 
     pub fn find(&self, database: u16, name: &[u8]) -> Option<&Arc<Definition>> {

@@ -5,8 +5,9 @@ use std::cmp::Ordering;
 
 use bincode::{Decode, Encode};
 use ringfort_protocol::{format_significant, parse_f64};
+use ringfort_store::memory::allocation_bytes;
 
-/// Numbers sort before text, and absent values last.
+/// Numbers sort before text and lists, and absent values last.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub enum Cell {
     /// Left out of the reply.
@@ -17,6 +18,8 @@ pub enum Cell {
     /// A number with the text that its document has for it.
     Stored(f64, Box<[u8]>),
     Text(Box<[u8]>),
+    /// Its elements are no lists.
+    List(Vec<Cell>),
 }
 
 impl Cell {
@@ -28,12 +31,13 @@ impl Cell {
         matches!(self, Self::Number(_) | Self::Stored(..))
     }
 
-    /// Also for text that spells a number.
+    /// Also for text that spells a number. As in Redis, an empty one is 0.
     pub fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) | Self::Stored(number, _) => Some(*number),
+            Self::Text(text) if text.is_empty() => Some(0.0),
             Self::Text(text) => parse_f64(text),
-            Self::Missing | Self::Null => None,
+            Self::Missing | Self::Null | Self::List(_) => None,
         }
     }
 
@@ -41,14 +45,38 @@ impl Cell {
         match self {
             Self::Stored(_, text) | Self::Text(text) => Some(Cow::Borrowed(text)),
             Self::Number(number) => Some(format_number(*number).into_bytes().into()),
-            Self::Missing | Self::Null => None,
+            Self::Missing | Self::Null | Self::List(_) => None,
         }
     }
 
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Stored(_, text) | Self::Text(text) => size_of::<Self>() + text.len(),
+            Self::Stored(_, text) | Self::Text(text) => {
+                size_of::<Self>() + allocation_bytes(text.len())
+            }
+            Self::List(cells) => size_of::<Self>() + Self::bytes_of(cells),
             _ => size_of::<Self>(),
+        }
+    }
+
+    pub fn bytes_of(cells: &[Self]) -> usize {
+        cells.iter().map(Self::bytes).sum()
+    }
+
+    /// The elements of a list, or else the value itself.
+    pub fn elements(&self) -> &[Self] {
+        match self {
+            Self::List(cells) => cells,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// The same form for all values that are equal, so that it does not matter which one is seen first.
+    pub fn canonical(&self) -> Self {
+        match self {
+            Self::Stored(number, _) => Self::Number(*number),
+            Self::Missing => Self::Null,
+            _ => self.clone(),
         }
     }
 
@@ -63,11 +91,18 @@ impl Cell {
 
 impl Ord for Cell {
     fn cmp(&self, other: &Self) -> Ordering {
-        use Cell::{Number, Stored, Text};
-        let kind = |cell: &Self| (cell.is_absent(), matches!(cell, Text(_)));
+        use Cell::{List, Number, Stored, Text};
+        let kind = |cell: &Self| {
+            (
+                cell.is_absent(),
+                matches!(cell, List(_)),
+                matches!(cell, Text(_)),
+            )
+        };
         match (self, other) {
             (Number(a) | Stored(a, _), Number(b) | Stored(b, _)) => (a + 0.0).total_cmp(&(b + 0.0)),
             (Text(a), Text(b)) => a.cmp(b),
+            (List(a), List(b)) => a.cmp(b),
             _ => kind(self).cmp(&kind(other)),
         }
     }

@@ -1,17 +1,28 @@
-//! The cursors of FT.AGGREGATE on one node. A cursor holds the rest of a finished result.
+//! The cursors of FT.AGGREGATE on one node. A cursor holds an [outline](Pass::Outline) of the rest of a result, or of its next batch.
+//!
+//! Any node can read it: it copies a page, loads the page's fields, and only then advances the cursor. So a failed read loses no rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use bincode::{Decode, Encode};
 use ringfort_commands::CommandError;
-use ringfort_protocol::Reply;
 use ringfort_store::Timestamp;
 
 use crate::arguments::{invalid, unsupported, Arguments};
-use crate::part::{Row, ROW_BYTES_MAX};
-use crate::{Result, Table};
+use crate::query::Output;
+use crate::rows::Row;
+use crate::{Account, Pass, Query, Result, Table};
 
 pub const IDLE_MS_MAX: u64 = 300_000;
-const CURSORS_MAX: usize = 1024;
+pub const CURSORS_MAX: usize = 1024;
+/// A page or a batch must fit into a control message.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Each batch runs the query again, so batches grow with the rows that were read.
+const BATCH_ROWS_MIN: usize = 1024;
+const BATCH_ROWS_MAX: usize = 32_768;
+/// A batch takes at most one in this many of the bytes for cursors.
+const BATCH_SHARE: usize = 8;
 
 #[derive(Clone, Copy)]
 pub struct CursorOptions {
@@ -20,37 +31,192 @@ pub struct CursorOptions {
 }
 
 /// A cursor is found only with the same user, database and index.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CursorOwner {
     pub user: Vec<u8>,
     pub database: u16,
     pub index: Vec<u8>,
 }
 
+/// The upper 20 bits are from the id of the node that has the cursor. There are 52 in all, because JavaScript reads it as a double.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct CursorId(pub u64);
+
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct CursorRequest {
+    pub id: CursorId,
+    pub owner: CursorOwner,
+    pub call: CursorCall,
+}
+
+/// A change names the [version](CursorPage::version) that it is based on.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum CursorCall {
+    /// With a new page size, if the client has given one.
+    Peek(Option<usize>),
+    Append(u64, Batch),
+    /// Removes this many rows.
+    Advance(u64, usize),
+    Delete,
+}
+
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Batch {
+    rows: Vec<Row>,
+    /// The last key, if more may follow.
+    continues_after: Option<Box<[u8]>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum CursorAnswer {
+    Page(CursorPage),
+    Changed,
+    /// It was read to its end, or deleted.
+    Closed,
+    /// Another client has changed it since that version.
+    Conflict,
+    NotFound,
+    /// The node has no memory for the batch.
+    Full,
+}
+
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct CursorPage {
+    pub version: u64,
+    /// The name and the id of the definition.
+    pub index: (String, u64),
+    pub arguments: Vec<Vec<u8>>,
+    /// The pass for further rows, if the cursor has too few for the page.
+    pub next_batch: Option<Pass>,
+    total: u64,
+    rows: Vec<Row>,
+    lacks_fields: bool,
+}
+
 struct Cursor {
     owner: CursorOwner,
-    table: Table,
+    /// What its pages have in common.
+    header: CursorPage,
+    rows: VecDeque<Row>,
+    continues_after: Option<Box<[u8]>>,
+    rows_read: usize,
     options: CursorOptions,
-    bytes: usize,
+    memory: Arc<Account>,
     used_at: Timestamp,
+    /// A page was copied, and the cursor has not advanced yet. That may take longer than MAXIDLE.
+    is_being_read: bool,
 }
 
 #[derive(Default)]
-pub struct Cursors(BTreeMap<u64, Cursor>);
+pub struct Cursors(BTreeMap<CursorId, Cursor>);
+
+/// How many of the rows have at most this size, but at least one.
+fn fitting<'a>(rows: impl Iterator<Item = &'a Row>, bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    rows.enumerate()
+        .take_while(|(at, row)| {
+            bytes += row.bytes();
+            *at == 0 || bytes <= bytes_max
+        })
+        .count()
+}
+
+impl CursorId {
+    pub fn new(node: u128, random: u32) -> Self {
+        Self((node as u64 & 0xf_ffff) << 32 | u64::from(random.max(1)))
+    }
+
+    pub fn may_be_on(self, node: u128) -> bool {
+        self == Self::new(node, self.0 as u32)
+    }
+}
+
+impl CursorRequest {
+    /// `arguments` are those of FT.CURSOR: the subcommand, the index, the cursor and its options.
+    ///
+    /// # Errors
+    /// One is invalid.
+    pub fn parse(arguments: &[Vec<u8>], owner: CursorOwner) -> Result<Self> {
+        let mut args = Arguments(arguments);
+        let (deletes, _index) = (
+            args.value("FT.CURSOR")?.eq_ignore_ascii_case(b"DEL"),
+            args.next(),
+        );
+        let id = CursorId(args.integer("the cursor", 0, i64::MAX as usize)? as u64);
+        let count = args
+            .takes("COUNT")
+            .then(|| args.integer("COUNT", 1, u32::MAX as usize))
+            .transpose()?;
+        let call = if deletes {
+            CursorCall::Delete
+        } else {
+            CursorCall::Peek(count)
+        };
+        args.next().map_or(Ok(Self { id, owner, call }), |option| {
+            Err(unsupported("FT.CURSOR option", option))
+        })
+    }
+}
+
+impl Query {
+    /// The pass that opens its cursor, if it asks for one.
+    pub fn cursor_pass(&self) -> Option<Pass> {
+        let Output::Aggregate(pipeline, Some(options)) = &self.output else {
+            return None;
+        };
+        let batch = Pass::Batch(options.count.clamp(BATCH_ROWS_MIN, BATCH_ROWS_MAX), None);
+        Some(
+            if pipeline.barrier().is_none() && self.is_reduced_in(&batch) {
+                batch
+            } else {
+                Pass::Outline
+            },
+        )
+    }
+}
 
 impl Table {
-    /// Writes the whole result, or returns it if the query has asked for a cursor.
-    pub fn write(mut self, reply: &mut Reply) -> Option<Self> {
-        if self.cursor.is_some() {
-            return Some(self);
+    /// Cuts the result of a batch down to what a cursor may keep.
+    pub(crate) fn limit_batch(&mut self) {
+        let count = fitting(
+            self.rows.iter(),
+            MESSAGE_BYTES_MAX.min(self.memory.cursor_bytes_max() / BATCH_SHARE),
+        );
+        self.rows.truncate(count);
+        self.is_partial = self.total > count as u64;
+    }
+
+    pub fn into_batch(self) -> Batch {
+        let last = self.rows.last().filter(|_| self.is_partial);
+        Batch {
+            continues_after: last.and_then(|it| it.key.clone()),
+            rows: self.rows,
         }
-        self.write_rows(usize::MAX, reply);
-        None
+    }
+}
+
+impl CursorPage {
+    pub fn row_count(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Its first rows. `query` is parsed from its arguments.
+    pub fn table(&self, count: usize, query: Arc<Query>, memory: Arc<Account>) -> Table {
+        let table = Table {
+            query,
+            total: self.total,
+            rows: self.rows[..count].to_vec(),
+            lacks_fields: self.lacks_fields,
+            is_partial: false,
+            memory,
+        };
+        table.count_bytes();
+        table
     }
 }
 
 impl Cursors {
-    /// Writes the first rows of a result that [`Table::write`] has returned, and keeps the others.
+    /// Keeps the result of a query that has asked for a cursor.
     ///
     /// # Errors
     /// The node has too many cursors, or too large ones.
@@ -58,87 +224,101 @@ impl Cursors {
         &mut self,
         table: Table,
         owner: CursorOwner,
-        random: u64,
+        (node, random): (u128, u32),
         now: Timestamp,
-        reply: &mut Reply,
-    ) -> Result<()> {
-        let options = table.cursor.expect("it has asked for a cursor");
-        let bytes = table.rows.iter().skip(options.count).map(Row::bytes).sum();
-        let held: usize = self.0.values().map(|it| it.bytes).sum();
-        if bytes > 0 && (self.0.len() >= CURSORS_MAX || held + bytes > ROW_BYTES_MAX) {
-            return Err(invalid(format!("a node keeps at most {CURSORS_MAX} cursors with 512 MiB in all; delete some with FT.CURSOR DEL")));
+    ) -> Result<CursorId> {
+        let (query, memory) = (table.query.clone(), table.memory.clone());
+        let Output::Aggregate(_, Some(options)) = query.output else {
+            return Err(CommandError::Syntax);
+        };
+        memory.set(
+            table.bytes()
+                + query
+                    .arguments
+                    .iter()
+                    .map(|it| size_of_val(it) + it.len())
+                    .sum::<usize>(),
+        );
+        let (bytes_max, is_one_page) = (
+            memory.cursor_bytes_max(),
+            table.rows.len() <= options.count && !table.is_partial,
+        );
+        if !is_one_page
+            && (self.0.len() >= CURSORS_MAX || self.bytes() + memory.bytes() > bytes_max)
+        {
+            return Err(invalid(format!("a node keeps at most {CURSORS_MAX} cursors with {} MiB in all; delete some with FT.CURSOR DEL", bytes_max >> 20)));
         }
-        // JavaScript clients read it as a double.
-        let id = ((random >> 12) + 1..)
+        let mut ids = (0..).map(|it| CursorId::new(node, random.wrapping_add(it)));
+        let id = ids
             .find(|id| !self.0.contains_key(id))
             .expect("few are in use");
-        self.advance(
+        let header = CursorPage {
+            version: 0,
+            index: (query.definition.name.clone(), query.definition.id),
+            arguments: query.arguments.clone(),
+            next_batch: None,
+            total: table.total,
+            rows: Vec::new(),
+            lacks_fields: table.lacks_fields,
+        };
+        let Batch {
+            rows,
+            continues_after,
+        } = table.into_batch();
+        self.0.insert(
             id,
             Cursor {
                 owner,
-                table,
+                header,
+                rows: rows.into(),
+                continues_after,
+                rows_read: 0,
                 options,
-                bytes,
+                memory,
                 used_at: now,
+                is_being_read: true,
             },
-            reply,
         );
-        Ok(())
+        Ok(id)
     }
 
-    /// FT.CURSOR. `arguments` are the subcommand, the index, the cursor and its options.
-    ///
-    /// # Errors
-    /// There is no such cursor, or an option is invalid.
-    pub fn command(
-        &mut self,
-        arguments: &[Vec<u8>],
-        owner: &CursorOwner,
-        now: Timestamp,
-        reply: &mut Reply,
-    ) -> Result<()> {
-        let mut args = Arguments(arguments);
-        let (deletes, _index) = (
-            args.value("FT.CURSOR")?.eq_ignore_ascii_case(b"DEL"),
-            args.next(),
-        );
-        let id = args.integer("the cursor", 0, i64::MAX as usize)? as u64;
-        let count = args
-            .takes("COUNT")
-            .then(|| args.integer("COUNT", 1, u32::MAX as usize))
-            .transpose()?;
-        if let Some(option) = args.next() {
-            return Err(unsupported("FT.CURSOR option", option));
-        }
-        let is_usable = self
+    pub fn answer(&mut self, request: CursorRequest, now: Timestamp) -> CursorAnswer {
+        let held = self.bytes();
+        let Some(cursor) = self
             .0
-            .get(&id)
-            .is_some_and(|it| it.owner == *owner && !it.is_idle(now));
-        let Some(mut cursor) = is_usable.then(|| self.0.remove(&id)).flatten() else {
-            return Err(CommandError::new(if deletes {
-                "Cursor does not exist"
-            } else {
-                "Cursor not found"
-            }));
+            .get_mut(&request.id)
+            .filter(|it| it.owner == request.owner && !it.is_idle(now))
+        else {
+            return CursorAnswer::NotFound;
         };
-        if deletes {
-            reply.ok();
-        } else {
-            (cursor.used_at, cursor.options.count) = (now, count.unwrap_or(cursor.options.count));
-            self.advance(id, cursor, reply);
+        cursor.used_at = now;
+        cursor.is_being_read = !matches!(request.call, CursorCall::Advance(..));
+        let answer = match request.call {
+            CursorCall::Peek(count) => CursorAnswer::Page(cursor.peek(count)),
+            CursorCall::Append(version, _) | CursorCall::Advance(version, _)
+                if version != cursor.header.version =>
+            {
+                CursorAnswer::Conflict
+            }
+            CursorCall::Append(_, batch) => cursor.append(batch, held),
+            CursorCall::Advance(_, count) => cursor.advance(count),
+            CursorCall::Delete => CursorAnswer::Closed,
+        };
+        match answer {
+            CursorAnswer::Changed => cursor.header.version += 1,
+            CursorAnswer::Closed => drop(self.0.remove(&request.id)),
+            _ => {}
         }
-        Ok(())
+        answer
     }
 
-    fn advance(&mut self, id: u64, mut cursor: Cursor, reply: &mut Reply) {
-        reply.array(2);
-        cursor.table.write_rows(cursor.options.count, reply);
-        if cursor.table.rows.is_empty() {
-            reply.int(0);
-        } else {
-            reply.int(id as i64);
-            self.0.insert(id, cursor);
-        }
+    /// The number of all cursors, and of those of one index.
+    pub fn counts(&self, database: u16, index: &str) -> (usize, usize) {
+        let own = self
+            .0
+            .values()
+            .filter(|it| it.owner.database == database && it.header.index.0 == index);
+        (self.0.len(), own.count())
     }
 
     pub fn has_idle(&self, now: Timestamp) -> bool {
@@ -148,10 +328,78 @@ impl Cursors {
     pub fn remove_idle(&mut self, now: Timestamp) {
         self.0.retain(|_, it| !it.is_idle(now));
     }
+
+    fn bytes(&self) -> usize {
+        self.0.values().map(|it| it.memory.bytes()).sum()
+    }
 }
 
 impl Cursor {
+    fn peek(&mut self, count: Option<usize>) -> CursorPage {
+        let count = count.unwrap_or(self.options.count);
+        self.options.count = count;
+        let taken = fitting(self.rows.iter().take(count), MESSAGE_BYTES_MAX);
+        // The rows that are left must not pile up when pages are cut short.
+        let needs_batch = taken == self.rows.len()
+            && taken < count
+            && self.memory.bytes() < self.memory.cursor_bytes_max() / BATCH_SHARE / 2
+            || taken == 0;
+        let batch = |key| {
+            Pass::Batch(
+                count
+                    .max(self.rows_read)
+                    .clamp(BATCH_ROWS_MIN, BATCH_ROWS_MAX),
+                Some(key),
+            )
+        };
+        CursorPage {
+            rows: self.rows.range(..taken).cloned().collect(),
+            next_batch: self
+                .continues_after
+                .clone()
+                .filter(|_| needs_batch)
+                .map(batch),
+            ..self.header.clone()
+        }
+    }
+
+    /// Keeps as much of the batch as fits beside the bytes that all cursors have `held`.
+    fn append(&mut self, mut batch: Batch, held: usize) -> CursorAnswer {
+        let Some(room) = self.memory.cursor_bytes_max().checked_sub(held) else {
+            return CursorAnswer::Full;
+        };
+        let count = fitting(batch.rows.iter(), room / 2);
+        if count < batch.rows.len() {
+            batch.rows.truncate(count);
+            batch.continues_after.clone_from(&batch.rows[count - 1].key);
+        }
+        self.memory
+            .set(self.memory.bytes() + batch.rows.iter().map(Row::bytes).sum::<usize>());
+        self.rows.extend(batch.rows);
+        self.continues_after = batch.continues_after;
+        CursorAnswer::Changed
+    }
+
+    fn advance(&mut self, count: usize) -> CursorAnswer {
+        let read = self.rows.drain(..count.min(self.rows.len()));
+        self.rows_read += read.len();
+        self.memory.release(read.map(|it| it.bytes()).sum());
+        if self.rows.len() < self.rows.capacity() / 2 {
+            self.rows.shrink_to_fit();
+        }
+        match self.rows.is_empty() && self.continues_after.is_none() {
+            true => CursorAnswer::Closed,
+            false => CursorAnswer::Changed,
+        }
+    }
+
     fn is_idle(&self, now: Timestamp) -> bool {
-        now.0 > self.used_at.0 + self.options.idle_ms
+        now.0
+            > self.used_at.0
+                + if self.is_being_read {
+                    IDLE_MS_MAX
+                } else {
+                    self.options.idle_ms
+                }
     }
 }

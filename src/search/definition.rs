@@ -1,11 +1,13 @@
 //! The definition of an index, parsed from the arguments of FT.CREATE.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
 
 use ringfort_commands::JsonPath;
 use ringfort_store::hash_key;
 
 use crate::arguments::{integer, invalid, non_negative, quoted, unsupported, upper, Arguments};
+use crate::language::Language;
 use crate::text::{lowercase, DEFAULT_STOP_WORDS};
 use crate::Result;
 
@@ -27,6 +29,12 @@ pub struct Definition {
     /// `None` stands for the default list.
     pub(crate) stop_words: Option<BTreeSet<Vec<u8>>>,
     pub(crate) fields: Vec<Field>,
+    pub(crate) language: Language,
+    pub(crate) language_field: Option<Field>,
+    /// The id that it would have with only its first field, its first two, and so on.
+    shorter_ids: Vec<u64>,
+    /// The queries of this node's clients, in dialects 1 and 2.
+    pub(crate) uses: [AtomicU64; 2],
 }
 
 pub(crate) struct Field {
@@ -103,6 +111,18 @@ const FLAGS: [(&str, &str); 8] = [
     ("NOINDEX", "TAG TEXT NUMERIC GEO"),
 ];
 
+/// The name of an index or an alias.
+pub(crate) fn checked_name(name: &[u8]) -> Result<&str> {
+    let name = std::str::from_utf8(name)
+        .ok()
+        .filter(|it| (1..=NAME_BYTES_MAX).contains(&it.len()));
+    name.ok_or_else(|| {
+        invalid(format!(
+            "an index name must be UTF-8 of 1 to {NAME_BYTES_MAX} bytes"
+        ))
+    })
+}
+
 impl Definition {
     /// `arguments` start with the index's name.
     ///
@@ -113,26 +133,33 @@ impl Definition {
             return Err(invalid("an index definition may have at most 256 KiB"));
         }
         let mut args = Arguments(arguments);
-        let name = std::str::from_utf8(args.value("the index name")?).ok();
-        let name = name.filter(|it| (1..=NAME_BYTES_MAX).contains(&it.len()));
-        let name = name.ok_or_else(|| {
-            invalid(format!(
-                "an index name must be UTF-8 of 1 to {NAME_BYTES_MAX} bytes"
-            ))
-        })?;
+        let name = checked_name(args.value("the index name")?)?;
         let mut definition = Self {
             name: name.into(),
-            id: arguments.iter().fold(0, |hash, it| hash_key((hash, 0), it)),
+            id: 0,
+            language: Language::default(),
+            language_field: None,
+            shorter_ids: Vec::new(),
+            uses: Default::default(),
             is_json: false,
             prefixes: Vec::new(),
             score: 1.0,
             stop_words: None,
             fields: Vec::new(),
         };
+        let mut language_field = None;
         while !args.takes("SCHEMA") {
-            let option = args.next().ok_or_else(|| invalid("No schema found"))?;
-            definition.set_option(option, &mut args)?;
+            match args.option("LANGUAGE_FIELD")? {
+                Some(identifier) => language_field = Some(identifier),
+                None => {
+                    let option = args.next().ok_or_else(|| invalid("No schema found"))?;
+                    definition.set_option(option, &mut args)?;
+                }
+            }
         }
+        let as_tag = |it| Field::parse(it, definition.is_json, &mut Arguments(&[b"TAG".into()]));
+        definition.language_field = language_field.map(as_tag).transpose()?;
+        let mut unhashed = arguments.iter();
         while let Some(identifier) = args.next() {
             let field = Field::parse(identifier, definition.is_json, &mut args)?;
             if definition.field(&field.name).is_some() {
@@ -144,6 +171,12 @@ impl Definition {
                 return Err(invalid(format!("Schema is limited to {FIELDS_MAX} fields")));
             }
             definition.fields.push(field);
+            let taken = unhashed.len() - args.0.len();
+            definition.id = unhashed
+                .by_ref()
+                .take(taken)
+                .fold(definition.id, |hash, it| hash_key((hash, 0), it));
+            definition.shorter_ids.push(definition.id);
         }
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Vec::new());
@@ -161,7 +194,7 @@ impl Definition {
             "ON" => return Err(unsupported("key type", args.value("ON")?)),
             "PREFIX" => self.prefixes = args.counted("PREFIX", LIST_MAX)?.to_vec(),
             "SCORE" => self.score = non_negative("SCORE", args.value("SCORE")?)?,
-            "LANGUAGE" => args.language()?,
+            "LANGUAGE" => self.language = Language::named(args.value("LANGUAGE")?)?,
             "STOPWORDS" => {
                 let words = args.counted("STOPWORDS", LIST_MAX)?.iter();
                 self.stop_words = Some(words.map(|it| lowercase(it)).collect());
@@ -171,6 +204,11 @@ impl Definition {
             _ => return Err(unsupported("FT.CREATE option", option)),
         }
         Ok(())
+    }
+
+    /// Whether it is the definition with this id, or that one with further fields.
+    pub fn extends(&self, id: u64) -> bool {
+        self.shorter_ids.contains(&id)
     }
 
     /// The names and types of its fields.
@@ -255,6 +293,11 @@ impl Field {
 
     pub fn has(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
+    }
+
+    /// Whether sorting and grouping see its values in lower case.
+    pub fn folds_case(&self) -> bool {
+        self.has("SORTABLE") && !self.has("UNF") && !self.has("CASESENSITIVE")
     }
 
     pub fn stems(&self) -> bool {

@@ -11,9 +11,9 @@ use ringfort_store::listpack::Element;
 use ringfort_store::{Timestamp, Value, ValueRef};
 use smallvec::{smallvec, SmallVec};
 
-use crate::arguments::quoted;
 use crate::cell::Cell;
 use crate::definition::{Component, Definition, Field, Kind, Metric, VectorOptions};
+use crate::language::Language;
 use crate::Result;
 
 /// Longitude and latitude.
@@ -83,22 +83,13 @@ impl Content {
     }
 
     /// # Errors
-    /// With the reason, if a value does not suit its field's type.
-    pub fn all_values(
-        &self,
-        definition: &Definition,
-    ) -> std::result::Result<Vec<Values<'_>>, String> {
-        let of_field = |field: &Field| {
-            let reason = || {
-                format!(
-                    "invalid {} value in field '{}'",
-                    field.kind.name(),
-                    quoted(&field.name)
-                )
-            };
-            self.values(field).ok_or_else(reason)
-        };
-        definition.fields.iter().map(of_field).collect()
+    /// With the position of the first field whose value does not suit its type.
+    pub fn all_values(&self, fields: &[Field]) -> std::result::Result<Vec<Values<'_>>, usize> {
+        fields
+            .iter()
+            .enumerate()
+            .map(|(at, field)| self.values(field).ok_or(at))
+            .collect()
     }
 
     /// `None` if a value does not suit the field's type.
@@ -115,6 +106,20 @@ impl Content {
             Kind::Geo => Values::Points(smallvec![parse_point(&bytes)?]),
             Kind::Vector(options) => Values::Vector(options.decode(&bytes)?),
         })
+    }
+
+    /// That of its LANGUAGE_FIELD, or the index's if it has none or an unknown one.
+    pub fn language(&self, definition: &Definition) -> Language {
+        let own = || {
+            Language::named(
+                &self
+                    .cell(definition.language_field.as_ref()?)
+                    .ok()?
+                    .text()?,
+            )
+            .ok()
+        };
+        own().unwrap_or(definition.language)
     }
 
     pub fn hash_field(&self, name: &[u8]) -> Option<Cow<'_, [u8]>> {

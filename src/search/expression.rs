@@ -1,15 +1,19 @@
 //! The expressions of APPLY and FILTER in FT.AGGREGATE. An absent operand gives an absent result.
 
+mod functions;
+mod time;
+
 use std::cmp::Ordering;
 
 use ringfort_commands::CommandError;
 use ringfort_protocol::parse_f64;
 
-use crate::arguments::{invalid, quoted, unsupported};
+use crate::arguments::{invalid, quoted};
 use crate::cell::Cell;
 use crate::syntax::NESTING_MAX;
-use crate::text::take_word;
-use crate::Result;
+use crate::text::{is_escapable, take_word};
+use crate::{Budget, Result};
+use functions::Function;
 
 const EXPRESSION_BYTES_MAX: usize = 1 << 20;
 
@@ -26,7 +30,7 @@ const LEVELS: [&[&str]; 6] = [
 pub enum Expression {
     Constant(Cell),
     Column(usize),
-    Exists(usize),
+    Call(&'static Function, Vec<Expression>),
     Not(Box<Expression>),
     Negated(Box<Expression>),
     /// Operators of one level, applied from left to right.
@@ -42,6 +46,7 @@ struct Parser<'a> {
 pub fn is_true(cell: &Cell) -> bool {
     match cell {
         Cell::Text(text) => !text.is_empty(),
+        Cell::List(cells) => !cells.is_empty(),
         cell => cell.number().is_some_and(|it| it != 0.0),
     }
 }
@@ -82,6 +87,7 @@ fn apply(operator: &str, a: &Cell, b: &Cell) -> Result<Cell> {
         "+" => number(a)? + number(b)?,
         "-" => number(a)? - number(b)?,
         "*" => number(a)? * number(b)?,
+        "/" if number(b)? == 0.0 => number(a).map(|_| f64::NAN)?,
         "/" => number(a)? / number(b)?,
         "%" => number(a)? % number(b)?,
         _ => number(a)?.powf(number(b)?),
@@ -107,22 +113,44 @@ impl Expression {
         }
     }
 
-    pub fn evaluate(&self, row: &[Cell]) -> Result<Cell> {
+    /// `held_bytes` is the size of the row and of the operands that wait for this one.
+    pub fn evaluate(&self, row: &[Cell], mut held_bytes: usize, budget: &Budget) -> Result<Cell> {
+        budget.memory.check(held_bytes)?;
         Ok(match self {
             Self::Constant(cell) => cell.clone(),
-            Self::Column(at) => row[*at].clone(),
-            Self::Exists(at) => Cell::Number((!row[*at].is_absent()).into()),
-            Self::Not(inner) => Cell::Number((!is_true(&inner.evaluate(row)?)).into()),
-            Self::Negated(inner) => apply("-", &Cell::Number(0.0), &inner.evaluate(row)?)?,
+            Self::Column(at) => budget
+                .spend(row[*at].bytes() / 64)
+                .map(|()| row[*at].clone())?,
+            Self::Call(function, arguments) if function.name == "case" => {
+                let is_first = is_true(&arguments[0].evaluate(row, held_bytes, budget)?);
+                arguments[if is_first { 1 } else { 2 }].evaluate(row, held_bytes, budget)?
+            }
+            Self::Call(function, arguments) => {
+                let mut values = Vec::with_capacity(arguments.len());
+                for argument in arguments {
+                    let value = argument.evaluate(row, held_bytes, budget)?;
+                    held_bytes += value.bytes();
+                    values.push(value);
+                }
+                function.call(&values, budget)?
+            }
+            Self::Not(inner) => {
+                Cell::Number((!is_true(&inner.evaluate(row, held_bytes, budget)?)).into())
+            }
+            Self::Negated(inner) => apply(
+                "-",
+                &Cell::Number(0.0),
+                &inner.evaluate(row, held_bytes, budget)?,
+            )?,
             Self::Chain(first, rest) => {
-                let mut value = first.evaluate(row)?;
+                let mut value = first.evaluate(row, held_bytes, budget)?;
                 for (operator, operand) in rest {
                     // The left operand may guard the right one.
                     let is_decided = *operator == if is_true(&value) { "||" } else { "&&" };
                     let operand = if is_decided {
                         Cell::Missing
                     } else {
-                        operand.evaluate(row)?
+                        operand.evaluate(row, held_bytes + value.bytes(), budget)?
                     };
                     value = apply(operator, &value, &operand)?;
                 }
@@ -180,10 +208,7 @@ impl Parser<'_> {
             () if self.takes("!") => Expression::Not(Box::new(self.operand()?)),
             () if self.takes("-") => Expression::Negated(Box::new(self.operand()?)),
             () if self.takes("@") => Expression::Column(self.property()?),
-            () if self.takes("exists(@") => {
-                Expression::Exists(self.property().and_then(|it| self.closed(it))?)
-            }
-            () => Expression::Constant(self.constant()?),
+            () => self.constant_or_call()?,
         };
         self.depth -= 1;
         Ok(operand)
@@ -193,19 +218,21 @@ impl Parser<'_> {
         (self.column)(&take_word(&mut self.rest))
     }
 
-    fn constant(&mut self) -> Result<Cell> {
+    fn constant_or_call(&mut self) -> Result<Expression> {
         self.rest = self.rest.trim_ascii_start();
         if let [quote @ (b'"' | b'\''), rest @ ..] = self.rest {
             let (mut bytes, mut text) = (rest.iter(), Vec::new());
             loop {
                 match bytes.next().ok_or_else(|| self.syntax_error())? {
-                    b'\\' => text.extend(bytes.next()),
+                    b'\\' if bytes.as_slice().first().is_some_and(is_escapable) => {
+                        text.extend(bytes.next())
+                    }
                     byte if byte == quote => break,
                     byte => text.push(*byte),
                 }
             }
             self.rest = bytes.as_slice();
-            return Ok(Cell::Text(text.into()));
+            return Ok(Expression::Constant(Cell::Text(text.into())));
         }
         let is_inside = |at: &usize| match self.rest[*at] {
             b'+' | b'-' => *at == 0 || self.rest[at - 1].eq_ignore_ascii_case(&b'e'),
@@ -214,11 +241,27 @@ impl Parser<'_> {
         let (word, rest) = self
             .rest
             .split_at((0..self.rest.len()).take_while(is_inside).count());
-        if rest.starts_with(b"(") {
-            return Err(unsupported("function", word));
+        if let Some(rest) = rest.trim_ascii_start().strip_prefix(b"(") {
+            self.rest = rest;
+            return self.call(Function::named(word)?);
         }
         let number = parse_f64(word).ok_or_else(|| self.syntax_error())?;
         self.rest = rest;
-        Ok(Cell::Number(number))
+        Ok(Expression::Constant(Cell::Number(number)))
+    }
+
+    /// What follows the opening parenthesis.
+    fn call(&mut self, function: &'static Function) -> Result<Expression> {
+        let mut arguments = vec![self.binary(0)?];
+        while self.takes(",") {
+            arguments.push(self.binary(0)?);
+        }
+        match function.arity.contains(&arguments.len()) {
+            true => self.closed(Expression::Call(function, arguments)),
+            false => Err(invalid(format!(
+                "wrong number of arguments for function '{}'",
+                function.name
+            ))),
+        }
     }
 }

@@ -6,15 +6,40 @@
 //!
 //! Release 5137c27e writes version 1 without a header. Its bodies begin with a varint, which bincode never starts with 255.
 
+use bincode::de::Decoder;
+use bincode::error::DecodeError;
+use bincode::{Decode, Encode};
+
 const MARKER: u8 = 255;
-/// Raise it for any change to the layout of a body, and write the new one only from a new semantics version on.
+/// Raise it for any change to the layout of a body, other than a new last variant or an [`Appended`] field, and write the new one only from a new semantics version on.
 const VERSION: u8 = 1;
-/// The first semantics version at which every node reads the header.
-const HEADER_SINCE: u16 = 10;
+/// The first semantics version at which every node reads the header, and knows passes, aliases, languages and remote cursors.
+pub const EXTENDED_SINCE: u16 = 10;
+
+/// The last field of a message. Release 5137c27e ignores it, and does not send it.
+#[derive(Clone, Debug, Default, Encode)]
+pub(crate) struct Appended<T>(pub T);
+
+impl<C, T: Decode<C> + Default> Decode<C> for Appended<T> {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        match bincode::de::read::Reader::peek_read(decoder.reader(), 1) {
+            Some(_) => T::decode(decoder).map(Self),
+            None => Ok(Self::default()),
+        }
+    }
+}
+
+impl<'de, C, T: Decode<C> + Default> bincode::BorrowDecode<'de, C> for Appended<T> {
+    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
+        decoder: &mut D,
+    ) -> Result<Self, DecodeError> {
+        Self::decode(decoder)
+    }
+}
 
 /// What precedes a body in a cluster at this semantics version.
 pub fn header(semantics: u16) -> &'static [u8] {
-    match semantics >= HEADER_SINCE {
+    match semantics >= EXTENDED_SINCE {
         true => &[MARKER, VERSION],
         false => &[],
     }

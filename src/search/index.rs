@@ -2,12 +2,14 @@
 //! access to the keyspace, and a removal can tell what the document had added.
 
 pub mod numbers;
+mod summary;
 pub mod terms;
 pub mod vectors;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringfort_cluster::slot::slot_of;
 use ringfort_cluster::{Slot, SlotSet};
@@ -17,10 +19,13 @@ use roaring::RoaringBitmap;
 
 use crate::definition::{Definition, Kind};
 use crate::document::{Content, Values};
+use crate::language::Language;
 use crate::text::for_each_token;
-use crate::{DocId, Summary};
+use crate::DocId;
 use numbers::Numbers;
-use terms::Terms;
+pub use summary::Summary;
+pub(crate) use summary::{Failures, Figure};
+use terms::{Frequencies, Terms};
 use vectors::Vectors;
 use view::Scope;
 pub use view::View;
@@ -44,6 +49,8 @@ pub(crate) struct Document {
     pub content: Content,
     deadline: Option<Timestamp>,
     slot: Slot,
+    /// How many fields the definition had when it was indexed.
+    fields: u16,
     /// The number of its terms.
     pub length: u32,
 }
@@ -68,34 +75,71 @@ pub struct Index {
     key_deadlines: BTreeSet<(Timestamp, DocId)>,
     field_deadlines: BTreeSet<(Timestamp, DocId)>,
     key_bytes: usize,
-    last_failure: String,
+    /// For each field, the documents whose first invalid value is in it.
+    invalid: Vec<RoaringBitmap>,
+    /// For FT.INFO. Its owner adds to it.
+    pub indexing_time: Duration,
     /// The documents that no query sees.
     hidden: RoaringBitmap,
+    outdated: RoaringBitmap,
     /// The slots of the groups that were queried. They do not overlap.
     scopes: Vec<Scope>,
 }
 
 impl Index {
     pub fn new(definition: Arc<Definition>) -> Self {
-        let fields = definition.fields.iter().map(|field| match field.kind {
-            Kind::Tag { .. } | Kind::Text { .. } => FieldIndex::Terms(Terms::new(field.stems())),
-            Kind::Numeric | Kind::Geo => FieldIndex::Numbers(Numbers::default()),
-            Kind::Vector(options) => FieldIndex::Vectors(Box::new(Vectors::new(options))),
-        });
-        Self {
+        let mut index = Self {
             documents: Vec::new(),
             free: Vec::new(),
             ids: HashMap::new(),
             valid: RoaringBitmap::new(),
-            fields: fields.collect(),
-            present: vec![RoaringBitmap::new(); definition.fields.len()],
+            fields: Vec::new(),
+            present: Vec::new(),
             key_deadlines: BTreeSet::new(),
             field_deadlines: BTreeSet::new(),
             key_bytes: 0,
-            last_failure: String::new(),
+            invalid: Vec::new(),
+            indexing_time: Duration::ZERO,
             hidden: RoaringBitmap::new(),
+            outdated: RoaringBitmap::new(),
             scopes: Vec::new(),
-            definition,
+            definition: definition.clone(),
+        };
+        index.extend(definition);
+        index
+    }
+
+    /// Adopts a definition that [extends](Definition::extends) its own. All documents are then outdated.
+    pub fn extend(&mut self, definition: Arc<Definition>) {
+        let added = &definition.fields[self.fields.len()..];
+        self.fields
+            .extend(added.iter().map(|field| match field.kind {
+                Kind::Tag { .. } | Kind::Text { .. } => {
+                    FieldIndex::Terms(Terms::new(&definition, field))
+                }
+                Kind::Numeric | Kind::Geo => FieldIndex::Numbers(Numbers::default()),
+                Kind::Vector(options) => FieldIndex::Vectors(Box::new(Vectors::new(options))),
+            }));
+        self.present.resize(self.fields.len(), RoaringBitmap::new());
+        self.invalid.resize(self.fields.len(), RoaringBitmap::new());
+        self.definition = definition;
+        self.outdated = self.valid.clone();
+    }
+
+    /// The number of documents that lack fields. Queries must wait until there are none.
+    pub fn outdated(&self) -> u64 {
+        self.outdated.len()
+    }
+
+    /// Indexes the further fields of up to this many outdated documents.
+    pub fn update_outdated(&mut self, count_max: usize) {
+        for id in Vec::from_iter(self.outdated.iter().take(count_max)) {
+            self.outdated.remove(id);
+            // A hidden one gets them if it is set again.
+            if !self.hidden.contains(id) {
+                let it = self.document(id);
+                self.put(&it.key.clone(), it.content.clone(), it.deadline);
+            }
         }
     }
 
@@ -186,35 +230,6 @@ impl Index {
         }
     }
 
-    pub fn summary(&self) -> Summary {
-        let documents = self.valid.difference_len(&self.hidden);
-        let mut summary = Summary {
-            documents,
-            failures: self.ids.len() as u64 - self.hidden.len() - documents,
-            last_failure: self.last_failure.clone(),
-            ..Summary::default()
-        };
-        let mut bytes = self.documents.capacity() * size_of::<Option<Document>>()
-            + self.free.capacity() * size_of::<DocId>()
-            + self.ids.capacity() * (size_of::<(Arc<[u8]>, DocId)>() + 4)
-            + (self.key_deadlines.len() + self.field_deadlines.len()) * TREE_ENTRY_BYTES
-            + self.key_bytes;
-        for field in &self.fields {
-            match field {
-                FieldIndex::Terms(terms) => bytes += terms.bytes(),
-                FieldIndex::Numbers(numbers) => bytes += numbers.bytes(),
-                FieldIndex::Vectors(vectors) => {
-                    summary.vector_bytes += vectors.bytes() as u64;
-                    summary.vector_backlog += vectors.backlog();
-                }
-            }
-        }
-        Summary {
-            bytes: bytes as u64 + summary.vector_bytes,
-            ..summary
-        }
-    }
-
     pub(crate) fn document(&self, id: DocId) -> &Document {
         self.documents[id as usize]
             .as_ref()
@@ -227,6 +242,10 @@ impl Index {
         }
         let known = self.ids.get(key).copied();
         let id = known.or_else(|| self.free.pop()).unwrap_or_else(|| {
+            // Unused capacity counts against maxmemory, so it does not double.
+            if self.documents.len() == self.documents.capacity() {
+                self.documents.reserve_exact(self.documents.len() / 8 + 4);
+            }
             self.documents.push(None);
             self.documents.len() as DocId - 1
         });
@@ -239,7 +258,9 @@ impl Index {
             self.ids.insert(key.clone(), id);
         }
         let is_same = |old: &&Document| {
-            Arc::ptr_eq(&old.content.value, &content.value) && old.content.as_of == content.as_of
+            Arc::ptr_eq(&old.content.value, &content.value)
+                && old.content.as_of == content.as_of
+                && usize::from(old.fields) == self.fields.len()
         };
         let length = match old.as_ref().filter(is_same) {
             Some(old) => old.length,
@@ -252,6 +273,7 @@ impl Index {
         self.leave_scope(id, old.as_ref());
         self.documents[id as usize] = Some(Document {
             slot: slot_of(&key),
+            fields: self.fields.len() as u16,
             key,
             content,
             deadline,
@@ -284,30 +306,44 @@ impl Index {
     fn replace_values(&mut self, id: DocId, old: Option<&Document>, new: Option<&Content>) -> u32 {
         let definition = self.definition.clone();
         let mut length = old.map_or(0, |it| it.length);
-        let old = old.and_then(|it| it.content.all_values(&definition).ok());
-        let new = new.and_then(|it| {
-            it.all_values(&definition)
-                .map_err(|reason| self.last_failure = reason)
-                .ok()
-        });
+        self.outdated.remove(id);
+        let old_fields = &definition.fields[..old.map_or(0, |it| it.fields.into())];
+        let old = old.map(|it| &it.content);
+        let languages =
+            [old, new].map(|it| it.map(|it| it.language(&definition)).unwrap_or_default());
+        let [old, new] = [(old, old_fields), (new, &definition.fields)]
+            .map(|(it, fields)| it.map(|it| it.all_values(fields)));
+        let old = old.and_then(|it| it.map_err(|at| self.invalid[at].remove(id)).ok());
+        let new = new.and_then(|it| it.map_err(|at| self.invalid[at].insert(id)).ok());
         _ = if new.is_some() {
             self.valid.insert(id)
         } else {
             self.valid.remove(id)
         };
         for at in 0..self.fields.len() {
-            let [old, new] =
-                [&old, &new].map(|values| values.as_ref().map_or(&Values::Missing, |it| &it[at]));
-            if old != new {
-                length -= self.change_field(at, id, old, false);
-                length += self.change_field(at, id, new, true);
+            let [old, new] = [&old, &new].map(|values| {
+                values
+                    .as_ref()
+                    .and_then(|it| it.get(at))
+                    .unwrap_or(&Values::Missing)
+            });
+            if old != new || languages[0] != languages[1] && definition.fields[at].stems() {
+                length -= self.change_field(at, id, old, languages[0], false);
+                length += self.change_field(at, id, new, languages[1], true);
             }
         }
         length
     }
 
     /// Adds or removes the values of one field. Returns the number of their terms.
-    fn change_field(&mut self, at: usize, id: DocId, values: &Values, adds: bool) -> u32 {
+    fn change_field(
+        &mut self,
+        at: usize,
+        id: DocId,
+        values: &Values,
+        language: Language,
+        adds: bool,
+    ) -> u32 {
         let field = &self.definition.fields[at];
         if field.has("NOINDEX") || *values == Values::Missing {
             return 0;
@@ -321,19 +357,14 @@ impl Index {
         }
         match (&mut self.fields[at], values) {
             (FieldIndex::Terms(terms), Values::Strings(strings)) => {
-                let mut counts: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
+                let mut counts = Frequencies::new();
                 let is_text = matches!(field.kind, Kind::Text { .. });
                 for text in strings {
                     for_each_token(&self.definition, field, text, |it| {
                         *counts.entry(it).or_default() += u32::from(is_text)
                     });
                 }
-                for (term, count) in &counts {
-                    match adds {
-                        true => terms.insert(term, id, *count),
-                        false => terms.remove(term, id),
-                    }
-                }
+                terms.change(id, &counts, language, adds);
                 return counts.values().sum();
             }
             (FieldIndex::Numbers(numbers), Values::Numbers(list)) => numbers.change(id, list, adds),
@@ -352,6 +383,7 @@ impl Index {
     /// Starts over with the visible documents, which frees the memory of all others.
     fn rebuild(&mut self) {
         let old = std::mem::replace(self, Self::new(self.definition.clone()));
+        self.indexing_time = old.indexing_time;
         for (id, document) in (0..).zip(old.documents) {
             if let Some(it) = document.filter(|_| !old.hidden.contains(id)) {
                 self.put(&it.key, it.content, it.deadline);

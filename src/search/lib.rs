@@ -16,13 +16,18 @@ mod definition;
 mod document;
 mod expression;
 pub mod format;
+mod highlight;
+mod hybrid;
 mod index;
 mod info;
+mod language;
 mod matching;
+mod memory;
 mod part;
 mod proximity;
 mod query;
 mod reply;
+mod rows;
 mod scoring;
 mod syntax;
 #[cfg(test)]
@@ -34,11 +39,14 @@ pub use catalog::{
     change_catalog, stored_definitions, unknown_index, Catalog, DatabaseIndexes, StoredDefinition,
     StoredItems, UnreadableIndex, NO_INDEX_TO_DROP,
 };
-pub use cursors::{CursorOwner, Cursors};
+pub use cursors::{
+    CursorAnswer, CursorCall, CursorId, CursorOwner, CursorPage, CursorRequest, Cursors,
+};
 pub use definition::Definition;
-pub use index::{Clock, Index, View};
-pub use info::{write_info, Summary};
-pub use part::{KeyFilter, Part};
+pub use index::{Clock, Index, Summary, View};
+pub use info::Info;
+pub use memory::{Account, SearchMemory, CROWDED, TOO_LARGE};
+pub use part::{KeyFilter, Part, Pass};
 pub use query::Query;
 pub use reply::Table;
 pub use scoring::Statistics;

@@ -19,6 +19,8 @@ use crate::{Budget, DocId, Index, Result};
 
 /// A range with more values counts as unselective.
 const PROBED_VALUES_MAX: usize = 256;
+/// An entry of [`Matcher::distances`], with unused room.
+const DISTANCE_BYTES: usize = 40;
 /// A little less than the length of a degree of latitude.
 const METRES_PER_DEGREE: f64 = 111_000.0;
 
@@ -97,7 +99,7 @@ impl<'a> Matcher<'a> {
                     within,
                     self.budget,
                 )?;
-                self.note_distances(target, &found)
+                self.note_distances(target, &found)?
             }
         })
     }
@@ -112,15 +114,20 @@ impl<'a> Matcher<'a> {
             key_of,
             self.budget,
         )?;
-        Ok(self.note_distances(target, &found))
+        self.note_distances(target, &found)
     }
 
-    fn note_distances(&mut self, target: &VectorTarget, found: &[Neighbour]) -> RoaringBitmap {
+    fn note_distances(
+        &mut self,
+        target: &VectorTarget,
+        found: &[Neighbour],
+    ) -> Result<RoaringBitmap> {
         if let Some(name) = target.distance {
+            self.budget.memory.hold(found.len() * DISTANCE_BYTES)?;
             self.distances
                 .extend(found.iter().map(|it| ((name, it.0), it.1)));
         }
-        found.iter().map(|it| it.0).collect()
+        Ok(found.iter().map(|it| it.0).collect())
     }
 
     fn intersection(
@@ -208,7 +215,7 @@ impl<'a> Matcher<'a> {
             };
             for (term, posting) in terms.with_prefix(prefix) {
                 self.budget.spend(1 + term.len())?;
-                add(term, false, pattern.matches(term, false).then_some(posting));
+                add(term, false, pattern.matches(term, None).then_some(posting));
             }
         }
         Ok(expansion)

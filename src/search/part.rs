@@ -1,25 +1,43 @@
 //! Runs a query on one index. The result is a part of the answer.
 
+mod best;
+
 use std::cmp::Ordering;
 
 use bincode::{Decode, Encode};
 use roaring::RoaringBitmap;
 
-use crate::arguments::invalid;
-use crate::cell::Cell;
-use crate::definition::Kind;
-use crate::document::Values;
+use crate::aggregate::{Arrangement, Groups, Pipeline, Step};
+use crate::clause::{Clause, Knn};
+use crate::format::Appended;
+use crate::hybrid::{Hybrid, DISTANCE, VECTOR_SIDE};
 use crate::matching::Matcher;
-use crate::query::{Output, Page, Source};
+use crate::query::{Column, Output, Usage};
+use crate::rows::{Candidate, Row, RowReader};
 use crate::scoring::{Scorer, Scores, Scoring};
-use crate::text::lowercase;
-use crate::{Budget, DocId, Query, Result, Statistics, View};
+use crate::{Budget, Query, Result, Statistics, View};
+use best::{Best, Order};
 
-/// The size of all rows of a query, before they are grouped or limited.
-pub const ROW_BYTES_MAX: usize = 512 << 20;
+/// Matches that are scored together. Their scores take a few megabytes.
+const SCORED_AT_ONCE: usize = 50_000;
 
 /// Says which keys the client may read.
 pub type KeyFilter<'a> = Option<&'a dyn Fn(&[u8]) -> bool>;
+
+/// What the parts of a query are asked for.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum Pass {
+    /// Like `Whole`, but an aggregation gets all its matches. Release 5137c27e knows no other pass.
+    Unreduced,
+    /// The rows that can be in the result.
+    Whole,
+    /// The same without the fields that only the reply needs.
+    Outline,
+    /// An outline of this many rows of an aggregation without a barrier: those with the lowest keys after the given one.
+    Batch(usize, Option<Box<[u8]>>),
+    /// The fields of these documents, if they still match.
+    Fields(Vec<Vec<u8>>),
+}
 
 #[derive(Debug, Default, Encode, Decode)]
 pub struct Part {
@@ -27,57 +45,12 @@ pub struct Part {
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) bytes: u64,
+    pub(crate) groups: Appended<Groups>,
 }
 
-#[derive(Debug, Default, Encode, Decode)]
-pub(crate) struct Row {
-    /// `None` for a group.
-    pub key: Option<Box<[u8]>>,
-    pub rank: Rank,
-    /// In the order of the query's columns.
-    pub cells: Vec<Cell>,
-    /// All fields, if the query loads them.
-    pub content: Vec<(Vec<u8>, Vec<u8>)>,
-}
-
-/// What decides a document's place, before its key does.
-#[derive(Debug, Default, Encode, Decode)]
-pub(crate) struct Rank {
-    sort: Cell,
-    pub score: f64,
-    /// From the vector of KNN.
-    pub distance: f32,
-}
-
-impl Page {
-    pub(crate) fn compare(&self, a: &Rank, b: &Rank) -> Ordering {
-        let first = match self.sort {
-            Some(_) => a.sort.compare(&b.sort, self.is_descending),
-            None => b.score.total_cmp(&a.score),
-        };
-        first.then(a.distance.total_cmp(&b.distance))
-    }
-}
-
-pub(crate) fn check_size(bytes: u64) -> Result<()> {
-    match bytes > ROW_BYTES_MAX as u64 {
-        true => Err(invalid(
-            "the results exceed 512 MiB; use a narrower query, or load fewer fields",
-        )),
-        false => Ok(()),
-    }
-}
-
-impl Row {
-    pub fn bytes(&self) -> usize {
-        let content = self
-            .content
-            .iter()
-            .map(|it| size_of_val(it) + it.0.len() + it.1.len());
-        let cells = self.cells.iter().chain([&self.rank.sort]).map(Cell::bytes);
-        size_of::<Self>()
-            + self.key.as_ref().map_or(0, |it| it.len())
-            + cells.chain(content).sum::<usize>()
+impl Pass {
+    pub(crate) fn omits_fields(&self) -> bool {
+        matches!(self, Self::Outline | Self::Batch(..))
     }
 }
 
@@ -88,219 +61,223 @@ impl Query {
         Statistics::of(&self.filter, view, budget)
     }
 
+    /// Whether the parts run an aggregation up to its barrier. Which of the nearest documents count depends on the other parts.
+    pub(crate) fn is_reduced_in(&self, pass: &Pass) -> bool {
+        self.knn.is_none()
+            && self.hybrid.is_none()
+            && !matches!(pass, Pass::Unreduced | Pass::Fields(_))
+    }
+
     /// `statistics` are those of all parts. They may be left out if this is the only one.
     ///
     /// # Errors
-    /// The budget is used up, or the results are too large.
+    /// The budget is used up, or an expression fails.
     pub fn run(
         &self,
         view: &View,
+        pass: &Pass,
         statistics: Option<&Statistics>,
         may_read: KeyFilter,
         budget: &Budget,
     ) -> Result<Part> {
-        let mut matcher = Matcher::new(view.index, budget);
-        let found = self.find(&mut matcher, &view.valid, may_read)?;
-        let mut scores = Scores::new();
-        if self.needs_statistics() {
-            let own = statistics
-                .is_none()
-                .then(|| self.statistics(view, budget))
-                .transpose()?;
-            let statistics = statistics.or(own.as_ref()).expect("one of the two");
-            scores = Scoring {
-                matcher: &mut matcher,
-                scorer: self.scorer,
-                statistics,
+        let is_scored = self.needs_statistics(pass);
+        let own = (is_scored && statistics.is_none())
+            .then(|| self.statistics(view, budget))
+            .transpose()?;
+        let mut run = Run {
+            reader: RowReader {
+                query: self,
+                matcher: Matcher::new(view.index, budget),
+            },
+            valid: &view.valid,
+            pass,
+            statistics: statistics.or(own.as_ref()).filter(|_| is_scored),
+            may_read,
+            part: Part::default(),
+        };
+        let found = run.find(&self.filter, self.knn.as_ref())?;
+        run.part.total = found.len();
+        match (&self.output, &self.hybrid) {
+            (_, Some(hybrid)) => run.both_sides(hybrid, &found)?,
+            (Output::Search(page), _) if page.count == 0 => {}
+            (Output::Search(page), _) if self.knn.is_none() => {
+                run.first(&found, page.offset + page.count, &|a, b| {
+                    page.compare(&a.rank, &b.rank)
+                })?
             }
-            .scores(&self.filter, &found)?;
-        }
-        let reader = RowReader {
-            query: self,
-            matcher,
-            scores,
-        };
-        let mut part = Part {
-            total: found.len(),
-            ..Part::default()
-        };
-        let mut add = |id, rank| {
-            let row = reader.row(id, rank)?;
-            part.bytes += row.bytes() as u64;
-            part.rows.push(row);
-            check_size(part.bytes)
-        };
-        match &self.output {
-            Output::Search(page) if self.knn.is_none() || page.count == 0 => {
-                reader
-                    .first_ranked(&found, page)?
-                    .into_iter()
-                    .try_for_each(|(id, rank)| add(id, rank))?;
+            (Output::Aggregate(pipeline, _), _) if self.is_reduced_in(pass) => {
+                run.reduce(pipeline, &found)?
             }
-            // Which of the nearest documents are on the page depends on the other parts.
-            _ => found.iter().try_for_each(|id| add(id, reader.rank(id)?))?,
+            _ => run.first(&found, usize::MAX, &|_, _| Ordering::Equal)?,
         }
-        Ok(part)
+        Ok(run.part)
     }
+}
 
-    fn find<'a>(
-        &'a self,
-        matcher: &mut Matcher<'a>,
-        within: &RoaringBitmap,
-        may_read: KeyFilter,
-    ) -> Result<RoaringBitmap> {
-        let index = matcher.index;
-        let named = self.keys.as_ref().map(|keys| {
+struct Run<'a> {
+    reader: RowReader<'a>,
+    valid: &'a RoaringBitmap,
+    pass: &'a Pass,
+    /// `None` if the matches need no scores.
+    statistics: Option<&'a Statistics>,
+    may_read: KeyFilter<'a>,
+    part: Part,
+}
+
+impl<'a> Run<'a> {
+    fn find(&mut self, filter: &'a Clause, knn: Option<&Knn>) -> Result<RoaringBitmap> {
+        let (keys, knn) = match self.pass {
+            Pass::Fields(keys) => (Some(keys), None),
+            _ => (self.reader.query.keys.as_ref(), knn),
+        };
+        let (index, matcher) = (self.reader.matcher.index, &mut self.reader.matcher);
+        let named = keys.map(|keys| {
             let ids = keys
                 .iter()
                 .filter_map(|key| index.ids.get(&key[..]).copied());
-            ids.collect::<RoaringBitmap>() & within
+            ids.collect::<RoaringBitmap>() & self.valid
         });
-        let mut found = matcher.matches(&self.filter, named.as_ref().unwrap_or(within))?;
-        if let Some(may_read) = may_read {
+        let mut found = matcher.matches(filter, named.as_ref().unwrap_or(self.valid))?;
+        if let Pass::Batch(_, Some(after)) = self.pass {
+            found = matcher.keep(&found, |id| Ok(*index.document(id).key > **after))?;
+        }
+        if let Some(may_read) = self.may_read {
             found = matcher.keep(&found, |id| Ok(may_read(&index.document(id).key)))?;
         }
-        match &self.knn {
+        match knn {
             Some(knn) => matcher.nearest(knn, &found),
             None => Ok(found),
         }
     }
-}
 
-struct RowReader<'a> {
-    query: &'a Query,
-    matcher: Matcher<'a>,
-    scores: Scores,
-}
-
-impl RowReader<'_> {
-    /// The documents up to the end of the page, in no particular order.
-    fn first_ranked(&self, found: &RoaringBitmap, page: &Page) -> Result<Vec<(DocId, Rank)>> {
-        let (wanted, mut first, mut bytes) = (page.offset + page.count, Vec::new(), 0);
-        if page.count == 0 {
-            return Ok(first);
-        }
-        let key = |id| &self.matcher.index.document(id).key;
-        let order = |a: &(DocId, Rank), b: &(DocId, Rank)| {
-            page.compare(&a.1, &b.1)
-                .then_with(|| key(a.0).cmp(key(b.0)))
-        };
-        let cut = |list: &mut Vec<(DocId, Rank)>| {
-            if list.len() > wanted {
-                list.select_nth_unstable_by(wanted - 1, order);
-                list.truncate(wanted);
-            }
-        };
-        let mut is_cut = false;
-        for id in found {
-            let next = (id, self.rank(id)?);
-            // After a cut, the last of the wanted ones is at this position.
-            if is_cut && order(&next, &first[wanted - 1]).is_gt() {
-                continue;
-            }
-            bytes += next.1.sort.bytes() as u64;
-            check_size(bytes)?;
-            first.push(next);
-            if first.len() > 2 * wanted {
-                cut(&mut first);
-                (is_cut, bytes) = (true, first.iter().map(|it| it.1.sort.bytes() as u64).sum());
-            }
-        }
-        cut(&mut first);
-        Ok(first)
-    }
-
-    fn score(&self, id: DocId) -> f64 {
-        match self.query.scorer {
-            Scorer::DocScore => self.query.definition.score,
-            _ => self.scores.get(&id).copied().unwrap_or(0.0),
-        }
-    }
-
-    fn rank(&self, id: DocId) -> Result<Rank> {
-        self.matcher.budget.spend(1)?;
-        let distance = self
-            .query
-            .knn
-            .as_ref()
-            .and_then(|knn| self.matcher.distances.get(&(knn.target.distance?, id)));
-        let sort = match &self.query.output {
-            Output::Search(Page {
-                sort: Some(source), ..
-            }) => self.sort_cell(id, source)?,
-            _ => Cell::Missing,
-        };
-        Ok(Rank {
-            sort,
-            score: self.score(id),
-            distance: distance.copied().unwrap_or(0.0),
-        })
-    }
-
-    fn sort_cell(&self, id: DocId, source: &Source) -> Result<Cell> {
-        let Source::Field(at) = *source else {
-            return self.cell(id, source);
-        };
-        let field = &self.query.definition.fields[at];
-        let number = match field.kind {
-            Kind::Numeric if !field.has("NOINDEX") => self.matcher.numbers(at).first(id),
-            _ => match self.matcher.index.document(id).content.values(field) {
-                Some(Values::Numbers(numbers)) => numbers.first().copied(),
-                Some(Values::Strings(strings)) => {
-                    let folds_case =
-                        field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE");
-                    let text = strings.first().map(|it| {
-                        if folds_case {
-                            lowercase(it)
-                        } else {
-                            it.to_vec()
-                        }
-                    });
-                    self.matcher
-                        .budget
-                        .spend(text.as_ref().map_or(0, Vec::len) / 64)?;
-                    return Ok(text.map_or(Cell::Missing, |it| Cell::Text(it.into())));
-                }
-                _ => return self.cell(id, source),
-            },
-        };
-        Ok(number.map_or(Cell::Missing, Cell::Number))
-    }
-
-    fn cell(&self, id: DocId, source: &Source) -> Result<Cell> {
-        let document = self.matcher.index.document(id);
-        Ok(match source {
-            Source::Key => Cell::Text((*document.key).into()),
-            Source::Score => Cell::Number(self.score(id)),
-            Source::Distance(name) => (self.matcher.distances.get(&(*name, id)))
-                .map_or(Cell::Missing, |it| Cell::Number((*it).into())),
-            Source::Field(at) => document.content.cell(&self.query.definition.fields[*at])?,
-            Source::HashField(name) => (document.content.hash_field(name))
-                .map_or(Cell::Missing, |it| Cell::Text(it.into())),
-            Source::Path(path) => document.content.json_cell(path)?,
-            Source::Nothing => Cell::Missing,
-        })
-    }
-
-    fn row(&self, id: DocId, rank: Rank) -> Result<Row> {
-        let (document, mut cells, mut bytes) = (self.matcher.index.document(id), Vec::new(), 0);
-        for column in &self.query.columns {
-            let cell = self.cell(id, &column.source)?;
-            bytes += cell.bytes();
-            self.matcher.budget.spend(cell.bytes() / 16)?;
-            check_size(bytes as u64)?;
-            cells.push(cell);
-        }
-        let content = if self.query.loads_all {
-            document.content.everything()
+    /// Visits the matches of the query's filter, with their scores.
+    fn scan(
+        &mut self,
+        found: &RoaringBitmap,
+        visit: &mut dyn FnMut(&RowReader, Candidate) -> Result<()>,
+    ) -> Result<()> {
+        let (query, mut ids) = (self.reader.query, found.iter());
+        let distance = query.knn.as_ref().and_then(|it| it.target.distance);
+        let unscored = if query.scorer == Scorer::DocScore {
+            query.definition.score
         } else {
-            Vec::new()
+            0.0
         };
-        Ok(Row {
-            key: Some((*document.key).into()),
-            rank,
-            cells,
-            content,
-        })
+        while ids.len() > 0 {
+            let mut scores = Scores::new();
+            if let Some(statistics) = self.statistics {
+                let mut scoring = Scoring {
+                    matcher: &mut self.reader.matcher,
+                    scorer: query.scorer,
+                    statistics,
+                };
+                scores =
+                    scoring.scores(&query.filter, &ids.clone().take(SCORED_AT_ONCE).collect())?;
+            }
+            for id in ids.by_ref().take(SCORED_AT_ONCE) {
+                let score = scores.get(&id).copied().unwrap_or(unscored);
+                visit(&self.reader, self.reader.candidate(id, score, distance)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn best<'o>(&self, wanted: usize, order: Order<'o>) -> Best<'o>
+    where
+        'a: 'o,
+    {
+        Best::new(
+            wanted,
+            order,
+            self.reader.matcher.index,
+            &self.reader.matcher.budget.memory,
+        )
+    }
+
+    /// Adds the first matches in this order.
+    fn first(&mut self, found: &RoaringBitmap, wanted: usize, order: Order) -> Result<()> {
+        let mut best = self.best(wanted, order);
+        self.scan(found, &mut |_, candidate| best.offer(candidate))?;
+        self.add(best)
+    }
+
+    fn both_sides(&mut self, hybrid: &'a Hybrid, found: &RoaringBitmap) -> Result<()> {
+        self.first(found, hybrid.window, &|a, b| {
+            b.rank.score.total_cmp(&a.rank.score)
+        })?;
+        let mut nearest = self.best(hybrid.window, &|a, b| {
+            a.rank.distance.total_cmp(&b.rank.distance)
+        });
+        for id in self.find(&hybrid.filter, hybrid.knn.as_ref())? {
+            nearest.offer(self.reader.candidate(id, VECTOR_SIDE, Some(DISTANCE))?)?;
+        }
+        self.add(nearest)
+    }
+
+    fn reduce(&mut self, pipeline: &Pipeline, found: &RoaringBitmap) -> Result<()> {
+        let (barrier, all) = (pipeline.barrier(), Arrangement::ALL);
+        let page = if let Some(Step::Arrange(page)) = barrier {
+            page
+        } else {
+            &all
+        };
+        let wanted = if let Pass::Batch(count, _) = self.pass {
+            *count
+        } else {
+            page.end()
+        };
+        let order = |a: &Candidate, b: &Candidate| page.compare(&a.cells, &b.cells);
+        let (mut best, mut groups, mut total, mut bytes) =
+            (self.best(wanted, &order), Groups::new(), 0, 0);
+        self.scan(found, &mut |reader, mut candidate| {
+            let Matcher { index, budget, .. } = reader.matcher;
+            reader.read(&mut candidate, &|it| it.usage == Usage::InParts)?;
+            if pipeline.admits(&mut candidate.cells, budget)? {
+                total += 1;
+                match barrier {
+                    Some(Step::Group(by)) => {
+                        bytes += by.add(
+                            &mut groups,
+                            &candidate.cells,
+                            &index.document(candidate.id).key,
+                            budget,
+                        )?
+                    }
+                    _ => best.offer(candidate)?,
+                }
+            }
+            Ok(())
+        })?;
+        (self.part.total, self.part.bytes, self.part.groups.0) = (total, bytes as u64, groups);
+        self.add(best)
+    }
+
+    /// Reads the rest of these rows.
+    fn add(&mut self, best: Best) -> Result<()> {
+        let (query, Matcher { index, budget, .. }) = (self.reader.query, &self.reader.matcher);
+        let omits_fields =
+            self.pass.omits_fields() && query.has_deferrable_fields() || query.is_grouped();
+        for mut candidate in best.finish() {
+            let is_begun = !candidate.cells.is_empty();
+            let is_skipped = |it: &Column| {
+                is_begun && it.usage == Usage::InParts || omits_fields && it.is_deferrable()
+            };
+            self.reader.read(&mut candidate, &|it| !is_skipped(it))?;
+            let document = index.document(candidate.id);
+            let row = Row {
+                key: Some((*document.key).into()),
+                rank: candidate.rank,
+                cells: candidate.cells,
+                content: if query.loads_all && !omits_fields {
+                    document.content.everything()
+                } else {
+                    Vec::new()
+                },
+            };
+            budget.memory.hold(row.bytes())?;
+            self.part.bytes += row.bytes() as u64;
+            self.part.rows.push(row);
+        }
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::clause::{Clause, Proximity};
 use crate::document::Values;
+use crate::language::Language;
 use crate::text::terms;
 use crate::{Budget, DocId, Index, Result};
 
@@ -15,6 +16,7 @@ pub struct Tokens<'a> {
     index: &'a Index,
     budget: &'a Budget,
     tokens: Vec<(Vec<u8>, usize, usize)>,
+    language: Language,
 }
 
 impl<'a> Tokens<'a> {
@@ -41,6 +43,7 @@ impl<'a> Tokens<'a> {
             index,
             budget,
             tokens,
+            language: content.language(definition),
         })
     }
 
@@ -56,7 +59,11 @@ impl<'a> Tokens<'a> {
     fn add_positions(&self, clause: &Clause, positions: &mut Vec<usize>) -> Result<()> {
         if let Clause::Text { fields, pattern } = clause {
             self.budget.spend(self.tokens.len())?;
-            let stems = |field: usize| self.index.definition.fields[field].stems();
+            let stems = |field: usize| {
+                self.index.definition.fields[field]
+                    .stems()
+                    .then_some(self.language)
+            };
             let found = self
                 .tokens
                 .iter()

@@ -1,23 +1,47 @@
-//! A parsed FT.SEARCH or FT.AGGREGATE: what to match, which values to read, and how to arrange the results.
+//! A parsed query: what to match, which values to read, and how to arrange the results.
+
+mod columns;
 
 use std::sync::Arc;
 
-use ringfort_commands::JsonPath;
+use ringfort_commands::CommandError;
 
-use crate::aggregate::{Pipeline, StepText};
-use crate::arguments::{invalid, quoted, unsupported, upper, Arguments};
+use crate::aggregate::{Pipeline, StepTexts};
+use crate::arguments::{invalid, unsupported, upper, Arguments};
 use crate::clause::{Clause, Knn, Proximity};
 use crate::cursors::{CursorOptions, IDLE_MS_MAX};
-use crate::definition::named;
+use crate::definition::{named, Kind};
+use crate::highlight::Markup;
+use crate::hybrid::{Hybrid, HybridText};
+use crate::language::Language;
 use crate::scoring::{Scorer, SCORERS};
 use crate::syntax::{self, SyntaxOptions};
-use crate::{Definition, Result};
+use crate::{Definition, Pass, Result};
+pub(crate) use columns::{Column, Columns, Source, Usage};
 
 /// The limit for the offset plus the count of LIMIT, and for the count of KNN.
 pub const RESULTS_MAX: usize = 1_000_000;
 pub const COLUMNS_MAX: usize = 4096;
 const ARGUMENT_BYTES_MAX: usize = 32 << 20;
 const LIST_MAX: usize = 100_000;
+
+/// The rows that FT.SEARCH and FT.HYBRID return without LIMIT.
+const DEFAULT_COUNT: usize = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Command {
+    Search,
+    Aggregate,
+    Hybrid,
+    TagValues,
+}
+
+const COMMANDS: [(&str, Command); 4] = [
+    ("FT.SEARCH", Command::Search),
+    ("FT.AGGREGATE", Command::Aggregate),
+    ("FT.HYBRID", Command::Hybrid),
+    ("FT.TAGVALS", Command::TagValues),
+];
 
 pub struct Query {
     pub definition: Arc<Definition>,
@@ -27,6 +51,10 @@ pub struct Query {
     pub timeout_ms: Option<u64>,
     pub(crate) filter: Clause,
     pub(crate) knn: Option<Knn>,
+    pub(crate) hybrid: Option<Hybrid>,
+    pub(crate) command: Command,
+    pub(crate) language: Language,
+    is_dialect_2: bool,
     /// INKEYS.
     pub(crate) keys: Option<Vec<Vec<u8>>>,
     pub(crate) scorer: Scorer,
@@ -51,30 +79,7 @@ pub(crate) struct Page {
     pub is_descending: bool,
     pub has_content: bool,
     pub has_scores: bool,
-}
-
-pub(crate) struct Column {
-    pub name: Vec<u8>,
-    pub source: Source,
-}
-
-pub(crate) enum Source {
-    Key,
-    Score,
-    /// By the position of its name.
-    Distance(usize),
-    Field(usize),
-    HashField(Vec<u8>),
-    Path(JsonPath),
-    /// No document has it.
-    Nothing,
-}
-
-/// The columns that a query reads from its documents.
-pub(crate) struct Columns<'a> {
-    definition: &'a Definition,
-    distances: &'a [Vec<u8>],
-    pub list: Vec<Column>,
+    pub markup: Markup,
 }
 
 /// The options as they were given. Names in them can be resolved only when the query string is parsed.
@@ -90,7 +95,10 @@ struct Options<'a> {
     loads_all: bool,
     sort: Option<(&'a [u8], bool)>,
     limit: Option<(usize, usize)>,
-    steps: Vec<StepText<'a>>,
+    steps: StepTexts<'a>,
+    markup: Markup,
+    /// GEOFILTER.
+    places: Vec<Clause>,
     cursor: Option<CursorOptions>,
 }
 
@@ -112,29 +120,39 @@ impl Query {
     /// # Errors
     /// They are invalid, unsupported or beyond a limit.
     pub fn parse(definition: Arc<Definition>, arguments: Vec<Vec<u8>>) -> Result<Self> {
-        let [command, _, text, rest @ ..] = &arguments[..] else {
+        if arguments.len() < 3 {
             return Err(invalid("the query is missing"));
-        };
-        if arguments.iter().map(|it| it.len() + 16).sum::<usize>() > ARGUMENT_BYTES_MAX {
+        } else if arguments.iter().map(|it| it.len() + 16).sum::<usize>() > ARGUMENT_BYTES_MAX {
             return Err(invalid("the arguments of a search may have at most 32 MiB"));
         }
-        let is_search = command.eq_ignore_ascii_case(b"FT.SEARCH");
-        let (mut options, mut args) = (Options::default(), Arguments(rest));
-        while let Some(option) = args.next() {
-            options.take(option, &mut args, is_search, &definition)?;
+        let command = named("command", &COMMANDS, &arguments[0])?;
+        let (mut options, text, hybrid) = Options::parse(command, &arguments[2..], &definition)?;
+        let mut parsed = syntax::parse(text, &definition, &options.syntax)?;
+        if !options.places.is_empty() {
+            options.places.insert(0, parsed.filter);
+            parsed.filter =
+                Clause::all_of(std::mem::take(&mut options.places), None).expect("it has parts");
         }
-        let parsed = syntax::parse(text, &definition, &options.syntax)?;
         let mut columns = Columns {
             definition: &definition,
             distances: &parsed.distances,
+            has_score: hybrid.is_some(),
             list: Vec::new(),
         };
-        let output = match is_search {
-            true => Output::Search(options.page(&mut columns)?),
-            false => Output::Aggregate(options.pipeline(&mut columns)?, options.cursor),
+        let hybrid = hybrid
+            .map(|it| it.resolve(&parsed, &options.syntax, &mut columns))
+            .transpose()?;
+        let output = match command {
+            Command::Search => Output::Search(options.page(&mut columns)?),
+            Command::TagValues => Output::Aggregate(tag_values(&arguments[2], &mut columns)?, None),
+            Command::Aggregate | Command::Hybrid => {
+                Output::Aggregate(options.pipeline(&mut columns)?, options.cursor)
+            }
         };
-        let is_ranked =
-            is_search && options.sort.is_none() && options.limit.is_none_or(|it| it.1 > 0);
+        options.has_scores |= hybrid.is_some();
+        let is_ranked = command == Command::Search
+            && options.sort.is_none()
+            && options.limit.is_none_or(|it| it.1 > 0);
         let is_scored = match &parsed.filter {
             // Listing an index must not cost a score for every document.
             Clause::All => options.has_scores && parsed.knn.is_none(),
@@ -150,32 +168,108 @@ impl Query {
             output,
             filter: parsed.filter,
             knn: parsed.knn,
+            hybrid,
+            command,
+            language: options.syntax.language,
+            is_dialect_2: options.syntax.is_dialect_2,
             definition,
             arguments,
         })
     }
 
     /// Whether its scores depend on documents other than the one that is scored.
-    pub fn needs_statistics(&self) -> bool {
-        self.is_scored && self.scorer != Scorer::DocScore
+    pub fn needs_statistics(&self, pass: &Pass) -> bool {
+        self.is_scored && self.scorer != Scorer::DocScore && !matches!(pass, Pass::Fields(_))
+    }
+
+    /// Whether an [outline](Pass::Outline) of its rows is smaller than they are.
+    pub fn has_deferrable_fields(&self) -> bool {
+        let can_recompute = !self.columns.iter().any(|it| it.is_rank() && it.is_written);
+        can_recompute
+            && !self.is_grouped()
+            && self.hybrid.is_none()
+            && (self.loads_all || self.columns.iter().any(Column::is_deferrable))
+    }
+
+    pub(crate) fn is_grouped(&self) -> bool {
+        matches!(&self.output, Output::Aggregate(pipeline, _) if pipeline.has_group())
+    }
+
+    /// Counts it for FT.INFO.
+    pub fn note_use(&self) {
+        self.definition.uses[usize::from(self.is_dialect_2)]
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     }
 }
 
+/// FT.TAGVALS groups all documents by their tags, so it shows a user only those of its own keys.
+fn tag_values(field: &[u8], columns: &mut Columns) -> Result<Pipeline> {
+    let at = columns
+        .definition
+        .field(field)
+        .ok_or(CommandError::Fixed(&"No such field"))?;
+    if !matches!(columns.definition.fields[at].kind, Kind::Tag { .. }) {
+        return Err(CommandError::Fixed(&"Not a tag field"));
+    }
+    columns.add(b"tag", Source::Tags(at))?;
+    StepTexts::grouped_by(&[b"tag".to_vec()]).resolve(columns, false)
+}
+
 impl<'a> Options<'a> {
+    /// `arguments` follow the index's name. Also returns the query string.
+    fn parse(
+        command: Command,
+        arguments: &'a [Vec<u8>],
+        definition: &Definition,
+    ) -> Result<(Self, &'a [u8], Option<HybridText<'a>>)> {
+        let (mut options, mut args) = (Self::default(), Arguments(arguments));
+        options.syntax.language = definition.language;
+        let hybrid = (command == Command::Hybrid)
+            .then(|| HybridText::parse(&mut args))
+            .transpose()?;
+        let text = match &hybrid {
+            Some(hybrid) => {
+                (options.scorer, options.syntax.is_dialect_2) = (hybrid.scorer, true);
+                hybrid.text
+            }
+            None => args.value("the query")?,
+        };
+        while let Some(option) = args.next() {
+            options.take(option, &mut args, command, definition)?;
+        }
+        if hybrid.is_some() {
+            options.steps.limit_by_default(DEFAULT_COUNT);
+            if !options.loads_all {
+                options
+                    .loaded
+                    .get_or_insert_with(|| vec![b"__key".into(), b"__score".into()]);
+            }
+        }
+        Ok((
+            options,
+            if command == Command::TagValues {
+                b"*"
+            } else {
+                text
+            },
+            hybrid,
+        ))
+    }
+
     fn take(
         &mut self,
         option: &'a [u8],
         args: &mut Arguments<'a>,
-        is_search: bool,
+        command: Command,
         definition: &Definition,
     ) -> Result<()> {
         const ANYWHERE: Proximity = Proximity {
             slop: usize::MAX,
             is_in_order: false,
         };
-        match (&upper(option)[..], is_search) {
+        match (&upper(option)[..], command == Command::Search) {
             ("VERBATIM", _) => self.syntax.is_verbatim = true,
-            ("LANGUAGE", _) => args.language()?,
+            ("LANGUAGE", _) => self.syntax.language = Language::named(args.value("LANGUAGE")?)?,
             ("SCORER", _) => self.scorer = Some(named("scorer", &SCORERS, args.value("SCORER")?)?),
             ("DIALECT", _) => {
                 self.syntax.is_dialect_2 = named(
@@ -217,13 +311,10 @@ impl<'a> Options<'a> {
                 self.syntax.fields = Some(fields);
             }
             ("SORTBY", true) => {
-                self.sort = Some((
-                    without_at(args.value("SORTBY")?),
-                    !args.takes("ASC") && args.takes("DESC"),
-                ))
+                self.sort = Some((without_at(args.value("SORTBY")?), args.is_descending()))
             }
             ("LIMIT", true) => self.limit = Some(parse_limit(args)?),
-            ("LOAD", false) if self.steps.iter().any(StepText::is_group) => {
+            ("LOAD", false) if self.steps.has_group() => {
                 return Err(invalid("LOAD cannot follow GROUPBY"))
             }
             ("LOAD", false) if args.takes("*") => self.loads_all = true,
@@ -231,7 +322,7 @@ impl<'a> Options<'a> {
                 .loaded
                 .get_or_insert_default()
                 .extend_from_slice(args.counted("LOAD", COLUMNS_MAX)?),
-            ("WITHCURSOR", false) => {
+            ("WITHCURSOR", false) if command == Command::Aggregate => {
                 self.cursor = Some(CursorOptions {
                     count: 1000,
                     idle_ms: IDLE_MS_MAX,
@@ -250,14 +341,23 @@ impl<'a> Options<'a> {
                     },
                 });
             }
-            (_, false) => StepText::parse(option, args, &mut self.steps)?,
+            ("HIGHLIGHT", true) => self.markup.parse_highlight(args, definition)?,
+            ("SUMMARIZE", true) => self.markup.parse_summary(args, definition)?,
+            ("GEOFILTER", true) if self.places.len() < COLUMNS_MAX => {
+                self.places.push(syntax::geo_filter(args, definition)?)
+            }
+            ("NOSORT", false) if command == Command::Hybrid => {}
+            (_, false) if command == Command::Hybrid => {
+                self.steps.parse("FT.HYBRID option", option, args)?
+            }
+            (_, false) => self.steps.parse("FT.AGGREGATE option", option, args)?,
             (_, true) => return Err(unsupported("FT.SEARCH option", option)),
         }
         Ok(())
     }
 
     fn page(&mut self, columns: &mut Columns) -> Result<Page> {
-        let (offset, count) = self.limit.unwrap_or((0, 10));
+        let (offset, count) = self.limit.unwrap_or((0, DEFAULT_COUNT));
         if offset + count > RESULTS_MAX {
             return Err(invalid(format!("LIMIT exceeds maximum of {RESULTS_MAX}")));
         }
@@ -269,7 +369,7 @@ impl<'a> Options<'a> {
             !self.has_no_content && self.loaded.as_ref().is_none_or(|it| !it.is_empty());
         match &self.loaded {
             _ if !has_content => {}
-            Some(names) => columns.load_list(names)?,
+            Some(names) => columns.load_list(names, b"")?,
             None => {
                 self.loads_all = true;
                 let mut names = columns
@@ -288,6 +388,7 @@ impl<'a> Options<'a> {
             is_descending,
             has_content,
             has_scores: self.has_scores,
+            markup: std::mem::take(&mut self.markup),
         })
     }
 
@@ -298,81 +399,7 @@ impl<'a> Options<'a> {
         if self.has_scores {
             columns.add(b"__score", Source::Score)?;
         }
-        columns.load_list(self.loaded.as_deref().unwrap_or_default())?;
-        Pipeline::new(&self.steps, columns, self.loads_all)
-    }
-}
-
-impl Columns<'_> {
-    /// The source of a name that the index or the query defines.
-    fn known_source(&self, name: &[u8]) -> Result<Source> {
-        let distance = self
-            .distances
-            .iter()
-            .position(|it| it == name)
-            .map(Source::Distance);
-        let source = distance.or(self.definition.field(name).map(Source::Field));
-        let source = source.or((name == b"__key").then_some(Source::Key));
-        source.ok_or_else(|| {
-            invalid(format!(
-                "Property `{}` not loaded nor in schema",
-                quoted(name)
-            ))
-        })
-    }
-
-    /// The source of any name. It may be a field or path that is not indexed.
-    fn any_source(&self, name: &[u8]) -> Result<Source> {
-        self.known_source(name)
-            .or_else(|_| match self.definition.is_json {
-                false => Ok(Source::HashField(name.to_vec())),
-                true if name.starts_with(b"$") => JsonPath::parse(name).map(Source::Path),
-                true => Ok(Source::Nothing),
-            })
-    }
-
-    fn find(&self, name: &[u8]) -> Option<usize> {
-        self.list.iter().position(|it| it.name == name)
-    }
-
-    /// Adds a column unless there is one with this name, and returns its position.
-    pub fn add(&mut self, name: &[u8], source: Source) -> Result<usize> {
-        if self.list.len() == COLUMNS_MAX {
-            return Err(invalid(format!(
-                "a result may have at most {COLUMNS_MAX} properties"
-            )));
-        }
-        Ok(self.find(name).unwrap_or_else(|| {
-            self.list.push(Column {
-                name: name.to_vec(),
-                source,
-            });
-            self.list.len() - 1
-        }))
-    }
-
-    /// The position of a column. A field of the schema is loaded if it is not yet.
-    pub fn position(&mut self, name: &[u8]) -> Result<usize> {
-        self.find(name)
-            .map_or_else(|| self.add(name, self.known_source(name)?), Ok)
-    }
-
-    /// The same for any field of the document.
-    pub fn load(&mut self, name: &[u8], alias: &[u8]) -> Result<usize> {
-        self.add(alias, self.any_source(name)?)
-    }
-
-    /// `name [AS alias] ...`
-    fn load_list(&mut self, list: &[Vec<u8>]) -> Result<()> {
-        let mut args = Arguments(list);
-        while let Some(name) = args.next().map(without_at) {
-            let alias = if args.takes("AS") {
-                args.value("AS")?
-            } else {
-                name
-            };
-            self.load(name, alias)?;
-        }
-        Ok(())
+        columns.load_list(self.loaded.as_deref().unwrap_or_default(), b"@")?;
+        self.steps.resolve(columns, self.loads_all)
     }
 }

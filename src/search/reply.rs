@@ -1,91 +1,103 @@
 //! Merges the parts of a query, and writes the result in the shapes that Redis has for RESP2 and RESP3.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use ringfort_protocol::Reply;
 
 use crate::cell::Cell;
-use crate::cursors::CursorOptions;
-use crate::part::{check_size, Row};
-use crate::query::Output;
-use crate::{Budget, Part, Query, Result};
+use crate::query::{Command, Output};
+use crate::rows::Row;
+use crate::{Account, Budget, Part, Pass, Query, Result};
 
-/// The result of a query.
+/// The result of a query, or a page of it.
 pub struct Table {
-    total: u64,
-    names: Vec<Vec<u8>>,
-    pub(crate) rows: VecDeque<Row>,
-    has_keys: bool,
-    has_scores: bool,
-    has_content: bool,
-    pub(crate) cursor: Option<CursorOptions>,
+    pub query: Arc<Query>,
+    pub(crate) total: u64,
+    pub(crate) rows: Vec<Row>,
+    pub(crate) lacks_fields: bool,
+    /// It is a batch, and more may follow.
+    pub(crate) is_partial: bool,
+    /// Counts its rows.
+    pub memory: Arc<Account>,
 }
 
 impl Part {
-    /// About the memory of its rows.
+    /// About the memory of its rows or groups.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
 impl Query {
-    /// Whether [`Query::finish`] does more than sort the rows.
-    pub fn is_aggregation(&self) -> bool {
+    /// Whether its parts are merged by more than a sort.
+    pub fn has_steps(&self) -> bool {
         matches!(self.output, Output::Aggregate(..))
     }
 
+    /// Whether its reply takes long to write for its size.
+    pub fn has_markup(&self) -> bool {
+        matches!(&self.output, Output::Search(page) if !page.markup.is_empty())
+    }
+
     /// # Errors
-    /// The budget is used up, the results are too large, or an expression fails.
-    pub fn finish(&self, parts: Vec<Part>, budget: &Budget) -> Result<Table> {
-        check_size(parts.iter().map(Part::bytes).sum())?;
-        let mut total = parts.iter().map(|it| it.total).sum();
-        let mut rows: Vec<Row> = parts.into_iter().flat_map(|it| it.rows).collect();
-        if self.knn.is_some() || self.is_aggregation() {
-            rows.sort_by(|a, b| {
-                a.rank
-                    .distance
-                    .total_cmp(&b.rank.distance)
-                    .then_with(|| a.key.cmp(&b.key))
-            });
+    /// The budget is used up, or an expression fails.
+    pub fn finish(
+        self: &Arc<Self>,
+        parts: Vec<Part>,
+        pass: &Pass,
+        budget: &Budget,
+    ) -> Result<Table> {
+        let (mut total, mut rows, mut groups) = (0, Vec::new(), Vec::new());
+        for mut part in parts {
+            total += part.total;
+            groups.push(part.groups.0);
+            if part.rows.len() > rows.len() {
+                std::mem::swap(&mut rows, &mut part.rows);
+            }
+            rows.extend(part.rows);
         }
+        Row::sort(&mut rows, &|a, b| {
+            a.rank
+                .distance
+                .total_cmp(&b.rank.distance)
+                .then_with(|| a.key.cmp(&b.key))
+        });
         if let Some(knn) = &self.knn {
             rows.truncate(knn.count);
-            total = u64::min(total, knn.count as u64);
+            total = total.min(knn.count as u64);
+        } else if let Some(hybrid) = &self.hybrid {
+            rows = hybrid.fuse(rows, &self.columns);
+        } else if let Pass::Batch(count, _) = pass {
+            rows.truncate(*count);
         }
-        Ok(match &self.output {
+        match &self.output {
             Output::Search(page) => {
-                rows.sort_by(|a, b| {
-                    page.compare(&a.rank, &b.rank)
-                        .then_with(|| a.key.cmp(&b.key))
-                });
-                Table {
-                    total,
-                    names: self.columns.iter().map(|it| it.name.clone()).collect(),
-                    rows: rows
-                        .into_iter()
-                        .skip(page.offset)
-                        .take(page.count)
-                        .collect(),
-                    has_keys: true,
-                    has_scores: page.has_scores,
-                    has_content: page.has_content,
-                    cursor: None,
-                }
+                Row::sort(&mut rows, &|a, b| page.compare(&a.rank, &b.rank));
+                rows.truncate(page.offset + page.count);
+                rows.drain(..page.offset.min(rows.len()));
             }
-            Output::Aggregate(pipeline, cursor) => {
-                let (rows, total) = pipeline.run(rows, budget)?;
-                let names = pipeline.names.clone();
-                Table {
-                    total,
-                    names,
-                    rows: rows.into(),
-                    has_keys: false,
-                    has_scores: false,
-                    has_content: true,
-                    cursor: *cursor,
-                }
+            Output::Aggregate(pipeline, _) if self.is_reduced_in(pass) => {
+                (rows, total) = pipeline.resume(rows, groups, total, budget)?
             }
-        })
+            Output::Aggregate(pipeline, _) => (rows, total) = pipeline.run(rows, budget)?,
+        }
+        let lacks_fields = pass.omits_fields() && self.has_deferrable_fields();
+        let mut table = Table {
+            query: self.clone(),
+            total,
+            rows,
+            lacks_fields,
+            is_partial: false,
+            memory: budget.memory.clone(),
+        };
+        if let Pass::Batch(..) = pass {
+            table.limit_batch();
+        }
+        table.rows.shrink_to_fit();
+        table.count_bytes();
+        Ok(table)
     }
 }
 
@@ -95,13 +107,102 @@ impl Table {
         self.rows.iter().filter_map(|row| row.key.as_deref())
     }
 
-    /// Writes the first `count` rows, and removes them.
-    pub(crate) fn write_rows(&mut self, count: usize, reply: &mut Reply) {
-        let count = count.min(self.rows.len());
-        let per_row = [self.has_keys, self.has_scores, self.has_content]
-            .map(usize::from)
-            .iter()
-            .sum::<usize>();
+    pub fn bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    pub(crate) fn count_bytes(&self) {
+        self.memory.set(self.rows.iter().map(Row::bytes).sum());
+    }
+
+    /// The pass that gets the fields that it lacks, if it is an outline.
+    pub fn missing_fields(&self) -> Option<Pass> {
+        (self.lacks_fields && !self.rows.is_empty())
+            .then(|| Pass::Fields(self.keys().map(<[u8]>::to_vec).collect()))
+    }
+
+    /// Takes the parts of that pass. A document may have changed meanwhile, so its row is computed and filtered again, but keeps its place.
+    ///
+    /// # Errors
+    /// The budget is used up, or an expression fails.
+    pub fn fill(mut self, parts: Vec<Part>, budget: &Budget) -> Result<Self> {
+        let mut found = BTreeMap::new();
+        for row in parts.into_iter().flat_map(|it| it.rows) {
+            found.insert(row.key, (row.cells, row.content));
+        }
+        for row in std::mem::take(&mut self.rows) {
+            if let Some((mut cells, content)) = found.remove(&row.key) {
+                for ((cell, old), column) in
+                    cells.iter_mut().zip(row.cells).zip(&self.query.columns)
+                {
+                    if column.is_rank() {
+                        *cell = old;
+                    }
+                }
+                self.rows.push(Row {
+                    cells,
+                    content,
+                    ..row
+                });
+            }
+        }
+        if let Output::Aggregate(pipeline, _) = &self.query.output {
+            self.rows = pipeline.recompute(self.rows, budget)?;
+        }
+        (self.lacks_fields, self.memory) = (false, budget.memory.clone());
+        self.count_bytes();
+        Ok(self)
+    }
+
+    /// Writes the reply of a command that `took` this long so far.
+    ///
+    /// # Errors
+    /// The budget is used up. Nothing was written.
+    pub fn write(mut self, took: Duration, budget: &Budget, reply: &mut Reply) -> Result<()> {
+        let query = self.query.clone();
+        match (&query.output, query.command) {
+            (Output::Search(page), _) => {
+                page.markup.apply(&query, &mut self.rows, budget)?;
+                let names = Vec::from_iter(query.columns.iter().map(|it| it.name.clone()));
+                self.write_rows(&names, [true, page.has_scores, page.has_content], reply);
+            }
+            (_, Command::TagValues) => {
+                let tags = self
+                    .rows
+                    .iter()
+                    .map(|it| &it.cells[0])
+                    .filter(|it| !it.is_absent());
+                reply.set(tags.clone().count());
+                tags.for_each(|it| write_cell(it, reply));
+            }
+            (Output::Aggregate(pipeline, _), Command::Hybrid) => {
+                self.write_fused(&pipeline.names, took, reply)
+            }
+            (Output::Aggregate(pipeline, _), _) => {
+                self.write_rows(&pipeline.names, [false, false, true], reply)
+            }
+        }
+        Ok(())
+    }
+
+    fn write_fused(self, names: &[Vec<u8>], took: Duration, reply: &mut Reply) {
+        reply.map(4);
+        reply.simple("total_results");
+        reply.int(self.total as i64);
+        reply.simple("results");
+        reply.array(self.rows.len());
+        self.rows
+            .into_iter()
+            .for_each(|row| write_fields(names, &row, reply));
+        reply.simple("warnings");
+        reply.array(0);
+        reply.simple("execution_time");
+        reply.double(took.as_micros() as f64 / 1000.0);
+    }
+
+    fn write_rows(self, names: &[Vec<u8>], shown: [bool; 3], reply: &mut Reply) {
+        let ([has_keys, has_scores, has_content], count) = (shown, self.rows.len());
+        let per_row = shown.into_iter().filter(|it| *it).count();
         let is_resp3 = reply.is_resp3();
         let label = |reply: &mut Reply, name: &str| {
             if is_resp3 {
@@ -120,21 +221,21 @@ impl Table {
             reply.array(1 + count * per_row);
             reply.int(self.total as i64);
         }
-        for row in self.rows.drain(..count) {
+        for row in self.rows {
             if is_resp3 {
                 reply.map(per_row + 1);
             }
-            if self.has_keys {
+            if has_keys {
                 label(reply, "id");
                 reply.bulk_or_null(row.key.as_deref());
             }
-            if self.has_scores {
+            if has_scores {
                 label(reply, "score");
                 reply.double(row.rank.score);
             }
-            if self.has_content {
+            if has_content {
                 label(reply, "extra_attributes");
-                write_fields(&self.names, &row, reply);
+                write_fields(names, &row, reply);
             }
             if is_resp3 {
                 reply.simple("values");
@@ -162,10 +263,20 @@ fn write_fields(names: &[Vec<u8>], row: &Row, reply: &mut Reply) {
     reply.map(cells.clone().count() + content.clone().count());
     for (name, cell) in cells.clone() {
         reply.bulk(name);
-        reply.bulk_or_null(cell.text().as_deref());
+        write_cell(cell, reply);
     }
     for (name, value) in content {
         reply.bulk(name);
         reply.bulk(value);
+    }
+}
+
+fn write_cell(cell: &Cell, reply: &mut Reply) {
+    match cell {
+        Cell::List(cells) => {
+            reply.array(cells.len());
+            cells.iter().for_each(|it| write_cell(it, reply));
+        }
+        _ => reply.bulk_or_null(cell.text().as_deref()),
     }
 }

@@ -14,8 +14,10 @@ use ringfort_commands::CommandError;
 use crate::arguments::{invalid, quoted};
 use crate::clause::{Clause, Knn, Proximity};
 use crate::definition::Definition;
-use crate::text::{is_word_byte, lowercase, stem, take_word, terms, Pattern, FUZZY_BYTES_MAX};
+use crate::language::Language;
+use crate::text::{is_word_byte, lowercase, take_word, terms, Pattern, FUZZY_BYTES_MAX};
 use crate::Result;
+pub use brackets::{geo_filter, vector_target};
 
 const QUERY_BYTES_MAX: usize = 1 << 20;
 pub const NESTING_MAX: usize = 200;
@@ -28,6 +30,7 @@ pub struct SyntaxOptions<'a> {
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub is_dialect_2: bool,
     pub is_verbatim: bool,
+    pub language: Language,
     pub proximity: Option<Proximity>,
     /// The text fields for terms that name none; all by default.
     pub fields: Option<Vec<usize>>,
@@ -181,6 +184,14 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Quoted text, or the parameter if it is the name of one after `$`.
+    fn substituted(&mut self, text: &'a [u8]) -> Result<&'a [u8]> {
+        let name = text
+            .strip_prefix(b"$")
+            .filter(|it| self.options.parameters.contains_key(it));
+        name.map_or(Ok(text), |it| self.parameter(it))
+    }
+
     fn group(&mut self, fields: &Fields) -> Result<Option<Clause>> {
         match self.options.is_dialect_2 {
             true => self.alternatives(|it| it.sequence(|it| it.unary(fields))),
@@ -285,7 +296,10 @@ impl<'a> Parser<'a> {
         }
         self.rest = self.rest.trim_ascii_start();
         if !self.takes_text(b":") {
-            return Err(self.syntax_error());
+            return match &names[..] {
+                [name] if self.options.is_dialect_2 => self.comparison(name).map(Some),
+                _ => Err(self.syntax_error()),
+            };
         }
         match &names[..] {
             [name] if self.takes(b'{') => return self.tags(name).map(Some),
@@ -326,7 +340,12 @@ impl<'a> Parser<'a> {
     }
 
     fn takes_lone_star(&mut self) -> bool {
-        let starts_term = |it: &u8| is_word_byte(*it) || b"\\$".contains(it);
+        let starts: &[u8] = if self.options.is_dialect_2 {
+            b"\\$\"'"
+        } else {
+            b"\\$"
+        };
+        let starts_term = |it: &u8| is_word_byte(*it) || starts.contains(it);
         self.peek() == Some(b'*') && !self.rest.get(1).is_some_and(starts_term) && self.takes(b'*')
     }
 
@@ -341,6 +360,11 @@ impl<'a> Parser<'a> {
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
             self.takes(quote);
             let phrase = self.until(quote)?;
+            if self.options.is_dialect_2 && self.takes_text(b"*") {
+                let parts = [tags::literal(phrase), vec![tags::STAR]].concat();
+                return Ok(Some(clause(Pattern::of_parts(&parts, lowercase)?)));
+            }
+            let phrase = self.substituted(phrase)?;
             if phrase.is_empty() {
                 self.require_empty_values(fields)?;
                 return Ok(Some(clause(Pattern::Exact(Vec::new()))));
@@ -361,7 +385,7 @@ impl<'a> Parser<'a> {
                     && fields.iter().any(|at| self.definition.fields[*at].stems()) =>
             {
                 Some(clause(Pattern::Stemmed {
-                    stem: stem(&word).into_owned(),
+                    stem: self.options.language.stem(&word).into_owned(),
                     word,
                 }))
             }
@@ -384,15 +408,15 @@ impl<'a> Parser<'a> {
     /// A word, `pre*`, `*suf`, `*in*`, `%fuzzy%` or `w'wildcard'`.
     fn pattern(&mut self) -> Result<Pattern> {
         if self.takes_text(b"w'") {
-            return Pattern::of_parts(&tags::unescaped(self.until(b'\'')?, b"*?"), lowercase);
+            return Pattern::of_parts(&self.wildcard()?, lowercase);
         }
         let edits_max = (0..3).take_while(|_| self.takes_text(b"%")).count();
         let star =
-            |parser: &mut Self| (edits_max == 0 && parser.takes_text(b"*")).then_some((b'*', true));
+            |parser: &mut Self| (edits_max == 0 && parser.takes_text(b"*")).then_some(tags::STAR);
         let before = star(self);
-        let word = match (self.takes_text(b"$"), self.word()?) {
-            (true, name) => self.parameter(&name)?.to_vec(),
-            (false, word) => word,
+        let word = match self.quoted_or_parameter()? {
+            Some(parts) => parts.into_iter().map(|it| it.0).collect(),
+            None => self.word()?,
         };
         if edits_max == 0 {
             let parts = before

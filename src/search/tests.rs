@@ -2,6 +2,7 @@
 
 mod brute_force;
 mod parser;
+mod passes;
 mod vectors;
 mod views;
 
@@ -23,7 +24,14 @@ fn define(line: &str) -> Arc<Definition> {
 }
 
 fn budget() -> Budget {
-    Budget::until(Instant::now() + Duration::from_secs(600))
+    budget_of(usize::MAX)
+}
+
+fn budget_of(bytes: usize) -> Budget {
+    Budget::new(
+        Instant::now() + Duration::from_secs(600),
+        SearchMemory::default().account(bytes),
+    )
 }
 
 fn hash<V: AsRef<[u8]>>(fields: &[(&str, V)]) -> Option<SharedDocument> {
@@ -56,31 +64,42 @@ fn parse(
     command: &str,
     text: &str,
     options: &[Vec<u8>],
-) -> Result<Query> {
+) -> Result<Arc<Query>> {
     let arguments = [command, "idx", text]
         .map(Vec::from)
         .into_iter()
         .chain(options.iter().cloned());
-    Query::parse(definition.clone(), arguments.collect())
+    Query::parse(definition.clone(), arguments.collect()).map(Arc::new)
 }
 
 /// Runs a query as a cluster of these parts does.
-fn run(query: &Query, indexes: &[Index]) -> Result<Table> {
+fn run(query: &Arc<Query>, indexes: &[Index]) -> Result<Table> {
     run_on(
         query,
         &Vec::from_iter(indexes.iter().map(|it| it.view([&SlotSet::all()]))),
     )
 }
 
-fn run_on(query: &Query, views: &[View]) -> Result<Table> {
+fn run_on(query: &Arc<Query>, views: &[View]) -> Result<Table> {
+    run_pass(query, views, &Pass::Whole, &budget())
+}
+
+fn run_pass(query: &Arc<Query>, views: &[View], pass: &Pass, budget: &Budget) -> Result<Table> {
     let mut statistics = Statistics::default();
     for view in views {
-        statistics.add(query.statistics(view, &budget())?);
+        statistics.add(query.statistics(view, budget)?);
     }
-    let parts = views
-        .iter()
-        .map(|it| query.run(it, Some(&statistics), None, &budget()));
-    query.finish(parts.collect::<Result<_>>()?, &budget())
+    let parts = |pass| {
+        views
+            .iter()
+            .map(|it| query.run(it, &pass, Some(&statistics), None, budget))
+            .collect::<Result<_>>()
+    };
+    let table = query.finish(parts(pass.clone())?, pass, budget)?;
+    match table.missing_fields() {
+        Some(pass) => table.fill(parts(pass)?, budget),
+        None => Ok(table),
+    }
 }
 
 fn keys(table: &Table) -> Vec<String> {
@@ -92,7 +111,13 @@ fn keys(table: &Table) -> Vec<String> {
 
 fn resp(table: Table) -> String {
     let mut out = Vec::new();
-    table.write(&mut Reply::new(&mut out, Proto::Resp2));
+    table
+        .write(
+            Duration::ZERO,
+            &budget(),
+            &mut Reply::new(&mut out, Proto::Resp2),
+        )
+        .unwrap();
     out.escape_ascii().to_string()
 }
 
@@ -252,9 +277,10 @@ fn a_query_ends_with_an_error_when_its_time_is_up() {
     let error = query
         .run(
             &index.view([&SlotSet::all()]),
+            &Pass::Whole,
             None,
             None,
-            &Budget::until(Instant::now()),
+            &Budget::new(Instant::now(), budget().memory),
         )
         .unwrap_err();
     assert_eq!(error.text(), TIMED_OUT);

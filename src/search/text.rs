@@ -1,12 +1,10 @@
 //! Splits text into terms and tags, and compares terms with the patterns of a query.
 
-use std::borrow::Cow;
-
-use frostem::{Algorithm, Stemmer};
-use ringfort_settings::glob;
+use std::ops::Range;
 
 use crate::arguments::invalid;
 use crate::definition::{Definition, Field, Kind};
+use crate::language::Language;
 use crate::Result;
 
 /// The list in Redis' documentation.
@@ -16,8 +14,6 @@ pub const DEFAULT_STOP_WORDS: [&str; 33] = [
     "they", "this", "to", "was", "will", "with",
 ];
 
-/// Shorter terms are their own stems, as in Redis. Longer ones are not words.
-const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=64;
 pub const FUZZY_BYTES_MAX: usize = 256;
 /// Matching takes time for the product of the lengths of the pattern and the term.
 const WILDCARD_BYTES_MAX: usize = 4096;
@@ -60,15 +56,9 @@ pub fn lowercase(text: &[u8]) -> Vec<u8> {
     lower
 }
 
-pub fn stem(term: &[u8]) -> Cow<'_, [u8]> {
-    match std::str::from_utf8(term) {
-        Ok(word) if STEMMED_BYTES.contains(&word.len()) => Stemmer::new(Algorithm::English)
-            .stem(word)
-            .into_owned()
-            .into_bytes()
-            .into(),
-        _ => term.into(),
-    }
+/// Whether a backslash before this byte is an escape, in quotes and in parameters.
+pub fn is_escapable(byte: &u8) -> bool {
+    byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
 }
 
 /// Takes the word at the start of `text`, in which a backslash escapes the next byte.
@@ -90,12 +80,18 @@ pub fn take_word(text: &mut &[u8]) -> Vec<u8> {
 }
 
 /// The terms of a text in their order, without stop words.
-pub fn terms<'a>(
+pub fn terms<'a>(definition: &'a Definition, text: &'a [u8]) -> impl Iterator<Item = Vec<u8>> + 'a {
+    located_terms(definition, text).map(|it| it.0)
+}
+
+/// The same, each with its place in the text.
+pub fn located_terms<'a>(
     definition: &'a Definition,
     mut text: &'a [u8],
-) -> impl Iterator<Item = Vec<u8>> + 'a {
+) -> impl Iterator<Item = (Vec<u8>, Range<usize>)> + 'a {
+    let length = text.len();
     std::iter::from_fn(move || loop {
-        let mut word = take_word(&mut text);
+        let (start, mut word) = (length - text.len(), take_word(&mut text));
         if word.is_empty() {
             text = text.get(1..)?;
             continue;
@@ -105,7 +101,7 @@ pub fn terms<'a>(
             false => word = lowercase(&word),
         }
         if !definition.is_stop_word(&word) {
-            return Some(word);
+            return Some((word, start..length - text.len()));
         }
     })
 }
@@ -156,7 +152,7 @@ impl Pattern {
         }
         let mut glob = Vec::new();
         for &(byte, is_wildcard) in parts {
-            glob.extend((!is_wildcard && b"*?[]\\".contains(&byte)).then_some(b'\\'));
+            glob.extend((!is_wildcard && b"*?\\".contains(&byte)).then_some(b'\\'));
             glob.push(byte);
         }
         Ok(Self::Wildcard {
@@ -165,18 +161,46 @@ impl Pattern {
         })
     }
 
-    /// `stems`: whether the term's field does.
-    pub fn matches(&self, term: &[u8], stems: bool) -> bool {
+    /// `language` is the term's, if its field is stemmed.
+    pub fn matches(&self, term: &[u8], language: Option<Language>) -> bool {
         match self {
             Self::Exact(word) => word == term,
             Self::Stemmed { word, stem: wanted } => {
                 word == term
                     || wanted == term
-                    || stems && term.first() == wanted.first() && *stem(term) == **wanted
+                    || language.is_some_and(|it| it.has_stem(term, wanted))
             }
-            Self::Wildcard { glob, .. } => glob::matches(glob, term),
+            Self::Wildcard { glob, .. } => fits_glob(glob, term),
             Self::Fuzzy { word, edits_max } => is_within_edits(word, term, *edits_max),
         }
+    }
+}
+
+/// Unlike in the patterns for keys, `?` stands for a whole UTF-8 character.
+fn fits_glob(mut glob: &[u8], mut text: &[u8]) -> bool {
+    fn after_character(text: &[u8]) -> &[u8] {
+        &text[1 + text[1..]
+            .iter()
+            .take_while(|it| text[0] >= 0xc0 && **it & 0xc0 == 0x80)
+            .count()..]
+    }
+    // What follows the last star, and the text at which that was tried.
+    let mut star = None;
+    loop {
+        (glob, text) = match (glob, text) {
+            ([b'*'], _) | ([], []) => return true,
+            ([b'*', rest @ ..], _) => *star.insert((rest, text)),
+            (_, []) => return false,
+            ([b'?', rest @ ..], _) => (rest, after_character(text)),
+            ([b'\\', byte, rest @ ..], [first, more @ ..]) if byte == first => (rest, more),
+            ([byte, rest @ ..], [first, more @ ..]) if byte == first && *byte != b'\\' => {
+                (rest, more)
+            }
+            _ => match star {
+                Some((rest, tried)) => *star.insert((rest, after_character(tried))),
+                None => return false,
+            },
+        };
     }
 }
 

@@ -25,7 +25,7 @@ from redisvl.extensions.cache.llm import SemanticCache
 from redisvl.extensions.message_history import SemanticMessageHistory
 from redisvl.extensions.router import Route, SemanticRouter
 from redisvl.index import SearchIndex
-from redisvl.query import AggregateHybridQuery, CountQuery, FilterQuery, TextQuery, VectorQuery, VectorRangeQuery
+from redisvl.query import AggregateHybridQuery, CountQuery, FilterQuery, HybridQuery, TextQuery, VectorQuery, VectorRangeQuery
 from redisvl.query.filter import Geo, GeoRadius, Num, Tag, Text
 from redisvl.utils.vectorize import CustomVectorizer
 
@@ -105,6 +105,9 @@ def test_queries():
     assert ages(VectorRangeQuery(embed("dentist"), "v", return_fields=["age"], filter_expression=Tag("kind") == "k-1")) == [3]
     assert ages(TextQuery("software engineer", "job", return_fields=["age"], stopwords=None)) == [0, 1]
     assert ages(AggregateHybridQuery("dentist", "job", embed("dentist"), "v", return_fields=["age"], num_results=2, stopwords=None))[0] == 3
+    for method in ("RRF", "LINEAR"):
+        hybrid = HybridQuery("dentist", "job", embed("doctor"), "v", combination_method=method, return_fields=["age"], num_results=2, stopwords=None)
+        assert sorted(ages(hybrid)) == [2, 3], method
     assert index.clear() == len(jobs)
 
 

@@ -1,4 +1,4 @@
-"""redisvl, langchain-redis, LangGraph and redis-om, unchanged, on one node, three and five, and after a node was killed.
+"""redisvl, langchain-redis, LangChain.js, LangGraph and redis-om, unchanged, on one node, three and five, and after a node was killed.
 
 Needs Python's venv, Node.js with npm, and the package registries. --short leaves out three nodes.
 """
@@ -28,7 +28,8 @@ def run_all(clients: dict[str, list[str | Path]], port: int, where: str, *argume
 def install() -> dict[str, list[str | Path]]:
     """The command of each client."""
     python: list[str | Path] = [tools.pip_install("clients/search-venv", *LIBRARIES) / "python", "-E", "-B", SOURCES / "test_libraries.py"]
-    return {"Python": python, "Node.js": ["node", tools.npm_install(SOURCES, "clients/search") / "om.mjs"]}
+    project = tools.npm_install(SOURCES, "clients/search")
+    return {"Python": python, "redis-om for Node": ["node", project / "om.mjs"], "LangChain.js": ["node", project / "langchain.mjs"]}
 
 
 def run(options: argparse.Namespace, directory: str) -> None:

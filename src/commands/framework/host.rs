@@ -133,6 +133,11 @@ pub trait Host {
     /// The newest semantics version that all nodes of the cluster support.
     fn semantics(&self) -> u16;
 
+    /// The figures of this node's search indexes, by their names in INFO without `search_`.
+    fn search_figures(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
     /// Signals that a connection intends to read from followers.
     fn want_follower_reads(&self) {}
 

@@ -28,6 +28,8 @@ enum Shown {
     All,
     /// With `everything` and by default, but not with `all`: Redis treats modules separately.
     Modules,
+    /// With `everything` and `modules`.
+    OfModule,
 }
 
 type Write = fn(&Source, &mut Lines);
@@ -76,6 +78,7 @@ const SECTIONS: &[(&str, &str, Shown, Write)] = &[
     ("databases", "Databases", Shown::Default, usage::databases),
     ("ringfort", "Ringfort", Shown::Default, sections::ringfort),
     ("shardmap", "Shardmap", Shown::All, sections::shardmap),
+    ("search", "Search", Shown::OfModule, sections::search),
 ];
 
 /// The text of INFO, line by line.
@@ -135,7 +138,8 @@ fn is_wanted(call: &Call, name: &str, shown: Shown) -> bool {
     (1..call.len()).any(|at| {
         call.is_word(at, name)
             || call.is_word(at, "everything")
-            || call.is_word(at, "all") && shown != Shown::Modules
+            || call.is_word(at, "all") && matches!(shown, Shown::Default | Shown::All)
+            || call.is_word(at, "modules") && shown == Shown::OfModule
             || call.is_word(at, "default") && by_default
     })
 }

@@ -81,7 +81,7 @@ fn info_shows_the_default_sections_in_redis_order() {
     assert_eq!(sections(&connection.run("INFO default")), default);
     let all = sections(&connection.run("INFO all"));
     assert!(all.contains(&"commandstats".into()) && !all.contains(&"modules".into()));
-    assert_eq!(sections(&connection.run("INFO everything")).len(), 17);
+    assert_eq!(sections(&connection.run("INFO everything")).len(), 18);
     assert_eq!(
         sections(&connection.run("INFO keyspace COMMANDSTATS nothing")),
         ["commandstats", "keyspace"]

@@ -138,6 +138,13 @@ impl ControlPlane {
                 Response::Reserve
             }
             Request::Search(request) => replica_search::answer(&self.local, &request).await,
+            Request::Cursor(request) => match self.shared.search.rpcs_served.try_acquire() {
+                Ok(_permit) => {
+                    self.handle_blocking(|shared| replica_search::answer_cursor(shared, *request))
+                        .await
+                }
+                Err(_) => Response::Refused(replica_search::OVERLOADED.into()),
+            },
             Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }

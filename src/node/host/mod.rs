@@ -234,6 +234,10 @@ impl Host for NodeHost {
         crate::os::allocator::allocator_report()
     }
 
+    fn search_figures(&self) -> Vec<(&'static str, u64)> {
+        self.shared.search.figures(&self.shared.topology)
+    }
+
     fn semantics(&self) -> u16 {
         match self.shared.topology.semantics() {
             // No group has started yet.

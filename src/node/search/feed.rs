@@ -85,23 +85,46 @@ impl Feed {
             .map(|it| it.place)
     }
 
-    pub fn is_scanning(&self, token: u64) -> bool {
-        self.sources[&token].scan.is_some()
+    /// Whether the source has a scan, and its indexes have room for more documents.
+    pub fn can_scan(&self, token: u64) -> bool {
+        let mut indexes = self.indexes.iter().zip(&self.definitions.definitions);
+        self.sources[&token]
+            .scan
+            .as_ref()
+            .is_some_and(|(_, served)| {
+                !indexes.any(|it| served.contains(&it.1.id) && it.0.is_congested())
+            })
     }
 
     pub fn adopt(&mut self, definitions: &Arc<DatabaseIndexes>) {
         if Arc::ptr_eq(definitions, &self.definitions) {
             return;
         }
-        let ids = self.definitions.definitions.iter().map(|it| it.id);
-        let mut old: BTreeMap<u64, _> = ids.zip(self.indexes.drain(..)).collect();
+        let mut old: BTreeMap<usize, _> = self.indexes.drain(..).enumerate().collect();
         for definition in &definitions.definitions {
-            let new = || {
-                self.node
-                    .new_index(self.database, definition, self.index_bytes.clone())
-            };
-            self.indexes
-                .push(old.remove(&definition.id).unwrap_or_else(new));
+            let known = self.definitions.position(definition.name.as_bytes());
+            let known = known
+                .map(|at| (at, self.definitions.definitions[at].id))
+                .filter(|it| definition.extends(it.1));
+            let index = known.and_then(|it| old.remove(&it.0)).unwrap_or_else(|| {
+                LocalIndex::new(
+                    definition.clone(),
+                    self.node.indexing.clone(),
+                    self.index_bytes.clone(),
+                )
+            });
+            if known.is_none_or(|it| it.1 != definition.id) {
+                self.node.register(self.database, definition.id, &index);
+            }
+            if let Some((_, id)) = known.filter(|it| it.1 != definition.id) {
+                index.extend(definition.clone());
+                for (_, served) in self.sources.values_mut().filter_map(|it| it.scan.as_mut()) {
+                    if served.remove(&id) {
+                        served.insert(definition.id);
+                    }
+                }
+            }
+            self.indexes.push(index);
         }
         if !old.is_empty() {
             self.node.indexing.submit(Box::new(move || drop(old)));

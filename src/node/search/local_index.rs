@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use ringfort_cluster::SlotSet;
 use ringfort_search::{Clock, Definition, Index, Summary};
@@ -18,6 +19,8 @@ use crate::os::pool::ThreadPool;
 const APPLIED_BY_QUERY_MAX: usize = 4096;
 /// Documents that the indexing thread adds from a scan, or frees, before a query gets its turn.
 const SLICE_DOCUMENTS: usize = 256;
+/// A scan pauses until the next cycle when this many of its documents wait. Their memory is not counted.
+const SCANNED_QUEUED_MAX: usize = 32_768;
 
 pub(super) struct LocalIndex {
     /// This lock is fair, so neither queries nor indexing can starve the other.
@@ -31,12 +34,15 @@ pub(super) struct LocalIndex {
 #[derive(Default)]
 struct State {
     queue: Queue,
+    /// A definition with further fields, to be applied before the queue.
+    extension: Option<Arc<Definition>>,
     version: Version,
     is_scheduled: bool,
     /// The rest is as of the last update of the index.
     applied: u64,
     summary: Summary,
     has_hidden: bool,
+    outdated: u64,
 }
 
 /// The changes that were queued at some time.
@@ -58,17 +64,28 @@ impl State {
     fn progress(&self, slots: &SlotSet) -> Summary {
         let indexed = self.queue.indexed(slots);
         let all = self.queue.indexed(&SlotSet::all());
-        Summary {
-            unindexed: (slots.len() as f64 - indexed) / slots.len().max(1) as f64,
-            ..self
-                .summary
-                .clone()
-                .scaled(indexed / all.max(f64::MIN_POSITIVE))
-        }
+        let mut summary = self
+            .summary
+            .clone()
+            .scaled(indexed / all.max(f64::MIN_POSITIVE));
+        summary.unindexed = (slots.len() as f64 - indexed) / slots.len().max(1) as f64;
+        summary.unindexed = summary.unindexed.max(
+            self.outdated() as f64 / self.summary.documents.max(self.outdated()).max(1) as f64,
+        );
+        summary
+    }
+
+    /// The documents that lack the fields of an FT.ALTER.
+    fn outdated(&self) -> u64 {
+        self.extension
+            .as_ref()
+            .map_or(self.outdated, |_| self.summary.documents)
     }
 
     fn has_work(&self) -> bool {
         self.queue.has_batch()
+            || self.extension.is_some()
+            || self.outdated > 0
             || self.summary.vector_backlog > 0
             || self.has_hidden && !self.queue.has_scans()
     }
@@ -87,6 +104,14 @@ impl LocalIndex {
             pool,
             total_bytes,
         })
+    }
+
+    /// Queues the fields that FT.ALTER has added.
+    pub fn extend(self: &Arc<Self>, definition: Arc<Definition>) {
+        let mut state = self.state.locked();
+        state.extension = Some(definition);
+        state.version.queued += 1;
+        self.schedule(&mut state);
     }
 
     /// Queues changes that become visible together.
@@ -131,9 +156,14 @@ impl LocalIndex {
         }
     }
 
+    pub fn is_congested(&self) -> bool {
+        self.state.locked().queue.backlog(&SlotSet::all()) >= SCANNED_QUEUED_MAX
+    }
+
+    /// Whether its size may include documents that were removed. A scan only adds documents.
     pub fn lags(&self) -> bool {
         let state = self.state.locked();
-        state.applied < state.version.queued || state.queue.has_scans() || state.has_hidden
+        state.applied < state.version.queued || state.queue.is_hiding() || state.has_hidden
     }
 
     /// What was queued so far. While the index is being built for these slots, its progress instead.
@@ -143,7 +173,9 @@ impl LocalIndex {
             state.queue.unscanned(slots).is_empty()
                 && state.queue.backlog(slots) <= APPLIED_BY_QUERY_MAX
         };
-        match state.queue.is_complete(slots) || is_close() {
+        match (state.queue.is_complete(slots) || is_close())
+            && state.outdated() <= APPLIED_BY_QUERY_MAX as u64
+        {
             true => Ok(state.version),
             false => Err(state.progress(slots)),
         }
@@ -155,7 +187,7 @@ impl LocalIndex {
         state.progress(&state.queue.slots())
     }
 
-    /// The index with at least the demanded changes, and prepared for their slots. `None` if keys were replaced since. It blocks.
+    /// The index with at least the demanded changes, and prepared for their slots. `None` if keys were replaced or many outdated since. It blocks.
     pub fn read(self: &Arc<Self>, demands: &[Demand]) -> Option<RwLockReadGuard<'_, Index>> {
         let is_reset = || {
             let resets = self.state.locked().version.resets;
@@ -164,15 +196,15 @@ impl LocalIndex {
         let is_applied = |it: &Demand| {
             let state = self.state.locked();
             state.queue.is_complete(&it.slots)
-                && (state.applied >= it.version.queued || planted!(SearchOfStaleIndex))
+                && (state.applied >= it.version.queued
+                    || state.extension.is_none() && planted!(SearchOfStaleIndex))
         };
         let index = self.index.blocking_read();
         if is_reset() {
             return None;
-        } else if demands
-            .iter()
-            .all(|it| is_applied(it) && index.is_prepared(&it.slots, it.clock))
-        {
+        } else if demands.iter().all(|it| {
+            is_applied(it) && index.outdated() == 0 && index.is_prepared(&it.slots, it.clock)
+        }) {
             return Some(index);
         }
         drop(index);
@@ -190,7 +222,7 @@ impl LocalIndex {
                     .for_each(|it| index.prepare(&it.slots, it.clock));
             }
         });
-        (!is_reset()).then(|| index.downgrade())
+        (!is_reset() && index.outdated() == 0).then(|| index.downgrade())
     }
 
     /// Applies a [batch](Queue::take), runs `then`, and publishes the result.
@@ -205,7 +237,12 @@ impl LocalIndex {
         let (batch, queued) = (state.queue.take(slots, scanned_max), state.version.queued);
         // A scan may find the hidden documents again.
         let may_free = !state.queue.has_scans();
+        state.has_hidden |= !batch.to_hide.is_empty();
+        let (extension, began) = (state.extension.take(), Instant::now());
         drop(state);
+        if let Some(definition) = extension {
+            index.extend(definition);
+        }
         for (done, (key, document)) in (1usize..).zip(batch.changes) {
             if batch.to_hide.is_empty() || !batch.to_hide.contains_key(&key) {
                 index.set(&key, document);
@@ -218,10 +255,12 @@ impl LocalIndex {
         for (key, document) in batch.scanned {
             index.set(&key, document);
         }
+        index.update_outdated(scanned_max.min(APPLIED_BY_QUERY_MAX));
         if may_free {
             index.free_hidden(SLICE_DOCUMENTS);
         }
         then(index);
+        index.indexing_time += began.elapsed();
         let mut state = self.state.locked();
         state.applied = queued;
         self.publish(index, &mut state);
@@ -230,6 +269,7 @@ impl LocalIndex {
 
     fn publish(&self, index: &Index, state: &mut State) {
         state.has_hidden = index.has_hidden();
+        state.outdated = index.outdated();
         let before = std::mem::replace(&mut state.summary, index.summary()).bytes;
         self.total_bytes
             .fetch_add(state.summary.bytes.wrapping_sub(before) as usize, Relaxed);

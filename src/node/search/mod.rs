@@ -8,14 +8,14 @@ mod request;
 pub mod serve;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::CommandError;
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
-use ringfort_search::{change_catalog, Catalog, Cursors, Definition, Summary};
+use ringfort_search::{change_catalog, format, Account, Catalog, Cursors, SearchMemory, Summary};
 use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
@@ -24,10 +24,11 @@ use crate::membership::topology::{semantics_of, TopologyCell};
 use crate::membership::versioned::Versioned;
 use crate::os::lock::Lock;
 use crate::os::pool::{Job, ThreadPool};
+use crate::state::budgets::MemoryBudgets;
 use feed::Feed;
 use local_index::LocalIndex;
 pub use request::{Outcome, ReplicaRequest, Request, Work};
-pub use ringfort_search::{stored_definitions, StoredDefinition};
+pub use ringfort_search::{stored_definitions, CursorAnswer, CursorRequest, StoredDefinition};
 
 /// More than the cores of a worker may be, so that a few slow queries do not delay all others.
 const QUERY_THREADS_PER_WORKER: usize = 8;
@@ -45,6 +46,9 @@ type Replicas = Vec<Weak<LocalIndex>>;
 pub struct NodeSearch {
     catalog: Versioned<Arc<Catalog>>,
     cursors: Mutex<Cursors>,
+    memory: SearchMemory,
+    /// Searches that have found that memory taken run again one at a time.
+    pub crowded: Semaphore,
     queries: ThreadPool,
     indexing: Arc<ThreadPool>,
     /// Permits for searches at other nodes' followers, and for theirs here.
@@ -79,6 +83,8 @@ impl NodeSearch {
         Self {
             catalog: Versioned::default(),
             cursors: Mutex::default(),
+            memory: SearchMemory::default(),
+            crowded: Semaphore::new(1),
             rpcs_sent: Semaphore::new(RPCS_MAX),
             rpcs_served: Semaphore::new(RPCS_MAX),
             indexes: Mutex::default(),
@@ -108,18 +114,41 @@ impl NodeSearch {
         Arc::clone(&self.catalog.derived(topology.epoch().0, derive))
     }
 
-    fn new_index(
-        &self,
-        database: u16,
-        definition: &Arc<Definition>,
-        total_bytes: Arc<AtomicUsize>,
-    ) -> Arc<LocalIndex> {
-        let index = LocalIndex::new(definition.clone(), self.indexing.clone(), total_bytes);
+    /// For the rows of one search.
+    pub fn account(&self, maxmemory_bytes: u64, topology: &TopologyCell) -> Arc<Account> {
+        // While release 5137c27e is in the cluster, an aggregation needs all its matches.
+        self.memory
+            .account(match topology.semantics() >= format::EXTENDED_SINCE {
+                true => MemoryBudgets::of(maxmemory_bytes).searches as usize,
+                false => usize::MAX,
+            })
+    }
+
+    fn register(&self, database: u16, id: u64, index: &Arc<LocalIndex>) {
         let mut indexes = self.indexes.locked();
-        let replicas = indexes.entry((database, definition.id)).or_default();
+        let replicas = indexes.entry((database, id)).or_default();
         replicas.retain(|it| it.strong_count() > 0);
-        replicas.push(Arc::downgrade(&index));
-        index
+        replicas.push(Arc::downgrade(index));
+    }
+
+    /// The figures of INFO's section.
+    pub fn figures(&self, topology: &TopologyCell) -> Vec<(&'static str, u64)> {
+        let views = self.views(topology, &|_, _| true);
+        let sum = |figure: fn(&IndexView) -> u64| views.iter().map(figure).sum();
+        let sizes = || views.iter().map(|it| it.memory_bytes);
+        vec![
+            ("number_of_indexes", views.len() as u64),
+            (
+                "number_of_active_indexes_indexing",
+                sum(|it| (it.progress < 1.0).into()),
+            ),
+            ("total_num_docs_in_indexes", sum(|it| it.documents)),
+            ("used_memory_indexes", sizes().sum()),
+            ("smallest_memory_index", sizes().min().unwrap_or(0)),
+            ("largest_memory_index", sizes().max().unwrap_or(0)),
+            ("used_memory_queries", self.memory.used_bytes() as u64),
+            ("errors_indexing_failures", sum(|it| it.failures)),
+        ]
     }
 
     /// The indexes whose prefixes pass `is_shown`, with the figures of this node's replicas.
@@ -167,7 +196,7 @@ impl NodeSearch {
         views
     }
 
-    /// For query threads only: it stays locked while a page is written, which may be large.
+    /// For query threads only: it stays locked while a page is copied, which may be large.
     pub fn cursors(&self) -> MutexGuard<'_, Cursors> {
         self.cursors.locked()
     }
@@ -270,7 +299,7 @@ impl WorkerSearch {
         database: u16,
     ) -> Option<&mut Feed> {
         let (feed, token) = self.refresh(cx, place, database)?;
-        while feed.is_scanning(token) {
+        while feed.can_scan(token) {
             feed.scan(token, &mut cx.groups[place]);
             if cx.io.nanos() >= end_ns {
                 break;
@@ -319,7 +348,7 @@ impl WorkerSearch {
             return None;
         }
         let token = feed.refresh(place, group)?;
-        self.is_scanning |= feed.is_scanning(token);
+        self.is_scanning |= feed.can_scan(token);
         Some((feed, token))
     }
 }

@@ -118,13 +118,17 @@ impl Queue {
         common(&self.complete) + in_part.sum::<f64>()
     }
 
+    pub fn is_hiding(&self) -> bool {
+        !self.to_hide.is_empty()
+    }
+
     pub fn has_scans(&self) -> bool {
         !self.scans.is_empty()
     }
 
     pub fn has_batch(&self) -> bool {
         let has_scanned = |it: &Scan| it.has_ended() || !it.documents.is_empty();
-        !self.changes.is_empty() || !self.to_hide.is_empty() || self.scans.iter().any(has_scanned)
+        !self.changes.is_empty() || self.is_hiding() || self.scans.iter().any(has_scanned)
     }
 
     /// Takes all changes, and up to `scanned_max` documents from the scans of `slots`.

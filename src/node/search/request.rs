@@ -11,7 +11,7 @@ use ringfort_commands::{registry, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
-    format, Budget, Definition, KeyFilter, Part, Query, Statistics, Summary, View,
+    format, Account, Budget, Definition, KeyFilter, Part, Pass, Query, Statistics, Summary, View,
 };
 
 const ENCODING: Configuration<LittleEndian, Varint, Limit<{ 2 << 30 }>> = standard().with_limit();
@@ -27,16 +27,20 @@ pub struct Request {
     /// The [rights](User::rights) of a client that may not read all keys of the index.
     pub rights: Option<Vec<u8>>,
     pub deadline: Instant,
+    /// Counts the rows that this node has for it.
+    pub memory: Arc<Account>,
 }
 
 #[derive(Clone, Encode, Decode)]
 pub enum Work {
     Summary,
     Statistics,
-    /// With the statistics of all groups, if the query needs them and there are several.
+    /// [`Pass::Unreduced`], as release 5137c27e knows it.
     Run(Option<Statistics>),
     /// Records an access to keys that were returned.
     Touch(Vec<Vec<u8>>),
+    /// With the statistics of all groups, if the query needs them and there are several.
+    Pass(Option<Statistics>, Pass),
 }
 
 #[derive(Encode, Decode)]
@@ -114,19 +118,28 @@ impl WireRequest {
 }
 
 impl Request {
+    pub fn budget(&self) -> Budget {
+        Budget::new(self.deadline, self.memory.clone())
+    }
+
     /// Does the work. `arguments` are those of the query, if it is not parsed yet.
     pub(super) fn run(
         &self,
         arguments: Vec<Vec<u8>>,
         view: &View,
     ) -> Result<Outcome, CommandError> {
-        let budget = Budget::until(self.deadline);
+        let budget = self.budget();
         let parse = || Query::parse(self.definition.clone(), arguments).map(Arc::new);
         let query = || self.query.clone().map_or_else(parse, Ok);
         match &self.work {
             Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(view.summary())),
             Work::Statistics => query()?.statistics(view, &budget).map(Outcome::Statistics),
-            Work::Run(statistics) => {
+            Work::Run(statistics) | Work::Pass(statistics, _) => {
+                let pass = if let Work::Pass(_, pass) = &self.work {
+                    pass
+                } else {
+                    &Pass::Unreduced
+                };
                 let query = query()?;
                 let rights = self.rights.as_deref().map(|rights| {
                     let call = OwnedArgs::new(&query.arguments[..3]);
@@ -142,7 +155,7 @@ impl Request {
                     .map(|rights| move |key: &[u8]| rights.reads(key));
                 let may_read: KeyFilter = may_read.as_ref().map(|it| it as _);
                 query
-                    .run(view, statistics.as_ref(), may_read, &budget)
+                    .run(view, pass, statistics.as_ref(), may_read, &budget)
                     .map(Outcome::Part)
             }
         }

@@ -173,6 +173,9 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
         query: None,
         rights: wire.rights,
         deadline: Instant::now() + wire.timeout,
+        memory: search
+            .node
+            .account(cx.live.maxmemory_bytes, &cx.shared.topology),
     });
     let (node, asked) = (search.node.clone(), request.clone());
     let run = move |found: Result<Ready, Outcome>| match found {

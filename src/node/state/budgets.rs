@@ -36,6 +36,8 @@ pub struct MemoryBudgets {
     /// Snapshots that are being sent or loaded. Each direction has its own half, so that two nodes
     /// never wait for each other.
     pub snapshots: u64,
+    /// The rows of running searches and of cursors.
+    pub searches: u64,
 }
 
 impl MemoryBudgets {
@@ -52,6 +54,7 @@ impl MemoryBudgets {
             stalled_replies: one_in(4),
             commands: one_in(16),
             snapshots: one_in(8),
+            searches: one_in(8).saturating_add(FLOOR_BYTES),
         }
     }
 
@@ -69,6 +72,7 @@ impl MemoryBudgets {
             stalled_replies: share(self.stalled_replies),
             commands: share(self.commands),
             snapshots: share(self.snapshots),
+            searches: share(self.searches),
         }
     }
 }

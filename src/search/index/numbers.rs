@@ -26,6 +26,10 @@ impl Numbers {
         self.sorted.len() * TREE_ENTRY_BYTES + self.first.capacity() * size_of::<f64>()
     }
 
+    pub fn records(&self) -> usize {
+        self.sorted.len()
+    }
+
     pub fn change(&mut self, id: DocId, values: &[f64], adds: bool) {
         for entry in values.iter().map(|it| (ordinal(*it), id)) {
             _ = if adds {

@@ -7,7 +7,8 @@ use ringfort_store::memory::allocation_bytes;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
-use crate::text::stem;
+use crate::definition::{Definition, Field};
+use crate::language::Language;
 use crate::DocId;
 
 /// Most terms are rare, and a list of a few documents is smaller than their bitmap.
@@ -23,10 +24,22 @@ const REPEAT_BYTES: usize = 14;
 
 pub struct Terms {
     postings: BTreeMap<Box<[u8]>, Posting>,
-    /// The terms that differ from their stems. `None` if the field is not stemmed.
-    by_stem: Option<BTreeMap<Box<[u8]>, Variants>>,
+    stems: Stems,
     bytes: usize,
+    /// The pairs of a term and a document.
+    records: usize,
 }
+
+/// Finds the terms that differ from their stems.
+enum Stems {
+    None,
+    OfTerms(Language, BTreeMap<Box<[u8]>, Variants>),
+    /// With LANGUAGE_FIELD a term's stem depends on its document, so stems have postings of their own.
+    OfDocuments(Box<Terms>),
+}
+
+/// How often a document has each term.
+pub type Frequencies = BTreeMap<Vec<u8>, u32>;
 
 type Variants = SmallVec<[Box<[u8]>; 1]>;
 
@@ -113,16 +126,33 @@ impl Posting {
 }
 
 impl Terms {
-    pub fn new(stems: bool) -> Self {
-        Self {
+    pub fn new(definition: &Definition, field: &Field) -> Self {
+        let with = |stems| Self {
             postings: BTreeMap::new(),
-            by_stem: stems.then(BTreeMap::new),
+            stems,
             bytes: 0,
-        }
+            records: 0,
+        };
+        with(match definition.language_field {
+            _ if !field.stems() => Stems::None,
+            None => Stems::OfTerms(definition.language, BTreeMap::new()),
+            Some(_) => Stems::OfDocuments(Box::new(with(Stems::None))),
+        })
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes
+        match &self.stems {
+            Stems::OfDocuments(stems) => self.bytes + stems.bytes,
+            _ => self.bytes,
+        }
+    }
+
+    pub fn distinct(&self) -> usize {
+        self.postings.len()
+    }
+
+    pub fn records(&self) -> usize {
+        self.records
     }
 
     pub fn get(&self, term: &[u8]) -> Option<&Posting> {
@@ -131,11 +161,16 @@ impl Terms {
 
     /// The terms that have this stem, and differ from it.
     pub fn with_stem(&self, stem: &[u8]) -> impl Iterator<Item = &Posting> {
-        let variants = self.by_stem.as_ref().and_then(|it| it.get(stem));
+        let (variants, own) = match &self.stems {
+            Stems::None => (None, None),
+            Stems::OfTerms(_, by_stem) => (by_stem.get(stem), None),
+            Stems::OfDocuments(stems) => (None, stems.get(stem)),
+        };
         variants
             .into_iter()
             .flatten()
             .filter_map(|term| self.get(term))
+            .chain(own)
     }
 
     pub fn with_prefix<'a, 'p>(
@@ -149,7 +184,28 @@ impl Terms {
             .take_while(move |it| it.0.starts_with(prefix))
     }
 
-    pub fn insert(&mut self, term: &[u8], id: DocId, frequency: u32) {
+    /// Adds or removes the terms of a document.
+    pub fn change(&mut self, id: DocId, terms: &Frequencies, language: Language, adds: bool) {
+        for (term, frequency) in terms {
+            match adds {
+                true => self.insert(term, id, *frequency),
+                false => self.remove(term, id),
+            }
+        }
+        if let Stems::OfDocuments(postings) = &mut self.stems {
+            let mut stems = Frequencies::new();
+            for (term, frequency) in terms {
+                let stem = language.indexed_stem(term);
+                if *stem != **term {
+                    *stems.entry(stem.into()).or_default() += frequency;
+                }
+            }
+            postings.change(id, &stems, language, adds);
+        }
+    }
+
+    fn insert(&mut self, term: &[u8], id: DocId, frequency: u32) {
+        self.records += 1;
         let posting = match self.postings.get_mut(term) {
             Some(posting) => posting,
             None => {
@@ -162,7 +218,8 @@ impl Terms {
         self.bytes += posting.bytes();
     }
 
-    pub fn remove(&mut self, term: &[u8], id: DocId) {
+    fn remove(&mut self, term: &[u8], id: DocId) {
+        self.records -= 1;
         let posting = self
             .postings
             .get_mut(term)
@@ -180,7 +237,10 @@ impl Terms {
     /// Adds a term to its stem or removes it. Returns the size of the term, with that entry.
     fn change_stem(&mut self, term: &[u8], adds: bool) -> usize {
         let text_bytes = allocation_bytes(term.len());
-        let stemmed = self.by_stem.as_mut().map(|it| (it, stem(term)));
+        let stemmed = match &mut self.stems {
+            Stems::OfTerms(language, by_stem) => Some((by_stem, language.indexed_stem(term))),
+            _ => None,
+        };
         let Some((by_stem, stem)) = stemmed.filter(|it| *it.1 != *term) else {
             return TERM_BYTES + text_bytes;
         };

@@ -1,10 +1,12 @@
 //! The vectors of one field. A new vector is searched exhaustively until [`Vectors::maintain`] has linked it into the
 //! HNSW graph, so a search never waits for the graph.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 
 use ringfort_store::memory::allocation_bytes;
-use ringfort_store::{dot, FoundVector, Rng, VectorComponent, VectorForm, VectorGraph, VectorRows};
+use ringfort_store::{
+    dot, hash_key, FoundVector, Rng, VectorComponent, VectorForm, VectorGraph, VectorRows,
+};
 use roaring::RoaringBitmap;
 
 use super::TREE_ENTRY_BYTES;
@@ -22,6 +24,7 @@ const EF_MARGIN: usize = 54;
 const SCANNED_PER_CANDIDATE: usize = 8;
 /// Graph changes in one call of [`Vectors::maintain`].
 const MAINTAINED_MAX: usize = 8;
+const COPIES_ENTRY_BYTES: usize = 16;
 const LEVEL_MAX: usize = 12;
 const NONE: u32 = u32::MAX;
 
@@ -32,8 +35,11 @@ pub struct Vectors {
     options: VectorOptions,
     all: RoaringBitmap,
     unlinked: RoaringBitmap,
-    /// The documents with more than one vector, which are always searched exhaustively, and their vectors.
-    with_several: RoaringBitmap,
+    /// The documents that are always searched exhaustively: those in `lists`, and further copies of a frequent vector.
+    scanned: RoaringBitmap,
+    /// How often the graph has each vector, by its fingerprint. Many copies would link only to each other, and trap a search.
+    copies: HashMap<u32, u16>,
+    /// The documents with more than one vector.
     lists: BTreeMap<DocId, Box<[f32]>>,
     list_bytes: usize,
     /// The other vectors that the graph does not have in full precision.
@@ -113,6 +119,12 @@ fn inner_product_rank(a: &[f32], b: &[f32], _: usize) -> f32 {
     }
 }
 
+fn fingerprint(vector: &[f32]) -> u32 {
+    vector
+        .iter()
+        .fold(0, |hash, it| hash_key((hash, 0), &it.to_le_bytes())) as u32
+}
+
 fn list_bytes(vectors: &[f32]) -> usize {
     2 * TREE_ENTRY_BYTES + allocation_bytes(size_of_val(vectors))
 }
@@ -144,7 +156,8 @@ impl Vectors {
             options,
             all: RoaringBitmap::new(),
             unlinked: RoaringBitmap::new(),
-            with_several: RoaringBitmap::new(),
+            scanned: RoaringBitmap::new(),
+            copies: HashMap::new(),
             lists: BTreeMap::new(),
             list_bytes: 0,
             rows: VectorRows::new(dimension),
@@ -162,7 +175,11 @@ impl Vectors {
             Graph::Bytes(graph) => graph.heap_bytes(),
         };
         let owners = self.row_owners.bytes() + self.node_owners.bytes();
-        graph + self.rows.heap_bytes() + self.list_bytes + owners
+        graph
+            + self.rows.heap_bytes()
+            + self.list_bytes
+            + owners
+            + self.copies.len() * COPIES_ENTRY_BYTES
     }
 
     pub fn insert(&mut self, id: DocId, vector: &[f32]) {
@@ -170,7 +187,7 @@ impl Vectors {
         if vector.len() > self.options.dimension {
             self.list_bytes += list_bytes(vector);
             self.lists.insert(id, vector.into());
-            self.with_several.insert(id);
+            self.scanned.insert(id);
             return;
         }
         self.rows.push().copy_from_slice(vector);
@@ -179,11 +196,17 @@ impl Vectors {
     }
 
     pub fn remove(&mut self, id: DocId) {
+        if self.node_owners.position(id).is_some() {
+            let fingerprint = fingerprint(self.vector(id));
+            if let Some(count @ 2..) = self.copies.remove(&fingerprint) {
+                self.copies.insert(fingerprint, count - 1);
+            }
+        }
         self.remove_row(id);
         self.dead
             .extend(self.node_owners.release(id).map(|node| node as u32));
         self.all.remove(id);
-        self.with_several.remove(id);
+        self.scanned.remove(id);
         self.list_bytes -= self.lists.remove(&id).map_or(0, |it| list_bytes(&it));
         self.unlinked.remove(id);
     }
@@ -209,7 +232,7 @@ impl Vectors {
 
     /// Those of these documents that are in the graph.
     fn linked(&self, documents: &RoaringBitmap) -> RoaringBitmap {
-        documents - &self.unlinked - &self.with_several
+        documents - &self.unlinked - &self.scanned
     }
 
     fn vector(&self, id: DocId) -> &[f32] {
@@ -245,6 +268,13 @@ impl Vectors {
     }
 
     fn link(&mut self, id: DocId) {
+        self.unlinked.remove(id);
+        let copies = self.copies.entry(fingerprint(self.vector(id))).or_default();
+        if usize::from(*copies) >= self.options.links.div_ceil(2) {
+            self.scanned.insert(id);
+            return;
+        }
+        *copies += 1;
         let promotions = std::iter::repeat_with(|| self.rng.below(self.options.links.max(2)) == 0);
         let level = promotions.take(LEVEL_MAX).take_while(|it| *it).count();
         let vector = self
@@ -260,7 +290,6 @@ impl Vectors {
             }
         }
         self.node_owners.push(id);
-        self.unlinked.remove(id);
     }
 
     /// The `count` nearest documents in `within`, nearest first, and in the order of their keys at equal distances.

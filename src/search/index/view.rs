@@ -6,14 +6,13 @@ use ringfort_cluster::SlotSet;
 use roaring::RoaringBitmap;
 
 use super::{Document, Index};
-use crate::{DocId, Summary};
+use crate::DocId;
 
 /// The visible documents of one group. Writes keep it up to date, so that a query need not visit them all.
 pub(super) struct Scope {
     pub slots: SlotSet,
     valid: RoaringBitmap,
-    /// Includes the invalid ones.
-    documents: u64,
+    invalid: RoaringBitmap,
     total_length: u64,
 }
 
@@ -23,7 +22,7 @@ pub struct View<'a> {
     /// Those without invalid values.
     pub(crate) valid: Cow<'a, RoaringBitmap>,
     pub(crate) total_length: u64,
-    documents: u64,
+    pub(super) invalid: Vec<&'a RoaringBitmap>,
 }
 
 impl Index {
@@ -34,7 +33,7 @@ impl Index {
             index: self,
             valid: Cow::default(),
             total_length: 0,
-            documents: 0,
+            invalid: Vec::new(),
         };
         for slots in groups {
             let scope = self.scope(slots).expect("the slots were prepared");
@@ -43,7 +42,7 @@ impl Index {
                 false => *view.valid.to_mut() |= &scope.valid,
             }
             view.total_length += scope.total_length;
-            view.documents += scope.documents;
+            view.invalid.push(&scope.invalid);
         }
         view
     }
@@ -62,7 +61,7 @@ impl Index {
         self.scopes.push(Scope {
             slots: slots.clone(),
             total_length: lengths.sum(),
-            documents: visible.len(),
+            invalid: &visible - &self.valid,
             valid: &visible & &self.valid,
         });
     }
@@ -70,8 +69,10 @@ impl Index {
     pub(super) fn enter_scope(&mut self, id: DocId) {
         let &Document { slot, length, .. } = self.document(id);
         if let Some(scope) = self.scopes.iter_mut().find(|it| it.slots.contains(slot)) {
-            scope.valid.extend(self.valid.contains(id).then_some(id));
-            scope.documents += 1;
+            match self.valid.contains(id) {
+                true => scope.valid.insert(id),
+                false => scope.invalid.insert(id),
+            };
             scope.total_length += u64::from(length);
         }
     }
@@ -88,20 +89,8 @@ impl Index {
             .find(|it| it.slots.contains(old.slot))
         {
             scope.valid.remove(id);
-            scope.documents -= 1;
+            scope.invalid.remove(id);
             scope.total_length -= u64::from(old.length);
-        }
-    }
-}
-
-impl View<'_> {
-    /// The counts are exact. The sizes are those of the index, in proportion to the documents.
-    pub fn summary(&self) -> Summary {
-        let share = self.documents as f64 / self.index.ids.len().max(1) as f64;
-        Summary {
-            documents: self.valid.len(),
-            failures: self.documents - self.valid.len(),
-            ..self.index.summary().scaled(share)
         }
     }
 }

@@ -1,18 +1,63 @@
-//! Parses the parts of a query that are lists of values: ranges, radii, KNN and attributes.
+//! Parses the parts of a query that are lists of values: ranges, comparisons, radii, KNN and attributes.
 
 use ringfort_protocol::parse_f64;
 
 use super::Parser;
-use crate::arguments::{integer, invalid, non_negative, quoted, unsupported, upper};
+use crate::arguments::{integer, invalid, non_negative, quoted, unsupported, upper, Arguments};
 use crate::clause::{Clause, Knn, Proximity, VectorTarget};
 use crate::definition::{named, Kind, EF_MAX};
 use crate::document::checked_point;
 use crate::query::RESULTS_MAX;
-use crate::text::take_word;
-use crate::Result;
+use crate::text::{is_word_byte, take_word};
+use crate::{Definition, Result};
 
 const METRES: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 const DISTANCES_MAX: usize = 64;
+
+pub fn vector_target(definition: &Definition, name: &[u8], blob: &[u8]) -> Result<VectorTarget> {
+    let Some((field, Kind::Vector(options))) = definition
+        .field(name)
+        .map(|at| (at, &definition.fields[at].kind))
+    else {
+        return Err(invalid(format!(
+            "Expected a VECTOR field near {}",
+            quoted(name)
+        )));
+    };
+    let (given, expected) = (blob.len(), options.dimension * options.component.bytes());
+    let vector = options.decode(blob).ok_or_else(|| match given == expected {
+            true => invalid("the query vector has a component that is not finite"),
+            false => invalid(format!("query vector blob size ({given}) does not match index's expected size ({expected})")),
+        })?;
+    Ok(VectorTarget {
+        field,
+        vector,
+        distance: None,
+    })
+}
+
+/// What follows the option GEOFILTER.
+pub fn geo_filter(args: &mut Arguments, definition: &Definition) -> Result<Clause> {
+    let mut next = || args.value("GEOFILTER");
+    let name = next()?;
+    let field = definition
+        .field(name)
+        .filter(|at| matches!(definition.fields[*at].kind, Kind::Geo));
+    let field =
+        field.ok_or_else(|| invalid(format!("Expected a GEO field near {}", quoted(name))))?;
+    circle(Some(field), [next()?, next()?, next()?, next()?])
+}
+
+fn circle(field: Option<usize>, [longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Clause> {
+    let center =
+        checked_point(longitude, latitude).ok_or_else(|| invalid("Invalid GeoFilter lat/lon"))?;
+    let metres = non_negative("the radius", radius)? * named("unit", &METRES, unit)?;
+    Ok(field.map_or(Clause::Nothing, |field| Clause::Radius {
+        field,
+        center,
+        metres,
+    }))
+}
 
 impl<'a> Parser<'a> {
     /// The words up to `]`.
@@ -44,19 +89,50 @@ impl<'a> Parser<'a> {
             [only] if !only.starts_with(b"(") => self.range(name, only, only)?,
             [min, max] => self.range(name, min, max)?,
             [longitude, latitude, radius, unit] => {
-                let center = checked_point(self.value(longitude)?, self.value(latitude)?);
-                let center = center.ok_or_else(|| invalid("Invalid GeoFilter lat/lon"))?;
-                let metres = non_negative("the radius", self.value(radius)?)?
-                    * named("unit", &METRES, self.value(unit)?)?;
-                self.field(name, "GEO")?.map(|field| Clause::Radius {
-                    field,
-                    center,
-                    metres,
-                })
+                let values = [
+                    self.value(longitude)?,
+                    self.value(latitude)?,
+                    self.value(radius)?,
+                    self.value(unit)?,
+                ];
+                Some(circle(self.field(name, "GEO")?, values)?)
             }
             _ => return Err(self.syntax_error()),
         };
         Ok(clause.unwrap_or(Clause::Nothing))
+    }
+
+    /// What follows `@name` if that is no colon.
+    pub(super) fn comparison(&mut self, name: &[u8]) -> Result<Clause> {
+        let operator = ["==", "!=", ">=", "<=", ">", "<"]
+            .into_iter()
+            .find(|it| self.takes_text(it.as_bytes()));
+        let (operator, rest) = (
+            operator.ok_or_else(|| self.syntax_error())?,
+            self.rest.trim_ascii_start(),
+        );
+        let (word, rest) = rest.split_at(
+            rest.iter()
+                .take_while(|it| is_word_byte(**it) || b"$+-.".contains(it))
+                .count(),
+        );
+        self.rest = rest;
+        let number = self.bound(word, std::convert::identity)?;
+        let (min, max) = match operator {
+            ">" => (number.next_up(), f64::INFINITY),
+            ">=" => (number, f64::INFINITY),
+            "<" => (f64::NEG_INFINITY, number.next_down()),
+            "<=" => (f64::NEG_INFINITY, number),
+            _ => (number, number),
+        };
+        let range = self
+            .field(name, "NUMERIC")?
+            .map_or(Clause::Nothing, |field| Clause::Range { field, min, max });
+        Ok(if operator == "!=" {
+            Clause::Not(Box::new(range))
+        } else {
+            range
+        })
     }
 
     fn range(&mut self, name: &[u8], min: &'a [u8], max: &'a [u8]) -> Result<Option<Clause>> {
@@ -74,6 +150,7 @@ impl<'a> Parser<'a> {
         let exclusive = word.strip_prefix(b"(");
         let (sign, word) = match exclusive.unwrap_or(word) {
             [b'-', name @ ..] if name.starts_with(b"$") => (-1.0, name),
+            [b'+', name @ ..] if name.starts_with(b"$") => (1.0, name),
             word => (1.0, word),
         };
         let text = self.value(word)?;
@@ -83,26 +160,9 @@ impl<'a> Parser<'a> {
     }
 
     fn vector_target(&mut self, name: &[u8], blob: &'a [u8]) -> Result<VectorTarget> {
-        let field = self.field(name, "VECTOR")?;
-        let Some((field, Kind::Vector(options))) =
-            field.map(|at| (at, &self.definition.fields[at].kind))
-        else {
-            return Err(invalid(format!(
-                "Expected a VECTOR field near {}",
-                quoted(name)
-            )));
-        };
+        self.field(name, "VECTOR")?;
         let blob = self.parameter(blob.strip_prefix(b"$").ok_or_else(|| self.syntax_error())?)?;
-        let (given, expected) = (blob.len(), options.dimension * options.component.bytes());
-        let vector = options.decode(blob).ok_or_else(|| match given == expected {
-            true => invalid("the query vector has a component that is not finite"),
-            false => invalid(format!("query vector blob size ({given}) does not match index's expected size ({expected})")),
-        })?;
-        Ok(VectorTarget {
-            field,
-            vector,
-            distance: None,
-        })
+        vector_target(self.definition, name, blob)
     }
 
     fn name_distance(&mut self, target: &mut VectorTarget, name: &[u8]) -> Result<()> {

@@ -1,15 +1,23 @@
-//! Parses the list of tags in `@field:{a | b}`.
+//! Parses the list of tags in `@field:{a | b}`, and the quoted strings, parameters and wildcards that tags and terms share.
 
 use super::Parser;
 use crate::clause::Clause;
-use crate::text::{normalized_tag, Pattern};
+use crate::text::{is_escapable, normalized_tag, Pattern};
 use crate::Result;
 
-/// The bytes of `text` without escapes, each with whether it is one of `wildcards`.
-pub fn unescaped(text: &[u8], wildcards: &[u8]) -> Vec<(u8, bool)> {
-    let (mut bytes, mut parts) = (text.iter().copied(), Vec::new());
+/// Bytes, each with whether it is a wildcard.
+type Parts = Vec<(u8, bool)>;
+pub const STAR: (u8, bool) = (b'*', true);
+
+/// A quoted string or a parameter. A backslash before a letter is part of it.
+pub fn literal(text: &[u8]) -> Parts {
+    unescaped(text, b"", is_escapable)
+}
+
+fn unescaped(text: &[u8], wildcards: &[u8], may_escape: fn(&u8) -> bool) -> Parts {
+    let (mut bytes, mut parts) = (text.iter().copied().peekable(), Vec::new());
     while let Some(byte) = bytes.next() {
-        let escaped = if byte == b'\\' { bytes.next() } else { None };
+        let escaped = bytes.next_if(|it| byte == b'\\' && may_escape(it));
         parts.push(escaped.map_or((byte, wildcards.contains(&byte)), |it| (it, false)));
     }
     parts
@@ -43,21 +51,37 @@ impl Parser<'_> {
         }
     }
 
-    fn tag(&mut self) -> Result<Vec<(u8, bool)>> {
+    /// What follows `w'`.
+    pub(super) fn wildcard(&mut self) -> Result<Parts> {
+        let text = self.until(b'\'')?;
+        Ok(unescaped(self.substituted(text)?, b"*?", |_| true))
+    }
+
+    pub(super) fn quoted_or_parameter(&mut self) -> Result<Option<Parts>> {
+        let Some(&first @ (b'"' | b'\'' | b'$')) = self.rest.first() else {
+            return Ok(None);
+        };
+        self.takes_text(&[first]);
+        let text = match first {
+            b'$' => self.word().and_then(|name| self.parameter(&name))?,
+            quote => self.until(quote)?,
+        };
+        Ok(Some(literal(text)))
+    }
+
+    fn tag(&mut self) -> Result<Parts> {
         if self.takes_text(b"w'") {
-            return Ok(unescaped(self.until(b'\'')?, b"*?"));
+            return self.wildcard();
         }
-        if let Some(&quote @ (b'"' | b'\'')) = self.rest.first() {
-            self.takes_text(&[quote]);
-            return Ok(unescaped(self.until(quote)?, b""));
-        }
-        if self.takes_text(b"$") {
-            let name = self.word()?;
-            let literal = self.parameter(&name)?.iter().map(|it| (*it, false));
-            return Ok(literal
-                .chain(self.takes_text(b"*").then_some((b'*', true)))
+        let (whole, before) = (self.rest, self.takes_text(b"*").then_some(STAR));
+        if let Some(parts) = self.quoted_or_parameter()? {
+            return Ok(before
+                .into_iter()
+                .chain(parts)
+                .chain(self.takes_text(b"*").then_some(STAR))
                 .collect());
         }
+        self.rest = whole;
         // `end` excludes trailing blanks, unless they are escaped.
         let (mut at, mut end) = (0, 0);
         while let Some(byte) = self.rest.get(at).filter(|it| !b"|{}".contains(it)) {
@@ -67,6 +91,6 @@ impl Parser<'_> {
         let split = self.rest.split_at_checked(end).filter(|_| end > 0);
         let (tag, rest) = split.ok_or_else(|| self.syntax_error())?;
         self.rest = rest;
-        Ok(unescaped(tag, b"*"))
+        Ok(unescaped(tag, b"*", |_| true))
     }
 }

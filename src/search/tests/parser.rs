@@ -27,7 +27,7 @@ fn index() -> Index {
     index
 }
 
-fn parsed(text: &str, dialect: u8) -> Result<Query> {
+fn parsed(text: &str, dialect: u8) -> Result<Arc<Query>> {
     parse(
         &define(SCHEMA),
         "FT.SEARCH",

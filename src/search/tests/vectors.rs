@@ -111,3 +111,31 @@ fn documents_with_several_vectors_are_found_beside_those_in_the_graph() {
     vectors.remove(3000);
     assert_eq!(nearest(&vectors).unwrap(), [(7, 0.0), (6, 1.0)]);
 }
+
+#[test]
+fn many_equal_vectors_do_not_hide_the_others() {
+    for metric in ["L2", "COSINE"] {
+        let definition = define(&format!("idx SCHEMA v VECTOR HNSW 8 EF_CONSTRUCTION 40 TYPE FLOAT32 DIM 8 DISTANCE_METRIC {metric}"));
+        let Kind::Vector(options) = definition.fields[0].kind else {
+            unreachable!("it was defined as a vector")
+        };
+        let (mut vectors, mut rng, all) = (Vectors::new(options), Rng::new(5), (0..3000).collect());
+        let mut random = || options.decode(&blob(8, &mut rng)).unwrap();
+        (0..3000)
+            .for_each(|id| vectors.insert(id, &if id < 2000 { vec![0.0; 8] } else { random() }));
+        let queries = Vec::from_iter((0..30).map(|_| random()));
+        let ask = |it: &Vectors| {
+            Vec::from_iter(queries.iter().flat_map(|query| {
+                it.nearest(query, (10, None), &all, |_| b"", &budget())
+                    .unwrap()
+            }))
+        };
+        let exact = ask(&vectors);
+        while vectors.backlog() > 0 {
+            vectors.maintain();
+        }
+        let found = ask(&vectors).iter().filter(|it| exact.contains(it)).count();
+        assert!(found >= 285, "{metric}: {found} of 300");
+        (0..3000).for_each(|id| vectors.remove(id));
+    }
+}

@@ -1,6 +1,8 @@
 //! Runs the FT.* commands for a connection: sends definitions to the meta leader, and merges what the Raft groups find.
 
+mod cursors;
 mod groups;
+mod queries;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,11 +11,11 @@ use ringfort_control_plane::metadata::functions::{submit, sync_with_leader};
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_node::Local;
-use ringfort_node::{registry, steady_clock, CommandError, Session, Shared};
+use ringfort_node::{registry, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
-    unknown_index, write_info, Budget, CursorOwner, Definition, Query, Result, Statistics, Summary,
-    Table, UnreadableIndex, NO_INDEX_TO_DROP,
+    unknown_index, Account, Definition, Info, Pass, Query, Result, Summary, UnreadableIndex,
+    NO_INDEX_TO_DROP,
 };
 
 /// The documents that FT.DROPINDEX with DD finds and deletes at a time.
@@ -28,26 +30,26 @@ struct Search<'a> {
     session: &'a Session,
     database: u16,
     args: &'a OwnedArgs,
+    /// Its timeout counts from here.
+    began: Instant,
 }
 
 /// Runs the command and returns its reply.
 pub async fn run(local: &Local, session: &Session, database: u16, args: &OwnedArgs) -> Vec<u8> {
-    let (search, began) = (
-        Search {
-            local,
-            session,
-            database,
-            args,
-        },
-        Instant::now(),
-    );
+    let search = Search {
+        local,
+        session,
+        database,
+        args,
+        began: Instant::now(),
+    };
     let reply = search.run().await;
     let reply = reply.unwrap_or_else(|error| written(session.proto, |reply| error.write(reply)).0);
-    search.count(&reply, began.elapsed());
+    search.count(&reply, search.began.elapsed());
     reply
 }
 
-/// Has the meta leader apply FT.CREATE, FT.DROPINDEX or a flush to the definitions, and returns the reply.
+/// Has the meta leader apply an FT.* command or a flush to the definitions, and returns the reply.
 pub async fn change_indexes(shared: &Shared, database: u16, args: &OwnedArgs) -> Vec<u8> {
     let words = args.as_args().from(0).map(<[u8]>::to_vec);
     let command = std::iter::once(database.to_string().into_bytes())
@@ -63,6 +65,13 @@ fn written<T>(proto: Proto, write: impl FnOnce(&mut Reply) -> T) -> (Vec<u8>, T)
     (out, result)
 }
 
+/// Whether work has failed because its index was altered or dropped. Its name may now stand for another one.
+fn is_redefined<T>(result: &Result<T>, definition: &Definition) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|it| *it == unknown_index(definition.name.as_bytes()))
+}
+
 impl Search<'_> {
     async fn run(&self) -> Result<Vec<u8>> {
         let (args, proto) = (self.args.as_args(), self.session.proto);
@@ -74,17 +83,49 @@ impl Search<'_> {
             }
             b"FT.DROPINDEX" => self.drop_index().await,
             b"FT._LIST" => Ok(written(proto, |reply| self.list(reply)).0),
-            b"FT.INFO" => self.info().await,
-            b"FT.CURSOR" => self.cursor(words()).await,
-            _ => {
-                let (definition, words) = (self.definition().await?, words());
-                let parse = || Query::parse(definition, words);
-                self.query(
-                    groups::offloaded(self.local, args.payload_bytes() as u64, parse).await??,
-                )
-                .await
+            b"FT.ALTER" => {
+                let definition = self.definition().await?;
+                self.check_prefixes(&definition, false)?;
+                Ok(self.change(&definition).await)
+            }
+            b"FT.ALIASADD" | b"FT.ALIASUPDATE" | b"FT.ALIASDEL" => self.change_alias().await,
+            b"FT.CURSOR" => self.cursor(&words()[1..]).await,
+            name => loop {
+                let definition = self.definition().await?;
+                let result = match name {
+                    b"FT.INFO" => self.info(&definition).await,
+                    _ => self.query(self.parse(&definition, words()).await?).await,
+                };
+                if !is_redefined(&result, &definition) {
+                    return result;
+                }
+            },
+        }
+    }
+
+    /// Submits the command with the name of the index whose permissions were checked, in case an alias changes.
+    async fn change(&self, definition: &Definition) -> Vec<u8> {
+        let args = self.args.as_args();
+        let words = [args.at(0), definition.name.as_bytes()]
+            .into_iter()
+            .chain(args.from(2));
+        change_indexes(&self.local.shared, self.database, &OwnedArgs::new(words)).await
+    }
+
+    /// It needs the permissions for the alias's old index and its new one.
+    async fn change_alias(&self) -> Result<Vec<u8>> {
+        for name in self
+            .args
+            .as_args()
+            .from(1)
+            .filter(|_| self.session.is_limited)
+        {
+            match self.resolve(name).await {
+                Err(error) if error == unknown_index(name) => {}
+                found => self.check_prefixes(&*found?, false)?,
             }
         }
+        Ok(change_indexes(&self.local.shared, self.database, self.args).await)
     }
 
     /// The command was counted when it was deferred, but without its outcome and duration.
@@ -106,21 +147,26 @@ impl Search<'_> {
         }
     }
 
-    /// The index that the first argument names. It may be so new that only the meta leader knows it.
+    /// The index that the first argument names.
     async fn definition(&self) -> Result<Arc<Definition>> {
-        let (shared, name) = (&self.local.shared, self.args.as_args().at(1));
+        self.resolve(self.args.as_args().at(1)).await
+    }
+
+    /// The index with this name or alias. It may be so new that only the meta leader knows it.
+    async fn resolve(&self, name: &[u8]) -> Result<Arc<Definition>> {
+        let shared = &self.local.shared;
         let find = || {
             shared
                 .search
                 .catalog(&shared.topology)
-                .find(self.database, name)
+                .resolve(self.database, name)
                 .cloned()
         };
         if let Some(definition) = find() {
             return Ok(definition);
         }
         let is_current = sync_with_leader(shared).await;
-        if let Some(index) = self.unreadable() {
+        if let Some(index) = self.unreadable(name) {
             let advice = "upgrade this node, or drop the index and create it again";
             return Err(CommandError::new(format!("ERR {index}; {advice}")));
         }
@@ -130,9 +176,9 @@ impl Search<'_> {
         })
     }
 
-    /// The index that the first argument names, if this node cannot read its definition.
-    fn unreadable(&self) -> Option<UnreadableIndex> {
-        let (shared, name) = (&self.local.shared, self.args.as_args().at(1));
+    /// The index with this name, if this node cannot read its definition.
+    fn unreadable(&self, name: &[u8]) -> Option<UnreadableIndex> {
+        let shared = &self.local.shared;
         let catalog = shared.search.catalog(&shared.topology);
         let mut indexes = catalog.unreadable_in(self.database);
         indexes.find(|it| it.name.as_bytes() == name).cloned()
@@ -162,15 +208,6 @@ impl Search<'_> {
             .ok_or(CommandError::Fixed(&NO_RIGHTS))
     }
 
-    fn owner(&self, index_at: usize) -> CursorOwner {
-        let index = self.args.as_args().at(index_at).to_vec();
-        CursorOwner {
-            user: self.session.user_name().to_vec(),
-            database: self.database,
-            index,
-        }
-    }
-
     fn list(&self, reply: &mut Reply) {
         let catalog = self
             .local
@@ -187,16 +224,27 @@ impl Search<'_> {
         names.iter().for_each(|it| reply.bulk(it.as_bytes()));
     }
 
+    fn deadline(&self, query: Option<&Arc<Query>>) -> Instant {
+        let limit_ms = self.local.shared.settings.live().search_timeout_ms;
+        let timeout_ms = query
+            .and_then(|it| it.timeout_ms)
+            .map_or(limit_ms, |it| it.min(limit_ms));
+        self.began + Duration::from_millis(timeout_ms)
+    }
+
+    fn account(&self) -> Arc<Account> {
+        let shared = &self.local.shared;
+        shared
+            .search
+            .account(shared.settings.live().maxmemory_bytes, &shared.topology)
+    }
+
     fn request(
         &self,
         definition: &Arc<Definition>,
         work: Work,
         query: Option<&Arc<Query>>,
     ) -> Request {
-        let limit_ms = self.local.shared.settings.live().search_timeout_ms;
-        let timeout_ms = query
-            .and_then(|it| it.timeout_ms)
-            .map_or(limit_ms, |it| it.min(limit_ms));
         let user = self
             .session
             .user
@@ -208,14 +256,14 @@ impl Search<'_> {
             work,
             query: query.cloned(),
             rights: user.and_then(|it| it.rights()).map(<[u8]>::to_vec),
-            deadline: Instant::now() + Duration::from_millis(timeout_ms),
+            deadline: self.deadline(query),
+            memory: self.account(),
         }
     }
 
-    async fn info(&self) -> Result<Vec<u8>> {
-        let definition = self.definition().await?;
+    async fn info(&self, definition: &Arc<Definition>) -> Result<Vec<u8>> {
         let outcomes =
-            groups::ask_all(self.local, self.request(&definition, Work::Summary, None)).await?;
+            groups::ask_all(self.local, self.request(definition, Work::Summary, None)).await?;
         let summaries = outcomes.into_iter().map(|it| {
             if let Outcome::Summary(it) = it {
                 Ok(it)
@@ -224,96 +272,19 @@ impl Search<'_> {
             }
         });
         let summary = Summary::of_all(&summaries.collect::<Result<Vec<_>>>()?);
-        Ok(written(self.session.proto, |reply| {
-            write_info(&definition, &summary, reply)
-        })
-        .0)
-    }
-
-    async fn cursor(&self, words: Vec<Vec<u8>>) -> Result<Vec<u8>> {
-        let (proto, owner) = (self.session.proto, self.owner(2));
-        let search = self.local.shared.search.clone();
-        groups::offloaded(self.local, u64::MAX, move || {
-            let (out, result) = written(proto, |reply| {
-                let mut cursors = search.cursors();
-                cursors.command(&words[1..], &owner, steady_clock(), reply)
-            });
-            result.map(|()| out)
-        })
-        .await?
-    }
-
-    async fn query(&self, query: Query) -> Result<Vec<u8>> {
-        let (proto, definition, owner) =
-            (self.session.proto, query.definition.clone(), self.owner(1));
-        let (shared, random) = (
-            self.local.shared.clone(),
-            self.local.worker.lock().cx.rng.next_u64(),
+        let (search, database, name) = (
+            self.local.shared.search.clone(),
+            self.database,
+            definition.name.clone(),
         );
-        let (out, keys) = self
-            .find(query, move |table| {
-                let keys: Vec<Vec<u8>> = table.keys().map(<[u8]>::to_vec).collect();
-                let (out, result) = written(proto, |reply| {
-                    table.write(reply).map(|table| {
-                        let mut cursors = shared.search.cursors();
-                        cursors.open(table, owner, random, steady_clock(), reply)
-                    })
-                });
-                // A cursor may never be read to its end, so its keys do not count as used.
-                result
-                    .map_or(Ok(keys), |opened| opened.map(|()| Vec::new()))
-                    .map(|keys| (out, keys))
-            })
-            .await?;
-        if !self.session.no_touch {
-            groups::touch(self.local, keys, |keys| {
-                self.request(&definition, Work::Touch(keys), None)
-            })
-            .await;
-        }
-        Ok(out)
-    }
-
-    /// Runs a query on all groups, and passes the result to `then`, on another thread if it is large.
-    async fn find<T: Send + 'static>(
-        &self,
-        query: Query,
-        then: impl FnOnce(Table) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let query = Arc::new(query);
-        let mut request = self.request(&query.definition, Work::Run(None), Some(&query));
-        let deadline = request.deadline;
-        if query.needs_statistics() && groups::are_several(self.local) {
-            let (mut all, first) = (
-                Statistics::default(),
-                self.request(&query.definition, Work::Statistics, Some(&query)),
-            );
-            for outcome in groups::ask_all(self.local, first).await? {
-                let Outcome::Statistics(part) = outcome else {
-                    return Err(UNEXPECTED);
-                };
-                all.add(part);
-            }
-            request.work = Work::Run(Some(all));
-        }
-        let outcomes = groups::ask_all(self.local, request).await?.into_iter();
-        let parts = outcomes.map(|it| {
-            if let Outcome::Part(it) = it {
-                Ok(it)
-            } else {
-                Err(UNEXPECTED)
-            }
-        });
-        let parts = parts.collect::<Result<Vec<_>>>()?;
-        let bytes = if query.is_aggregation() {
-            u64::MAX
-        } else {
-            parts.iter().map(|it| it.bytes()).sum()
+        let count = move || search.cursors().counts(database, &name);
+        let info = Info {
+            definition,
+            summary: &summary,
+            cursors: groups::offloaded(self.local, u64::MAX, count).await?,
+            shows_keys: self.covers(definition, false),
         };
-        groups::offloaded(self.local, bytes, move || {
-            then(query.finish(parts, &Budget::until(deadline))?)
-        })
-        .await?
+        Ok(written(self.session.proto, |reply| info.write(reply)).0)
     }
 
     async fn drop_index(&self) -> Result<Vec<u8>> {
@@ -325,7 +296,7 @@ impl Search<'_> {
             _ => return Err(CommandError::Syntax),
         };
         // Its prefixes are unknown, so it takes a user without restrictions, and DD cannot find its keys.
-        if self.unreadable().is_some() && !deletes && !self.session.is_limited {
+        if self.unreadable(args.at(1)).is_some() && !deletes && !self.session.is_limited {
             return Ok(change_indexes(&self.local.shared, self.database, self.args).await);
         }
         let definition =
@@ -348,14 +319,15 @@ impl Search<'_> {
                 &DELETED_AT_ONCE.to_string(),
             ];
             let query = Query::parse(definition.clone(), words.map(Vec::from).into())?;
-            let keys: Vec<Vec<u8>> = self
-                .find(query, |table| {
-                    Ok(table.keys().map(<[u8]>::to_vec).collect())
-                })
-                .await?;
+            let round = Search {
+                began: Instant::now(),
+                ..*self
+            };
+            let table = round.find(&Arc::new(query), Pass::Whole).await?;
+            let keys = Vec::from_iter(table.keys().map(<[u8]>::to_vec));
             has_more = keys.len() == DELETED_AT_ONCE;
             groups::delete(self.local, self.database, keys).await?;
         }
-        Ok(change_indexes(&self.local.shared, self.database, self.args).await)
+        Ok(self.change(&definition).await)
     }
 }

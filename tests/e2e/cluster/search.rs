@@ -89,7 +89,13 @@ fn an_index_survives_a_restart_of_all_nodes_and_is_restored_from_a_backup() {
     until("all nodes vote", || cluster.is_whole());
     let mut client = connect(&cluster, 0);
     (0..50).for_each(|number| store(&mut client, number));
-    assert_eq!(call(&mut client, CREATE), "+OK");
+    for line in [
+        "FT.CREATE real PREFIX 1 doc: SCHEMA n NUMERIC",
+        "FT.ALIASADD idx real",
+        "FT.ALTER idx SCHEMA ADD t TEXT",
+    ] {
+        assert_eq!(call(&mut client, line), "+OK");
+    }
     assert_eq!(search(&mut client, "w00007x3"), ["doc:7"]);
 
     (cluster.members.iter_mut()).for_each(|member| member.node = None);
@@ -112,4 +118,72 @@ fn an_index_survives_a_restart_of_all_nodes_and_is_restored_from_a_backup() {
         assert!(output.status.success(), "{output:?}");
     }
     assert_eq!(search(&mut other.connect(), "w00007x3"), ["doc:7"]);
+}
+
+/// Sends a command that returns a page of a cursor whose rows have `n` and `body`. Returns the numbers, and the cursor.
+fn read_page(client: &mut TestConnection, line: &str) -> (Vec<usize>, String) {
+    assert_eq!(call(client, line), "*2");
+    let length: usize = next_reply(client)[1..].parse().unwrap();
+    next_reply(client);
+    let numbers = Vec::from_iter((1..length).map(|_| {
+        let [_, _, number, _, body] = [(); 5].map(|()| next_reply(client));
+        assert_eq!(body.trim_start_matches('x'), number);
+        number.parse::<usize>().unwrap()
+    }));
+    (numbers, next_reply(client)[1..].into())
+}
+
+#[test]
+fn a_cursor_larger_than_the_memory_for_searches_is_read_at_all_nodes() {
+    const DOCUMENTS: usize = 2500;
+    let cluster = TestCluster::start_with(&[("--maxmemory", "48mb")]);
+    until("all nodes vote", || cluster.is_whole());
+    let mut clients = [0, 1, 2].map(|at| connect(&cluster, at));
+    assert_eq!(call(&mut clients[0], CREATE), "+OK");
+    for n in 0..DOCUMENTS {
+        assert_eq!(
+            call(
+                &mut clients[0],
+                &format!("HSET doc:{n} n {n} body {n:x>8000}")
+            ),
+            ":2"
+        );
+    }
+    let query = "FT.AGGREGATE idx * LOAD 2 @n @body";
+    assert!(call(&mut clients[1], query).contains("exceed the memory for searches"));
+    for steps in [
+        "WITHCURSOR COUNT 300",
+        "WITHCURSOR COUNT 9999",
+        "SORTBY 1 @n WITHCURSOR",
+    ] {
+        let (mut all, mut cursor) = read_page(&mut clients[0], &format!("{query} {steps}"));
+        let mut at = 0;
+        while cursor != "0" {
+            at += 1;
+            let (page, next) = read_page(
+                &mut clients[at % 3],
+                &format!("FT.CURSOR READ idx {cursor}"),
+            );
+            all.extend(page);
+            cursor = next;
+        }
+        if !steps.starts_with("SORTBY") {
+            all.sort_unstable();
+        }
+        assert!(at > 0 && all.into_iter().eq(0..DOCUMENTS), "{steps}");
+    }
+    let (_, cursor) = read_page(&mut clients[0], &format!("{query} WITHCURSOR COUNT 1"));
+    assert_eq!(
+        call(&mut clients[2], &format!("FT.CURSOR DEL idx {cursor}")),
+        "+OK"
+    );
+    for client in &mut clients {
+        assert_eq!(
+            call(client, &format!("FT.CURSOR READ idx {cursor}")),
+            "-Cursor not found"
+        );
+        until("the memory is returned", || {
+            call(client, "INFO search").contains("search_used_memory_queries:0")
+        });
+    }
 }

@@ -10,7 +10,7 @@ use super::replies::{Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
 
-const CREATE: &str = "FT.CREATE idx PREFIX 1 found SCHEMA n NUMERIC t TEXT v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+const CREATE: &str = "FT.CREATE idx PREFIX 1 found LANGUAGE_FIELD g SCHEMA n NUMERIC t TEXT g TAG v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
 /// The counter of a short-lived document, which every search matches.
 const HIGH: i64 = 1_000_000;
 
@@ -60,7 +60,9 @@ pub enum SearchCall {
     /// Opens a cursor, or reads on.
     Page(Cursor),
     Info(Known),
-    /// FT._LIST and FT.CURSOR DEL, whose replies depend on what the node has heard.
+    /// FT.TAGVALS. A document that has a vector has its key as a tag.
+    Tags(Known),
+    /// FT._LIST, FT.CURSOR DEL, FT.ALTER and changes of the alias, whose replies depend on other clients.
     Unchecked,
     Define,
 }
@@ -86,7 +88,7 @@ impl Searches {
                 SearchCall::Define,
             ),
             0 => (
-                lines(&[format!("HSET {one} t hello v cd")]),
+                lines(&[format!("HSET {one} t hello v cd g {one}")]),
                 SearchCall::Describe(one),
             ),
             1..=3 => (
@@ -114,6 +116,15 @@ impl Searches {
                     SearchCall::Expire(brief),
                 ),
             },
+            8 if rng.one_in(2) => {
+                let line = match rng.below(6) {
+                    0 => "FT.ALIASDEL other".into(),
+                    1 => "FT.ALIASADD other idx".into(),
+                    2 | 3 => "FT.ALIASUPDATE other idx".into(),
+                    _ => format!("FT.ALTER idx SCHEMA ADD n AS m{} NUMERIC", rng.below(3)),
+                };
+                (lines(&[line]), SearchCall::Unchecked)
+            }
             _ => self.search(client, rng),
         };
         if let SearchCall::Increment(keys) = &call {
@@ -138,7 +149,7 @@ impl Searches {
             format!("@n:[{},+inf]", least.unwrap_or(1)),
             "2 __key n LIMIT 0 1000",
         );
-        let line = match rng.below(8) {
+        let line = match rng.below(14) {
             0 => format!("FT.SEARCH idx {range}~hello RETURN {fields} DIALECT 2"),
             1 => format!("FT.AGGREGATE idx {range} LOAD {fields}"),
             2 => format!(
@@ -147,6 +158,12 @@ impl Searches {
             3 => format!("FT.AGGREGATE idx {range} LOAD {fields} WITHCURSOR COUNT 3"),
             4 if rng.one_in(3) => "FT._LIST".into(),
             4 => "FT.INFO idx".into(),
+            5 => format!("FT.AGGREGATE idx {range} LOAD 2 __key n WITHCURSOR COUNT 2"),
+            6 => format!("FT.AGGREGATE idx {range} GROUPBY 1 @__key REDUCE QUANTILE 2 @n 0.5"),
+            7 => format!("FT.HYBRID idx SEARCH {range} VSIM @v $v FILTER {range} COMBINE RRF 2 WINDOW 1000 LOAD {fields} PARAMS 2 v ab"),
+            8 => "FT.TAGVALS idx g".into(),
+            9 => format!("FT.SEARCH other {range} RETURN {fields} HIGHLIGHT"),
+            10 => format!("FT.SEARCH idx @m{}>0 RETURN {fields} DIALECT 2", rng.below(3)),
             _ => format!("FT.SEARCH idx {range} SORTBY n RETURN {fields}"),
         };
         let known = Known {
@@ -156,6 +173,7 @@ impl Searches {
         };
         let call = match &*line {
             "FT._LIST" => SearchCall::Unchecked,
+            "FT.TAGVALS idx g" => SearchCall::Tags(known),
             "FT.INFO idx" => SearchCall::Info(known),
             _ if line.contains("WITHCURSOR") => SearchCall::Page(Cursor {
                 id: 0,
@@ -211,18 +229,27 @@ impl Searches {
             }
             (SearchCall::Unchecked, _) => {}
             (
-                SearchCall::Search(_) | SearchCall::Page(_) | SearchCall::Info(_),
+                SearchCall::Search(_)
+                | SearchCall::Page(_)
+                | SearchCall::Info(_)
+                | SearchCall::Tags(_),
                 Reply::Error(text),
             ) => {
-                self.has_index &= !text.starts_with("Unknown index");
-                // A cursor is lost when its client moves to another node.
+                self.has_index &= !text.starts_with("Unknown index name 'idx'");
+                // A cursor is lost with its node or its index, and FT.ALTER may not have added a field yet.
                 let expected = ["Unknown index", "ERR Timeout", "Cursor not found"];
-                if !expected.iter().any(|it| text.starts_with(it)) {
+                if !(expected.iter().any(|it| text.starts_with(it))
+                    || text.contains("Unknown field") && text.contains("near m"))
+                {
                     return Err(UNEXPECTED.into());
                 }
             }
             (SearchCall::Search(known), Reply::Array(items)) => {
-                if Some(self.check(known, items)? as i64) != items[0].number() {
+                let (total, rows) = match &items[..] {
+                    [Reply::Status(_), total, _, Reply::Array(fused), ..] => (total, fused),
+                    _ => (&items[0], items),
+                };
+                if Some(self.check(known, rows)? as i64) != total.number() {
                     return Err("a search has miscounted its results".into());
                 }
                 context.count("searches checked", 1);
@@ -243,6 +270,7 @@ impl Searches {
                     self.cursors.insert(cursor.client, cursor);
                 }
             }
+            (SearchCall::Tags(known), Reply::Array(tags)) => check_tags(known, tags)?,
             (SearchCall::Info(known), Reply::Array(items)) => check_info(known, items)?,
             _ => return Err(UNEXPECTED.into()),
         }
@@ -293,6 +321,21 @@ impl Searches {
             )),
             None => Ok(found.len()),
         }
+    }
+}
+
+fn check_tags(known: &Known, tags: &[Reply]) -> Result<(), String> {
+    let is_listed = |key: &str| {
+        tags.iter()
+            .any(|it| matches!(it, Reply::Text(tag) if tag.eq_ignore_ascii_case(key)))
+    };
+    match known
+        .counters
+        .iter()
+        .all(|(key, it)| !it.has_vector || is_listed(key))
+    {
+        true => Ok(()),
+        false => Err("FT.TAGVALS has missed an acknowledged write".into()),
     }
 }
 

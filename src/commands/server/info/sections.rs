@@ -206,6 +206,28 @@ pub fn modules(_: &Source, lines: &mut Lines) {
     }
 }
 
+pub fn search(source: &Source, lines: &mut Lines) {
+    for (_, version) in crate::server::by_hand::MODULES
+        .iter()
+        .filter(|it| it.0 == "search")
+    {
+        lines.put(
+            "search_version",
+            format_args!(
+                "{}.{}.{}",
+                version / 10_000,
+                version / 100 % 100,
+                version % 100
+            ),
+        );
+    }
+    for (name, value) in source.host.search_figures() {
+        lines.put(&format!("search_{name}"), value);
+    }
+    lines.put("search_query_timeout_ms", source.live.search_timeout_ms);
+    lines.put("search_timeout_policy", "fail");
+}
+
 pub fn cluster(source: &Source, lines: &mut Lines) {
     lines.flag("cluster_enabled", source.session.is_cluster);
 }

@@ -15,8 +15,8 @@ use ringfort_search::{unknown_index, Result, TIMED_OUT};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+pub const BACKOFF_MIN: Duration = Duration::from_millis(1);
+pub const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// Bounds the memory of replies that are on their way.
 const GROUPS_IN_FLIGHT_MAX: usize = 64;
 /// Larger results are decoded and written on a query thread.
@@ -39,6 +39,7 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
     let (request, mut backoff) = (Arc::new(request), BACKOFF_MIN);
     let mut error = CommandError::Fixed(&TIMED_OUT);
     loop {
+        request.memory.set(0);
         let Ok(outcomes) = timeout_at(request.deadline.into(), ask_once(local, &request)).await
         else {
             return Err(error);
@@ -118,7 +119,7 @@ async fn ask(
     let sent = outcome_of(local, |worker, done| {
         ask_leader(worker, request, group, slots(), done)
     });
-    let outcome = decoded(local, sent.await).await;
+    let outcome = decoded(local, request, sent.await).await;
     if outcome.is_unbuilt() {
         for node in replica_search::other_replicas(&local.shared, group) {
             let Some(sent) =
@@ -126,7 +127,7 @@ async fn ask(
             else {
                 continue;
             };
-            let other = decoded(local, sent).await;
+            let other = decoded(local, request, sent).await;
             if !other.is_unbuilt() && !matches!(other, Outcome::Retry(_) | Outcome::Failed(_)) {
                 return Err(other);
             }
@@ -135,12 +136,18 @@ async fn ask(
     Err(outcome)
 }
 
-async fn decoded(local: &Local, outcome: Outcome) -> Outcome {
+async fn decoded(local: &Local, request: &Request, outcome: Outcome) -> Outcome {
     let Outcome::Encoded(reply) = &outcome else {
         return outcome;
     };
     let decoded = offloaded(local, reply.len() as u64, || outcome.decoded()).await;
-    decoded.unwrap_or_else(|_| overloaded())
+    match decoded {
+        Ok(Outcome::Part(part)) => match request.memory.hold(part.bytes() as usize) {
+            Ok(()) => Outcome::Part(part),
+            Err(error) => Outcome::Failed(error.text().into()),
+        },
+        other => other.unwrap_or_else(|_| overloaded()),
+    }
 }
 
 fn overloaded() -> Outcome {

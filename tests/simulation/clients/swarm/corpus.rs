@@ -136,7 +136,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "it is a way to send the drawn commands, or another workload checks it",
         "multi exec watch eval evalsha fcall select auth move swapdb flushdb flushall scan dbsize \
          ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
-         ft.info ft._list",
+         ft.info ft._list ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.hybrid ft.tagvals",
     ),
     (
         "it reaches the keys of other clients, or the cache in database 1",

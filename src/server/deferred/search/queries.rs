@@ -1,0 +1,200 @@
+//! Runs the passes of a query on all groups, within the node's memory for searches.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ringfort_node::search::{Outcome, Request, Work};
+use ringfort_protocol::Reply;
+use ringfort_search::format::EXTENDED_SINCE;
+use ringfort_search::{
+    Account, Budget, Definition, Part, Pass, Query, Result, Statistics, Table, CROWDED, TOO_LARGE,
+};
+use tokio::time::{sleep, timeout_at};
+
+use super::groups::{self, BACKOFF_MAX, BACKOFF_MIN};
+use super::{Search, UNEXPECTED};
+
+/// Attempts in which a search finds the memory taken, before it tries with less. Idle cursors do not free theirs.
+const CROWDED_ATTEMPTS_MAX: usize = 3;
+
+pub fn lacks_memory<T>(result: &Result<T>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|it| [TOO_LARGE, CROWDED].contains(&it.text()))
+}
+
+/// The bytes by which [`groups::offloaded`] decides.
+fn cost(query: &Query, parts: &[Part]) -> u64 {
+    if query.has_steps() {
+        u64::MAX
+    } else {
+        parts.iter().map(Part::bytes).sum()
+    }
+}
+
+impl Search<'_> {
+    pub(super) async fn parse(
+        &self,
+        definition: &Arc<Definition>,
+        words: Vec<Vec<u8>>,
+    ) -> Result<Arc<Query>> {
+        let (definition, bytes) = (
+            definition.clone(),
+            words.iter().map(|it| it.len() as u64).sum(),
+        );
+        groups::offloaded(self.local, bytes, || {
+            Query::parse(definition, words).map(Arc::new)
+        })
+        .await?
+    }
+
+    pub(super) async fn query(&self, query: Arc<Query>) -> Result<Vec<u8>> {
+        query.note_use();
+        if let Some(pass) = query.cursor_pass() {
+            return self.open_cursor(self.find(&query, pass).await?).await;
+        }
+        let table = self.find(&query, Pass::Whole).await?;
+        let (out, keys) = self
+            .write(self.with_fields(table, false).await?, Vec::new())
+            .await?;
+        if !self.session.no_touch {
+            groups::touch(self.local, keys, |keys| {
+                self.request(&query.definition, Work::Touch(keys), None)
+            })
+            .await;
+        }
+        Ok(out)
+    }
+
+    /// Appends the reply to `out`. Also returns the keys in it.
+    pub(super) async fn write(
+        &self,
+        table: Table,
+        mut out: Vec<u8>,
+    ) -> Result<(Vec<u8>, Vec<Vec<u8>>)> {
+        let (proto, took) = (self.session.proto, self.began.elapsed());
+        let budget = Budget::new(self.deadline(Some(&table.query)), self.account());
+        let bytes = if table.query.has_markup() {
+            u64::MAX
+        } else {
+            table.bytes() as u64
+        };
+        groups::offloaded(self.local, bytes, move || {
+            let keys = table.keys().map(<[u8]>::to_vec).collect();
+            table.write(took, &budget, &mut Reply::new(&mut out, proto))?;
+            Ok((out, keys))
+        })
+        .await?
+    }
+
+    /// The result of this pass, or of one that needs less memory.
+    pub(super) async fn find(&self, query: &Arc<Query>, mut pass: Pass) -> Result<Table> {
+        if self.local.shared.topology.semantics() < EXTENDED_SINCE {
+            pass = Pass::Unreduced;
+        }
+        loop {
+            let smaller = match &pass {
+                Pass::Whole if query.has_deferrable_fields() => Some(Pass::Outline),
+                Pass::Batch(count @ 2.., after) => Some(Pass::Batch(count / 2, after.clone())),
+                _ => None,
+            };
+            let result = self
+                .when_uncrowded(query, smaller.is_some(), async || {
+                    let (parts, budget) = self.parts(query, &pass, self.account()).await?;
+                    let (query, pass) = (query.clone(), pass.clone());
+                    groups::offloaded(self.local, cost(&query, &parts), move || {
+                        query.finish(parts, &pass, &budget)
+                    })
+                    .await?
+                })
+                .await;
+            match smaller.filter(|_| lacks_memory(&result)) {
+                Some(smaller) => pass = smaller,
+                None => return result,
+            }
+        }
+    }
+
+    pub(super) async fn with_fields(&self, table: Table, can_shrink: bool) -> Result<Table> {
+        let (Some(pass), query) = (table.missing_fields(), &table.query) else {
+            return Ok(table);
+        };
+        let (parts, budget) = self
+            .when_uncrowded(query, can_shrink, async || {
+                self.parts(query, &pass, table.memory.remainder()).await
+            })
+            .await?;
+        groups::offloaded(self.local, cost(query, &parts), move || {
+            table.fill(parts, &budget)
+        })
+        .await?
+    }
+
+    /// Repeats an attempt while other searches have the memory that it needs, but not for long if the caller `can_shrink` it.
+    async fn when_uncrowded<T>(
+        &self,
+        query: &Arc<Query>,
+        can_shrink: bool,
+        attempt: impl AsyncFn() -> Result<T>,
+    ) -> Result<T> {
+        let (mut turn, mut backoff, mut attempts) = (None, BACKOFF_MIN, 0);
+        loop {
+            let error = match attempt().await {
+                Err(error) if error.text() == CROWDED => error,
+                result => return result,
+            };
+            let deadline = self.deadline(Some(query));
+            if turn.is_none() {
+                turn = timeout_at(deadline.into(), self.local.shared.search.crowded.acquire())
+                    .await
+                    .ok();
+            }
+            attempts += 1;
+            if can_shrink && attempts == CROWDED_ATTEMPTS_MAX
+                || Instant::now() + backoff >= deadline
+            {
+                return Err(error);
+            }
+            // Searches at two nodes can take each other's memory, so they must not repeat in step.
+            let jitter = self.local.worker.lock().cx.rng.fraction();
+            sleep(backoff.mul_f64(jitter)).await;
+            backoff = BACKOFF_MAX.min(4 * backoff);
+        }
+    }
+
+    /// What all groups find, and the budget that counts it.
+    async fn parts(
+        &self,
+        query: &Arc<Query>,
+        pass: &Pass,
+        memory: Arc<Account>,
+    ) -> Result<(Vec<Part>, Budget)> {
+        let request = |work| Request {
+            memory: memory.clone(),
+            ..self.request(&query.definition, work, Some(query))
+        };
+        let mut statistics = None;
+        if query.needs_statistics(pass) && groups::are_several(self.local) {
+            let all: &mut Statistics = statistics.get_or_insert_default();
+            for outcome in groups::ask_all(self.local, request(Work::Statistics)).await? {
+                let Outcome::Statistics(part) = outcome else {
+                    return Err(UNEXPECTED);
+                };
+                all.add(part);
+            }
+        }
+        let request = request(match pass {
+            Pass::Unreduced => Work::Run(statistics),
+            _ => Work::Pass(statistics, pass.clone()),
+        });
+        let budget = request.budget();
+        let parts = groups::ask_all(self.local, request)
+            .await?
+            .into_iter()
+            .map(|it| match it {
+                Outcome::Part(part) => Ok(part),
+                _ => Err(UNEXPECTED),
+            });
+        Ok((parts.collect::<Result<_>>()?, budget))
+    }
+}
