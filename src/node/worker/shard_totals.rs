@@ -83,6 +83,8 @@ fn publish_sizes(
         }
     }
     let (bytes, keys) = (sizes.iter()).fold((0, 0), |sum, it| (sum.0 + it.bytes, sum.1 + it.keys));
+    // Replies have the uncompressed values.
+    let bytes = bytes + compressed.original_bytes.saturating_sub(compressed.bytes);
     if let Some(mean) = bytes.checked_div(keys) {
         replies.set_mean_value_bytes(mean);
     }
