@@ -14,7 +14,7 @@ use crate::scoring::{Scorer, SCORERS};
 use crate::syntax::{self, Parsed, SyntaxOptions};
 use crate::Result;
 
-/// The position of the name of the vector side's distances. No query string has so many.
+/// Identifies the vector side's distances. It cannot collide with the position of a name in a query string.
 pub const DISTANCE: usize = usize::MAX;
 /// The score by which a part marks a row of the vector side. Those of text are not negative.
 pub const VECTOR_SIDE: f64 = -1.0;

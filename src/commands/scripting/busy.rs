@@ -164,7 +164,7 @@ impl Entered {
         Self(busy, all)
     }
 
-    /// Calls the thread's hook if that is due.
+    /// Calls the thread's hook if its interval has elapsed.
     pub(super) fn call_hook(&self) {
         HOOK.with_borrow_mut(|hook| {
             if let Some(hook) = hook

@@ -130,7 +130,7 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
     open_files::keep_back(cx.reader.workers.into(), peers);
     raft.topology_epoch = topology.epoch;
     raft.has_replicas_to_drop = !changes.needed.is_empty();
-    // The source of a join serves no keys, so it need not hold up the node lease. Its target needs that lease to catch up.
+    // The source of a join serves no keys, so keeping it does not block renewal of the node lease. Its target needs that lease to catch up.
     if changes
         .needed
         .iter()

@@ -187,7 +187,8 @@ impl LocalIndex {
         state.progress(&state.queue.slots())
     }
 
-    /// The index with at least the demanded changes, and prepared for their slots. `None` if keys were replaced or many outdated since. It blocks.
+    /// The index with at least the demanded changes, and prepared for their slots. It blocks.
+    /// Returns `None` if keys were replaced since, or if FT.ALTER has not finished.
     pub fn read(self: &Arc<Self>, demands: &[Demand]) -> Option<RwLockReadGuard<'_, Index>> {
         let is_reset = || {
             let resets = self.state.locked().version.resets;

@@ -380,7 +380,7 @@ impl Bug {
             }
             MembershipForgotten => vec![Crash, Wipe],
             WipedVoterReturns | ReplicaIdReused => vec![Wipe, LeaderCutOff],
-            // The demoted voters must still run, with others that have not heard of the change.
+            // The demoted voters must keep running, beside replicas that have not received the change.
             ChangeUncheckedForOthers => {
                 (plan.founders, plan.spares, plan.shards) = (VOTERS + 1, 1, 2);
                 plan.cuts_changes = true;
