@@ -5,7 +5,9 @@ use super::propose::{propose_bounded, propose_with, Search, CHAINS_MAX};
 use super::room::Ledger;
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage, Usage};
 use ringfort_cluster::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
-use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
+use ringfort_cluster::topology::{
+    DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP, REPLICAS_MAX,
+};
 use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
 use std::cmp::Reverse;
@@ -131,30 +133,22 @@ pub fn continue_plan(
     (commands, shortage)
 }
 
-/// One placement for both groups of a join, which needs them on the same nodes. They can be apart because a move was proposed just
-/// before it began, or because the target's move cannot end on a node that is down.
+/// One placement for both groups of a join. A voter of the target can append the join only where the source is, so this
+/// includes the nodes of all its present voters. They differ from the desired ones if a move raced with the start of the join.
 fn reunited(health: &Health) -> Option<[(GroupId, DesiredPlacement); 2]> {
     let topology = health.topology;
     let (source, target) = topology.pending_join()?;
     let (of_source, place) = (&topology.place(source)?.desired, topology.place(target)?);
     let lacks_source = |node: &NodeId| !of_source.nodes().any(|it| it == *node);
-    let voters = place
-        .members
-        .voters
-        .iter()
-        .filter_map(|id| place.node_of(*id));
-    let substitutes = voters.filter(|it| lacks_source(it) && health.is_alive(*it));
-    let mut both = of_source.clone();
-    for (down, substitute) in both
-        .voters
-        .iter_mut()
-        .filter(|it| !health.is_alive(**it))
-        .zip(substitutes)
-    {
-        *down = substitute;
-    }
-    let are_apart = both != *of_source || place.desired.voters.iter().any(lacks_source);
-    both.voters.sort_unstable();
+    let voters = place.members.voters.iter().chain(&place.members.outgoing);
+    let intact = voters.filter_map(|id| place.replicas.get(id).filter(|it| !it.lost));
+    let missing: BTreeSet<NodeId> = (intact.map(|it| it.node))
+        .filter(|it| lacks_source(it) && health.is_alive(*it))
+        .collect();
+    let are_apart = !missing.is_empty() || place.desired.voters.iter().any(lacks_source);
+    let room = usize::from(REPLICAS_MAX).saturating_sub(of_source.voters.len());
+    let learners = of_source.learners.iter().copied().chain(missing).take(room);
+    let both = DesiredPlacement::new(&of_source.voters, &Vec::from_iter(learners));
     (are_apart && !topology.pending_regroup()?.drops_keys)
         .then(|| [(source, both.clone()), (target, both)])
 }

@@ -443,7 +443,7 @@ fn a_consolidation_gives_way_to_a_failure_a_drain_and_a_new_node() {
     }
 }
 
-/// Regression: with two replicas, such a join never ended.
+/// Regression: the source left a node whose vote the target needed, which then committed nothing.
 #[test]
 fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
     let mut topology = shared(4, 0, 16, 1);
@@ -463,7 +463,15 @@ fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
         .iter()
         .find(|it| !of_target.voters.contains(it))
         .unwrap();
-    for (silent_ticks, expected) in [(0, of_source), (100_000, of_target)] {
+    let mut expected = of_source.clone();
+    expected.learners.extend(
+        of_target
+            .voters
+            .iter()
+            .filter(|it| !of_source.voters.contains(it)),
+    );
+    assert_eq!(expected.learners.len(), 1);
+    for silent_ticks in [0, 100_000] {
         let (mut topology, mut seen) = (topology.clone(), observed(&topology));
         seen.silent_ticks.insert(lacks_target, silent_ticks);
         let (commands, _) = continue_plan(
