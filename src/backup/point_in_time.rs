@@ -221,7 +221,7 @@ fn show_keys(
     visit: &mut impl FnMut(u16, &[u8], KeyMarks, ValueRef<'_>) -> io::Result<()>,
 ) -> Result<(), BackupError> {
     let databases = image.databases();
-    for database in 0..databases.count() as u16 {
+    for database in (0..=u16::MAX).take(databases.count()) {
         let mut result = Ok(());
         let keyspace = databases.keyspace(database);
         keyspace.for_each_marked(image.clock(), |key, value, marks| {

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use super::databases::CLIENT_KEY_PREFIX;
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
 use super::rdb::put_access;
@@ -36,6 +37,8 @@ pub enum Sink {
         encode: Encode,
         /// Whether each record is preceded by the access history of its key.
         with_access: bool,
+        /// Whether the keys get [`CLIENT_KEY_PREFIX`].
+        has_prefix: bool,
         copied: Copied,
     },
     /// Only the digest is kept, so changes ahead of the walk use no memory.
@@ -43,10 +46,11 @@ pub enum Sink {
 }
 
 impl Sink {
-    pub fn records(encode: Encode, with_access: bool) -> Self {
+    pub fn records(encode: Encode, with_access: bool, has_prefix: bool) -> Self {
         Self::Records {
             encode,
             with_access,
+            has_prefix,
             copied: Copied::default(),
         }
     }
@@ -60,12 +64,14 @@ impl Sink {
             Self::Records {
                 encode,
                 with_access,
+                has_prefix,
                 copied,
             } => {
                 let access = with_access.then(|| entry.access());
-                copied.keys += u64::from(is_counted(database, entry.key()));
                 let large = entry.boxed_mut().and_then(Value::copy_of_large);
-                let (key, marks) = (entry.key(), entry.marks());
+                let prefixed = has_prefix.then(|| [CLIENT_KEY_PREFIX, entry.key()].concat());
+                let (key, marks) = (prefixed.as_deref().unwrap_or(entry.key()), entry.marks());
+                copied.keys += u64::from(is_counted(database, key));
                 match large {
                     None => copied.add_record(|piece| {
                         put_access(access, piece);

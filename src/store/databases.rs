@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::access::AccessRules;
 use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
+use super::rdb::KeyRecord;
 use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
 use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 pub(crate) use touched::ListedFor;
@@ -25,6 +26,16 @@ const CODES: u16 = u16::MAX - 1;
 pub(super) const WALL: u16 = u16::MAX - 2;
 /// Uploads share a number with code, because lower ones are taken. Their ids are shorter than its digests.
 const UPLOADS: u16 = CODES;
+/// The last three of 65,536 databases have the same numbers. In a snapshot, their keys get this prefix, which no internal key has.
+pub(super) const CLIENT_KEY_PREFIX: &[u8] = b"\0the key of a client\0";
+
+/// The key that a client knows, for a record of a snapshot; `None` if the record holds internal state.
+pub fn client_key(database: u16, key: &[u8]) -> Option<&[u8]> {
+    match database {
+        ..WALL => Some(key),
+        _ => key.strip_prefix(CLIENT_KEY_PREFIX),
+    }
+}
 
 /// The key of the group's slots, in the `wall` keyspace.
 pub(super) const SLOTS: &[u8] = b"slots";
@@ -395,7 +406,7 @@ impl Databases {
     }
 
     fn all_numbered(&mut self) -> impl Iterator<Item = (u16, &mut Keyspace)> {
-        let numbered = (0u16..).zip(&mut self.keyspaces);
+        let numbered = (0..=u16::MAX).zip(&mut self.keyspaces);
         let uploads = self.uploads.as_deref_mut().map(|it| (UPLOADS, it));
         numbered.chain(uploads).chain([
             (SHARES, &mut *self.shares),
@@ -404,22 +415,27 @@ impl Databases {
         ])
     }
 
-    /// The keyspace for a snapshot record with this database number; `None` if the number is invalid.
-    pub fn place_of_record(&mut self, number: u16, key: &[u8]) -> Option<&mut Keyspace> {
+    /// The keyspace for a snapshot's record, whose key is changed to the one to store. `None` if there is no such database.
+    pub fn place_of_record(&mut self, record: &mut KeyRecord) -> Option<&mut Keyspace> {
+        let (number, key) = (record.database, &mut record.key);
+        if let Some(prefix_bytes) = client_key(number, key).map(|it| key.len() - it.len()) {
+            key.drain(..prefix_bytes);
+            return (usize::from(number) < self.count()).then(|| self.keyspace_mut(number));
+        }
         match number {
             SHARES => Some(&mut self.shares),
             UPLOADS if key.len() == super::uploads::ID_BYTES => Some(self.uploads_mut()),
             CODES => Some(&mut self.codes),
-            WALL => Some(&mut self.wall),
-            number if usize::from(number) < self.count() => Some(self.keyspace_mut(number)),
-            _ => None,
+            _ => Some(&mut self.wall),
         }
     }
 
     /// Starts a point-in-time copy, which [`Databases::capture_step`] continues. There is one capture at a time, so an
     /// unfinished earlier one is abandoned.
     pub fn begin_capture(&mut self, encode: Encode) {
-        let sink = |it: &Keyspace| Sink::records(encode, it.access.rules.is_in_snapshots);
+        let sink = |it: &Keyspace, has_prefix| {
+            Sink::records(encode, it.access.rules.is_in_snapshots, has_prefix)
+        };
         self.begin(true, sink);
     }
 
@@ -443,7 +459,7 @@ impl Databases {
     /// Starts a digest of the current state, and returns the part that is already known. [`Databases::digest_step`]
     /// adds the rest. This is a capture, like that of [`Databases::begin_capture`].
     pub fn begin_digest(&mut self) -> Digest {
-        self.begin(false, |_| Sink::digest());
+        self.begin(false, |_, _| Sink::digest());
         Digest::of_limits(&self.limits)
     }
 
@@ -470,14 +486,19 @@ impl Databases {
         }
     }
 
-    fn begin(&mut self, with_replies: bool, sink: impl Fn(&Keyspace) -> Sink) {
+    fn begin(&mut self, with_replies: bool, sink: impl Fn(&Keyspace, bool) -> Sink) {
         self.generation += 1;
         let generation = self.generation;
         let records = self.state_records(with_replies);
         self.with_records(records, |databases| {
-            for (number, keyspace) in databases.all_numbered() {
+            let with_prefix = usize::from(WALL)..databases.keyspaces.len();
+            for (at, (number, keyspace)) in databases.all_numbered().enumerate() {
                 keyspace.table.born_in = generation;
-                let capture = KeyspaceCapture::new(number, generation, sink(keyspace));
+                let capture = KeyspaceCapture::new(
+                    number,
+                    generation,
+                    sink(keyspace, with_prefix.contains(&at)),
+                );
                 keyspace.capture = Some(Box::new(capture));
             }
         });
@@ -488,7 +509,7 @@ impl Databases {
     pub fn digest(&self) -> Digest {
         let mut sum = Digest::of_limits(&self.limits);
         let mut summing = Summing::default();
-        let numbered = (0u16..).zip(&self.keyspaces);
+        let numbered = (0..=u16::MAX).zip(&self.keyspaces);
         let internal = [
             (SHARES, &*self.shares),
             (CODES, &*self.codes),

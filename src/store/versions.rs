@@ -125,10 +125,8 @@ mod tests {
         databases.begin_capture(put_record);
         while !databases.capture_step(usize::MAX, &mut copied) {}
         let mut loaded = Databases::new(2, (1, 2), Limits::default());
-        for record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
-            let keyspace = loaded
-                .place_of_record(record.database, &record.key)
-                .unwrap();
+        for mut record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
+            let keyspace = loaded.place_of_record(&mut record).unwrap();
             keyspace.set_recorded(record, ANY_TIME);
         }
         loaded.recall();

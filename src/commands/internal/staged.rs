@@ -205,8 +205,8 @@ fn keys_of_writes<'a>(
     let mut keys = SmallVec::new();
     for (database, command, args) in items.filter_map(Item::command) {
         let numbers = match command.command.run {
-            Run::Write(_) => database..database + 1,
-            Run::Databases(_) => 0..databases as u16,
+            Run::Write(_) => database..=database,
+            Run::Databases(_) => 0..=databases.saturating_sub(1) as u16,
             _ => continue,
         };
         for_each_key(command.command, &args, |at, flags| {

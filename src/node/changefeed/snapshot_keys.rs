@@ -3,7 +3,7 @@
 use ringfort_cluster::entry::Ownership;
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_store::rdb::{KeyRecord, KeyRecords};
-use ringfort_store::{Databases, KeyMarks, Timestamp, ValueRef};
+use ringfort_store::{client_key, Databases, KeyMarks, Timestamp, ValueRef};
 
 use super::image::HASH_SEED;
 use crate::group::split::ownership_in;
@@ -32,11 +32,10 @@ impl SnapshotKeys {
         let mut metadata = new_databases(databases, HASH_SEED, extra.limits);
         let mut reader = KeyRecords::new(&records[..len]);
         let mut take = |database, key: &[u8], marks: KeyMarks, value: ValueRef<'_>| {
-            if u32::from(database) < databases {
+            if u32::from(database) < databases && client_key(database, key).is_some() {
                 return Ok::<(), BadRecords>(());
             }
-            let place = metadata.place_of_record(database, key);
-            let record = KeyRecord {
+            let mut record = KeyRecord {
                 access: None,
                 database,
                 key: key.to_vec(),
@@ -45,7 +44,8 @@ impl SnapshotKeys {
                 version: marks.version,
                 value: value.to_value(),
             };
-            place
+            metadata
+                .place_of_record(&mut record)
                 .ok_or(BadRecords::Database(database))?
                 .set_recorded(record, Timestamp(0));
             Ok(())
@@ -70,13 +70,12 @@ impl SnapshotKeys {
         &self,
         mut visit: impl FnMut(u16, &[u8], KeyMarks, ValueRef<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let databases = self.metadata.count();
         let mut reader = KeyRecords::new(&self.records[..self.len]);
         let mut show = |database, key: &[u8], marks: KeyMarks, value: ValueRef<'_>| {
             let is_expired = marks.deadline.is_some_and(|at| at < self.clock);
-            if usize::from(database) >= databases || is_expired {
+            let Some(key) = client_key(database, key).filter(|_| !is_expired) else {
                 return Ok(());
-            }
+            };
             let deadline = marks.deadline.map(|at| self.metadata.wall_at(at));
             visit(database, key, KeyMarks { deadline, ..marks }, value)
         };

@@ -15,7 +15,7 @@ use ringfort_store::Observer;
 use super::GroupReplica;
 
 const HEAD_BYTES: usize = 10;
-/// Replaces the database if too much has changed to describe. Readers need a full resync.
+/// The database of an empty record, which says that too much has changed to describe. Readers need a full resync.
 const CUT_OFF: u16 = u16::MAX;
 
 impl GroupReplica {
@@ -76,7 +76,7 @@ pub fn writes_in(
         let u32_at = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
         let database = u16::from_le_bytes([head[0], head[1]]);
         let (bytes, rest) = match rest.split_at_checked(u32_at(6) as usize) {
-            Some(parts) if database != CUT_OFF => parts,
+            Some(parts) if (database, u32_at(6)) != (CUT_OFF, 0) => parts,
             _ => {
                 propagation = &[];
                 return Some(Err(CutOff));

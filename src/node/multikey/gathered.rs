@@ -363,8 +363,8 @@ pub fn only_database(invocation: &Invocation) -> Option<u16> {
 }
 
 /// The numbers for the result of [`only_database`], if there are `count` databases.
-pub fn database_range(only: Option<u16>, count: usize) -> std::ops::Range<u16> {
-    only.map_or(0..count as u16, |it| it..it + 1)
+pub fn database_range(only: Option<u16>, count: usize) -> std::ops::RangeInclusive<u16> {
+    only.map_or(0..=count.saturating_sub(1) as u16, |it| it..=it)
 }
 
 /// The keys that a command names, sorted and distinct.

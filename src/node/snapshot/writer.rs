@@ -499,7 +499,7 @@ pub(crate) fn reload(group: &mut GroupReplica) {
     for record in KeyRecords::new(&records) {
         let mut record = record.expect("just written");
         (record.access).get_or_insert(AccessHistory::new(group.last_clock, 0));
-        let keyspace = databases.place_of_record(record.database, &record.key);
+        let keyspace = databases.place_of_record(&mut record);
         (keyspace.expect("just written")).set_recorded(record, Timestamp(0));
     }
     // Nothing has changed, so there are no keyspace events.

@@ -86,6 +86,33 @@ fn what_was_backed_up_comes_back_as_a_whole_or_one_key_of_it() {
     assert_eq!(ask(&mut client, &["DBSIZE"]), ":101");
 }
 
+/// Regression: snapshots store internal state under the last three numbers.
+#[test]
+fn the_last_of_65536_databases_survive_a_backup_and_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (place, data) = (dir.path().join("backups"), dir.path().join("data"));
+    let (place, http_port) = (place.to_str().unwrap(), free_port().to_string());
+    let flags = ["--http-port", &http_port, "--databases", "65536"];
+    let in_each = |node: &NodeProcess, words: &[&str], reply: &str| {
+        let mut client = node.connect();
+        for database in ["0", "65532", "65533", "65534", "65535"] {
+            assert_eq!(ask(&mut client, &["SELECT", database]), "+OK");
+            assert_eq!(ask(&mut client, words), reply, "in {database}");
+        }
+    };
+    let node = NodeProcess::start_in(&data, free_port(), &flags);
+    // An internal record has this key too.
+    in_each(&node, &["SET", "versions", "mine"], "+OK");
+    done(&["backup", place, "--http", &format!("127.0.0.1:{http_port}")]);
+    in_each(&node, &["DEL", "versions"], ":1");
+    done(&["restore", place, "--port", &node.port.to_string()]);
+    assert_eq!(ask(&mut node.connect(), &["SAVE"]), "+OK");
+    drop(node);
+    let node = NodeProcess::start_in(&data, free_port(), &flags);
+    in_each(&node, &["DBSIZE"], ":1");
+    in_each(&node, &["GET", "versions"], "mine");
+}
+
 /// A piece of which bytes are missing.
 fn damage_is_named_and_changes_nothing(place: &Path, port: &str) {
     let mut pieces = Vec::new();

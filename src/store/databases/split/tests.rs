@@ -75,10 +75,8 @@ fn model_of(databases: &Databases) -> Model {
 
 fn load(copied: Copied) -> Databases {
     let mut loaded = databases(0);
-    for record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
-        let keyspace = loaded
-            .place_of_record(record.database, &record.key)
-            .unwrap();
+    for mut record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
+        let keyspace = loaded.place_of_record(&mut record).unwrap();
         assert!(!keyspace.contains(&record.key, ANY_TIME), "a key twice");
         keyspace.set_recorded(record, ANY_TIME);
     }
