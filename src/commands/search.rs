@@ -7,8 +7,8 @@ use crate::{Call, CommandResult, Host, Pending, Session};
 
 /// The first semantics version with search.
 pub const SEARCH_SINCE: u16 = 9;
-/// The first one with aliases, FT.ALTER, FT.HYBRID and FT.TAGVALS.
-const EXTENDED_SINCE: u16 = 10;
+/// The first one with aliases, languages, FT.ALTER, FT.HYBRID and FT.TAGVALS, and with headers, passes and cursors between nodes.
+pub const EXTENDED_SINCE: u16 = 10;
 
 /// `RF.POSITION`
 pub const POSITION: &str = "RF.POSITION";

@@ -9,12 +9,11 @@
 use bincode::de::Decoder;
 use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
+pub use ringfort_commands::search::EXTENDED_SINCE;
 
 const MARKER: u8 = 255;
 /// Raise it for any change to the layout of a body, other than a new last variant or an [`Appended`] field, and write the new one only from a new semantics version on.
 const VERSION: u8 = 1;
-/// The first semantics version at which every node reads the header, and knows passes, aliases, languages and remote cursors.
-pub const EXTENDED_SINCE: u16 = 10;
 
 /// The last field of a message. Release 5137c27e ignores it, and does not send it.
 #[derive(Clone, Debug, Default, Encode)]
