@@ -71,7 +71,7 @@ pub async fn check(
     Err(format!(
         "durability: cannot change {change} now, because the node gives up its replicas for that, and {why}. \
          Nothing was changed. Start the stopped nodes with {before}, and then change one node at a time, \
-         each after `ringfort status --check` has passed. If shards have fewer than three voters, run \
+         each after `ringfort status --check` has passed. If shards have only one voter, run \
          `ringfort node drain` before a node stops, and `ringfort node undrain` afterwards. {otherwise}"
     )
     .into())

@@ -124,7 +124,13 @@ pub fn groups_that_delay_a_stop(
 /// The groups in which `node` may vote, and which may have no quorum without it.
 #[must_use]
 pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<GroupId> {
-    let groups = topology.places().filter(|(_, place)| {
+    let only_copies = BTreeMap::from_iter(pairs_with_one_copy(topology));
+    let groups = topology.places().filter(|(group, place)| {
+        // The other voter of a pair can exclude this one, whether or not a promotion is under way.
+        let stays = |on: &NodeId| *on != node && place.desired.voters.contains(on);
+        if only_copies.get(group).is_some_and(stays) && !place.members.is_joint() {
+            return false;
+        }
         let votes = place.voters().any(|(_, it)| it.node == node);
         let may_vote = place.possible_voters().any(|(_, it)| it.node == node);
         votes && !place.has_quorum_on(|on| on != node) || may_vote && place.may_depend_on(node)
