@@ -133,6 +133,11 @@ pub trait Host {
     /// The newest semantics version that all nodes of the cluster support.
     fn semantics(&self) -> u16;
 
+    /// The number of replicas per shard, once the node belongs to a cluster.
+    fn replicas(&self) -> Option<u8> {
+        None
+    }
+
     /// The figures of this node's search indexes, by their names in INFO without `search_`.
     fn search_figures(&self) -> Vec<(&'static str, u64)> {
         Vec::new()

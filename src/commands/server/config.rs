@@ -21,6 +21,7 @@ pub fn get(
     for (name, mut value) in found {
         match &*name {
             "cluster-enabled" if session.is_cluster => value = "yes".into(),
+            "replicas" => value = host.replicas().map_or(value, |it| it.to_string()),
             "databases" if session.is_cluster => {
                 value = host.settings().startup().cluster.databases.to_string();
             }

@@ -238,6 +238,11 @@ impl Host for NodeHost {
         self.shared.search.figures(&self.shared.topology)
     }
 
+    fn replicas(&self) -> Option<u8> {
+        let topology = self.shared.topology.current();
+        topology.is_formed().then_some(topology.replicas)
+    }
+
     fn semantics(&self) -> u16 {
         match self.shared.topology.semantics() {
             // No group has started yet.
