@@ -62,6 +62,7 @@ const MUST_HAPPEN: &[&str] = &[
     "scripts applied by their effects",
     "stored scripts run",
     "exclusions requested",
+    "relays used",
     "changes of replicas",
     "clean stops",
     "sessions settled",

@@ -15,7 +15,7 @@ from harness.cluster import process_of
 from harness.key_placement import shard_leaders
 from harness.waiting import UNAVAILABLE, wait_until
 
-FAULTS = ("kill", "hang", "cut", "one-way-cut", "full-disk", "slow-sync", "packet-loss")
+FAULTS = ("kill", "hang", "cut", "one-way-cut", "full-disk", "slow-sync", "packet-loss", "link-cut")
 PORT, HTTP_PORT, PEER_PORT, SENTINEL_PORT = 6379, 8379, 16379, 26379
 DISK_SIZE = "600m"
 LOSS_PERCENT = 20
@@ -64,8 +64,9 @@ class SickCluster:
         else:
             # A master at the other end could be replaced, and would then close its clients' connections.
             peer = min(other for other in others if other != master)
+            share = f"numgen random mod 100 < {LOSS_PERCENT}" if fault == "packet-loss" else ""
             for sender, receiver in ((node, peer), (peer, node)):
-                rule = f"add rule ip loss input ip saddr {self.hosts[sender]} numgen random mod 100 < {LOSS_PERCENT} drop"
+                rule = f"add rule ip loss input ip saddr {self.hosts[sender]} {share} drop"
                 rules = f"add table ip loss; add chain ip loss input {{ type filter hook input priority 0; }}; {rule}"
                 fault_network.run(*self.network.inside(receiver), tools.need("nft", "nftables"), rules)
 

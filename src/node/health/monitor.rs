@@ -32,6 +32,8 @@ pub mod kind {
     pub const MEMORY_SETTING: &str = "maxmemory_implausible";
     /// Also only a warning: other nodes do its work.
     pub const IMPAIRED: &str = "impaired";
+    /// The same: a third node carries the traffic.
+    pub const RELAYED: &str = "relayed_link";
     /// Only in the report for `status`, because clients are not affected. Not a label either.
     pub const REFILLING: &str = "refilling";
 
@@ -180,6 +182,7 @@ impl HealthMonitor {
         problems.extend(of_noeviction(sample));
         problems.extend(of_memory_setting(sample));
         problems.extend(sample.yields_for.map(of_impairment));
+        problems.extend(of_relays(&sample.relayed_peers));
         problems
     }
 
@@ -366,6 +369,14 @@ fn of_impairment(impairment: Impairment) -> NodeProblem {
     );
     let advice = "Its log has the details. It takes them back after 10 s without a symptom.";
     problem(kind::IMPAIRED, Severity::Warning, cause, advice)
+}
+
+fn of_relays(peers: &[String]) -> Option<NodeProblem> {
+    (!peers.is_empty()).then(|| {
+        let cause = format!("reaches node {} only through a relay", peers.join(" and node "));
+        let advice = "Check the network between them. The direct link is used again after 10 s without packet loss.";
+        problem(kind::RELAYED, Severity::Warning, cause, advice)
+    })
 }
 
 fn of_memory_setting(sample: &HealthSample) -> Option<NodeProblem> {

@@ -46,6 +46,8 @@ pub(super) struct HealthSample {
     pub shards_without_leader: usize,
     /// The other nodes that the cluster considers down: id and address.
     pub nodes_down: Vec<String>,
+    /// The ids of the peers that are reached through a relay.
+    pub relayed_peers: Vec<String>,
 }
 
 impl HealthSample {
@@ -87,6 +89,12 @@ impl HealthSample {
             disk: process::disk(&startup.dir),
             maxclients: live.maxclients,
             shards_without_leader: shared.serving.without_leader(),
+            relayed_peers: shared
+                .links
+                .relays()
+                .keys()
+                .map(|it| format!("{:.8}", it.to_string()))
+                .collect(),
             nodes_down: down
                 .map(|node| format!("{:.8} ({}:{})", node.id, node.host, node.plain_port))
                 .collect(),

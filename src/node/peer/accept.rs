@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use super::address_book::Ends;
 use super::handshake::{self, AuthenticatedDialer, HandshakeError};
 use super::stream::{set_options, Parked, PeerStream, Socket};
-use super::{health, LocalNode, Purpose};
+use super::{health, relay, routes, Channel, LocalNode, Purpose};
 use crate::os::lock::Lock;
 
 /// Concurrent handshakes; further connections wait in the kernel's accept queue.
@@ -72,6 +72,13 @@ where
                 {
                     health::answer(accepted, &home).await;
                 }
+                Ok(accepted) if accepted.dialer.purpose == Purpose::Relay => {
+                    drop(permit);
+                    if let Err(error) = relay::carry(accepted, &home).await {
+                        tracing::debug!(%address, %error, "a relayed connection has ended");
+                    }
+                    return;
+                }
                 Ok(accepted) => {
                     let worker = accepted.dialer.from.worker % workers.max(1);
                     hand_over(worker, accepted);
@@ -93,7 +100,12 @@ async fn receive(stream: TcpStream, home: &Arc<LocalNode>) -> Result<AcceptedPee
     let dialer = tokio::time::timeout_at(deadline, handshake::authenticate(&mut stream, home));
     match dialer.await.map_err(|_| too_slow())? {
         Ok(dialer) => {
-            home.address_book.accepted_from(dialer.from.node, ends);
+            if !dialer.is_relayed() {
+                home.address_book.accepted_from(dialer.from.node, ends);
+            } else if dialer.purpose == Purpose::Link(Channel::Forward) {
+                // The replies travel on a connection that this node dials.
+                routes::bypass(home, dialer.from.node);
+            }
             Ok(AcceptedPeer {
                 parked: stream.park()?,
                 dialer,

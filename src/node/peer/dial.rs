@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::address_book::Ends;
 use super::handshake::{self, HandshakeError};
 use super::stream::{set_options, PeerStream, Socket};
-use super::{LocalNode, Purpose};
+use super::{relay, LocalNode, Purpose};
 
 #[derive(Debug, Clone, Copy)]
 pub struct DialTarget<'a> {
@@ -26,6 +26,8 @@ pub struct DialTarget<'a> {
 pub enum DialError {
     #[error("cannot connect: {0}")]
     Unreachable(io::Error),
+    #[error("cannot connect through node {relay}: {error}")]
+    Relay { relay: NodeId, error: io::Error },
     #[error("connection timed out")]
     TooSlow,
     #[error("TLS handshake failed: {0}")]
@@ -58,10 +60,13 @@ pub(super) async fn dial(
     purpose: Purpose,
 ) -> Result<(PeerStream, NodeId), DialError> {
     let attempt = async {
-        let (mut stream, ends) = connect(home, target.address).await?;
+        let relay = home.routes.relay_of(target.node);
+        let (mut stream, ends) = connect(home, target.node, target.address, relay).await?;
         let found =
             handshake::introduce(&mut stream, home, target.node, purpose, target.worker).await?;
-        home.address_book.dialed_at(found, target.address, ends);
+        if relay.is_none() {
+            home.address_book.dialed_at(found, target.address, ends);
+        }
         Ok((stream, found))
     };
     tokio::time::timeout(home.timing.handshake, attempt)
@@ -71,12 +76,18 @@ pub(super) async fn dial(
 
 pub(super) async fn connect(
     home: &LocalNode,
+    node: NodeId,
     address: &str,
+    relay: Option<NodeId>,
 ) -> Result<(PeerStream, Option<Ends>), DialError> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(DialError::Unreachable)?;
-    secure(home, address, stream).await
+    let socket = match relay {
+        // Boxed, so that the rare path does not enlarge the future of every dial.
+        Some(relay) => Box::pin(relay::open(home, relay, node)).await?,
+        None => TcpStream::connect(address)
+            .await
+            .map_err(DialError::Unreachable)?,
+    };
+    secure(home, address, socket).await
 }
 
 /// Sets the socket's options, and starts TLS if it is configured.

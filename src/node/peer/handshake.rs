@@ -23,6 +23,8 @@ const HELLO_BYTES: usize = 96;
 const CHALLENGE_BYTES: usize = 80;
 /// The byte of a Challenge that is 1 while the acceptor has an execution report.
 const IS_EXECUTING_AT: usize = 10;
+/// The byte of a Hello that is 1 while the dialer reaches the acceptor through a relay.
+const IS_RELAYED_AT: usize = 11;
 const NONCE_BYTES: usize = 32;
 /// The verdict and its proof.
 pub(super) const VERDICT_BYTES: usize = 1 + PROOF_BYTES;
@@ -75,6 +77,7 @@ impl Purpose {
             Self::Health => 5,
             Self::Reports => 6,
             Self::Execution => 7,
+            Self::Relay => 8,
         }
     }
 
@@ -87,6 +90,7 @@ impl Purpose {
             5 => Self::Health,
             6 => Self::Reports,
             7 => Self::Execution,
+            8 => Self::Relay,
             _ => return None,
         })
     }
@@ -104,6 +108,10 @@ pub(super) struct AuthenticatedDialer {
 }
 
 impl AuthenticatedDialer {
+    pub fn is_relayed(&self) -> bool {
+        self.hello[IS_RELAYED_AT] == 1
+    }
+
     pub fn welcome(&self) -> [u8; VERDICT_BYTES] {
         self.verdict(Verdict::Welcome)
     }
@@ -267,6 +275,7 @@ fn hello(
 ) -> io::Result<[u8; HELLO_BYTES]> {
     let mut bytes = identity(home)?;
     bytes[10] = purpose.to_byte();
+    bytes[IS_RELAYED_AT] = u8::from(home.routes.relay_of(expected).is_some());
     bytes[12..14].copy_from_slice(&worker.to_le_bytes());
     bytes[14..16].copy_from_slice(&home.workers.get().unwrap_or(&0).to_le_bytes());
     bytes[48..64].copy_from_slice(&expected.0.to_le_bytes());

@@ -12,7 +12,7 @@ use tokio::time::{timeout, Instant};
 use super::accept::AcceptedPeer;
 use super::dial::{connect, dial, secure, DialTarget};
 use super::frame::{send_frame, FrameError, FrameReader};
-use super::{handshake, LocalNode, Purpose};
+use super::{handshake, relay, LocalNode, Purpose};
 
 const REPORT_BYTES_MAX: usize = 1 << 20;
 /// The kernel accepts connections for a frozen process too, so connecting measures the network
@@ -40,9 +40,18 @@ pub async fn fetch_health(
         ProbeError::Unreachable(error.to_string())
     }
     let began = Instant::now();
-    let stream = timeout(connect_limit, TcpStream::connect(target.address)).await;
-    let stream = stream.map_err(|_| unreachable("the connection timed out"))?;
-    let stream = stream.map_err(unreachable)?;
+    let connected = async {
+        match home.routes.relay_of(target.node) {
+            Some(relay) => relay::open(home, relay, target.node)
+                .await
+                .map_err(unreachable),
+            None => TcpStream::connect(target.address)
+                .await
+                .map_err(unreachable),
+        }
+    };
+    let stream = timeout(connect_limit, connected).await;
+    let stream = stream.map_err(|_| unreachable("the connection timed out"))??;
     let limit = (ANSWER_WAIT + began.elapsed() * ROUND_TRIPS).min(home.timing.handshake);
     let exchange = async {
         let secured = secure(home, target.address, stream).await;
@@ -62,7 +71,9 @@ pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Opti
     let (listening, home) = (home.listening.get()?, home.clone());
     let asked = async move {
         let identified = async {
-            let (mut stream, _) = connect(&home, &address).await.ok()?;
+            let (mut stream, _) = connect(&home, node, &address, home.routes.relay_of(node))
+                .await
+                .ok()?;
             handshake::identify(&mut stream, &home).await.ok()
         };
         let limit = home.timing.handshake;

@@ -141,6 +141,14 @@ impl Link {
         }
     }
 
+    /// Dials again, on the node's new route. The route of a borrowed connection is up to the other node.
+    pub fn reroute(&self) {
+        if self.reached.take().is_some() || !self.is_up() {
+            self.changes.set(self.changes.get() + 1);
+            self.take_down("the route has changed");
+        }
+    }
+
     pub fn is_closed(&self) -> bool {
         self.address.borrow().is_none() && !self.has_task.get()
     }

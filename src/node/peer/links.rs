@@ -2,6 +2,7 @@
 //! link's buffer, and one write per turn sends the frames of all groups.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use ringfort_cluster::NodeId;
 use super::frame::Payload;
 use super::inbound::Inbound;
 use super::link::{Link, LinkContext};
-use super::{Channel, LocalNode, PeerHandler};
+use super::{routes, Channel, LocalNode, PeerHandler};
 
 /// The send queue of a Raft link. Further messages are lost, as on any network.
 pub const RAFT_BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -40,6 +41,8 @@ pub struct WorkerLinks {
     peers: RefCell<Vec<PeerLinks>>,
     /// Links with something to send.
     unsent: RefCell<Vec<Rc<Link>>>,
+    /// The routes that the links follow: the relay of each peer that has one.
+    relays: RefCell<BTreeMap<NodeId, NodeId>>,
 }
 
 struct PeerLinks {
@@ -58,6 +61,7 @@ impl WorkerLinks {
             inbound: Rc::default(),
             peers: RefCell::default(),
             unsent: RefCell::default(),
+            relays: RefCell::default(),
         }
     }
 
@@ -72,7 +76,9 @@ impl WorkerLinks {
                 self.lead(peer);
             }
         }
-        for (node, address) in wanted.iter().filter(|(node, _)| *node != self.home.node()) {
+        let others = wanted.iter().filter(|(node, _)| *node != self.home.node());
+        self.home.routes.set_peers(others.clone().cloned());
+        for (node, address) in others {
             let place = match peers.binary_search_by_key(node, |peer| peer.node) {
                 Ok(place) => place,
                 Err(place) => {
@@ -84,6 +90,28 @@ impl WorkerLinks {
             self.lead(&peers[place]);
         }
         peers.retain(|peer| !peer.links.iter().all(|link| link.is_closed()));
+    }
+
+    /// The link to `node` is bad: looks for a relay, for all workers.
+    pub fn bypass(&self, node: NodeId) {
+        routes::bypass(&self.home, node);
+    }
+
+    /// Reconnects the links whose route has changed. If there are any, returns the relay of each peer that has one.
+    pub fn follow_routes(&self) -> Option<BTreeMap<NodeId, NodeId>> {
+        let now = self.home.routes.relays();
+        let before = self.relays.replace(now.clone());
+        if now == before {
+            return None;
+        }
+        let peers = self.peers.borrow();
+        let changed = peers
+            .iter()
+            .filter(|it| now.get(&it.node) != before.get(&it.node));
+        changed
+            .flat_map(|it| &it.links)
+            .for_each(|link| link.reroute());
+        Some(now)
     }
 
     fn lead(&self, peer: &PeerLinks) {

@@ -42,6 +42,8 @@ pub struct LinksTable {
     /// The nodes that have refused a connection, and those that the meta leader considers down, unless a link has come up since.
     refusing: Mutex<BTreeSet<NodeId>>,
     down: Mutex<BTreeSet<NodeId>>,
+    /// The relay of each peer that is not reached directly.
+    relays: Mutex<BTreeMap<NodeId, NodeId>>,
 }
 
 impl LinksTable {
@@ -49,6 +51,14 @@ impl LinksTable {
         self.links.locked().insert(link, wall_clock());
         self.refusing.locked().remove(&link.node);
         self.down.locked().remove(&link.node);
+    }
+
+    pub fn set_relays(&self, relays: BTreeMap<NodeId, NodeId>) {
+        *self.relays.locked() = relays;
+    }
+
+    pub fn relays(&self) -> BTreeMap<NodeId, NodeId> {
+        self.relays.locked().clone()
     }
 
     pub fn note_refusal(&self, node: NodeId) {

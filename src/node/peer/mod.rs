@@ -16,7 +16,7 @@
 //! ```text
 //! connection   [TLS 1.3 handshake, with certificates] | handshake | traffic of its purpose
 //!
-//! dialer    Hello      "ringfort" | version u16 | purpose u8 | 0 u8 | worker u16 | workers u16 |
+//! dialer    Hello      "ringfort" | version u16 | purpose u8 | is relayed u8 | worker u16 | workers u16 |
 //!                      node u128 | cluster u128 | expected node u128 | nonce 32 bytes  (96 bytes)
 //! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | 0 5 bytes |
 //!                      node u128 | cluster u128 | nonce 32 bytes                       (80 bytes)
@@ -33,6 +33,8 @@
 //! reports      the same, repeatedly
 //! health       acceptor  one frame, the report
 //! execution    the same. Asked only of a node whose Challenge has said that it is executing
+//! relay        dialer    a node's id u128            acceptor  1 u8, once it has connected to that node
+//!                        Both leave TLS, and a new connection with that node begins on the same socket
 //! snapshot     dialer    one frame, the header; one frame per chunk; an empty frame as the end
 //!              acceptor  one frame, the response, which may come before the end
 //! ```
@@ -61,6 +63,8 @@ mod inbound;
 mod link;
 mod links;
 pub mod links_table;
+mod relay;
+mod routes;
 mod security;
 mod send_queue;
 mod serve;
@@ -82,6 +86,7 @@ use bytes::Bytes;
 use ringfort_cluster::topology::ClusterId;
 use ringfort_cluster::NodeId;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 pub use crate::tls::SecurityError;
 pub use accept::{accept_loop, AcceptedPeer};
@@ -99,6 +104,7 @@ pub use transfer::{
 };
 
 use address_book::AddressBook;
+use routes::Routes;
 
 use crate::os::lock::Lock;
 
@@ -130,6 +136,8 @@ enum Purpose {
     Snapshot,
     Health,
     Execution,
+    /// Requires semantics version 10.
+    Relay,
 }
 
 /// A worker of another node.
@@ -192,6 +200,8 @@ pub struct PeerTiming {
     pub lend: Duration,
     /// For each step of an RPC or a stream that has no timeout of its own.
     pub step: Duration,
+    /// The interval of the probes of both paths to a peer that is reached through a relay.
+    pub route_probe: Duration,
 }
 
 impl Default for PeerTiming {
@@ -207,6 +217,7 @@ impl Default for PeerTiming {
             stalled: Duration::from_secs(8),
             lend: Duration::from_secs(1),
             step: Duration::from_secs(30),
+            route_probe: Duration::from_millis(200),
         }
     }
 }
@@ -239,6 +250,9 @@ pub struct LocalNode {
     security: PeerSecurity,
     timing: PeerTiming,
     pub address_book: AddressBook,
+    routes: Routes,
+    /// Limits the connections that this node relays for others.
+    tunnels: Semaphore,
     announced: OnceLock<Announced>,
     /// The runtime of the accepting thread, which is mostly idle.
     listening: OnceLock<Handle>,
@@ -257,6 +271,8 @@ impl LocalNode {
             security,
             timing,
             address_book: AddressBook::default(),
+            routes: Routes::default(),
+            tunnels: Semaphore::new(relay::TUNNELS_MAX),
             announced: OnceLock::new(),
             listening: OnceLock::new(),
             health: OnceLock::new(),

@@ -73,6 +73,14 @@ impl PeerStream {
         }
     }
 
+    /// Leaves TLS without closing the socket. Neither side may have sent anything that is still unread.
+    pub fn into_socket(mut self) -> io::Result<TcpStream> {
+        match std::mem::replace(self.socket(), Socket::Away(None)) {
+            Socket::Here(stream) => Ok(stream),
+            Socket::Away(_) => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+
     /// Deregisters the socket from this thread's runtime.
     pub fn park(mut self) -> io::Result<Parked> {
         if let Socket::Here(stream) = std::mem::replace(self.socket(), Socket::Away(None)) {

@@ -5,6 +5,7 @@ mod frames;
 mod handshake;
 mod links;
 mod outbox;
+mod relay;
 mod requests;
 mod serving;
 mod tls;

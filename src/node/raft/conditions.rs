@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_cluster::meta::PAIRS_SINCE;
 use ringfort_cluster::{codec, Monotonic, NodeId};
 
 use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
@@ -19,6 +20,8 @@ const STALLS_US_MAX: u64 = 1_500_000;
 const LOGGED_STALL_US: u64 = 700_000;
 /// An impaired node repeats its report at this interval.
 const REPEAT_US: u64 = 250_000;
+/// A peer without a link is checked after one to two of these intervals.
+const UNLINKED_US: u64 = 2_000_000;
 
 /// A message between the first workers of two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
@@ -51,6 +54,8 @@ pub(super) struct Conditions {
     ticked_at: Option<Monotonic>,
     stalls: DelayBudget,
     links: LinkCheck,
+    /// The peers without a link at the last look, and its time.
+    unlinked: (BTreeSet<NodeId>, Monotonic),
     /// The last report to all nodes, and its time.
     reported: (Option<Impairment>, Monotonic),
     /// As of the last tick: why this node leaves its work to others.
@@ -155,6 +160,7 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     for node in parts.raft.silent_nodes(now) {
         parts.raft.conditions.links.suspect(node);
     }
+    suspect_unlinked(parts, now);
     // Findings are still published if the checks were reset.
     if parts.raft.conditions.links.is_idle() && parts.raft.conditions.unsteady.is_empty() {
         return;
@@ -174,7 +180,35 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
         parts.cx.shared.topology.wake();
     }
     let nodes = links.to_ping(&peers);
+    if let Some(transport) = parts
+        .transport
+        .as_deref()
+        .filter(|_| needs_relays(parts.cx))
+    {
+        links
+            .lossy()
+            .into_iter()
+            .for_each(|it| transport.bypass(it));
+    }
     send(parts, ReportKind::Ping, &nodes);
+}
+
+/// With three replicas, a group can instead be led from a node that both ends of a bad link reach.
+fn needs_relays(cx: &Context) -> bool {
+    let topology = cx.shared.topology.current();
+    topology.replicas < 3 && topology.semantics >= PAIRS_SINCE
+}
+
+/// A peer that shares no group with this node, or has never been reached, does not fall silent. It may still need a relay.
+fn suspect_unlinked(parts: &mut RaftParts, now: Monotonic) {
+    let (state, cx) = (&mut parts.raft.conditions, &*parts.cx);
+    if now.since_us(state.unlinked.1) < UNLINKED_US {
+        return;
+    }
+    let peers = needs_relays(cx).then(|| peers_of(cx)).into_iter().flatten();
+    let unlinked = BTreeSet::from_iter(peers.filter(|it| !cx.shared.links.has(*it)));
+    (unlinked.intersection(&state.unlinked.0)).for_each(|it| state.links.suspect(*it));
+    state.unlinked = (unlinked, now);
 }
 
 fn note_bad_link(known: &Impairments, node: NodeId, now: Monotonic) {

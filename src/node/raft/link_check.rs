@@ -14,6 +14,8 @@ const GAP_TICKS_MAX: u32 = 2;
 /// The scores of a good link and of a bad one.
 const GOOD_SCORE_MAX: u8 = 1;
 const BAD_SCORE_MIN: u8 = 7;
+/// A relay is sought earlier, because it moves no leader: after two retransmission timeouts of TCP.
+const LOSSY_SCORE_MIN: u8 = 4;
 const SCORE_MAX: u8 = 12;
 /// A score drops by one in this many ticks, and to zero after this many without a gap.
 const DECAY_TICKS: u32 = 20;
@@ -110,6 +112,20 @@ impl LinkCheck {
             peers.contains(peer) && (link.score > 0 || link.age_ticks < link.until)
         });
         bad
+    }
+
+    /// The peers that are late now and have been before, while witnesses reach them.
+    pub fn lossy(&self) -> Vec<NodeId> {
+        let is_lossy = |link: &Link| {
+            link.gap_ticks > GAP_TICKS_MAX
+                && link.link_score >= LOSSY_SCORE_MIN
+                && link.most_witnesses(|score| score <= GOOD_SCORE_MAX)
+        };
+        self.0
+            .iter()
+            .filter(|it| is_lossy(it.1))
+            .map(|it| *it.0)
+            .collect()
     }
 
     /// The nodes to ping now: those that are checked, and the first of `peers` as witnesses.

@@ -35,6 +35,9 @@ pub trait RaftTransport {
     /// Queues an encoded `ConditionReport`, unless `node` is disconnected or far behind.
     fn send_condition(&mut self, node: NodeId, report: &[u8]);
 
+    /// Begins to reach `node` through a relay, if there is one.
+    fn bypass(&self, node: NodeId);
+
     /// `node` is waiting for responses: they must not be delayed.
     fn expedite(&mut self, node: NodeId);
 }

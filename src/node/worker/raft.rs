@@ -125,6 +125,12 @@ impl RaftTransport for PeerOutbox {
         }
     }
 
+    fn bypass(&self, node: NodeId) {
+        if let Some(links) = self.links() {
+            links.bypass(node);
+        }
+    }
+
     fn expedite(&mut self, node: NodeId) {
         self.is_waited_for_by(node);
     }

@@ -286,6 +286,9 @@ async fn ticks(peers: Rc<WorkerPeers>) {
         tokio::time::sleep_until(due).await;
         // Invariant 6: ticks missed during a pause are not replayed.
         due = next_period(TICK);
+        if let Some(relays) = peers.links.follow_routes().filter(|_| local.number == 0) {
+            local.shared.links.set_relays(relays);
+        }
         let has_new_topology = {
             let worker = local.worker.lock();
             worker.raft.has_new_topology(&worker.cx)

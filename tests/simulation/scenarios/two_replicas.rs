@@ -2,8 +2,11 @@
 
 use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
+use ringfort_cluster::sim::Shape;
 
-use super::support::{ask, exchange, page, simulated, sleep, until, with, MoreFlags, TestCluster};
+use super::support::{
+    ask, exchange, next_reply, page, simulated, sleep, until, with, MoreFlags, TestCluster,
+};
 use crate::plan::{MILLISECOND, SECOND};
 
 const STORE: MoreFlags = &[("--replicas", "2")];
@@ -268,6 +271,12 @@ fn the_number_of_replicas_changes_in_both_directions_without_an_error() {
                 assert_eq!(read(&cluster, 2), [&*value; KEYS]);
                 has_voters(count)
             });
+            let mut client = cluster.connect(2);
+            assert_eq!(ask(&mut client, &["CONFIG", "GET", "replicas"]), "*2");
+            assert_eq!(
+                [(); 2].map(|()| next_reply(&mut client)),
+                ["replicas", &count.to_string()]
+            );
         }
         cluster.verify();
     });
@@ -301,5 +310,114 @@ fn with_one_replica_a_dead_nodes_keys_fail_at_once_and_soon_become_misses() {
             with(|it| it.shards_reset()) <= 3,
             "no shard restarts on the dead node"
         );
+    });
+}
+
+fn set_network(shape: Shape) {
+    with(|it| it.context.network.links.set(shape, 0));
+}
+
+fn is_relay_reported(cluster: &TestCluster) -> bool {
+    cluster.view(2).to_string().contains("only through a relay")
+}
+
+/// Each node reads what another has written.
+fn use_all_nodes(cluster: &TestCluster) {
+    for at in 0..3 {
+        let value = now().to_string();
+        write(cluster, at, &value);
+        assert_eq!(read(cluster, (at + 1) % 3), [&*value; KEYS]);
+    }
+}
+
+#[test]
+fn a_cut_link_between_two_replicas_costs_neither_a_command_nor_a_copy() {
+    simulated(|| {
+        let cluster = start(CACHE, 2);
+        for (one, other) in [(0, 1), (1, 2), (2, 0)] {
+            set_network(Shape::Pair(one, other));
+            use_all_nodes(&cluster);
+            until("both copies are current", || {
+                has_voters(2) && is_relay_reported(&cluster)
+            });
+            sleep(15 * SECOND);
+            assert!(has_voters(2) && is_relay_reported(&cluster));
+            set_network(Shape::Whole);
+            until("the link is used again", || {
+                use_all_nodes(&cluster);
+                !is_relay_reported(&cluster)
+            });
+        }
+        cluster.verify();
+    });
+}
+
+#[test]
+fn a_link_that_is_cut_when_the_nodes_start_is_relayed() {
+    simulated(|| {
+        let cluster = start(STORE, 2);
+        (0..3).for_each(|at| cluster.kill(at));
+        set_network(Shape::Pair(0, 1));
+        (0..3).for_each(|at| cluster.start_node_with(at, STORE));
+        until("both copies are current", || {
+            is_relay_reported(&cluster) && has_voters(2)
+        });
+        assert_eq!(read(&cluster, 0), ["old"; KEYS]);
+        use_all_nodes(&cluster);
+    });
+}
+
+#[test]
+fn a_relay_that_hangs_does_not_separate_nodes_whose_link_has_recovered() {
+    simulated(|| {
+        let cluster = start(STORE, 2);
+        set_network(Shape::Pair(0, 1));
+        sleep(15 * SECOND);
+        assert!(is_relay_reported(&cluster) && has_voters(2));
+        set_network(Shape::Whole);
+        cluster.pause(2);
+        sleep(SECOND);
+        write(&cluster, 0, "new");
+        assert_eq!(read(&cluster, 1), ["new"; KEYS]);
+    });
+}
+
+#[test]
+fn pairs_change_their_durability_one_node_at_a_time() {
+    simulated(|| {
+        let cluster = start(STORE, 2);
+        for (flags, at) in [CACHE, STORE]
+            .into_iter()
+            .flat_map(|it| (0..3).map(move |at| (it, at)))
+        {
+            let value = now().to_string();
+            write(&cluster, at, &value);
+            cluster.terminate(at);
+            cluster.wait_for_exit(at);
+            cluster.start_node_with(at, flags);
+            until("it has caught up", || {
+                with(|it| it.nodes[at].has_caught_up())
+            });
+            until_voters(&cluster, 2);
+            assert_eq!(read(&cluster, at), [&*value; KEYS]);
+        }
+        cluster.verify();
+    });
+}
+
+#[test]
+fn the_only_current_copy_refuses_to_change_its_durability() {
+    simulated(|| {
+        let cluster = start(STORE, 2);
+        cluster.kill(0);
+        write(&cluster, 2, "new");
+        cluster.kill(1);
+        cluster.start_node_with(0, STORE);
+        cluster.start_node_with(1, CACHE);
+        let exit = format!("{:?}", cluster.wait_for_exit(1));
+        assert!(exit.contains("would have no quorum"), "{exit}");
+        cluster.start_node_with(1, STORE);
+        until_voters(&cluster, 2);
+        assert_eq!(read(&cluster, 0), ["new"; KEYS]);
     });
 }

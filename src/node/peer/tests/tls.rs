@@ -8,7 +8,7 @@ use super::two_way::WholeNode;
 use super::*;
 
 /// Writes a private CA and a node certificate for 127.0.0.1 signed by it.
-fn certificates(directory: &Path) {
+pub(super) fn certificates(directory: &Path) {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -25,7 +25,7 @@ fn load(directory: &Path) -> Result<PeerTls, SecurityError> {
     PeerTls::load(&file("node.pem"), &file("key.pem"), "", &file("ca.pem"))
 }
 
-fn tls_home(node: NodeId, directory: &Path) -> Arc<LocalNode> {
+pub(super) fn tls_home(node: NodeId, directory: &Path) -> Arc<LocalNode> {
     let security = PeerSecurity {
         secret: None,
         tls: Some(Arc::new(load(directory).unwrap())),
