@@ -341,7 +341,7 @@ impl ObservedGroup<'_> {
         let (leader, voters) = (self.seen.leader, &self.seen.members.voters);
         let mut others = voters.iter().filter(|id| **id != leader);
         let has_no_successor = !others.any(|&id| self.is_ready(id) && self.may_lead(id));
-        voters.len() == 1 || has_no_successor && self.may_lead(leader) && self.may_lead(learner)
+        voters.len() == 1 || has_no_successor && self.may_lead(learner)
     }
 
     fn may_lead(&self, replica: ReplicaId) -> bool {
@@ -364,7 +364,7 @@ impl ObservedGroup<'_> {
         })?;
         // It would hand the leadership back, and each transfer restarts the copies to the learners.
         let ready = desired_voters.iter().filter(|id| self.is_ready(**id));
-        if must_not(to) && !must_not(from) && ready.count() < self.place.desired.voters.len() {
+        if must_not(to) && ready.count() < self.place.desired.voters.len() {
             return None;
         }
         led.moved(self.group, None, self.place.node_of(to));

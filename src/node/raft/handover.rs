@@ -225,7 +225,9 @@ pub(super) fn accept_order(
     if group.node_of(to).is_some_and(|it| shutdowns.has_left(it)) {
         return Err(TransferError::NotFollowing(to).into());
     }
-    if group.standing.is_handing_over() || raft.handover.is_some() || has_large_locks(group) {
+    // An impaired node keeps a group whose other voters are no better off, but must still let it move.
+    let is_stopping = raft.handover.as_ref().is_some_and(|it| it.is_for_shutdown);
+    if group.standing.is_handing_over() || is_stopping || has_large_locks(group) {
         return Err(TransferError::Busy.into());
     }
     // Propose the current turn before the replica starts to refuse commands.

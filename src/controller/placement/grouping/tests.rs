@@ -3,7 +3,7 @@
 use super::*;
 use crate::bootstrap::{initial_topology, share_groups};
 use crate::placement::{
-    continue_plan, plan_with_reservations, Consolidation, Observed, PlacementLimits,
+    continue_plan, plan_with_reservations, Consolidation, Observed, PlacementLimits, PlacementStep,
 };
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 
@@ -489,4 +489,20 @@ fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
             [&expected; 2]
         );
     }
+}
+
+/// Regression: the move waited for a leadership transfer between two impaired nodes.
+#[test]
+fn a_group_whose_nodes_are_all_impaired_gets_its_new_replica_first() {
+    let mut topology = founded(4, 0, 1);
+    let (group, mut seen) = (GroupId(0), observed(&topology));
+    let place = &topology.groups[group];
+    seen.followers_only = place.desired.nodes().collect();
+    let leader = place.node_of(seen.groups[&group].leader).unwrap();
+    let others = Vec::from_iter(topology.nodes.keys().copied().filter(|it| *it != leader));
+    topology.groups[group].desired = DesiredPlacement::new(&others, &[]);
+    let (steps, _) = plan_with_reservations(&topology, &seen, &PlacementLimits::default());
+    let is_added =
+        |step: &_| matches!(step, PlacementStep::AddLearner { group: it, .. } if *it == group);
+    assert!(steps.iter().any(is_added), "{steps:?}");
 }
