@@ -54,7 +54,7 @@ pub(super) struct Conditions {
     ticked_at: Option<Monotonic>,
     stalls: DelayBudget,
     links: LinkCheck,
-    /// The peers without a link at the last look, and its time.
+    /// The peers that had no link at the previous check, and the time of that check.
     unlinked: (BTreeSet<NodeId>, Monotonic),
     /// The last report to all nodes, and its time.
     reported: (Option<Impairment>, Monotonic),
