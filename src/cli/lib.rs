@@ -72,14 +72,18 @@ impl CliError {
 /// The environment variables of this process.
 type Environment = [(OsString, OsString)];
 
-/// Reads a command line. `args` starts with the program's name; `env` is the whole environment.
-pub fn parse<A, E>(args: A, env: E) -> Result<CliAction, CliError>
+/// Reads a command line. `args` starts with the program's name; `env` is the whole environment, and `commit` is what the
+/// program was built from.
+pub fn parse<A, E>(args: A, env: E, commit: Option<&str>) -> Result<CliAction, CliError>
 where
     A: IntoIterator<Item = OsString>,
     E: IntoIterator<Item = (OsString, OsString)>,
 {
     let args = file_args::in_flags(args.into_iter().collect());
-    let matches = match command().try_get_matches_from(args) {
+    let matches = match command()
+        .version(version(commit))
+        .try_get_matches_from(args)
+    {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => {
             let text = error.to_string().trim_end().to_string();
@@ -101,7 +105,9 @@ where
                 .map(|order| CliAction::Import(Box::new(order)))
                 .map_err(CliError::Wrong);
         }
-        Some(("version", _)) => return Ok(CliAction::Print(version())),
+        Some(("version", _)) => {
+            return Ok(CliAction::Print(format!("ringfort {}\n", version(commit))))
+        }
         Some(("completions", matches)) => {
             return Ok(CliAction::Print(packaging::completions(matches, command())));
         }
@@ -154,8 +160,10 @@ const PASSWORD_OF_OPERATOR: &str =
     "RINGFORT_PASSWORD is used only by admin commands; a node's own password is \
      RINGFORT_REQUIREPASS (setting requirepass): set that too, or unset RINGFORT_PASSWORD";
 
-fn version() -> String {
-    format!("ringfort {}\n", env!("CARGO_PKG_VERSION"))
+/// The release, and the commit if it is known.
+fn version(commit: Option<&str>) -> String {
+    let commit = commit.map(|it| format!(" ({it})")).unwrap_or_default();
+    format!("{}{commit}", env!("CARGO_PKG_VERSION"))
 }
 
 fn command() -> Command {
@@ -285,6 +293,7 @@ mod tests {
                 .map(OsString::from),
             env.iter()
                 .map(|(n, v)| (OsString::from(n), OsString::from(v))),
+            Some("0123abcd"),
         )
     }
 
@@ -462,7 +471,9 @@ mod tests {
             OsString::from("RINGFORT_DIR"),
             OsString::from_vec(vec![0xff]),
         );
-        let error = parse([OsString::from("ringfort")], [bad]).err().unwrap();
+        let error = parse([OsString::from("ringfort")], [bad], None)
+            .err()
+            .unwrap();
         assert!(error.to_string().contains("RINGFORT_DIR"));
     }
 
@@ -559,7 +570,8 @@ mod tests {
         assert!(help.contains("serve --help"));
         assert!(!help.contains("--maxmemory"));
         for version in [&["--version"][..], &["-V"], &["version"]] {
-            assert!(printed(version).contains(env!("CARGO_PKG_VERSION")));
+            let expected = concat!("ringfort ", env!("CARGO_PKG_VERSION"), " (0123abcd)\n");
+            assert_eq!(printed(version), expected);
         }
     }
 }

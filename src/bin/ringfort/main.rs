@@ -23,7 +23,11 @@ const EXIT_FAILURE: u8 = 1;
 const EXIT_REJECTED: u8 = 3;
 
 fn main() -> ExitCode {
-    let settings = match cli::parse(std::env::args_os(), std::env::vars_os()) {
+    let settings = match cli::parse(
+        std::env::args_os(),
+        std::env::vars_os(),
+        option_env!("BUILD_COMMIT"),
+    ) {
         Ok(CliAction::Serve(settings)) => match check_renamed_commands(&settings) {
             None => settings,
             Some(mistake) => return fail(mistake, CliError::EXIT_CODE as u8),

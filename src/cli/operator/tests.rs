@@ -19,7 +19,7 @@ fn operation(address: &str, words: &[&str]) -> OperatorCommand {
         .chain(words)
         .copied()
         .chain(["--http", address]);
-    match crate::parse(words.map(OsString::from), []) {
+    match crate::parse(words.map(OsString::from), [], None) {
         Ok(crate::CliAction::Operate(operation)) => *operation,
         Ok(_) => panic!("no operation"),
         Err(error) => panic!("{error}"),
@@ -198,7 +198,7 @@ fn wrong_usage_ends_with_two() {
         let words = std::iter::once("ringfort")
             .chain(line.split(' '))
             .map(OsString::from);
-        let error = match crate::parse(words, []) {
+        let error = match crate::parse(words, [], None) {
             Err(error) => error,
             Ok(_) => panic!("{line} was taken"),
         };
