@@ -119,7 +119,7 @@ pub(super) fn load(
         .map_err(|error| unusable(store, backup, &error))
 }
 
-/// The same for who only wants to see the keys. None where there are transactions in it.
+/// Like [`load`], for a caller that only visits the keys. `None` if the snapshot needs [`load`].
 pub(super) fn load_keys(
     store: &dyn BackupStore,
     backup: &GroupBackup,

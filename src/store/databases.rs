@@ -4,6 +4,7 @@ mod join;
 mod split;
 mod subset;
 mod touched;
+mod unprefixed;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

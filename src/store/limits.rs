@@ -96,7 +96,7 @@ impl Limits {
 /// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 /// The key that holds the limits after the first ones, 8 bytes each.
-const FURTHER: &[u8] = b"limits";
+pub(super) const FURTHER: &[u8] = b"limits";
 
 impl Databases {
     #[inline]

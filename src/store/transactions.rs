@@ -54,7 +54,7 @@ const PIN_BYTES: usize = 10;
 /// The key of the fence, in the `wall` keyspace.
 pub(super) const FENCE: &[u8] = b"fence";
 /// The key of the epoch after that of the newest voided transaction, in the same keyspace.
-const VOIDED: &[u8] = b"voided";
+pub(super) const VOIDED: &[u8] = b"voided";
 /// A larger record is shared with its readers instead of copied.
 const LARGE_BYTES: usize = 64 << 10;
 /// The kind and the decider.
@@ -300,6 +300,11 @@ impl TxnRecord {
             effects: bytes.slice_ref(rest),
         })
     }
+}
+
+/// Whether a key and its value have the form of a transaction record.
+pub(super) fn is_txn_record(key: &[u8], bytes: &[u8]) -> bool {
+    key.len() == size_of::<TransactionId>() && matches!(bytes, [b'C' | PREPARED | STAGED, ..])
 }
 
 /// Splits off a list that starts with the number of its elements.

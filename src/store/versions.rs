@@ -14,9 +14,9 @@ use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
 const ANY_TIME: Timestamp = Timestamp(0);
 
 /// Present once the group has applied a write with a version.
-const MARKER: &[u8] = b"versions";
+pub(super) const MARKER: &[u8] = b"versions";
 
-const HISTORY: &str = "history ";
+pub(super) const HISTORY: &str = "history ";
 
 fn history_key(database: usize) -> Vec<u8> {
     format!("{HISTORY}{database}").into_bytes()

@@ -8,7 +8,7 @@ use super::{Databases, Deadline, Keyspace, Timestamp};
 /// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 /// The key of the offset. Another key in this keyspace holds the [limits](super::limits).
-const AHEAD: &[u8] = b"ahead";
+pub(super) const AHEAD: &[u8] = b"ahead";
 
 impl Databases {
     /// How far the wall clock is ahead of the group's time, in milliseconds.

@@ -21,7 +21,8 @@ pub struct SnapshotKeys {
 }
 
 impl SnapshotKeys {
-    /// Validates the first `len` bytes of `records`. `None` if there are open transactions.
+    /// Validates the first `len` bytes of `records`. `None` if there are open transactions, or keys that only a table
+    /// can sort out ([`Databases::set_unprefixed_key`]).
     pub fn new(
         meta: &SnapshotMeta,
         records: Vec<u8>,
@@ -31,6 +32,7 @@ impl SnapshotKeys {
         let extra = SnapshotExtra::of(meta)?;
         let mut metadata = new_databases(databases, HASH_SEED, extra.limits);
         let mut reader = KeyRecords::new(&records[..len]);
+        let mut has_unprefixed_keys = false;
         let mut take = |database, key: &[u8], marks: KeyMarks, value: ValueRef<'_>| {
             if u32::from(database) < databases && client_key(database, key).is_some() {
                 return Ok::<(), BadRecords>(());
@@ -44,6 +46,7 @@ impl SnapshotKeys {
                 version: marks.version,
                 value: value.to_value(),
             };
+            has_unprefixed_keys |= metadata.is_unprefixed_key(&record, meta.semantics);
             metadata
                 .place_of_record(&mut record)
                 .ok_or(BadRecords::Database(database))?
@@ -53,7 +56,7 @@ impl SnapshotKeys {
         while let Some(taken) = reader.show_next(&mut take) {
             taken.map_err(|_| BadRecords::Key)??;
         }
-        if !metadata.txn_records().is_empty() {
+        if has_unprefixed_keys || !metadata.txn_records().is_empty() {
             return Ok(None);
         }
         metadata.recall();

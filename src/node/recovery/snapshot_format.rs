@@ -145,6 +145,10 @@ impl LoadedSnapshot {
             }
             // A key without access history counts as used when the snapshot was taken.
             (record.access).get_or_insert(AccessHistory::new(Timestamp(extra.last_clock_ms), 0));
+            if databases.is_unprefixed_key(&record, meta.semantics) {
+                databases.set_unprefixed_key(record);
+                continue;
+            }
             let keyspace = databases.place_of_record(&mut record);
             let keyspace = keyspace.ok_or(BadRecords::Database(record.database))?;
             // At time 0 no key has expired, so all are restored as they were (invariant 3).
