@@ -85,10 +85,10 @@ pub(crate) fn queue(
         _ => {}
     }
     session.is_changed = true;
+    let grows = command.takes_memory || host.script_grows(command, args);
     let refusal = if command.command.flags.has(Flags::NO_MULTI) {
         Some("ERR Command not allowed inside a transaction".into())
-    } else if !host.has_room(session.database) {
-        // Even for a read: the queue itself takes memory.
+    } else if grows && !host.has_room(session.database) {
         Some(OOM.into())
     } else {
         let queue = session.queue.get_or_insert_default();
@@ -99,7 +99,7 @@ pub(crate) fn queue(
             Some(form) => queue.push(form.command, &form.args.as_args()),
             None => queue.push(command, args),
         };
-        queue.grows |= host.script_grows(command, args);
+        queue.grows |= grows;
         pushed.err().map(|error| error.text().to_string())
     };
     let cx = host.cx_mut();

@@ -116,6 +116,47 @@ fn a_transaction_that_needs_memory_is_refused_as_a_whole() {
     assert_eq!(client.ask(&["LLEN", "{j}wait"]), ":1 ");
 }
 
+/// Regression: every command got OOM when it was queued, so a client that sends all its batches in
+/// MULTI could not free memory. The replies are those of Redis 8.8.
+#[test]
+fn commands_in_multi_are_admitted_at_full_memory_as_they_are_alone() {
+    let mut client = Client::new();
+    client.ask(&["MSET", "a", "1", "b", "2", "c", "3"]);
+    client.set("maxmemory", "1");
+    let (delete, set) = (
+        "return redis.call('del', KEYS[1])",
+        "return redis.call('set', KEYS[1], 1)",
+    );
+    let (declared, allowed) = (
+        format!("#!lua\n{delete}"),
+        format!("#!lua flags=allow-oom\n{set}"),
+    );
+    let mut in_multi = |call: &[&str]| {
+        client.ask(&["MULTI"]);
+        client.ask(call) + &client.ask(&["EXEC"])
+    };
+    for (call, replies) in [
+        (&["GET", "a"][..], "+QUEUED *1 $1 1 "),
+        (&["PING"], "+QUEUED *1 +PONG "),
+        (&["EXPIRE", "a", "100"], "+QUEUED *1 :1 "),
+        (&["DEL", "a", "b"], "+QUEUED *1 :2 "),
+        (&["EVAL", delete, "1", "c"], "+QUEUED *1 :1 "),
+        (&["EVAL", &allowed, "1", "c"], "+QUEUED *1 +OK "),
+    ] {
+        assert_eq!(in_multi(call), replies, "{call:?}");
+    }
+    let replies = in_multi(&["EVAL", set, "1", "a"]);
+    assert!(replies.starts_with("+QUEUED *1 -OOM "), "{replies}");
+    for call in [&["SET", "a", "1"][..], &["EVAL", &declared, "1", "c"]] {
+        let replies = in_multi(call);
+        assert!(
+            replies.starts_with("-OOM ") && replies.contains("-EXECABORT "),
+            "{replies}"
+        );
+    }
+    assert_eq!(client.ask(&["EXISTS", "a", "b", "c"]), ":1 ");
+}
+
 #[test]
 fn nested_commands_are_counted_as_in_redis() {
     let mut client = Client::new();
