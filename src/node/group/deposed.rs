@@ -154,7 +154,9 @@ impl GroupReplica {
                     replies.reply(pending, &args, NOT_PROPOSED);
                 }
                 _ => {
-                    let mut command = Forwarded::again(pending, &args, self.id);
+                    let Some(mut command) = Forwarded::again(pending, &args, self.id) else {
+                        continue;
+                    };
                     let restore =
                         || with_code(&args, &codes).or_else(|| with_code(&args, &self.databases));
                     if let Some(args) = pending.command.is_writing_script.then(restore).flatten() {

@@ -100,9 +100,8 @@ impl ReplySink for ReplyRouter {
 
 #[cold]
 fn defer_script(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args) {
-    io.queues
-        .deferred_scripts
-        .push(Forwarded::again(pending, args, GroupId(0)));
+    let script = Forwarded::again(pending, args, GroupId(0));
+    io.queues.deferred_scripts.extend(script);
 }
 
 #[inline(never)]
@@ -123,14 +122,17 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
 }
 
 impl Forwarded {
-    /// An owned copy of a command that is pending on a group.
-    pub fn again(pending: &PendingCommand, args: &Args, group: GroupId) -> Self {
-        Self {
+    /// An owned copy of a command that is pending on a group, to run it again or elsewhere.
+    ///
+    /// `None` if nobody waits for it. A deposed leader has handed such a command back to its sender,
+    /// together with its identity, so a copy would be applied in addition to the sender's retry.
+    pub fn again(pending: &PendingCommand, args: &Args, group: GroupId) -> Option<Self> {
+        (pending.is_awaited() || planted!(SlowScriptLosesIdentity)).then(|| Self {
             group,
             database: pending.database(),
             target: pending.target,
             line: CommandLine::expecting(pending.command, *args).copied(),
-        }
+        })
     }
 }
 
@@ -143,6 +145,9 @@ impl GroupReplica {
         call: &Call,
         replies: &mut impl ReplySink,
     ) {
+        let Some(request) = Forwarded::again(&pending, &call.args, self.id) else {
+            return;
+        };
         let live = self.databases.keyspace_mut(call.database);
         let mut keyspace = match has_guards(pending.command.command, &call.args) {
             true => live.for_offloaded_guards(),
@@ -158,7 +163,7 @@ impl GroupReplica {
             }
         });
         replies.queue_large_read(LargeRead {
-            request: Forwarded::again(&pending, &call.args, self.id),
+            request,
             keyspace,
             now: call.now,
             seed: call.seed,
@@ -178,12 +183,15 @@ impl GroupReplica {
         if !is_keys || self.databases.keyspace(pending.database()).len() < SLICED_KEYS_MIN {
             return false;
         }
+        let Some(request) = Forwarded::again(pending, args, self.id) else {
+            return true;
+        };
         let number = replies.next_walk();
         let keyspace = self.databases.keyspace_mut(pending.database());
         keyspace.begin_names(number, now);
         replies.walks(KeyWalk {
             number,
-            request: Forwarded::again(pending, args, self.id),
+            request,
             found: Vec::new(),
             keys: 0,
             took_ns: 0,

@@ -4,8 +4,11 @@ use bytes::Bytes;
 use ringfort_cluster::{Config, GroupId, Index, Outputs, Replica, ReplicaId, Restored, Term};
 
 use super::*;
-use crate::request::target::Waiter;
+use crate::request::target::{Seq, Waiter};
+use crate::testing::Alone;
+use ringfort_cluster::Monotonic;
 use ringfort_commands::registry;
+use ringfort_commands::scripting::Terms;
 use ringfort_protocol::Span;
 use ringfort_store::{KeyEvents, Keyspace, Limits};
 
@@ -193,6 +196,64 @@ fn reads_fail_with_the_abandoned_writes_before_them() {
     assert_eq!(lone.recorded.0, ["-UNKNOWN\r\n"; 3]);
     lone.persist();
     assert_eq!(lone.recorded.0.len(), 3);
+}
+
+/// Regression: the former leader ran a slow script of another node again, without its identity, although that node had
+/// retried it at the next leader.
+#[test]
+fn a_deposed_leader_does_not_continue_the_slow_scripts_of_other_nodes() {
+    let remote = Waiter::Remote {
+        caller: 0,
+        round: 1,
+        request: 1,
+        session: 7,
+        report_from: Default::default(),
+        is_one_group: true,
+    };
+    let own = Waiter::Client {
+        conn: 0,
+        uses: 1,
+        seq: Seq(0),
+        is_one_group: true,
+    };
+    let terms = Terms {
+        may_be_put_off: true,
+        ..Terms::of(SEMANTICS_VERSION)
+    };
+    let script = b"for i = 1, 2000000 do end return redis.call('incr', 'n')";
+    let call = [b"RF.EVAL", &script[..], b"0", &terms.encode()];
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::start(dir.path(), "none");
+    let io = &mut alone.worker.cx.io;
+    for (waiter, is_deposed, continues) in [
+        (remote, false, true),
+        (remote, true, false),
+        (own, true, true),
+    ] {
+        let mut lone = Lone::new();
+        lone.group.use_semantics(SEMANTICS_VERSION);
+        lone.group.standing.decides_alone = false;
+        lone.ask_for(
+            &call,
+            ReplyTo {
+                waiter,
+                ..ReplyTo::NOBODY
+            },
+        );
+        lone.end_turn();
+        if is_deposed {
+            lone.group
+                .depose(lone.group.applied.1, Monotonic(u64::MAX), io);
+        }
+        while lone.group.replica.ready(&mut lone.outputs) {
+            lone.group.replica.persisted(&mut lone.outputs);
+        }
+        assert!(lone.group.apply(&lone.outputs.committed[0], io));
+        let deferred = std::mem::take(&mut io.queues.deferred_scripts);
+        assert_eq!(deferred.len(), usize::from(continues), "{waiter:?}");
+    }
+    io.queues.remote_replies.clear();
+    alone.stop();
 }
 
 #[test]

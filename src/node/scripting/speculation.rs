@@ -25,6 +25,7 @@ use crate::multikey::scratch::empty_databases;
 use crate::multikey::spread;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
+use crate::request::identity::{group_of_request, SKIPPED};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
 use crate::state::execution::Occupancy;
@@ -91,16 +92,13 @@ fn speculate<H: ScriptHost>(
 #[cold]
 pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
     for mut script in std::mem::take(&mut host.cx_mut().io.queues.deferred_scripts) {
-        // Without keys, it runs on the only group, which has every slot.
-        let (call, mut number) = (script.invocation(), host.cx().group_of(b""));
-        for_each_key(call.command.command, &call.args, |at, _| {
-            number = host.cx().group_of(call.args.at(at));
-        });
+        let number = group_of_script(host.cx(), &script);
         script.group = number;
         let cx = host.cx();
         let group = &cx.groups[cx.place(number)];
         let (shared, worker, databases) = (cx.shared.clone(), cx.number, cx.databases());
         let (now, loan) = (group.read_clock(cx.now()), Arc::new(Loan::default()));
+        let restarted_at = shared.topology.restarted_at(number);
         let (requested, borrowed) = (loan.clone(), loan.clone());
         let request = move || {
             let pending = PendingLoan(Some(requested.clone()));
@@ -111,9 +109,29 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
             try_out(call, SpeculationData::Borrowed(&borrower), busy)
         };
         speculate(host, script, now, run, move |host, script, result| {
+            // A group that has restarted empty has lost the fence behind which its sender may have retried it.
+            let has_restarted = host.cx().shared.topology.restarted_at(number) > restarted_at;
+            if has_restarted && script.target.waiter.session_request().is_some() {
+                host.cx_mut().flush_wanted = true;
+                return host.cx_mut().io.complete(script.target, SKIPPED);
+            }
             validate(host, script, result, &loan);
         });
     }
+}
+
+/// The group on which a deferred script continues. A forwarded one stays with the group that its
+/// sender would ask for the outcome, even if a division has taken its keys since.
+fn group_of_script(cx: &Context, script: &Forwarded) -> GroupId {
+    if let Some(sent) = script.target.waiter.session_request() {
+        return group_of_request(sent.request, &cx.reader.map);
+    }
+    // Without keys, it runs on the only group, which has every slot.
+    let (call, mut group) = (script.invocation(), cx.group_of(b""));
+    for_each_key(call.command.command, &call.args, |at, _| {
+        group = cx.group_of(call.args.at(at));
+    });
+    group
 }
 
 /// Lends a group's data while it is led here. The lease is checked when the script has ended.

@@ -239,7 +239,9 @@ impl ThreadTurn {
                         &args,
                     );
                 }
-                worker.run_forwarded(&Forwarded::again(write, &args, group));
+                if let Some(write) = Forwarded::again(write, &args, group) {
+                    worker.run_forwarded(&write);
+                }
             }
             writes.clear();
         }
