@@ -23,4 +23,4 @@ pub use key_rights::KeyRights;
 pub use rule_error::RuleError;
 pub(super) use selector::access_of;
 pub use user::{FoundKeyRights, User};
-pub use users::{Users, UsersChange, DEFAULT_USER};
+pub use users::{kept_name, Users, UsersChange, DEFAULT_USER};

@@ -19,5 +19,5 @@ pub use lifecycle::announce::announce;
 pub use lifecycle::restart::{await_safe_stop, catch_up, report_lost_replicas};
 pub use lifecycle::shutdown::hand_over;
 pub use metadata::functions::sync_with_leader;
-pub use metadata::users::{check_users, load_initial_users};
+pub use metadata::users::{configured_users, load_initial_users};
 pub use service::{serve_status, watch_health, MetaService};

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use ringfort_control_plane::check_users;
+use ringfort_control_plane::configured_users;
 use ringfort_node::recovery::{check_writable_directory, inspect_directory};
 use ringfort_settings::{Settings, Startup};
 
@@ -27,7 +27,7 @@ pub fn run(settings: &Settings) -> Preflight {
     };
     ports::probe(startup, &mut found);
     let results = [
-        check_users(settings),
+        configured_users(settings).map(drop),
         check_log_file(startup),
         start::fit_clients(settings).map_err(|error| error.to_string()),
         check_data(startup),

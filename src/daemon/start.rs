@@ -11,10 +11,11 @@ use ringfort_control_plane::lifecycle::bootstrap::{
     form, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort_control_plane::{
-    announce, await_safe_stop, catch_up, hand_over, load_initial_users, report_lost_replicas,
-    serve_status, sync_with_leader, watch_health, MetaService,
+    announce, await_safe_stop, catch_up, configured_users, hand_over, load_initial_users,
+    report_lost_replicas, serve_status, sync_with_leader, watch_health, MetaService,
 };
 use ringfort_controller::bootstrap::{Setup, Stored};
+use ringfort_node::auth::users::StoredUsers;
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::membership::own_address::{announced_host, is_kept, Announced};
 use ringfort_node::metrics::report::{Identity, ServingState};
@@ -73,6 +74,7 @@ pub fn serve(
     if let Some(certificates) = certificates.clone() {
         settings.load_tls_with(certificates.loader());
     }
+    let configured = configured_users(settings)?;
     let mut ports = ReservedPorts::bind(&startup)?;
     let cluster_addresses = addresses_of(ports.cluster.as_ref());
     let memcached_addresses = addresses_of(ports.memcached.as_ref());
@@ -94,7 +96,9 @@ pub fn serve(
         .enable_all()
         .build()?;
     let mut signals = runtime.block_on(async { signals.map_or_else(StopSignals::catch, Ok) })?;
-    let early = StartingNode::new(settings.clone());
+    let known = directory.topology()?;
+    let stored = known.as_ref().map(StoredUsers::of).unwrap_or_default();
+    let early = StartingNode::new(settings.clone(), identity.clone(), stored.or(&configured));
     let http = ports.http.take().map(Listener::into_sockets);
     let https = ports.tls.http.take().map(Listener::into_sockets);
     let admin = match http.is_some() || https.is_some() {
@@ -108,8 +112,8 @@ pub fn serve(
     let plain = ports.clients.iter().map(|port| (Port::Plain, port));
     let cluster = ports.cluster.iter().map(|port| (Port::Cluster, port));
     let listeners: Vec<_> = plain.chain(cluster).collect();
-    let startup_server = StartupServer::open(settings, &identity, early.clone(), &listeners)?;
-    let has_peers = directory.topology()?.is_some_and(|it| it.nodes.len() > 1);
+    let startup_server = StartupServer::open(early.clone(), &listeners)?;
+    let has_peers = known.is_some_and(|it| it.nodes.len() > 1);
     let restart = (has_peers && !directory.is_new_founder()).then(ExtendedTimeout::begin);
     if restart.is_none() {
         // Before bootstrap: a script that starts nodes one by one would otherwise hang at the first.
@@ -146,6 +150,7 @@ pub fn serve(
     if let Some(certificate) = membership.home.certificate() {
         let _ = shared.peer_certificate.set(certificate.clone());
     }
+    shared.users.assume(configured);
     early.hand_to(shared.clone());
     let directory = Arc::into_inner(directory).ok_or("the data directory is still in use")?;
     let founder = Founder::of(&directory, &startup, &membership.topology);

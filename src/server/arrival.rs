@@ -3,8 +3,9 @@
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
+use ringfort_node::auth::users::Users;
 use ringfort_node::peer::AcceptedPeer;
-use ringfort_node::{Client, ConnKey, ConnectionPermit, Session, Shared};
+use ringfort_node::{Client, ConnectionPermit, OpenConn, Session, Shared};
 use ringfort_protocol::OwnedArgs;
 use rustls::ServerConnection;
 
@@ -114,18 +115,18 @@ pub(crate) struct HandoffState {
     pub replies: Vec<u8>,
     /// Its last successful AUTH, to be checked again against the cluster's users.
     pub login: Option<OwnedArgs>,
-    /// Whether its identity needs no second check.
-    pub is_trusted: bool,
+    /// The users by which its session was checked. `None` if it needs no second check.
+    pub users: Option<Arc<Users>>,
 }
 
 impl HandoffState {
-    pub fn new(session: Session, is_trusted: bool) -> Self {
+    pub fn new(session: Session, users: Option<Arc<Users>>) -> Self {
         Self {
             session,
             requests: Vec::new(),
             replies: Vec::new(),
             login: None,
-            is_trusted,
+            users,
         }
     }
 }

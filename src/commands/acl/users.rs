@@ -20,8 +20,6 @@ pub const DEFAULT_USER: &[u8] = b"default";
 pub struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     keeps_default: bool,
-    /// Whether `default` has this node's own password, which the node knew before it contacted the cluster.
-    has_own_password: bool,
 }
 
 impl Default for Users {
@@ -42,9 +40,7 @@ pub struct UsersChange {
 impl Users {
     /// Parses the stored users. `password` is that of `default`, unless that user is stored too.
     pub fn new<'a>(kept: impl Iterator<Item = (&'a str, &'a [u8])>, password: &str) -> Self {
-        let mut users = Self::with_default(kept, || User::default_with(password));
-        users.has_own_password = !users.keeps_default;
-        users
+        Self::with_default(kept, || User::default_with(password))
     }
 
     /// The same, for a cluster-wide password of `default` that is known by its hash.
@@ -68,7 +64,6 @@ impl Users {
         Self {
             by_name,
             keeps_default,
-            has_own_password: false,
         }
     }
 
@@ -196,11 +191,6 @@ impl Users {
         name != DEFAULT_USER || self.keeps_default
     }
 
-    /// Whether this node has known the complete user since startup, before it contacted the cluster.
-    pub fn is_known_alone(&self, name: &[u8]) -> bool {
-        name == DEFAULT_USER && self.has_own_password
-    }
-
     fn remove<'a>(
         &self,
         names: impl Iterator<Item = &'a [u8]>,
@@ -224,7 +214,7 @@ impl Users {
 
 /// The storage key of a user. Names are arbitrary bytes and storage keys are text, so each byte becomes the character
 /// with that code point.
-fn kept_name(name: &[u8]) -> String {
+pub fn kept_name(name: &[u8]) -> String {
     name.iter().copied().map(char::from).collect()
 }
 

@@ -227,10 +227,10 @@ impl Session {
         self.user = (!is_usual).then(|| user.clone());
     }
 
-    /// Called once the cluster's users are known. A session that logged in before then must authenticate again, unless
-    /// its user was already fully known to this node or needs no password.
-    pub fn prove_again(&mut self, users: &Users, login: Option<OwnedArgs>) {
-        if self.is_own || users.is_known_alone(self.user_name()) {
+    /// The node has learned that the users are not those by which it has checked this session `before`. If its user differs,
+    /// the session must authenticate again, unless that user needs no password.
+    pub fn prove_again(&mut self, before: &Users, users: &Users, login: Option<OwnedArgs>) {
+        if self.is_own || before.find(self.user_name()) == users.find(self.user_name()) {
             return;
         }
         let is_open = |user: &Arc<User>| user.is_open();

@@ -9,11 +9,11 @@ use tokio::task::spawn_blocking;
 
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::auth::logins::hashing;
-use ringfort_node::auth::users::file;
+use ringfort_node::auth::users::{file, Hashing, StoredUsers, User};
 use ringfort_node::Local;
 use ringfort_node::Shared;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
-use ringfort_settings::{read_text, Settings};
+use ringfort_settings::{read_text, PasswordHash, Settings};
 
 use super::functions::submit;
 
@@ -94,12 +94,18 @@ pub(crate) async fn password_request(
     Ok(OperatorRequest::Users { command })
 }
 
-/// Gives the cluster this node's configured users, if it has none yet. Call it before accepting
-/// clients.
+/// Gives the cluster this node's configured users, if it has none yet. From then on, only the
+/// cluster's users apply.
 ///
 /// # Errors
 /// The users cannot be read, or the cluster rejects them.
 pub async fn load_initial_users(shared: &Shared) -> Result<(), String> {
+    load_if_first(shared).await?;
+    shared.users.assume(StoredUsers::default());
+    Ok(())
+}
+
+async fn load_if_first(shared: &Shared) -> Result<(), String> {
     let startup = shared.settings.startup();
     if startup.acl_file.is_empty() && startup.users.is_empty() {
         return Ok(());
@@ -123,46 +129,53 @@ pub async fn load_initial_users(shared: &Shared) -> Result<(), String> {
     }
 }
 
-/// Reads the users of `aclfile` or `user` as a start does.
+/// Reads the users of `aclfile` or `user`, for [`NodeUsers::assume`](ringfort_node::auth::users::NodeUsers::assume).
 ///
 /// # Errors
-/// The reason for which the node would not start.
-pub fn check_users(settings: &Settings) -> Result<(), String> {
-    from_settings(settings).map(drop)
+/// The reason for which the node cannot start.
+pub fn configured_users(settings: &Settings) -> Result<StoredUsers, String> {
+    // A slow hash for each password would delay the start, and these hashes are never stored.
+    let hashing = Hashing {
+        kind: PasswordHash::Sha256,
+        ..hashing(settings)
+    };
+    Ok(StoredUsers::from_file(&from_settings(settings, &hashing)?))
 }
 
-/// Runs `read` on the thread that hashes passwords.
+/// Runs `read` on the thread that hashes passwords. Returns the users in the format of an ACL file.
 async fn hashed(
     shared: &Shared,
-    read: fn(&Settings) -> Result<Vec<u8>, String>,
+    read: fn(&Settings, &Hashing) -> Result<Vec<User>, String>,
 ) -> Result<Vec<u8>, String> {
     let settings = shared.settings.clone();
-    let text = shared.users.logins.offload(move || read(&settings)).await;
-    text.unwrap_or_else(|| Err(HASHING_BUSY.into()))
+    let read = move || read(&settings, &hashing(&settings));
+    let users = shared
+        .users
+        .logins
+        .offload(read)
+        .await
+        .ok_or(HASHING_BUSY)??;
+    Ok(file::written(users.iter()))
 }
 
-/// The users that the node starts with, in the format of an ACL file with hashed passwords.
-fn from_settings(settings: &Settings) -> Result<Vec<u8>, String> {
+/// The users that the node starts with.
+fn from_settings(settings: &Settings, hashing: &Hashing) -> Result<Vec<User>, String> {
     let startup = settings.startup();
     match (startup.acl_file.as_str(), startup.users.as_str()) {
         ("", lines) => {
             let lines: Vec<String> = lines.lines().map(|line| format!("user {line}")).collect();
-            let text = with_hashes(settings, lines.join("\n").as_bytes());
-            text.map_err(|error| format!("setting 'user', text {error}"))
+            let users = file::read(lines.join("\n").as_bytes(), hashing);
+            users.map_err(|error| format!("setting 'user', text {error}"))
         }
-        (_, "") => from_file(settings),
+        (_, "") => from_file(settings, hashing),
         _ => Err("users are given by 'user' and by 'aclfile': leave one of them out".into()),
     }
 }
 
-fn from_file(settings: &Settings) -> Result<Vec<u8>, String> {
+fn from_file(settings: &Settings, hashing: &Hashing) -> Result<Vec<User>, String> {
     let path = &settings.startup().acl_file;
     let text = read_text(Path::new(path)).map_err(|error| format!("{path}: {error}"))?;
-    with_hashes(settings, &text).map_err(|error| format!("{path}:{error}"))
-}
-
-fn with_hashes(settings: &Settings, text: &[u8]) -> Result<Vec<u8>, String> {
-    Ok(file::written(file::read(text, &hashing(settings))?.iter()))
+    file::read(&text, hashing).map_err(|error| format!("{path}:{error}"))
 }
 
 async fn save(shared: &Shared, path: PathBuf) -> Result<(), String> {

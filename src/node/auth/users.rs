@@ -2,7 +2,10 @@
 //! with it and survive restarts. Also turns ACL changes into commands for the meta group.
 
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicU64,
+    Ordering::{Acquire, Relaxed, Release},
+};
 use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
@@ -10,8 +13,9 @@ use ringfort_cluster::topology::{MetadataMap, Topology};
 use ringfort_cluster::{Epoch, NodeId};
 
 pub use ringfort_commands::acl::file;
-use ringfort_commands::acl::password::Hashing;
-use ringfort_commands::acl::Users;
+use ringfort_commands::acl::kept_name;
+pub use ringfort_commands::acl::password::Hashing;
+pub use ringfort_commands::acl::{User, Users};
 use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::{Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
@@ -22,72 +26,119 @@ use super::logins::Logins;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
 use crate::os::clock::steady_clock;
+use crate::os::lock::Lock;
 
 /// A node that has not heard from the meta leader for this long refuses logins of users that may
 /// have been removed meanwhile.
 const OUT_OF_TOUCH_MS: u64 = 10_000;
 
+/// The users in the form in which the cluster stores them.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct StoredUsers {
+    rules: MetadataMap,
+    /// The hash of the cluster-wide password. It is that of `default`, as long as `rules` lacks that user.
+    password_hash: Option<String>,
+}
+
+impl StoredUsers {
+    pub fn of(topology: &Topology) -> Self {
+        Self {
+            rules: topology.users.clone(),
+            password_hash: password_hash(topology).map(Into::into),
+        }
+    }
+
+    /// What a cluster stores when it loads these users.
+    pub fn from_file(users: &[User]) -> Self {
+        let rules = users.iter().map(|it| (kept_name(it.name()), it.rules()));
+        Self {
+            rules: rules.collect(),
+            password_hash: None,
+        }
+    }
+
+    /// Takes from `other` what is missing here: all the users, or the password.
+    #[must_use]
+    pub fn or(mut self, other: &Self) -> Self {
+        if self.rules.is_empty() {
+            self.rules.clone_from(&other.rules);
+        }
+        self.password_hash = self.password_hash.or_else(|| other.password_hash.clone());
+        self
+    }
+
+    /// `requirepass` is this node's.
+    fn parse(&self, requirepass: &str) -> Users {
+        let kept = self.rules.iter().map(|(name, rules)| (&**name, &**rules));
+        match &self.password_hash {
+            None => Users::new(kept, requirepass),
+            Some(hash) => Users::with_hash(kept, hash),
+        }
+    }
+}
+
 /// The users, and what they were computed from.
 #[derive(Default)]
 struct UserSet {
-    stored: MetadataMap,
-    password: Option<DefaultPassword>,
+    stored: StoredUsers,
+    requirepass: Option<String>,
     /// Grows with each change of the users; starts at 1.
     version: u64,
     users: Arc<Users>,
-}
-
-/// The password of `default`, as long as the cluster does not store that user.
-#[derive(PartialEq, Eq)]
-enum DefaultPassword {
-    Own(String),
-    /// The hash of the cluster-wide password.
-    OfCluster(String),
-}
-
-impl DefaultPassword {
-    /// `own` is this node's `requirepass`.
-    fn now(topology: &Topology, own: &str) -> Self {
-        match password_hash(topology) {
-            Some(hash) => Self::OfCluster(hash.into()),
-            None => Self::Own(own.into()),
-        }
-    }
 }
 
 /// The node's authentication state.
 #[derive(Default)]
 pub struct NodeUsers {
     set: Versioned<UserSet>,
+    /// See [`NodeUsers::assume`].
+    assumed: Mutex<StoredUsers>,
+    assumed_version: AtomicU64,
     pub logins: Arc<Logins>,
     pub acl_log: Mutex<AclLog>,
     /// When the meta leader last confirmed the topology, on the steady clock.
     confirmed_ms: AtomicU64,
 }
 
-/// Grows whenever the topology or the settings change, since both versions only grow. Never 0.
-#[inline]
-fn source_version(topology: &TopologyCell, settings: &Settings) -> u64 {
-    1 + topology.epoch().0 + settings.version()
-}
-
 impl NodeUsers {
+    /// Grows whenever a source of the users changes, since their versions only grow. Never 0.
+    #[inline]
+    fn source_version(&self, topology: &TopologyCell, settings: &Settings) -> u64 {
+        1 + topology.epoch().0 + settings.version() + self.assumed_version.load(Acquire)
+    }
+
     fn newest(&self, topology: &TopologyCell, settings: &Settings) -> Arc<UserSet> {
-        self.set.derived(source_version(topology, settings), |old| {
-            let topology = topology.current();
-            let password = DefaultPassword::now(&topology, &settings.live().requirepass);
-            if old.stored == topology.users && old.password.as_ref() == Some(&password) {
-                return old.clone();
-            }
-            let users = Arc::new(users_of(&topology, &password));
-            self.logins.users_changed(&users);
-            Arc::new(UserSet {
-                stored: topology.users.clone(),
-                password: Some(password),
-                version: old.version + 1,
-                users,
+        self.set
+            .derived(self.source_version(topology, settings), |old| {
+                let (stored, requirepass) =
+                    (self.stored(topology), settings.live().requirepass.clone());
+                if old.stored == stored && old.requirepass.as_ref() == Some(&requirepass) {
+                    return old.clone();
+                }
+                let users = Arc::new(stored.parse(&requirepass));
+                self.logins.users_changed(&users);
+                Arc::new(UserSet {
+                    stored,
+                    requirepass: Some(requirepass),
+                    version: old.version + 1,
+                    users,
+                })
             })
-        })
+    }
+
+    /// Sets the users that apply while the topology has none: a starting node serves clients before it has a topology, and before
+    /// the cluster has loaded the configured users.
+    pub fn assume(&self, users: StoredUsers) {
+        let mut assumed = self.assumed.locked();
+        if *assumed != users {
+            *assumed = users;
+            self.assumed_version.fetch_add(1, Release);
+        }
+    }
+
+    /// The users in effect.
+    pub(crate) fn stored(&self, topology: &TopologyCell) -> StoredUsers {
+        StoredUsers::of(&topology.current()).or(&self.assumed.locked())
     }
 
     pub fn current(&self, topology: &TopologyCell, settings: &Settings) -> Arc<Users> {
@@ -108,15 +159,6 @@ impl NodeUsers {
     }
 }
 
-fn users_of(topology: &Topology, password: &DefaultPassword) -> Users {
-    let kept = topology.users.iter();
-    let kept = kept.map(|(name, rules)| (&**name, &**rules));
-    match password {
-        DefaultPassword::Own(password) => Users::new(kept, password),
-        DefaultPassword::OfCluster(hash) => Users::with_hash(kept, hash),
-    }
-}
-
 /// What the current users are derived from.
 pub type UserSources<'a> = (&'a NodeUsers, &'a TopologyCell, &'a Settings);
 
@@ -125,7 +167,7 @@ pub type UserSources<'a> = (&'a NodeUsers, &'a TopologyCell, &'a Settings);
 pub struct UsersReader(RefCell<VersionedReader<UserSet>>);
 
 impl UsersReader {
-    /// The version of the current users. Costs two atomic loads while nothing changes.
+    /// The version of the current users. Costs three atomic loads while nothing changes.
     #[inline]
     pub fn version(&self, sources: UserSources) -> u64 {
         self.read(sources, |set| set.version)
@@ -142,7 +184,7 @@ impl UsersReader {
         get(self
             .0
             .borrow_mut()
-            .at(source_version(topology, settings), load))
+            .at(users.source_version(topology, settings), load))
     }
 }
 
@@ -154,8 +196,10 @@ pub fn change(
     hashing: &Hashing,
     args: &OwnedArgs,
 ) -> (Option<MetaCommand>, Vec<u8>) {
-    let password = DefaultPassword::now(topology, password);
-    match users_of(topology, &password).change(&args.as_args(), hashing) {
+    match StoredUsers::of(topology)
+        .parse(password)
+        .change(&args.as_args(), hashing)
+    {
         Ok(change) => {
             let has_any = !change.items.is_empty();
             let command = MetaCommand::SetItems {

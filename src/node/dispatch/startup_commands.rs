@@ -57,7 +57,6 @@ pub struct EarlyCommands {
 impl EarlyCommands {
     /// For start-up. `shared` exists only for this phase.
     pub fn new(shared: Arc<Shared>) -> Self {
-        shared.users.logins.begin();
         Self {
             names: CommandNames::of(shared.settings.startup()),
             host: NodeHost::new(shared, 0),
@@ -86,16 +85,42 @@ impl EarlyCommands {
         }
     }
 
+    /// Whether a command that got [`EarlyOutcome::Later`] at a starting node waits until the node serves. Redis never answers LOADING
+    /// to a command with the flag `loading`, so clients do not expect it: some do not even look at the reply to SUBSCRIBE.
+    pub fn holds(&self, session: &Session, args: Args, state: &ServingState) -> bool {
+        let Some(command) = self
+            .called(args)
+            .filter(|it| it.command.flags.has(Flags::LOADING))
+        else {
+            return false;
+        };
+        match (&*command.full_name, &session.queue) {
+            // [`EarlyCommands::give_up`] accepts these.
+            ("multi" | "unwatch", None) | ("discard", Some(_)) => false,
+            // A transaction that has lost a command fails anyway.
+            (_, Some(queue)) => !queue.is_spoiled,
+            // The password may be right by the cluster's current users, so the client is told to try again.
+            ("auth" | "hello", None) => false,
+            // It needs the cluster's leader. Without one, a node that serves would fail it too.
+            _ if is_early(command, self.allowed) => !matches!(state, ServingState::Waiting(_)),
+            _ => true,
+        }
+    }
+
+    fn called(&self, args: Args) -> Option<&'static Registered> {
+        let renamed = self
+            .names
+            .as_ref()
+            .and_then(|names| names.translated(&args));
+        registry().called(&renamed.as_ref().map_or(args, OwnedArgs::as_args), None)
+    }
+
     /// Answers a command that cannot wait for [`EarlyOutcome::Later`] with the error `why`.
     ///
     /// MULTI succeeds, as in Redis. Otherwise the rest of a pipelined transaction would run as single
     /// commands if the node became ready in the middle of it.
     pub fn give_up(&self, session: &mut Session, args: Args, why: &str, out: &mut Vec<u8>) {
-        let renamed = self
-            .names
-            .as_ref()
-            .and_then(|names| names.translated(&args));
-        let command = registry().called(&renamed.as_ref().map_or(args, OwnedArgs::as_args), None);
+        let command = self.called(args);
         let mut reply = Reply::new(out, session.proto);
         match (command.map(|it| &*it.full_name), session.queue.is_some()) {
             (Some("multi"), false) => {
@@ -133,13 +158,17 @@ impl EarlyCommands {
         if let Some(refusal) = gate::refusal(command.command, session, &self.host) {
             return refuse(session, reply, refusal.text());
         }
-        if let Some(refusal) = gate::denial(command, &args, session, &self.host) {
-            return refuse(session, reply, refusal.text());
-        }
         let is_queued =
             session.queue.is_some() && !["quit", "reset"].contains(&&*command.full_name);
         // A Sentinel port passes on only commands that it supports.
-        if is_queued || !session.is_sentinel && !is_early(command, self.allowed) {
+        let is_later = is_queued || !session.is_sentinel && !is_early(command, self.allowed);
+        // The user may have been granted the right while this node was down.
+        if !(is_later && self.is_starting) {
+            if let Some(refusal) = gate::denial(command, &args, session, &self.host) {
+                return refuse(session, reply, refusal.text());
+            }
+        }
+        if is_later {
             return EarlyOutcome::Later;
         }
         let call = Call {

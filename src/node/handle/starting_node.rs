@@ -1,5 +1,5 @@
-//! The HTTP port's view of a node that is still finding its cluster. Once [`Shared`] exists, all
-//! calls are delegated to it.
+//! A node that is still finding its cluster, as the HTTP port and the first clients see it. Once the
+//! node's [`Shared`] exists, all calls are delegated to it.
 
 use std::future::ready;
 use std::io;
@@ -14,12 +14,13 @@ use ringfort_settings::Settings;
 use super::{ConsoleReport, NodeHandle};
 use crate::api::IndexView;
 use crate::api::{refused, AnswerFuture, BackupStart, OperatorRequest, Refusal};
-use crate::auth::logins::{LoginAttempt, LoginFuture, Logins};
+use crate::auth::logins::{LoginAttempt, LoginFuture};
+use crate::auth::users::StoredUsers;
 use crate::changefeed::backups::BackupSource;
 use crate::handle::bridge::{HttpClient, HttpPermit};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
-use crate::metrics::report::{NodeReport, ServingState};
+use crate::metrics::report::{Identity, NodeReport, ServingState};
 use crate::shared::Shared;
 use crate::state::reply_memory::ReplyMemory;
 
@@ -28,24 +29,35 @@ const DISCOVERING: &str = "waiting to find this node's cluster";
 
 /// A [`NodeHandle`] that is available from the start of the process.
 pub struct StartingNode {
-    settings: Arc<Settings>,
+    /// Stands in for the state of the node, which is created once its shards are known.
+    provisional: Arc<Shared>,
     /// What the node is waiting for.
     waiting: Mutex<Option<String>>,
     node: OnceLock<Arc<Shared>>,
-    /// A node can wait for its cluster indefinitely, so guessing is limited from the start.
-    logins: Arc<Logins>,
 }
 
 impl StartingNode {
-    pub fn new(settings: Arc<Settings>) -> Arc<Self> {
-        let logins = Arc::new(Logins::default());
-        logins.begin();
+    /// `users` apply until the node knows those of its cluster.
+    pub fn new(settings: Arc<Settings>, identity: Identity, users: StoredUsers) -> Arc<Self> {
+        let provisional = Shared::new(settings, identity);
+        provisional.users.logins.begin();
+        provisional.users.assume(users);
         Arc::new(Self {
-            logins,
-            settings,
+            provisional,
             waiting: Mutex::default(),
             node: OnceLock::new(),
         })
+    }
+
+    /// The state on which commands run during the start, with the node's current users and serving state.
+    pub fn provisional(&self) -> &Arc<Shared> {
+        self.provisional.lifecycle.set_state(self.state());
+        if let Some(node) = self.node.get() {
+            self.provisional
+                .users
+                .assume(node.users.stored(&node.topology));
+        }
+        &self.provisional
     }
 
     /// Sets what the node is waiting for, as shown to the operator.
@@ -59,6 +71,7 @@ impl StartingNode {
     /// Delegates all further calls to `node`.
     pub fn hand_to(&self, node: Arc<Shared>) {
         let _ = self.node.set(node);
+        self.provisional();
     }
 }
 
@@ -108,18 +121,11 @@ impl NodeHandle for StartingNode {
     }
 
     fn settings(&self) -> &Settings {
-        &self.settings
+        &self.provisional.settings
     }
 
     fn users(&self) -> Arc<Users> {
-        match self.node.get() {
-            Some(node) => node.users(),
-            // The cluster's users are not known yet.
-            None => Arc::new(Users::new(
-                std::iter::empty(),
-                &self.settings.live().requirepass,
-            )),
-        }
+        self.node.get().unwrap_or(&self.provisional).users_now()
     }
 
     fn hears_cluster(&self) -> bool {
@@ -163,16 +169,10 @@ impl NodeHandle for StartingNode {
     }
 
     fn log_in(&self, attempt: LoginAttempt) -> LoginFuture {
-        match self.node.get() {
-            Some(node) => NodeHandle::log_in(&**node, attempt),
-            None => {
-                let (logins, users) = (self.logins.clone(), self.users());
-                Box::pin(async move {
-                    logins.decide(|| users.clone(), attempt).await?;
-                    Ok(users.default_user().clone())
-                })
-            }
-        }
+        self.node
+            .get()
+            .unwrap_or(&self.provisional)
+            .log_in_async(attempt)
     }
 
     fn operate(&self, request: OperatorRequest) -> AnswerFuture {
@@ -195,13 +195,16 @@ impl NodeHandle for StartingNode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::report::Identity;
     use ringfort_settings::Builder;
 
     #[test]
     fn a_starting_node_reports_why_it_waits_until_it_is_handed_over() {
         let settings = Arc::new(Builder::new().build());
-        let early = StartingNode::new(settings.clone());
+        let early = StartingNode::new(
+            settings.clone(),
+            Identity::default(),
+            StoredUsers::default(),
+        );
         assert_eq!(early.state(), ServingState::Waiting(DISCOVERING.into()));
         early.waits("waiting for two more nodes");
         let waiting = ServingState::Waiting("waiting for two more nodes".into());

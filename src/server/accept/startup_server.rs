@@ -20,17 +20,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep_until, Instant};
 
+use ringfort_node::auth::users::{apply_permissions, Users};
 use ringfort_node::dispatch::startup_commands::{
     why_not_yet, EarlyCommands, EarlyOutcome as Outcome, SCRIPT_RUNS,
 };
 use ringfort_node::handle::starting_node::StartingNode;
-use ringfort_node::metrics::report::Identity;
 use ringfort_node::os::process;
 use ringfort_node::os::tasks::{abort_all, boxed, runtime};
 use ringfort_node::NodeHandle;
-use ringfort_node::{login_in, steady_clock, Client, Shared};
+use ringfort_node::{login_in, steady_clock, Client, Pending, Session, Shared};
 use ringfort_protocol::{Args, OwnedArgs, Parsed, ParserLimits, RequestParser, LINE_BYTES_MAX};
-use ringfort_settings::Settings;
 
 use super::listener::Listener;
 use crate::arrival::{Arrival, ArrivalSender, HandoffState, NewClient, Port, ARRIVALS_MAX};
@@ -102,10 +101,11 @@ impl EarlyServer {
         tasks.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Updates the node's state, which the next command may report.
-    fn refresh_state(&self) {
-        if let Phase::Starting { node, .. } = &self.phase {
-            self.shared.lifecycle.set_state(node.state());
+    /// Updates what the next command may depend on. Returns the users, if the node has yet to learn those of its cluster.
+    fn refresh(&self) -> Option<Arc<Users>> {
+        match &self.phase {
+            Phase::Starting { node, .. } => Some(node.provisional().users_now()),
+            Phase::Scripts => None,
         }
     }
 
@@ -123,6 +123,14 @@ impl EarlyServer {
         }
     }
 
+    /// Whether a command that cannot run yet waits for the workers, however long that takes.
+    fn holds(&self, session: &Session, args: Args) -> bool {
+        match &self.phase {
+            Phase::Starting { node, .. } => self.commands.holds(session, args, &node.state()),
+            Phase::Scripts => false,
+        }
+    }
+
     fn refusal(&self) -> String {
         match &self.phase {
             Phase::Starting { node, .. } => why_not_yet(&node.state()),
@@ -136,14 +144,8 @@ impl StartupServer {
     ///
     /// # Errors
     /// No thread or file descriptor is available.
-    pub fn open(
-        settings: &Arc<Settings>,
-        identity: &Identity,
-        node: Arc<StartingNode>,
-        ports: &[(Port, &Listener)],
-    ) -> io::Result<Self> {
-        // Only for this phase: the node's real state is created once its shards are known.
-        let shared = Shared::new(settings.clone(), identity.clone());
+    pub fn open(node: Arc<StartingNode>, ports: &[(Port, &Listener)]) -> io::Result<Self> {
+        let shared = node.provisional().clone();
         let listeners = ports
             .iter()
             .map(|(port, listener)| Ok((*port, listener.try_clone()?)));
@@ -172,9 +174,16 @@ impl StartupServer {
     pub async fn hand_off(self, shared: &Arc<Shared>, workers: &[ArrivalSender]) -> io::Result<()> {
         self.ready.send_replace(true);
         let clients = self.thread.join();
-        let clients = clients.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let mut clients = clients.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         // Exactly here: after the last LOADING reply, and before the first command is served.
         shared.lifecycle.loaded();
+        if !shared.users.are_fresh(&shared.topology) {
+            // Their users may have been revoked while this node was down. A new login says why it is refused.
+            let users = shared.users_now();
+            clients.retain(|it| {
+                it.handoff.login.is_none() || !users.may_be_revoked(it.handoff.session.user_name())
+            });
+        }
         distribute(shared, clients, workers).await;
         Ok(())
     }
@@ -235,13 +244,15 @@ async fn serve_client(
     let Arrival::Client(new) = arrival else {
         return None;
     };
+    let users = server.shared.users_now();
     let session = new.new_session(&server.shared).ok()?;
     let client = Client::new(session.clone(), 0, new.stream.as_raw_fd(), steady_clock());
     let mut early = EarlyClient {
         stream: TcpStream::from_std(new.stream).ok()?,
         client: client.clone(),
-        handoff: HandoffState::new(session, false),
+        handoff: HandoffState::new(session, Some(users)),
         parser: RequestParser::new(ParserLimits::default()),
+        is_held: false,
     };
     server.shared.clients.add(client);
     let stays = tokio::select! {
@@ -265,13 +276,16 @@ struct EarlyClient {
     client: Arc<Client>,
     handoff: HandoffState,
     parser: RequestParser,
+    /// The first buffered request waits for the workers.
+    is_held: bool,
 }
 
 impl EarlyClient {
     /// Serves requests until the client disconnects. Cancel-safe.
     async fn serve(&mut self, server: &EarlyServer) -> io::Result<()> {
         loop {
-            let keeps_open = self.answer(server).await;
+            // A held client is still read from, so that its disconnect is noticed.
+            let keeps_open = self.is_held || self.answer(server).await;
             self.send()?;
             let has_sent = self.handoff.replies.is_empty();
             if !keeps_open && has_sent {
@@ -323,10 +337,23 @@ impl EarlyClient {
     async fn answer(&mut self, server: &EarlyServer) -> bool {
         let mut at = 0;
         let keeps_open = loop {
+            let before = self.handoff.users.as_ref();
+            let changed =
+                (server.refresh().zip(before)).filter(|(now, before)| !Arc::ptr_eq(now, before));
+            if let Some((users, before)) = changed.map(|(now, before)| (now, before.clone())) {
+                self.handoff.requests.drain(..std::mem::take(&mut at));
+                if !self.check_again(server, &before, users).await {
+                    return false;
+                }
+            }
             match self.answer_next(server, at) {
                 Next::Continue(next) => at = next,
                 Next::Incomplete => break true,
                 Next::Ends => break false,
+                Next::Held => {
+                    self.is_held = true;
+                    break true;
+                }
                 Next::Waits(until) => {
                     // The request stays buffered, in case a worker takes over meanwhile.
                     self.handoff.requests.drain(..std::mem::take(&mut at));
@@ -345,6 +372,26 @@ impl EarlyClient {
         };
         self.handoff.requests.drain(..at);
         keeps_open
+    }
+
+    /// Checks the session by the users that the node knows now. Returns false if its user is gone.
+    async fn check_again(
+        &mut self,
+        server: &EarlyServer,
+        before: &Users,
+        users: Arc<Users>,
+    ) -> bool {
+        let session = &mut self.handoff.session;
+        session.prove_again(before, &users, self.handoff.login.clone());
+        if let Some(Pending::Login(login)) = session.pending.take() {
+            session.wants_pending = true;
+            let verdict = server.shared.decide_login(&login, &session.address).await;
+            session.authenticated = verdict == Some(Ok(()));
+        }
+        let is_known = apply_permissions(session, &users);
+        // Last, because a worker that takes over meanwhile has to repeat the check.
+        self.handoff.users = Some(users);
+        is_known
     }
 
     fn answer_next(&mut self, server: &EarlyServer, at: usize) -> Next {
@@ -370,7 +417,6 @@ impl EarlyClient {
                 return Next::Ends;
             }
         };
-        server.refresh_state();
         let (args, mark) = (Args::new(requests, &spans), replies.len());
         match server.commands.run(session, args, replies) {
             Outcome::Answered if session.close_after_reply => return Next::Ends,
@@ -394,6 +440,10 @@ impl EarlyClient {
                     restore_inline(requests, line);
                     return Next::Waits(until);
                 }
+                None if server.holds(session, args) => {
+                    restore_inline(requests, line);
+                    return Next::Held;
+                }
                 None => (server.commands).give_up(session, args, &server.refusal(), replies),
             },
         }
@@ -415,6 +465,8 @@ enum Next {
     Incomplete,
     /// The request cannot run yet, and is retried at this time.
     Waits(Instant),
+    /// The request runs when a worker has taken the client over.
+    Held,
     /// The request is retried once this login has been checked.
     LogsIn(OwnedArgs),
     /// The connection is closed without running further requests.

@@ -50,9 +50,9 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     let (session, requests, replies) = match new.handoff.take() {
         Some(handoff) => {
             let mut session = handoff.session;
-            if !handoff.is_trusted {
+            if let Some(before) = &handoff.users {
                 // The cluster's users are known now.
-                session.prove_again(&local.shared.users_now(), handoff.login);
+                session.prove_again(before, &local.shared.users_now(), handoff.login);
             }
             (session, handoff.requests, handoff.replies)
         }

@@ -2,17 +2,29 @@
 
 use std::sync::Arc;
 
+use ringfort_node::auth::users::{file, Hashing, StoredUsers};
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::{LoadedNode, Shared};
-use ringfort_settings::Builder;
+use ringfort_settings::{Builder, PasswordHash};
 
 use crate::tests::harness::TestClient;
 use crate::{bind, Port, StartupServer, Workers};
 
+const LOADING: &str = "-LOADING Redis is loading the dataset in memory";
+
 /// Runs `meanwhile` while a node loads and `afterwards` once it serves. `timeout` is
 /// `unavailable-wait-ms`.
 fn load(timeout: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn(&mut TestClient)) {
+    load_with(timeout, |client, _| meanwhile(client), afterwards);
+}
+
+/// As [`load`]. `meanwhile` also gets the state of the node.
+fn load_with(
+    timeout: &str,
+    meanwhile: impl Fn(&mut TestClient, &Shared),
+    afterwards: impl Fn(&mut TestClient),
+) {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = [
         ("dir", dir.path().to_str().expect("text")),
@@ -23,14 +35,18 @@ fn load(timeout: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn(
     let startup = settings.startup().clone();
     let listener = bind(&startup.bind, 0, 64).expect("a port");
     let shared = Shared::new(settings.clone(), Identity::default());
-    let early = StartingNode::new(settings.clone());
+    let early = StartingNode::new(
+        settings.clone(),
+        Identity::default(),
+        StoredUsers::default(),
+    );
     early.hand_to(shared.clone());
     let doors = [(Port::Plain, &listener)];
-    let server = StartupServer::open(&settings, &Identity::default(), early, &doors);
+    let server = StartupServer::open(early, &doors);
     let server = server.expect("a thread");
     server.share_client_ids(&shared);
     let mut client = TestClient::of(listener.addresses()[0].port());
-    meanwhile(&mut client);
+    meanwhile(&mut client, &shared);
     let mut node = LoadedNode::load_alone(shared.clone()).expect("an empty directory");
     let workers = Workers::start(node.take_parts(), &shared, None).expect("threads");
     let runtime = tokio::runtime::Builder::new_current_thread().build();
@@ -46,7 +62,7 @@ fn a_transaction_that_loses_a_command_to_the_start_is_aborted() {
     let meanwhile = |client: &mut TestClient| {
         for (command, reply) in [
             ("MULTI", "+OK"),
-            ("SELECT 1", "-LOADING"),
+            ("GET key", "-LOADING"),
             ("EXEC", "-LOADING"),
             ("MULTI", "+OK"),
             ("DISCARD", "+OK"),
@@ -66,9 +82,8 @@ fn a_transaction_that_loses_a_command_to_the_start_is_aborted() {
 #[test]
 fn a_client_hears_that_the_node_loads_and_goes_on_when_it_has() {
     let meanwhile = |client: &mut TestClient| {
-        let loading = "-LOADING Redis is loading the dataset in memory";
-        for command in ["PING", "GET key", "CLIENT KILL ID 7"] {
-            assert_eq!(client.ask(command), loading, "{command}");
+        for command in ["PING", "GET key", "AUTH nobody password"] {
+            assert_eq!(client.ask(command), LOADING, "{command}");
         }
         assert_eq!(client.ask("SELECT 3"), "+OK");
         assert_eq!(client.ask("CLIENT SETNAME early"), "+OK");
@@ -94,5 +109,61 @@ fn what_is_asked_in_the_first_moment_is_run_when_the_node_serves() {
     load("60000", meanwhile, |client| {
         assert_eq!(client.reply(), "+OK");
         assert_eq!(client.reply(), "value");
+    });
+}
+
+/// Regression: SUBSCRIBE got LOADING. Lettuce and go-redis ignore that reply, so they never got a message.
+#[test]
+fn commands_that_a_loading_redis_accepts_wait_for_the_workers() {
+    let pipelines: [&[(&str, &str)]; 5] = [
+        &[("SUBSCRIBE news", "subscribe"), ("PSUBSCRIBE 'a *'", "a *")],
+        &[("PUBLISH news changed", ":0"), ("SET key value", "+OK")],
+        &[("CLIENT TRACKING ON", "+OK")],
+        &[("WATCH key", "+OK")],
+        &[("MULTI", "+OK"), ("ECHO text", "+QUEUED"), ("EXEC", "text")],
+    ];
+    for pipeline in pipelines {
+        let meanwhile = |client: &mut TestClient| {
+            let commands = pipeline.iter().map(|it| it.0);
+            // Its reply shows that the node has seen the commands after it.
+            client.send(&Vec::from_iter(["PING"].into_iter().chain(commands)));
+            assert_eq!(client.reply(), LOADING);
+        };
+        load("0", meanwhile, |client| {
+            for (command, expected) in pipeline {
+                let reply = client.reply();
+                assert!(reply.contains(expected), "{command}: {reply}");
+            }
+        });
+    }
+}
+
+fn users(text: &str) -> StoredUsers {
+    let (kind, seed) = (PasswordHash::Sha256, [0; 32]);
+    StoredUsers::from_file(&file::read(text.as_bytes(), &Hashing { kind, seed }).unwrap())
+}
+
+/// Regression: until it served, a node knew only `requirepass`. Anyone could run CONFIG SET, and users could not log in.
+#[test]
+fn a_starting_node_applies_the_users_that_it_knows() {
+    let meanwhile = |client: &mut TestClient, node: &Shared| {
+        assert_eq!(client.ask("SELECT 1"), "+OK");
+        let app = "user app on >secret ~* +@all -config";
+        node.users
+            .assume(users(&format!("user default on >other +@all\n{app}")));
+        assert!(client.ask("CONFIG SET timeout 7").starts_with("-NOAUTH"));
+        assert_eq!(client.ask("AUTH app secret"), "+OK");
+        assert!(client.ask("CONFIG SET timeout 7").starts_with("-NOPERM"));
+        node.users
+            .assume(users(&format!("user default off\n{app} -echo")));
+        assert!(client.ask("ECHO text").starts_with("-NOPERM"));
+        node.users
+            .assume(users("user default off\nuser app on >changed ~* +@all"));
+        assert!(client.ask("ECHO text").starts_with("-NOAUTH"));
+        assert_eq!(client.ask("AUTH app changed"), "+OK");
+    };
+    load_with("0", meanwhile, |client| {
+        assert_eq!(client.ask("ACL WHOAMI"), "app");
+        assert_eq!(client.ask("SET key value"), "+OK");
     });
 }
