@@ -51,7 +51,7 @@ use ringfort_cluster::entry::SEMANTICS_FIRST;
 use ringfort_cluster::topology::{Leaders, Topology};
 use ringfort_settings::{Durability, LiveView, Settings};
 
-pub use clients::{Client, ConnectionPermit};
+pub use clients::{Client, ConnectionPermit, OpenConn};
 pub use context::{Context, Dispatcher};
 pub use dispatch::shared_reads::{ReadingThread, Requester};
 pub use forward::unblock::UnblockReason;

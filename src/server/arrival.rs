@@ -83,7 +83,7 @@ impl NewClient {
     ) -> Arrival {
         let stream = TcpStream::from(std::os::fd::OwnedFd::from(stream));
         let mut client = Self::new(stream, address, Port::Plain, permit);
-        client.handoff = Some(Box::new(HandoffState::new(session, true)));
+        client.handoff = Some(Box::new(HandoffState::new(session, None)));
         Arrival::Client(client)
     }
 
@@ -137,6 +137,6 @@ pub struct MovedClient {
     pub(crate) tls: Option<Box<ServerConnection>>,
     pub(crate) session: Session,
     pub(crate) client: Arc<Client>,
-    pub(crate) conn: ConnKey,
+    pub(crate) conn: OpenConn,
     pub(crate) permit: ConnectionPermit,
 }

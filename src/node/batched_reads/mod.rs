@@ -98,14 +98,14 @@ pub(crate) fn take(
     else {
         if host.cx_mut().io.outbox(conn).has_batched(Some(slot)) && !planted!(BatchedReadOvertaken)
         {
-            withdraw(host, conn, |it| it == slot);
+            withdraw(host, conn.key(), |it| it == slot);
         }
         return false;
     };
     let (this, cx) = host.batched_reads();
     let seq = cx.io.outbox(conn).reserve_batched(slot, call.wanted);
     let asker = Asker::Client {
-        conn,
+        conn: conn.key(),
         seq,
         slot,
         command: command.id as u16,

@@ -55,7 +55,7 @@ impl Blocking {
 
     /// To be called when a connection may have received all the replies that it waited for.
     pub fn on_answered(&mut self, cx: &mut Context, conn: ConnKey) {
-        if self.client(conn).is_some() && !cx.io.outbox(conn).is_waiting() {
+        if self.client(conn).is_some() && !cx.io.is_waiting(conn) {
             self.clients.remove(&conn.place);
             cx.io.set_blocked(conn, false);
         }
@@ -104,7 +104,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
     };
     session.waits_for_reply = true;
     let client = BlockedClient {
-        conn: call.conn,
+        conn: call.conn.key(),
         location: Location::Resolving,
         unblocked: None,
         timeout_ms,

@@ -2,6 +2,7 @@
 //! writes a few relaxed atomics per read from its socket, not per command.
 
 pub(crate) mod buffers;
+mod connections;
 pub mod http;
 mod pause;
 pub mod proxy_protocol;
@@ -20,6 +21,8 @@ use ringfort_store::Timestamp;
 use crate::metrics::slowlog::Slow;
 use crate::metrics::stats::Counter;
 use crate::os::lock::Lock;
+pub(crate) use connections::ConnTable;
+pub use connections::{ConnKey, OpenConn};
 pub use pause::ClientPause;
 
 const NO_WAIT: u8 = 0;
@@ -29,13 +32,6 @@ const END: u8 = 2;
 const END_BY_ERROR: u8 = 3;
 /// Held by CLIENT PAUSE: counted as blocked, but CLIENT UNBLOCK does not apply.
 const PAUSED: u8 = 4;
-
-/// A connection's index in its worker's slab. `uses` distinguishes it from earlier occupants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnKey {
-    pub place: u32,
-    pub uses: u32,
-}
 
 /// A connection as other threads see it.
 pub struct Client {

@@ -16,13 +16,14 @@ use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
+use crate::clients::OpenConn;
 use crate::group::GroupReplica;
 use crate::membership::group_numbers::group_of_file;
 use crate::membership::view::ViewReader;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
 use crate::request::reader::RequestReader;
-use crate::request::target::{ConnKey, ReplyTo, Waiter};
+use crate::request::target::{ReplyTo, Waiter};
 use crate::state::execution::ExecutionTimer;
 use crate::state::NodeState;
 use active::ActiveGroups;
@@ -253,7 +254,7 @@ impl Context {
     }
 
     /// Sends a reply after those that the connection is still waiting for.
-    pub fn answer(&mut self, conn: ConnKey, wanted: bool, reply: &[u8]) {
+    pub fn answer(&mut self, conn: &OpenConn, wanted: bool, reply: &[u8]) {
         let outbox = self.io.outbox(conn);
         if outbox.is_waiting() {
             let seq = outbox.reserve(wanted);
@@ -263,14 +264,14 @@ impl Context {
         }
     }
 
-    pub fn answer_error(&mut self, conn: ConnKey, wanted: bool, text: &str) {
+    pub fn answer_error(&mut self, conn: &OpenConn, wanted: bool, text: &str) {
         let mut out = Vec::new();
         Reply::new(&mut out, Proto::Resp2).error(text);
         (self.io.stats).error_reply_in(self.io.client_database, &out[1..]);
         self.answer(conn, wanted, &out);
     }
 
-    pub fn answer_protocol_error(&mut self, conn: ConnKey, error: ProtocolError) {
+    pub fn answer_protocol_error(&mut self, conn: &OpenConn, error: ProtocolError) {
         let mut out = Vec::new();
         error.write_reply(&mut out);
         self.io.stats.error_reply(&out[1..]);

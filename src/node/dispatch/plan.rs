@@ -125,7 +125,7 @@ fn plan_read(
     };
     let is_fast = paths == Paths::All && !invocation.caller.untouched;
     match prepared.is_here {
-        _ if !is_fast || !cx.io.may_read(call.conn, prepared.slot) => Plan::Group(group),
+        _ if !is_fast || !cx.io.may_read(call.conn.key(), prepared.slot) => Plan::Group(group),
         true if host.may_read_key(place, key()) => Plan::Read { place },
         false if !cx.shared.leadership.leads(group) => Plan::ReadOnWorker(group),
         _ => Plan::Group(group),
@@ -158,7 +158,7 @@ fn is_read_at_follower(host: &impl OffloadHost, call: &ClientCall, place: usize)
             may_read = may_read && KeyLookup::readable(host, invocation, at).is_some();
         });
     }
-    has_keys && may_read && !invocation.caller.untouched && !cx.io.is_waiting(call.conn)
+    has_keys && may_read && !invocation.caller.untouched && !cx.io.is_waiting(call.conn.key())
 }
 
 /// Plans a command for a group of this worker.
@@ -173,8 +173,9 @@ fn plan_local(
     let invocation = &call.invocation;
     let is_read = !invocation.command.is_write && !invocation.caller.untouched;
     // A command must see the writes that its connection sent before it.
-    let may_read =
-        || !host.cx().io.is_waiting(call.conn) && host.local_read(place, group) == LocalRead::Now;
+    let may_read = || {
+        !host.cx().io.is_waiting(call.conn.key()) && host.local_read(place, group) == LocalRead::Now
+    };
     match paths == Paths::All && is_read && may_read() {
         true => Plan::Read { place },
         false => Plan::Group(group),

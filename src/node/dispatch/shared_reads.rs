@@ -13,7 +13,7 @@ use ringfort_store::{with_shared_lookups, Rng, Timestamp};
 use super::fast_path::FastPath;
 use super::local_read::may_read_key;
 use crate::auth::users::UsersReader;
-use crate::clients::Client;
+use crate::clients::{Client, ConnTable};
 use crate::context::clock::WorkerClock;
 use crate::forward::Forwarding;
 use crate::group::{GroupReplica, KeyToRead};
@@ -23,7 +23,7 @@ use crate::metrics::slowlog::Slow;
 use crate::metrics::stats::WorkerStats;
 use crate::raft::healing::Healing;
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
-use crate::reply::io::{ticks_of, BriefCalls, Outboxes, Slice, SLICE_NS};
+use crate::reply::io::{ticks_of, BriefCalls, Connection, Slice, SLICE_NS};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::look_ahead::{first_steps, look_up};
@@ -56,7 +56,7 @@ pub struct ReadView<'a> {
     pub(crate) map_version: MapVersion,
     pub(crate) healing: &'a Healing,
     pub(crate) forwarding: &'a Forwarding,
-    pub(crate) outboxes: Outboxes<'a>,
+    pub(crate) connections: &'a ConnTable<Connection>,
     pub(crate) live: &'a LiveView,
     pub(crate) slow: &'a Slow,
     pub(crate) brief: &'a BriefCalls,
@@ -79,7 +79,7 @@ pub struct Requester<'a> {
 impl ReadView<'_> {
     /// A connection's unsent bytes, and the number of its commands that wait for a reply.
     pub fn outstanding(&self, conn: ConnKey) -> (usize, usize) {
-        let outbox = self.outboxes.get(conn);
+        let outbox = self.connections.get(conn).map(|it| &it.outbox);
         outbox.map_or((0, 0), |outbox| (outbox.unsent_bytes(), outbox.waiting()))
     }
 

@@ -23,8 +23,9 @@ pub fn take(
         return false;
     };
     let is_anchored = !call.command.is_write && may_anchor(cx, call, group, (conn, seq));
-    if is_anchored || call.command.is_write {
-        cx.io.outbox(conn).order.anchorable = Some(seq.0 + 1);
+    let may_be_followed = is_anchored || call.command.is_write;
+    if let Some(outbox) = cx.io.outbox_if_open(conn).filter(|_| may_be_followed) {
+        outbox.order.anchorable = Some(seq.0 + 1);
     }
     if !is_anchored {
         return false;

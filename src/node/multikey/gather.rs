@@ -53,7 +53,7 @@ pub(crate) fn are_readable(host: &impl Dispatcher, call: &Invocation, keys: &[Ve
 pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     let target = host.cx_mut().io.target_of(call);
     run_for(host, &call.invocation, target);
-    if call.invocation.caller.reads_alone && host.cx().io.is_waiting(call.conn) {
+    if call.invocation.caller.reads_alone && host.cx().io.is_waiting(call.conn.key()) {
         host.cx_mut().io.hold_next(&target);
     }
 }

@@ -108,8 +108,8 @@ pub(crate) fn find_local_keys(
     let (cx, invocation) = (host.cx(), &call.invocation);
     let may_run_now = match invocation.command.is_write {
         // Key-miss events need the command to run on its groups.
-        true => !(cx.events.misses || cx.io.is_one_group && cx.io.is_waiting(call.conn)),
-        false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn),
+        true => !(cx.events.misses || cx.io.is_one_group && cx.io.is_waiting(call.conn.key())),
+        false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn.key()),
     };
     let add = |at| KeyLookup::readable(host, invocation, at).map(|key| keys.push(key));
     may_run_now

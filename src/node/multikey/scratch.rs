@@ -74,7 +74,7 @@ pub(crate) fn run_without_keys(host: &mut impl MultiKeyHost, call: &ClientCall) 
         return host.offload_keyless_script(invocation, target);
     }
     let (command, args) = (invocation.command, &invocation.args);
-    cx.io.count(command, args, &out, call.conn);
+    cx.io.count(command, args, &out, call.conn.key());
     cx.answer(call.conn, call.wanted, &out);
     // A client gets its script's own messages after the reply.
     host.publish_script_messages(scripting::take_published());

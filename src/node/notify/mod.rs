@@ -18,13 +18,14 @@ use std::sync::Arc;
 use ringfort_cluster::NodeId;
 use ringfort_commands::Session;
 
+use crate::clients::OpenConn;
 use crate::context::{Context, Dispatcher};
 use crate::forward::LinkContext;
 use crate::peer::PeerWorker;
 use crate::reply::io::{ChangedBy, Message, Published};
 use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::ReplyTo;
 use gaps::{Gap, Gaps, Receiver, GAPS_SINCE};
 use pubsub::{PubSub, PubsubAction};
 use tracking::{Caches, KeyChanges, TrackingAction};
@@ -247,7 +248,7 @@ pub fn on_disconnect(worker: &mut impl NotifyHost, client: u64) {
 pub(crate) fn answer(
     worker: &mut impl NotifyHost,
     session: &Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     wanted: bool,
     reply: &[u8],
     needs_barrier: bool,

@@ -6,12 +6,12 @@ use ringfort_commands::Session;
 use ringfort_protocol::Args;
 
 use super::{uploads, OffloadHost};
+use crate::clients::OpenConn;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::is_misrouted;
 use crate::group::large_write::{LargeWrite, LargeWriteTarget};
 use crate::request::caller::Caller;
 use crate::request::reader::PreparedCommand;
-use crate::request::target::ConnKey;
 
 /// Every part of an upload repeats the key.
 const UPLOADED_KEY_BYTES_MAX: usize = 16 << 10;
@@ -27,7 +27,7 @@ pub fn copied_request_bytes_max() -> usize {
 pub(crate) fn admit(
     host: &mut impl Dispatcher,
     session: &mut Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     prepared: PreparedCommand,
     args: &Args,
 ) -> Option<LargeWriteTarget> {

@@ -23,7 +23,7 @@ use super::deferred::{KeyWalks, LargeRead, LargeReplies};
 use super::order::CommandOrder;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
-use crate::clients::Client;
+use crate::clients::{Client, ConnTable, OpenConn};
 use crate::metrics::slowlog::{Slow, TimedCommand};
 use crate::metrics::stats::WorkerStats;
 use crate::request::caller::Caller;
@@ -49,9 +49,7 @@ pub struct ReplyRouter {
     pub(crate) map_version: MapVersion,
     /// One group has all keys, and no division is announced. All commands of a connection then keep their order.
     pub(crate) is_one_group: bool,
-    connections: Vec<Connection>,
-    /// Unused indexes of `connections`.
-    free: Vec<u32>,
+    pub(crate) connections: ConnTable<Connection>,
     /// Client replies that go to a blocked command instead, with that command's number.
     redirected: Vec<(ConnKey, Seq, u64)>,
     /// Addresses and names of clients that closed with a command in flight, newest first.
@@ -131,33 +129,12 @@ pub struct Queues {
     pub(crate) script_denials: Vec<ScriptDenial>,
 }
 
-#[derive(Default)]
-struct Connection {
-    /// See [`ConnKey::uses`].
-    generation: u32,
-    outbox: Option<Outbox>,
-    client: Option<Arc<Client>>,
+pub(crate) struct Connection {
+    pub outbox: Outbox,
+    client: Arc<Client>,
     /// It is listed in its thread's [`PendingIo::touched`].
     is_touched: bool,
     thread: u16,
-}
-
-/// Read access to the connection table. Unlike [`ReplyRouter`], it is `Sync`.
-#[derive(Clone, Copy)]
-pub(crate) struct Outboxes<'a>(&'a [Connection]);
-
-impl<'a> Outboxes<'a> {
-    /// The outbox of a connection, unless it has been closed.
-    #[inline]
-    pub fn get(self, conn: ConnKey) -> Option<&'a Outbox> {
-        self.entry(conn)?.outbox.as_ref()
-    }
-
-    #[inline]
-    fn entry(self, conn: ConnKey) -> Option<&'a Connection> {
-        let entry = self.0.get(conn.place as usize);
-        entry.filter(|entry| entry.generation == conn.uses)
-    }
 }
 
 /// The socket work of one of the worker's threads.
@@ -183,8 +160,7 @@ impl ReplyRouter {
             map_version: MapVersion::ZERO,
             is_one_group: false,
             anchored: AnchoredReads::default(),
-            connections: Vec::new(),
-            free: Vec::new(),
+            connections: ConnTable::new(),
             redirected: Vec::new(),
             departed: VecDeque::new(),
             lingering: Vec::new(),
@@ -214,57 +190,51 @@ impl ReplyRouter {
     }
 
     /// Registers a connection that is served by `thread`.
-    pub fn open(&mut self, client: Arc<Client>, thread: u16) -> ConnKey {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.connections.push(Connection::default());
-            self.connections.len() as u32 - 1
-        });
-        let uses = self.connections[place as usize].generation + 1;
-        self.connections[place as usize] = Connection {
-            generation: uses,
-            outbox: Some(Outbox::default()),
-            client: Some(client),
+    pub fn open(&mut self, client: Arc<Client>, thread: u16) -> OpenConn {
+        self.connections.open(Connection {
+            outbox: Outbox::default(),
+            client,
             is_touched: false,
             thread,
-        };
-        ConnKey { place, uses }
+        })
     }
 
     /// Moves a connection to another thread, which also sends what arrived during the move.
-    pub fn assign(&mut self, conn: ConnKey, thread: u16) {
-        let entry = &mut self.connections[conn.place as usize];
+    pub fn assign(&mut self, conn: &OpenConn, thread: u16) {
+        let entry = self.connections.of(conn);
         (entry.thread, entry.is_touched) = (thread, false);
-        self.touch(conn);
+        self.touch(conn.key());
     }
 
     /// Unregisters a connection and returns its unsent output. Later replies to it are dropped.
-    pub fn close(&mut self, conn: ConnKey) -> Option<Outbox> {
-        let entry = &mut self.connections[conn.place as usize];
-        let (outbox, client) = (entry.outbox.take(), entry.client.take());
-        if let Some(client) = client.filter(|_| outbox.as_ref().is_some_and(Outbox::is_waiting)) {
-            self.remember_departed(conn, &client);
+    pub fn close(&mut self, conn: OpenConn) -> Outbox {
+        let (conn, closed) = (conn.key(), self.connections.close(conn));
+        let order = &closed.outbox.order;
+        if closed.outbox.is_waiting() {
+            self.remember_departed(conn, &closed.client);
         }
-        if let Some(outbox) = outbox.as_ref().filter(|it| {
-            (it.order.has_deferred || it.order.has_messages) && !it.order.drops_deferred
-        }) {
+        if (order.has_deferred || order.has_messages) && !order.drops_deferred {
             // Its commands were received, so they run, and in order.
-            self.lingering.push((conn, outbox.unanswered()));
+            self.lingering.push((conn, closed.outbox.unanswered()));
         }
-        self.free.push(conn.place);
-        outbox
+        closed.outbox
     }
 
-    /// The outbox of a connection that must be open.
     #[inline]
-    pub fn outbox(&mut self, conn: ConnKey) -> &mut Outbox {
-        let outbox = self.connections[conn.place as usize].outbox.as_mut();
-        outbox.expect("an open connection has an outbox")
+    pub fn outbox(&mut self, conn: &OpenConn) -> &mut Outbox {
+        &mut self.connections.of(conn).outbox
     }
 
     /// The outbox of a connection, unless it has been closed.
     #[inline]
     pub fn outbox_of(&self, conn: ConnKey) -> Option<&Outbox> {
-        self.outboxes().get(conn)
+        Some(&self.connections.get(conn)?.outbox)
+    }
+
+    /// Like [`ReplyRouter::outbox_of`], for a change.
+    #[inline]
+    pub fn outbox_if_open(&mut self, conn: ConnKey) -> Option<&mut Outbox> {
+        Some(&mut self.connections.get_mut(conn)?.outbox)
     }
 
     /// Whether a connection has a command in flight.
@@ -310,26 +280,15 @@ impl ReplyRouter {
 
     /// The client of a connection, unless it has been closed.
     pub(crate) fn client(&self, conn: ConnKey) -> Option<&Arc<Client>> {
-        self.outboxes().entry(conn)?.client.as_ref()
-    }
-
-    #[inline]
-    pub(crate) fn outboxes(&self) -> Outboxes<'_> {
-        Outboxes(&self.connections)
-    }
-
-    #[inline]
-    fn outbox_if_open(&mut self, conn: ConnKey) -> Option<&mut Outbox> {
-        let entry = &mut self.connections[conn.place as usize];
-        let is_same = entry.generation == conn.uses;
-        entry.outbox.as_mut().filter(|_| is_same)
+        Some(&self.connections.get(conn)?.client)
     }
 
     /// Gives a connection a reply buffer, if it has none.
     #[inline]
     pub fn lend_buffer(&mut self, conn: ConnKey) {
-        if self.outbox(conn).out.capacity() == 0 {
-            self.outbox(conn).out = self.buffers.take();
+        let entry = self.connections.get_mut(conn);
+        if let Some(entry) = entry.filter(|it| it.outbox.out.capacity() == 0) {
+            entry.outbox.out = self.buffers.take();
         }
     }
 
@@ -337,7 +296,7 @@ impl ReplyRouter {
     /// idle connection holds none.
     #[inline]
     pub fn sent(&mut self, conn: ConnKey, bytes: usize) {
-        if let Some(buffer) = self.outbox(conn).sent(bytes) {
+        if let Some(buffer) = self.outbox_if_open(conn).and_then(|it| it.sent(bytes)) {
             self.buffers.give_back(buffer);
         }
         self.stats.output_bytes.add(bytes as u64);
@@ -345,13 +304,13 @@ impl ReplyRouter {
 
     /// Moves a connection's ready output to its backlog.
     pub fn move_to_backlog(&mut self, conn: ConnKey) {
-        if let Some(buffer) = self.outbox(conn).move_to_backlog() {
+        if let Some(buffer) = self.outbox_if_open(conn).and_then(Outbox::move_to_backlog) {
             self.buffers.give_back(buffer);
         }
     }
 
     pub(crate) fn set_blocked(&self, conn: ConnKey, is_blocked: bool) {
-        if let Some(client) = &self.connections[conn.place as usize].client {
+        if let Some(client) = self.client(conn) {
             client.set_blocked(is_blocked);
         }
     }
@@ -366,8 +325,7 @@ impl ReplyRouter {
     /// Asks the server to send the connection's output at the end of the turn.
     #[inline]
     pub fn touch(&mut self, conn: ConnKey) {
-        let entry = &mut self.connections[conn.place as usize];
-        if !entry.is_touched {
+        if let Some(entry) = self.connections.get_mut(conn).filter(|it| !it.is_touched) {
             entry.is_touched = true;
             self.pending_io[usize::from(entry.thread)]
                 .touched
@@ -377,13 +335,18 @@ impl ReplyRouter {
 
     /// The server has handled the last [`ReplyRouter::touch`].
     pub fn seen(&mut self, conn: ConnKey) {
-        self.connections[conn.place as usize].is_touched = false;
+        if let Some(entry) = self.connections.get_mut(conn) {
+            entry.is_touched = false;
+        }
     }
 
     /// Asks the server to close the connection at the end of the turn.
     pub fn hang_up(&mut self, conn: ConnKey) {
-        let thread = self.connections[conn.place as usize].thread;
-        self.pending_io[usize::from(thread)].hung_up.push(conn);
+        if let Some(entry) = self.connections.get(conn) {
+            self.pending_io[usize::from(entry.thread)]
+                .hung_up
+                .push(conn);
+        }
     }
 
     /// Sends an out-of-band message, such as a published message or an invalidation.
@@ -410,9 +373,9 @@ impl ReplyRouter {
 
     /// Reserves the next reply position of a connection.
     #[inline(always)]
-    pub fn target(&mut self, conn: ConnKey, caller: Caller, wanted: bool) -> ReplyTo {
+    pub fn target(&mut self, conn: &OpenConn, caller: Caller, wanted: bool) -> ReplyTo {
         let seq = self.outbox(conn).reserve(wanted);
-        let ConnKey { place: conn, uses } = conn;
+        let ConnKey { place: conn, uses } = conn.key();
         let waiter = Waiter::Client {
             conn,
             uses,
@@ -468,8 +431,7 @@ impl ReplyRouter {
     /// A group is about to split, so no signal may rely on its order any more. With `is_strict`, the reads in flight count as
     /// writes from now on.
     pub(crate) fn forget_groups_of_writes(&mut self, is_strict: bool) {
-        let outboxes = self.connections.iter_mut().flat_map(|it| &mut it.outbox);
-        for outbox in outboxes {
+        for Connection { outbox, .. } in self.connections.values_mut() {
             outbox.order.forget_group();
             if is_strict && outbox.is_waiting() {
                 let (answered, last) = (outbox.first_unanswered(), Seq(outbox.next_place().0 - 1));
@@ -480,11 +442,11 @@ impl ReplyRouter {
 
     /// The connections with commands in flight, each with the number of its next one.
     pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = (ConnKey, Seq)> + '_ {
-        (0..).zip(&self.connections).filter_map(|(place, it)| {
-            let outbox = it.outbox.as_ref().filter(|it| it.is_waiting())?;
-            let uses = it.generation;
-            Some((ConnKey { place, uses }, outbox.next_place()))
-        })
+        let waiting = self
+            .connections
+            .iter()
+            .filter(|it| it.1.outbox.is_waiting());
+        waiting.map(|(conn, it)| (conn, it.outbox.next_place()))
     }
 
     /// See [`Outbox::note_withdrawn`].
@@ -513,7 +475,8 @@ impl ReplyRouter {
     #[cold]
     fn drop_reply(&mut self, conn: ConnKey) {
         if let Some((_, missing)) = self.lingering.iter_mut().find(|it| it.0 == conn) {
-            *missing -= 1;
+            // Writes that were still staged at the disconnect are not counted.
+            *missing = missing.saturating_sub(1);
         }
     }
 

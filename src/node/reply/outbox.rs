@@ -141,6 +141,11 @@ impl Outbox {
         self.answered < self.slots.len()
     }
 
+    /// Whether the connection is being closed in place of an UNKNOWN reply.
+    pub fn has_unknown_outcome(&self) -> bool {
+        self.order.drops_deferred
+    }
+
     pub fn is_composing(&self) -> bool {
         self.is_composing
     }

@@ -8,7 +8,8 @@ use ringfort_store::Timestamp;
 
 use super::caller::Caller;
 use super::line::{CommandLine, Resolved};
-use super::target::{ConnKey, ReplyTo};
+use super::target::ReplyTo;
+use crate::clients::OpenConn;
 
 /// A command with its arguments and context. It is the same at every group that it visits.
 #[derive(Clone, Copy)]
@@ -73,14 +74,14 @@ impl<'a> Invocation<'a> {
 #[derive(Clone, Copy)]
 pub struct ClientCall<'a> {
     pub invocation: Invocation<'a>,
-    pub conn: ConnKey,
+    pub conn: &'a OpenConn,
     /// Whether the reply is sent (CLIENT REPLY).
     pub wanted: bool,
 }
 
 impl<'a> ClientCall<'a> {
     /// A command that the node runs on behalf of a client, which gets the reply.
-    pub(crate) fn of(session: &Session, conn: ConnKey, args: Args<'a>) -> Self {
+    pub(crate) fn of(session: &Session, conn: &'a OpenConn, args: Args<'a>) -> Self {
         let line = CommandLine::of(args);
         Self {
             invocation: Invocation::new(line, session.database, Caller::of(session)),
@@ -91,10 +92,14 @@ impl<'a> ClientCall<'a> {
 
     /// Another command, whose reply the client gets instead.
     #[inline]
-    pub(crate) fn with_args<'b>(&self, args: Args<'b>) -> ClientCall<'b> {
+    pub(crate) fn with_args<'b>(&self, args: Args<'b>) -> ClientCall<'b>
+    where
+        'a: 'b,
+    {
         ClientCall {
             invocation: self.invocation.with_args(args),
-            ..*self
+            conn: self.conn,
+            wanted: self.wanted,
         }
     }
 }

@@ -8,12 +8,13 @@ use ringfort_commands::{Call, CommandError, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
+use crate::clients::OpenConn;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::{target_groups, TargetGroups};
 use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::ReplyTo;
 use crate::txn::multi::{is_script, script_to_fetch, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 
@@ -124,7 +125,7 @@ fn reads_locally(
         && cx.turn.is_distributed
         // Copies would bring back the limits on undeclared keys, which the only group does not have.
         && (script.names_its_keys || cx.reader.fine_map.sole().is_none())
-        && !cx.io.is_waiting(call.conn)
+        && !cx.io.is_waiting(call.conn.key())
         && gather::are_readable(host, &invocation, &named_keys(&call.invocation))
 }
 
@@ -206,7 +207,12 @@ pub(crate) fn misses_code(
 
 /// Runs a call that [`misses_code`] held back, whether its code is known now or not. The connection
 /// has no pending replies.
-pub fn run_after_fetch(host: &mut impl ScriptHost, session: &Session, conn: ConnKey, args: &Args) {
+pub fn run_after_fetch(
+    host: &mut impl ScriptHost,
+    session: &Session,
+    conn: &OpenConn,
+    args: &Args,
+) {
     run(host, session, &ClientCall::of(session, conn, *args));
 }
 

@@ -16,7 +16,7 @@ use ringfort_protocol::{OwnedArgs, Span};
 use ringfort_settings::Builder;
 
 use super::{
-    described_node, recovery, Client, ConnKey, LoadedNode, ParsedRequest, PartStop, PipelinePart,
+    described_node, recovery, Client, LoadedNode, OpenConn, ParsedRequest, PartStop, PipelinePart,
     Shared, StartError, Worker, WorkerParts,
 };
 use crate::metrics::report::Identity;
@@ -55,7 +55,7 @@ pub struct Alone {
 /// A connection without a socket.
 pub struct FakeClient {
     pub session: Session,
-    pub conn: ConnKey,
+    pub conn: OpenConn,
     /// No further request is buffered behind any of its commands.
     pub asks_no_more: bool,
 }
@@ -67,7 +67,7 @@ impl FakeClient {
         let client = Client::new(session.clone(), worker.cx.number, 0, worker.cx.now());
         clients.add(client.clone());
         let conn = worker.cx.io.open(client.clone(), 0);
-        client.set_conn(conn);
+        client.set_conn(conn.key());
         Self {
             session,
             conn,
@@ -84,7 +84,13 @@ impl FakeClient {
             is_last: self.asks_no_more,
             ..Caller::of(&self.session)
         };
-        worker.dispatch(&mut self.session, self.conn, args.parts(), prepared, caller);
+        worker.dispatch(
+            &mut self.session,
+            &self.conn,
+            args.parts(),
+            prepared,
+            caller,
+        );
     }
 
     /// Passes a batch of requests to the worker; see [`Worker::run_part`].
@@ -97,7 +103,7 @@ impl FakeClient {
         };
         let client = worker.cx.shared.clients.get(self.session.id).unwrap();
         worker.cx.io.slice = Default::default();
-        worker.run_part(&mut self.session, self.conn, &client, &mut part)
+        worker.run_part(&mut self.session, &self.conn, &client, &mut part)
     }
 
     /// Whether the connection must wait for all replies before it continues. Clears the flag.
@@ -107,7 +113,7 @@ impl FakeClient {
 
     /// The replies since the last call, with line ends replaced by spaces.
     pub fn heard(&self, worker: &mut Worker) -> String {
-        let out = take_replies(worker.cx.io.outbox(self.conn));
+        let out = take_replies(worker.cx.io.outbox(&self.conn));
         String::from_utf8_lossy(&out).replace("\r\n", " ")
     }
 }

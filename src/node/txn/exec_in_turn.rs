@@ -7,14 +7,14 @@ use ringfort_commands::Session;
 use ringfort_protocol::Reply;
 
 use super::TxnHost;
+use crate::clients::OpenConn;
 use crate::request::caller::Caller;
-use crate::request::target::ConnKey;
 
 /// Runs an EXEC whose reply is wanted. Returns false, having done nothing, if it cannot.
 pub(super) fn run(
     host: &mut impl TxnHost,
     session: &Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     queue: &Queue,
 ) -> bool {
     let cx = host.cx();

@@ -11,11 +11,12 @@ use super::multi::is_packed_verbatim;
 use super::plan::{self, Cluster};
 use super::request::TransactionRequest;
 use super::{driver, TxnHost};
+use crate::clients::OpenConn;
 use crate::multikey::gathered::named_keys;
 use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::ReplyTo;
 
 /// An EXEC within both of these limits is packed in a millisecond or two.
 const INLINE_BYTES_MAX: usize = 4 << 20;
@@ -32,7 +33,7 @@ pub(super) fn is_large(queue: &Queue) -> bool {
 pub(super) fn exec(
     host: &mut impl TxnHost,
     session: &mut Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     wanted: bool,
     queue: Queue,
 ) {

@@ -17,13 +17,13 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::pipeline::{self, ScriptFacts};
 use super::{exec_in_turn, large_exec, TxnHost};
+use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::rewrite::rewritten;
-use crate::request::target::ConnKey;
 
 pub(crate) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub(crate) const EXEC_OOM: &str = "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.";
@@ -57,7 +57,13 @@ pub trait ExecHost: TxnHost {
     fn route(&mut self, session: &Session, call: &ClientCall, finds_keys: bool);
 
     /// Admits and runs a command as if the client had just sent it.
-    fn dispatch_step(&mut self, session: &mut Session, conn: ConnKey, args: &Args, caller: Caller);
+    fn dispatch_step(
+        &mut self,
+        session: &mut Session,
+        conn: &OpenConn,
+        args: &Args,
+        caller: Caller,
+    );
 }
 
 /// Queues a command, or runs EXEC. Returns false for a command that runs at once within MULTI.
@@ -65,7 +71,7 @@ pub trait ExecHost: TxnHost {
 pub(crate) fn queue(
     host: &mut impl ExecHost,
     session: &mut Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     wanted: bool,
     command: &'static Registered,
     args: &Args,
@@ -74,7 +80,7 @@ pub(crate) fn queue(
         "exec" => {
             // Such a transaction is no part of a pipeline.
             let is_large = session.queue.as_deref().is_some_and(large_exec::is_large);
-            if is_large && host.cx().turn.is_distributed && host.cx().io.is_waiting(conn) {
+            if is_large && host.cx().turn.is_distributed && host.cx().io.is_waiting(conn.key()) {
                 session.run_later(wanted);
                 return true;
             }
@@ -121,7 +127,7 @@ pub(crate) fn queue(
 }
 
 /// `id` is that of the command EXEC.
-fn exec(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, wanted: bool, id: usize) {
+fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted: bool, id: usize) {
     let queue = session.queue.take().unwrap_or_default();
     session.is_changed = true;
     session.wrote = u64::MAX;
@@ -166,7 +172,7 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, wanted: 
 }
 
 /// Packs the queued commands into as few steps as possible.
-fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &Queue) -> Steps {
+fn pack(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, queue: &Queue) -> Steps {
     let watched = session.watched.take().filter(|_| !planted!(WatchIgnored));
     let first_database = session.database;
     let mut steps = Vec::new();
@@ -244,7 +250,7 @@ fn misdirected(cx: &mut Context, session: &Session, steps: &Steps) -> Option<Cow
 fn run_packed(
     host: &mut impl ExecHost,
     session: &Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     wanted: bool,
     step: &QueuedCommand,
 ) {
@@ -265,7 +271,7 @@ fn run_packed(
 pub fn run_step(
     host: &mut impl ExecHost,
     session: &mut Session,
-    conn: ConnKey,
+    conn: &OpenConn,
     steps: &mut Steps,
     at: usize,
 ) {
@@ -294,7 +300,7 @@ pub fn run_step(
 }
 
 /// Fetches the states of newly watched keys. Pass the reply to [`take_states`].
-pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: ConnKey) {
+pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: &OpenConn) {
     let unseen = session.watched.iter().flat_map(|watched| watched.unseen());
     let args = OwnedArgs::new(std::iter::once(&b"RF.STATE"[..]).chain(unseen));
     let args = args.as_args();

@@ -23,6 +23,7 @@ use super::multi::may_read_more;
 use super::plan::Cluster;
 use super::request::TransactionRequest;
 use super::{contention, TxnHost};
+use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather;
@@ -117,7 +118,7 @@ pub(crate) fn defers_simple(
 
 /// Tells the session how the last command constrains the next one.
 #[inline]
-pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: ConnKey) {
+pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: &OpenConn) {
     let outbox = cx.io.outbox(conn);
     session.waits_for_reply |= outbox.sequencing.waits;
     session.is_ordered = outbox.is_ordered();
@@ -167,7 +168,7 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
     let last = || {
         transactions
             .pipelines
-            .get(&key_of(call.conn))?
+            .get(&key_of(call.conn.key()))?
             .commands
             .back()
     };
@@ -189,7 +190,10 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
     request.texts.extend(scripts.text);
     request.is_batchable &=
         !scripts.is_slow && !may_take_long(cx, &call.invocation, &footprint.slots);
-    let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
+    let pipeline = transactions
+        .pipelines
+        .entry(key_of(call.conn.key()))
+        .or_default();
     pipeline.waits |= waits;
     pipeline.weight += request.weight();
     if pipeline.weight >= WEIGHT_MAX || !request.is_batchable {
@@ -214,7 +218,10 @@ pub(crate) fn defer_message(host: &mut impl TxnHost, call: &ClientCall) {
     outbox.note_write();
     outbox.order.has_messages = true;
     let message = Forwarded::new(&call.invocation, GroupId(0), cx.io.target_of(call));
-    let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
+    let pipeline = transactions
+        .pipelines
+        .entry(key_of(call.conn.key()))
+        .or_default();
     pipeline.weight += 1 + (call.invocation.args.payload_bytes() >> 10);
     if pipeline.weight >= WEIGHT_MAX {
         cx.io.hold_next(&message.target);

@@ -9,7 +9,7 @@ use ringfort_protocol::Args;
 
 use super::{follower_reads, Worker};
 use crate::auth::users::may_call;
-use crate::clients::ConnKey;
+use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -22,7 +22,7 @@ const OVERTAKING: [&str; 6] = ["echo", "multi", "ping", "publish", "select", "un
 /// A client's command before admission.
 pub(super) struct UncheckedCall<'a> {
     pub session: &'a mut Session,
-    pub conn: ConnKey,
+    pub conn: &'a OpenConn,
     /// `None` if the arguments name no command that this client can call.
     pub command: Option<&'static Registered>,
     pub args: Args<'a>,
@@ -59,7 +59,7 @@ impl UncheckedCall<'_> {
                 // A client must not get invalidations for keys that it may not read.
                 let command = command.filter(|command| may_call(session, command, args));
                 let caches = &mut host.notifier.caches;
-                caches.note_reads(session, conn, command, args, &cx.io);
+                caches.note_reads(session, conn.key(), command, args, &cx.io);
             }
             // "Unknown command" takes precedence over all other errors.
             (_, None) => {}

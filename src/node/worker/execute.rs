@@ -105,7 +105,7 @@ impl Worker {
         let must_wait = match plan {
             _ if can_be_deferred => false,
             // It may use the keys of any earlier command.
-            Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn),
+            Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn.key()),
             _ => is_ordered && pipeline::must_wait(&mut self.cx, call),
         };
         if must_wait {

@@ -9,7 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use super::host::run_deferred;
 use super::Worker;
 use crate::auth::audit::{self, Actor};
-use crate::clients::ConnKey;
+use crate::clients::OpenConn;
 use crate::notify;
 use crate::request::invocation::ClientCall;
 use crate::scripting::{denials, speculation};
@@ -20,7 +20,7 @@ impl Worker {
     pub(super) fn run_on_node(&mut self, session: &mut Session, call: &ClientCall) {
         let (command, args) = (call.invocation.command, call.invocation.args);
         let flags = command.command.flags;
-        if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn) {
+        if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn.key()) {
             // A subscriber's own messages have to follow the reply.
             let may_defer = pipeline::is_kept(&self.cx, session)
                 && !self.cx.is_order_strict()
@@ -44,7 +44,7 @@ impl Worker {
         if is_idle(&out) && speculation::kill_elsewhere(self, call) {
             return self.cx.io.buffers.give_back(out);
         }
-        self.cx.io.count(command, &args, &out, call.conn);
+        self.cx.io.count(command, &args, &out, call.conn.key());
         if session.pending.is_some() {
             // The reply follows when the pending work is done.
             session.wants_pending = call.wanted;
@@ -111,12 +111,12 @@ impl Worker {
     pub fn write_info(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         args: &OwnedArgs,
     ) -> Vec<u8> {
         let command = registry().find(b"INFO").expect("the table has it");
         let out = self.run_on_session(session, command, args.as_args());
-        self.cx.io.count(command, &args.as_args(), &out, conn);
+        self.cx.io.count(command, &args.as_args(), &out, conn.key());
         out
     }
 

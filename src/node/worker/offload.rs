@@ -6,10 +6,10 @@ use ringfort_durability::wal::record_bytes;
 use ringfort_protocol::Args;
 
 use super::Worker;
+use crate::clients::OpenConn;
 use crate::group::large_write::{LargeWrite, LargeWriteTarget};
 use crate::offload::{large_writes, Offload, OffloadHost};
 use crate::request::invocation::Invocation;
-use crate::request::target::ConnKey;
 use crate::request::PipelinePart;
 
 impl Worker {
@@ -18,7 +18,7 @@ impl Worker {
     pub fn admit_large_write(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         part: &mut PipelinePart,
     ) -> Option<LargeWriteTarget> {
         session.is_ordered = self.cx.io.outbox(conn).is_ordered();

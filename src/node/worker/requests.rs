@@ -7,7 +7,7 @@ use super::admission::UncheckedCall;
 use super::turn::TURN_BYTES_MAX;
 use super::Worker;
 use crate::batched_reads;
-use crate::clients::{Client, ConnKey};
+use crate::clients::{Client, OpenConn};
 use crate::dispatch::fast_path::FastPath;
 use crate::notify::monitor::report_command;
 use crate::reply::outbox::Sequencing;
@@ -25,7 +25,7 @@ impl Worker {
     pub fn run_part(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         client: &Client,
         part: &mut PipelinePart,
     ) -> (usize, Option<PartStop>) {
@@ -39,7 +39,7 @@ impl Worker {
         }
         let (ran, stop) = self.run_until_stop(session, conn, client, part);
         self.cx.execution.end();
-        self.sampler.time_part(&self.cx, conn, part, ran);
+        self.sampler.time_part(&self.cx, conn.key(), part, ran);
         let (mut commands, mut writes) = (0, 0);
         for command in part.requests[..ran]
             .iter()
@@ -56,7 +56,7 @@ impl Worker {
     fn run_until_stop(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         client: &Client,
         part: &mut PipelinePart,
     ) -> (usize, Option<PartStop>) {
@@ -112,7 +112,7 @@ impl Worker {
     pub fn dispatch(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         args: (&[u8], &[Span]),
         prepared: PreparedCommand,
         caller: Caller,
@@ -128,7 +128,7 @@ impl Worker {
         &mut self,
         session: &mut Session,
         checks: SessionChecks,
-        conn: ConnKey,
+        conn: &OpenConn,
         raw_args: (&[u8], &[Span]),
         prepared: &PreparedCommand,
         caller: Caller,
@@ -141,7 +141,7 @@ impl Worker {
         });
         if let Some(command) = command.filter(|it| !self.batched_reads.is_empty() && !it.is_simple)
         {
-            batched_reads::make_way(self, conn, command, &args());
+            batched_reads::make_way(self, conn.key(), command, &args());
         }
         let checks = checks.with_those_of(command);
         let mut wanted = true;
@@ -214,7 +214,7 @@ impl Worker {
     fn dispatch_observed(
         &mut self,
         session: &mut Session,
-        conn: ConnKey,
+        conn: &OpenConn,
         client: &Client,
         raw_args: (&[u8], &[Span]),
         mut prepared: PreparedCommand,
@@ -244,7 +244,7 @@ impl Worker {
     }
 
     /// Why the connection must stop after the last command, and whether that must run again.
-    fn stop_after(&mut self, session: &mut Session, conn: ConnKey) -> Option<(bool, PartStop)> {
+    fn stop_after(&mut self, session: &mut Session, conn: &OpenConn) -> Option<(bool, PartStop)> {
         if let Some(pending) = session.pending.take() {
             return Some((false, PartStop::Pending(pending)));
         }

@@ -5,9 +5,9 @@ use ringfort_commands::Session;
 use ringfort_protocol::Args;
 
 use super::Worker;
+use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::target::ConnKey;
 use crate::search::{SearchHost, WorkerSearch};
 
 impl SearchHost for Worker {
@@ -43,7 +43,7 @@ impl Worker {
     }
 
     /// Runs such a flush, after its indexes were dropped.
-    pub fn flush_keys(&mut self, session: &Session, conn: ConnKey, database: u16, args: Args) {
+    pub fn flush_keys(&mut self, session: &Session, conn: &OpenConn, database: u16, args: Args) {
         let mut call = ClientCall::of(session, conn, args);
         call.invocation.database = database;
         self.route(session, &call);

@@ -33,7 +33,7 @@ impl Viewable for Worker {
             map_version: self.cx.reader.map.version(),
             healing: &self.raft.healing,
             forwarding: &self.forwarding,
-            outboxes: self.cx.io.outboxes(),
+            connections: &self.cx.io.connections,
             live: &self.cx.live,
             slow: &self.cx.io.slow,
             brief: &self.cx.io.brief,

@@ -250,11 +250,10 @@ impl ThreadTurn {
 
 /// Reserves `count` replies of a connection, unless it is closed. Returns the first one's number.
 fn reserve_replies(cx: &mut Context, conn: ConnKey, count: u32) -> u64 {
-    if cx.io.outbox_of(conn).is_none() {
-        return 0;
-    }
     cx.io.lend_buffer(conn);
-    let outbox = cx.io.outbox(conn);
+    let Some(outbox) = cx.io.outbox_if_open(conn) else {
+        return 0;
+    };
     let first = outbox.next_place().0;
     for _ in 1..count {
         outbox.reserve(true);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::clients::OpenConn;
 use crate::reply::io::Forwarded;
 use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{Functions, WhenFull};
@@ -15,7 +16,7 @@ use crate::dispatch::observe;
 use crate::multikey::gather;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::ReplyTo;
 use crate::scripting::{scripts, speculation, ScriptHost};
 use crate::txn::driver::Transactions;
 use crate::txn::multi::{is_script, ExecHost};
@@ -95,7 +96,13 @@ impl ExecHost for Worker {
         }
     }
 
-    fn dispatch_step(&mut self, session: &mut Session, conn: ConnKey, args: &Args, caller: Caller) {
+    fn dispatch_step(
+        &mut self,
+        session: &mut Session,
+        conn: &OpenConn,
+        args: &Args,
+        caller: Caller,
+    ) {
         self.dispatch(session, conn, args.parts(), self.prepare(args), caller);
         // Nothing waits within a transaction, not even for code that this node lacks. A script was
         // fetched when its call was queued.

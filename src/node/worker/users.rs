@@ -13,7 +13,7 @@ pub(super) fn recheck_connections(worker: &mut Worker) {
             continue;
         };
         // Its own command may have changed the users. It gets that reply first, then closes itself.
-        let is_composing = worker.cx.io.outbox(conn).is_composing();
+        let is_composing = (worker.cx.io.outbox_of(conn)).is_some_and(|it| it.is_composing());
         let user = users.find(&client.user_name());
         let may_stay = user.is_some_and(|user| worker.host.may_stay_subscribed(user, &client));
         if !may_stay {

@@ -168,7 +168,7 @@ impl Connection {
         // Its command may have been answered in the middle of a turn, before anything was sent.
         let worker = &mut *worker;
         worker.blocking.on_answered(&mut worker.cx, conn);
-        let outbox = worker.cx.io.outbox(conn);
+        let outbox = worker.cx.io.outbox(&self.conn);
         (ready + outbox.unsent_bytes(), outbox.waiting())
     }
 

@@ -136,20 +136,20 @@ impl Connection {
             worker.cx.io.hang_up(self.handle.conn);
             return self.local.want_turn();
         }
-        worker.cx.answer(self.handle.conn, wanted, &reply);
+        worker.cx.answer(&self.conn, wanted, &reply);
         worker.take_up_changes();
         if self.handle.client.is_closing() || !worker.host.knows_user(&mut self.session) {
             // Its user was deleted meanwhile, or has lost access to a subscribed channel.
             self.close_after_replies();
         }
-        worker.cx.io.outbox(self.handle.conn).keep_messages(false);
+        worker.cx.io.outbox(&self.conn).keep_messages(false);
         self.handle.send(&mut worker);
         // Invalidation messages follow the reply.
         self.local.want_turn();
     }
 
     fn with_outbox(&self, act: impl FnOnce(&mut Outbox)) {
-        act(self.local.worker.lock().cx.io.outbox(self.handle.conn));
+        act(self.local.worker.lock().cx.io.outbox(&self.conn));
     }
 
     pub(super) async fn run_deferred(&self, pending: Pending) -> Vec<u8> {

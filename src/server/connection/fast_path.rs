@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfort_node::metrics::stats::WorkerStats;
 use ringfort_node::os::reached;
 use ringfort_node::{
-    PipelinePart, PreparedCommand, ReadingThread, ReplyBuffers, Requester, Shared, Worker,
+    ConnKey, PipelinePart, PreparedCommand, ReadingThread, ReplyBuffers, Requester, Shared, Worker,
 };
 use tokio::sync::Notify;
 
@@ -25,8 +25,8 @@ const SENT_TOGETHER_BYTES_MAX: usize = 64 << 10;
 pub struct Reads {
     thread: RefCell<ReadingThread>,
     stats: Arc<WorkerStats>,
-    /// Connections whose replies are ready.
-    answered: RefCell<Vec<Rc<Handle>>>,
+    /// Connections whose replies are ready. Some may be closed before these are sent.
+    answered: RefCell<Vec<ConnKey>>,
     has_answered: Notify,
     buffers: RefCell<ReplyBuffers>,
 }
@@ -167,7 +167,7 @@ impl Connection {
                 self.handle.hold_requests_unlocked(&local, left);
             }
             if is_ready && !was_ready {
-                reads.answered.borrow_mut().push(self.handle.clone());
+                reads.answered.borrow_mut().push(self.conn.key());
                 // Send after all ready connections have run: the first reply wakes the client
                 // process, which then finds all of them.
                 reads.has_answered.notify_one();
@@ -194,8 +194,8 @@ impl Handle {
     pub(super) fn queue_ready_replies(&self, local: &ClientThread, worker: &mut Worker) {
         self.is_answered.set(false);
         let mut ready = self.ready.take();
-        if !ready.is_empty() {
-            worker.cx.io.outbox(self.conn).out.append(&mut ready);
+        if let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) {
+            outbox.out.append(&mut ready);
         }
         if ready.capacity() > 0 {
             local.reads.buffers.borrow_mut().give_back(ready);
@@ -230,7 +230,7 @@ pub async fn send_reads(local: Rc<ClientThread>) {
     loop {
         reads.has_answered.notified().await;
         let mut answered = reads.answered.take();
-        for handle in answered.drain(..) {
+        for handle in answered.drain(..).filter_map(|conn| local.handle(conn)) {
             let replies = handle.ready.take();
             if !replies.is_empty() {
                 local.coalescer.borrow_mut().answer(&handle.last_answer);

@@ -13,6 +13,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::TcpStream;
 
 use ringfort_node::items::ItemAnswers;
+use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::state::budgets::Charge;
 use ringfort_node::state::reply_memory::ReplyMemory;
 use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
@@ -32,7 +33,7 @@ const BATCHED_SEND_BYTES_MAX: usize = 64 << 10;
 /// Pieces of the backlog that are sent in one write.
 const SLICES_MAX: usize = 128;
 
-/// The sending side of a connection.
+/// The sending side of a connection. It can outlive the connection, and then drops all replies.
 pub struct Handle {
     pub conn: ConnKey,
     /// `None` after a move to another thread.
@@ -158,7 +159,7 @@ impl Handle {
     pub fn take_replies(&self, worker: &mut Worker) -> Option<Vec<u8>> {
         let is_plain =
             self.takes_replies() && !self.waits_for_replies.get() && self.replies_held.get() == 0;
-        let outbox = worker.cx.io.outbox(self.conn);
+        let outbox = worker.cx.io.outbox_if_open(self.conn)?;
         self.window.set_in_flight(outbox.waiting());
         let is_short = (1..=BATCHED_SEND_BYTES_MAX).contains(&outbox.out.len());
         if !is_plain || !is_short || !outbox.backlog.is_empty() {
@@ -209,14 +210,11 @@ impl Handle {
             }
             return worker.cx.io.buffers.give_back(replies);
         }
-        // More replies may have arrived meanwhile.
-        worker
-            .cx
-            .io
-            .outbox(self.conn)
-            .backlog
-            .push_front(replies, sent);
-        self.send(worker);
+        if let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) {
+            // More replies may have arrived meanwhile.
+            outbox.backlog.push_front(replies, sent);
+            self.send(worker);
+        }
     }
 
     /// Call when the socket is writable again.
@@ -229,7 +227,9 @@ impl Handle {
 
     #[inline]
     fn check_unsent(&self, worker: &mut Worker) {
-        let outbox = worker.cx.io.outbox(self.conn);
+        let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) else {
+            return;
+        };
         self.window.set_in_flight(outbox.waiting());
         let unsent = outbox.unsent_bytes();
         self.is_answered.set(outbox.waiting() | unsent == 0);
@@ -249,7 +249,9 @@ impl Handle {
                 Err(_) => return self.is_broken.set(true),
             }
         }
-        let outbox = worker.cx.io.outbox(self.conn);
+        let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) else {
+            return;
+        };
         if !outbox.backlog.is_empty() {
             return self.write_backlog(worker);
         }
@@ -278,7 +280,9 @@ impl Handle {
     #[cold]
     fn write_backlog(&self, worker: &mut Worker) {
         worker.cx.io.move_to_backlog(self.conn);
-        let backlog = &mut worker.cx.io.outbox(self.conn).backlog;
+        let Some(Outbox { backlog, .. }) = worker.cx.io.outbox_if_open(self.conn) else {
+            return;
+        };
         let mut sent = 0;
         while sent < SEND_BYTES_MAX && !backlog.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -367,7 +371,7 @@ impl Handle {
             true => limits.pubsub,
             false => limits.normal,
         };
-        let unsent = worker.cx.io.outbox(self.conn).unsent_bytes();
+        let unsent = (worker.cx.io.outbox_of(self.conn)).map_or(0, Outbox::unsent_bytes);
         let over = |bytes: u64| bytes > 0 && unsent as u64 > bytes;
         if !over(limit.soft_bytes) {
             self.over_soft_since.set(None);
@@ -384,6 +388,14 @@ impl Handle {
             client = self.client.id,
             "closing client: its unsent replies exceed client-output-buffer-limit"
         );
+    }
+
+    /// Closes the sending side. The client can still send.
+    pub(super) fn end_output(&self) -> std::io::Result<()> {
+        if let Some(tls) = &self.tls {
+            tls.close_notify(self.socket());
+        }
+        SockRef::from(self.socket()).shutdown(std::net::Shutdown::Write)
     }
 
     /// Ends the connection: its task sees the end of its input.
@@ -404,6 +416,14 @@ impl Handle {
         let mut place = self.waker.borrow_mut();
         if !place.as_ref().is_some_and(|known| known.will_wake(waker)) {
             *place = Some(waker.clone());
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some((tls, write)) = self.tls.as_ref().zip(self.write.as_ref()) {
+            tls.close_notify(write.as_ref());
         }
     }
 }

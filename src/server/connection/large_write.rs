@@ -55,7 +55,7 @@ impl Connection {
             spans: &self.spans,
             requests: &mut self.requests,
         };
-        self.large = worker.admit_large_write(&mut self.session, self.handle.conn, &mut part);
+        self.large = worker.admit_large_write(&mut self.session, &self.conn, &mut part);
         self.handle.client.commands.add(self.large.is_some().into());
         self.large.is_some()
     }

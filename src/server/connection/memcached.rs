@@ -159,16 +159,17 @@ impl Handle {
     /// [`Handle::take_replies`] for a memcached client, whose `noreply` commands produce no text.
     pub(super) fn take_text(&self, worker: &mut Worker) -> Option<Vec<u8>> {
         self.translate(worker);
-        let outbox = worker.cx.io.outbox(self.conn);
+        let outbox = worker.cx.io.outbox_if_open(self.conn)?;
         (!outbox.out.is_empty()).then(|| std::mem::take(&mut outbox.out))
     }
 
     fn translate_for(&self, answers: &RefCell<ItemAnswers>, worker: &mut Worker) {
-        if self.is_broken.get() || worker.cx.io.outbox(self.conn).out.is_empty() {
+        let outbox = worker.cx.io.outbox_if_open(self.conn);
+        let Some(outbox) = outbox.filter(|it| !it.out.is_empty() && !self.is_broken.get()) else {
             return;
-        }
+        };
+        let replies = std::mem::take(&mut outbox.out);
         let mut text = worker.cx.io.buffers.take();
-        let replies = std::mem::take(&mut worker.cx.io.outbox(self.conn).out);
         let node = ItemNode {
             settings: settings(&worker.shared),
             counters: worker.cx.shared.stats.items(),
@@ -185,7 +186,9 @@ impl Handle {
             // Record the won lease before the client's next request runs.
             self.wake();
         }
-        worker.cx.io.outbox(self.conn).out = text;
+        if let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) {
+            outbox.out = text;
+        }
         worker.cx.io.buffers.give_back(replies);
     }
 }

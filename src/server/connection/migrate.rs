@@ -15,7 +15,9 @@ use tokio_rustls::TlsConnector;
 
 use ringfort_node::request::caller::Caller;
 use ringfort_node::tls::client::towards_servers;
-use ringfort_node::{for_older_redis, registry, MigrateOrder, Queue, Session, WatchedKeys, Worker};
+use ringfort_node::{
+    for_older_redis, registry, MigrateOrder, OpenConn, Queue, Session, WatchedKeys, Worker,
+};
 use ringfort_protocol::replies::{elements, integer, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::TlsSettings;
@@ -189,7 +191,7 @@ impl Connection {
             debug_assert!(matches!(pushed, Some(Ok(()))), "it is short");
         }
         (self.session.queue, self.session.watched) = (Some(queue), Some(watched));
-        let ask = |worker: &mut Worker, session: &mut Session, conn| {
+        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             let exec = OwnedArgs::new(["EXEC"]);
             let args = exec.as_args();
             let prepared = worker.prepare(&args);

@@ -17,6 +17,7 @@ mod migrate;
 mod moving;
 mod opening;
 mod psync;
+mod registration;
 mod ring;
 mod stalled_readers;
 mod thread;
@@ -32,7 +33,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use socket2::SockRef;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
@@ -54,9 +54,9 @@ use input::{QueryBuffer, SHARED_READ_BYTES};
 
 use memcached::ItemInput;
 pub use moving::take_moved;
-use opening::deregister;
 pub(crate) use opening::log_in_by_certificate;
 pub use opening::take_over;
+use registration::Registration;
 pub use stalled_readers::close_stalled;
 pub use thread::ClientThread;
 
@@ -111,6 +111,8 @@ struct ParsedPart {
 }
 
 struct Connection {
+    /// The first field, so that the client leaves the registry before its socket is closed.
+    conn: Registration,
     local: Rc<ClientThread>,
     handle: Rc<Handle>,
     read: OwnedReadHalf,
@@ -146,8 +148,7 @@ struct Connection {
     read_bytes_max: usize,
     /// It has waited for room in the budget, and runs next.
     has_turn: bool,
-    /// `None` after a move to another thread.
-    permit: Option<ConnectionPermit>,
+    permit: ConnectionPermit,
 }
 
 impl Connection {
@@ -229,8 +230,7 @@ impl Connection {
     /// Closes the sending side and discards further input. Closing a socket with unread input would
     /// reset it, and lose replies in flight.
     async fn leave(&mut self) {
-        self.close_notify();
-        let _ = SockRef::from(self.handle.socket()).shutdown(std::net::Shutdown::Write);
+        let _ = self.handle.end_output();
         let stream: &TcpStream = self.read.as_ref();
         let unheard = async {
             let mut buffer = [0; 4096];
@@ -244,12 +244,6 @@ impl Connection {
             }
         };
         let _ = tokio::time::timeout(LINGER_TIMEOUT, unheard).await;
-    }
-
-    fn close_notify(&self) {
-        if let Some(tls) = &self.handle.tls {
-            tls.close_notify(self.read.as_ref());
-        }
     }
 
     /// Reads and runs requests until the socket is empty or the time slice is over.
@@ -526,7 +520,7 @@ impl Connection {
             }
             at = parsed.end;
             if let Some(error) = parsed.error {
-                worker.cx.answer_protocol_error(self.handle.conn, error);
+                worker.cx.answer_protocol_error(&self.conn, error);
                 at = input.len();
                 break Ran::Stopped(Next::Close);
             }
@@ -536,7 +530,7 @@ impl Connection {
             if worker.cx.io.is_slice_over() || self.commands_max == 0 {
                 break Ran::Yields;
             }
-            if worker.cx.io.outbox(self.handle.conn).out.len() >= SEND_AT_ONCE_BYTES {
+            if worker.cx.io.outbox(&self.conn).out.len() >= SEND_AT_ONCE_BYTES {
                 self.handle.send(&mut worker);
                 if self.handle.is_blocked.get() {
                     // It may have to be throttled.
@@ -628,7 +622,7 @@ impl Connection {
             spans: &self.spans,
             requests: &mut self.requests,
         };
-        let (conn, client) = (self.handle.conn, &self.handle.client);
+        let (conn, client) = (&self.conn, &self.handle.client);
         let (done, stop) = worker.run_part(&mut self.session, conn, client, &mut part);
         if let Some(last) = self.requests[..done].last() {
             *at = last.end;
@@ -649,8 +643,7 @@ impl Connection {
     /// Sends the replies that are ready, or schedules the turn that will produce them.
     #[inline]
     fn after_requests(&mut self, worker: &mut Worker, left: usize) {
-        let conn = self.handle.conn;
-        let outbox = worker.cx.io.outbox(conn);
+        let outbox = worker.cx.io.outbox(&self.conn);
         self.handle.window.started(outbox.waiting());
         self.handle
             .is_answered
@@ -676,10 +669,10 @@ impl Connection {
         }
         if unsent >= SEND_AT_ONCE_BYTES {
             self.handle.send(worker);
-        } else if unsent > 0 && !worker.cx.io.outbox(conn).is_waiting() {
+        } else if unsent > 0 && !worker.cx.io.outbox(&self.conn).is_waiting() {
             // Send at the end of the turn, like replies to writes: the first reply wakes the client
             // process, which then finds all of them.
-            worker.cx.io.touch(conn);
+            worker.cx.io.touch(self.conn.key());
             self.local.want_turn();
         }
     }
@@ -689,13 +682,4 @@ impl Connection {
 fn reschedule(cx: &mut Context<'_>) {
     let later = std::pin::pin!(tokio::task::yield_now());
     let _ = later.poll(cx);
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        if self.permit.is_some() {
-            self.close_notify();
-            deregister(&self.local, &self.session, self.handle.conn);
-        }
-    }
 }

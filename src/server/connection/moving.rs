@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use tokio::net::TcpStream;
 
-use super::opening::{deregister, spawn};
+use super::opening::spawn;
 use super::tls::TlsLayer;
-use super::{ClientThread, Connection, Handle};
+use super::{ClientThread, Connection, Handle, Registration};
 use crate::arrival::{Arrival, MovedClient};
 
 impl Connection {
@@ -44,12 +44,18 @@ impl Connection {
         };
         handle.leave_socket();
         let tls = handle.tls.take().map(TlsLayer::into_inner);
-        self.local.stats().connected_clients.sub(1);
         client.set_fd(socket.as_raw_fd());
-        let session = self.session.clone();
-        let permit = self.permit.take().expect("it was served");
+        let Connection {
+            conn,
+            session,
+            permit,
+            handle,
+            read,
+            ..
+        } = *self;
+        let conn = conn.release();
         // Deregister the socket here before the other thread registers it.
-        drop(self);
+        drop((handle, read));
         place.send(Arrival::Moved(Box::new(MovedClient {
             stream: socket.into(),
             tls,
@@ -72,19 +78,18 @@ pub fn take_moved(local: &Rc<ClientThread>, moved: MovedClient) {
         conn,
         permit,
     } = moved;
-    local.stats().connected_clients.add(1);
+    let conn = Registration::new(local, session.id, conn);
     let stream = match TcpStream::from_std(stream) {
         Ok(stream) => stream,
         Err(error) => {
             tracing::warn!(%error, "cannot move a connection to another thread; closing it");
-            deregister(local, &session, conn);
             return;
         }
     };
-    local.worker.lock().cx.io.assign(conn, local.thread as u16);
+    local.worker.lock().cx.io.assign(&conn, local.thread as u16);
     let (read, write) = stream.into_split();
     let handle = Rc::new(Handle::new(
-        conn,
+        conn.key(),
         session.is_items,
         write,
         tls.map(TlsLayer::new),
@@ -95,7 +100,7 @@ pub fn take_moved(local: &Rc<ClientThread>, moved: MovedClient) {
         // CLIENT KILL hit it in transit.
         handle.close();
     }
-    spawn(local, handle, read, session, permit, &[]);
+    spawn(local, conn, handle, read, session, permit, &[]);
     local.want_turn();
 }
 

@@ -1,4 +1,4 @@
-//! Registers and deregisters connections with their worker and thread.
+//! Takes over a new connection: registers it, and starts its task.
 
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
@@ -6,15 +6,13 @@ use std::rc::Rc;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
-use ringfort_node::os::region::free;
-use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::NodeHandle;
-use ringfort_node::{planted, Client, ConnKey, ConnectionPermit, Session, Shared, Slice};
+use ringfort_node::{planted, Client, ConnectionPermit, Session, Shared, Slice};
 use ringfort_protocol::{ParserLimits, RequestParser};
 use rustls::ServerConnection;
 
 use super::tls::TlsLayer;
-use super::{ClientThread, Connection, Handle, QueryBuffer};
+use super::{ClientThread, Connection, Handle, QueryBuffer, Registration};
 use crate::arrival::NewClient;
 
 /// Serves a new client on this thread.
@@ -78,21 +76,22 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     worker.take_up_changes();
     let client = Client::new(session.clone(), worker.cx.number, fd, worker.cx.now());
     let conn = worker.cx.io.open(client.clone(), local.thread as u16);
-    client.set_conn(conn);
-    worker.cx.io.outbox(conn).is_translated = session.is_items;
+    client.set_conn(conn.key());
+    worker.cx.io.outbox(&conn).is_translated = session.is_items;
     local.shared.clients.add(client.clone());
     worker.cx.io.stats.connections_received.add(1);
-    local.stats().connected_clients.add(1);
     let is_answered = replies.is_empty();
     if !is_answered {
-        worker.cx.io.outbox(conn).out = replies;
-        worker.cx.io.touch(conn);
+        worker.cx.io.outbox(&conn).out = replies;
+        worker.cx.io.touch(conn.key());
         local.want_turn();
     }
+    drop(worker);
+    let conn = Registration::new(local, session.id, conn);
     let (read, write) = stream.into_split();
     let tls = new.tls.map(TlsLayer::new);
     let handle = Rc::new(Handle::new(
-        conn,
+        conn.key(),
         session.is_items,
         write,
         tls,
@@ -100,29 +99,32 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
         &local.shared.overhead.clients,
     ));
     handle.is_answered.set(is_answered);
-    spawn(local, handle, read, session, new.permit, &requests);
+    spawn(local, conn, handle, read, session, new.permit, &requests);
     Ok(())
 }
 
 /// Spawns a connection's task. `requests` are the bytes that it has already sent.
 pub(super) fn spawn(
     local: &Rc<ClientThread>,
+    conn: Registration,
     handle: Rc<Handle>,
     read: OwnedReadHalf,
     session: Session,
     permit: ConnectionPermit,
     requests: &[u8],
 ) {
-    let conn = handle.conn;
+    let place = conn.key().place as usize;
     let mut conns = local.conns.borrow_mut();
-    if conns.len() <= conn.place as usize {
-        conns.resize(conn.place as usize + 1, None);
+    if conns.len() <= place {
+        conns.resize(place + 1, None);
     }
-    conns[conn.place as usize] = Some(handle.clone());
+    conns[place] = Some(handle.clone());
+    drop(conns);
     let parser = RequestParser::new(ParserLimits::default());
     let mut input = QueryBuffer::default();
     input.add(requests);
     let connection = Connection {
+        conn,
         items: session.is_items.then(Box::default),
         local: local.clone(),
         handle,
@@ -145,25 +147,7 @@ pub(super) fn spawn(
         commands_max: usize::MAX,
         read_bytes_max: usize::MAX,
         has_turn: false,
-        permit: Some(permit),
+        permit,
     };
     tokio::task::spawn_local(Box::new(connection).run());
-}
-
-/// Deregisters a connection that has ended.
-pub(super) fn deregister(local: &ClientThread, session: &Session, conn: ConnKey) {
-    if let Some(place) = local.conns.borrow_mut().get_mut(conn.place as usize) {
-        *place = None;
-    }
-    local.shared.clients.remove(session.id);
-    let mut worker = local.worker.lock();
-    ringfort_node::notify::on_disconnect(&mut *worker, session.id);
-    ringfort_node::blocking::on_disconnect(&mut *worker, conn);
-    if worker.cx.flush_wanted {
-        local.want_turn();
-    }
-    let outbox = worker.cx.io.close(conn);
-    let unsent = outbox.as_ref().map_or(0, Outbox::unsent_bytes);
-    free(outbox, unsent);
-    local.stats().connected_clients.sub(1);
 }

@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use socket2::SockRef;
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
@@ -107,8 +106,7 @@ impl Connection {
             return self.send_stream(stream).await;
         }
         // Closing the socket early could discard data in flight.
-        self.close_notify();
-        SockRef::from(self.handle.socket()).shutdown(std::net::Shutdown::Write)?;
+        self.handle.end_output()?;
         let mut buffer = [0; 512];
         let taken = async {
             while self
@@ -200,7 +198,7 @@ impl Connection {
             {
                 let mut worker = self.local.worker.lock();
                 self.handle.send(&mut worker);
-                let outbox = worker.cx.io.outbox(self.handle.conn);
+                let outbox = worker.cx.io.outbox(&self.conn);
                 if outbox.unsent_bytes() == 0 && outbox.waiting() == 0 {
                     return;
                 }

@@ -116,5 +116,7 @@ fn close(local: &ClientThread, handle: &Handle) {
     let io = &mut local.worker.lock().cx.io;
     io.stats.evicted_clients.add(1);
     // Shared replies are freed with their last reader, so only this shows whether more must go.
-    io.outbox(handle.conn).backlog = Default::default();
+    if let Some(outbox) = io.outbox_if_open(handle.conn) {
+        outbox.backlog = Default::default();
+    }
 }

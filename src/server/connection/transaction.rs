@@ -11,7 +11,7 @@ use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::on_all_workers;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi;
-use ringfort_node::{planted, take_reply, take_states, ConnKey, Pending, Session, Worker};
+use ringfort_node::{planted, take_reply, take_states, OpenConn, Pending, Session, Worker};
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
@@ -21,7 +21,7 @@ impl Connection {
     /// Records the state of the watched keys.
     pub(super) async fn watch(&mut self) -> Vec<u8> {
         let was_blocked = self.handle.is_blocked.replace(true);
-        let ask = |worker: &mut Worker, session: &mut Session, conn| {
+        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             multi::fetch_watched(worker, session, conn);
         };
         let states = self.capture_reply(ask).await;
@@ -43,7 +43,7 @@ impl Connection {
     }
 
     async fn call_fetched(&mut self, args: &OwnedArgs) -> Vec<u8> {
-        let ask = |worker: &mut Worker, session: &mut Session, conn| {
+        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             scripts::run_after_fetch(worker, session, conn, &args.as_args());
         };
         self.capture_blocked(ask).await
@@ -52,7 +52,7 @@ impl Connection {
     /// [`Self::capture_reply`], with the connection marked as blocked meanwhile.
     async fn capture_blocked(
         &mut self,
-        ask: impl FnOnce(&mut Worker, &mut Session, ConnKey),
+        ask: impl FnOnce(&mut Worker, &mut Session, &OpenConn),
     ) -> Vec<u8> {
         let was_blocked = self.handle.is_blocked.replace(true);
         let reply = self.capture_reply(ask).await;
@@ -66,7 +66,7 @@ impl Connection {
         if reply.starts_with(b"-") {
             return reply;
         }
-        let ask = |worker: &mut Worker, session: &mut Session, conn| {
+        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             worker.flush_keys(session, conn, database, args.as_args());
         };
         self.capture_blocked(ask).await
@@ -79,10 +79,10 @@ impl Connection {
         self.handle.is_blocked.set(was_blocked);
         on_all_workers(&self.local.shared, |worker| worker.publish()).await;
         let mut worker = self.local.worker.lock();
-        worker.write_info(&mut self.session, self.handle.conn, args)
+        worker.write_info(&mut self.session, &self.conn, args)
     }
 
-    /// Runs the steps of EXEC.
+    /// Runs the steps of EXEC, all of them even if the client leaves meanwhile.
     pub(super) async fn run_steps(&mut self) -> Vec<u8> {
         let Some(mut steps) = self.session.steps.take() else {
             return Vec::new();
@@ -91,11 +91,11 @@ impl Connection {
         let mut out = format!("*{}\r\n", steps.replies).into_bytes();
         let mut goes_on = true;
         for at in 0..steps.steps.len() {
-            let ask = |worker: &mut Worker, session: &mut Session, conn| {
+            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
                 multi::run_step(worker, session, conn, &mut steps, at);
             };
             let reply = self.capture_reply(ask).await;
-            goes_on = !self.handle.is_broken.get()
+            goes_on = !self.has_unknown_outcome()
                 && take_reply(&mut out, &steps.steps[at], at == 0, &reply);
             if !goes_on {
                 break;
@@ -114,23 +114,22 @@ impl Connection {
     /// it.
     pub(super) async fn capture_reply(
         &mut self,
-        ask: impl FnOnce(&mut Worker, &mut Session, ConnKey),
+        ask: impl FnOnce(&mut Worker, &mut Session, &OpenConn),
     ) -> Vec<u8> {
         if !planted!(StepTakesEarlierReplies) {
             self.all_answered().await;
         }
-        let conn = self.handle.conn;
         {
             let mut worker = self.local.worker.lock();
             worker.cx.refresh_clock();
-            worker.cx.io.outbox(conn).collect();
-            ask(&mut worker, &mut self.session, conn);
+            worker.cx.io.outbox(&self.conn).collect();
+            ask(&mut worker, &mut self.session, &self.conn);
         }
         self.all_answered().await;
         self.session.waits_for_reply = false;
         let collected = {
             let mut worker = self.local.worker.lock();
-            worker.cx.io.outbox(conn).take_collected()
+            worker.cx.io.outbox(&self.conn).take_collected()
         };
         match self.session.pending.take() {
             // Commands do not block inside a transaction.
@@ -158,14 +157,22 @@ impl Connection {
         Box::pin(async move { self.flush_with_indexes(database, &args).await })
     }
 
+    /// Whether a reply will never come, because `close-on-unknown` closes the connection instead.
+    fn has_unknown_outcome(&self) -> bool {
+        let mut worker = self.local.worker.lock();
+        worker.cx.io.outbox(&self.conn).has_unknown_outcome()
+    }
+
     /// Waits until no reply is outstanding. Each reply wakes the task, because the handle is marked
     /// as blocked.
     async fn all_answered(&self) {
         std::future::poll_fn(|cx| {
             self.handle.remember(cx.waker());
+            if self.has_unknown_outcome() {
+                return Poll::Ready(());
+            }
             let mut worker = self.local.worker.lock();
-            // A broken connection gets no more replies.
-            if self.handle.is_broken.get() || !worker.cx.io.outbox(self.handle.conn).is_waiting() {
+            if !worker.cx.io.outbox(&self.conn).is_waiting() {
                 return Poll::Ready(());
             }
             if worker.cx.flush_wanted {

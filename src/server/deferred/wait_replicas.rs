@@ -31,7 +31,7 @@ pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknow
         .timeout_ms
         .map(|ms| Instant::now() + Duration::from_millis(ms));
     client.set_blocked(true);
-    while local.worker.lock().cx.io.outbox(conn).is_waiting() {
+    while local.worker.lock().cx.io.is_waiting(conn) {
         sleep(POLL_MIN).await;
     }
     let (mut known, mut version) = (Known::new(), MapVersion::ZERO);

@@ -4,6 +4,7 @@ mod admin;
 mod blocking;
 mod bootstrap;
 mod control_plane;
+mod disconnects;
 mod events;
 mod follower_reads;
 pub(crate) mod harness;

@@ -112,7 +112,7 @@ impl ReplyRouter {
         let is_error = self.outbox(conn).out.get(mark) == Some(&b'-');
         if let Some(ticks) = self.count_brief(command, is_error, 1) {
             let out = std::mem::take(&mut self.outbox(conn).out);
-            self.count_alone(command, args, &out[mark..], conn, ticks);
+            self.count_alone(command, args, &out[mark..], conn.key(), ticks);
             self.outbox(conn).out = out;
         }
         if !call.wanted {

@@ -186,7 +186,7 @@ impl Node {
     /// The replies since the last call.
     fn replies(&mut self) -> Vec<String> {
         finish(&mut self.alone.worker);
-        let bytes = take_replies(self.alone.worker.cx.io.outbox(self.client.conn));
+        let bytes = take_replies(self.alone.worker.cx.io.outbox(&self.client.conn));
         let mut reader = ReplyReader::new(&bytes);
         let replies = std::iter::from_fn(|| reader.value());
         replies.map(|it| it.escape_ascii().to_string()).collect()

@@ -51,7 +51,17 @@ fn a_client_answered_mid_turn_is_no_longer_blocked() {
         }
         client.write_all(b"PING\r\n").unwrap();
         let conn = seen.conn().unwrap();
-        let out = || local.worker.lock().cx.io.outbox(conn).out.clone();
+        let out = || {
+            local
+                .worker
+                .lock()
+                .cx
+                .io
+                .outbox_of(conn)
+                .unwrap()
+                .out
+                .clone()
+        };
         until("the next command is run", || out().ends_with(b"+PONG\r\n")).await;
         turn::end_turn(&local, &mut PendingIo::default());
         assert!(!seen.is_blocked());
