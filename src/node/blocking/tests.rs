@@ -130,7 +130,7 @@ fn a_command_times_out_only_if_its_keys_are_empty() {
     reservations.reset(u64::MAX);
     reservations.reserve(key, 1, worker.cx.monotonic());
     let time_out = |worker: &mut Worker, client: &FakeClient| {
-        super::unblock_client(worker, client.conn, UnblockReason::TimeoutIfEmpty);
+        super::unblock_client(worker, client.conn.key(), UnblockReason::TimeoutIfEmpty);
         crate::testing::settle(worker);
         client.heard(worker)
     };

@@ -245,10 +245,14 @@ fn a_deposed_leader_does_not_continue_the_slow_scripts_of_other_nodes() {
             lone.group
                 .depose(lone.group.applied.1, Monotonic(u64::MAX), io);
         }
-        while lone.group.replica.ready(&mut lone.outputs) {
-            lone.group.replica.persisted(&mut lone.outputs);
-        }
-        assert!(lone.group.apply(&lone.outputs.committed[0], io));
+        assert!(lone.group.replica.ready(&mut lone.outputs));
+        lone.group.replica.persisted(&mut lone.outputs);
+        let entry = lone
+            .outputs
+            .committed
+            .pop()
+            .expect("one voter commits at once");
+        assert!(lone.group.apply(&entry, io));
         let deferred = std::mem::take(&mut io.queues.deferred_scripts);
         assert_eq!(deferred.len(), usize::from(continues), "{waiter:?}");
     }

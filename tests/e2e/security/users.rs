@@ -3,8 +3,8 @@
 use std::io::{BufRead, Write};
 use std::time::Instant;
 
-use crate::support::cluster::{ask, until, TestCluster};
-use crate::support::connection::TestConnection;
+use crate::support::cluster::{ask, exchange, until, TestCluster};
+use crate::support::connection::{connect_to, TestConnection};
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
 
@@ -246,6 +246,44 @@ fn users_of_a_file_are_there_before_anybody_is_let_in() {
     std::fs::write(&file, kept).expect("a file");
     assert_eq!(ask(&mut client, &["ACL", "LOAD"]), "+OK");
     assert_eq!(ask(&mut client, &["ACL", "DRYRUN", "u", "get", "j"]), "+OK");
+}
+
+/// Regression: a node that was still starting let anyone run CONFIG SET, and knew no user but `default`.
+#[test]
+fn configured_and_stored_users_apply_while_a_node_waits_for_its_cluster() {
+    let check = |cluster: &TestCluster, password: &str| {
+        let member = &cluster.members[0];
+        let mut client = connect_to(member.port);
+        let change = ["CONFIG", "SET", "slowlog-max-len", "7"];
+        assert!(ask(&mut client, &change).starts_with("-NOAUTH "));
+        assert_eq!(ask(&mut client, &["AUTH", "app", password]), "+OK");
+        assert!(ask(&mut client, &change).starts_with("-NOPERM "));
+        let (status, _) = exchange(member.http_port, "GET /v1/cluster", "").expect("a response");
+        assert_eq!(status, 401);
+    };
+    let users = "default on >admin ~* &* +@all\napp on >first ~* +@all -config";
+    let flags = [("--user", users), ("--unavailable-wait-ms", "20000")];
+    let mut cluster = TestCluster::stopped();
+    cluster.start_node_with(0, &flags);
+    check(&cluster, "first");
+    (1..3).for_each(|at| cluster.start_node_with(at, &flags));
+    until("the password is changed", || {
+        let mut admin = connect_to(cluster.members[0].port);
+        ask(&mut admin, &["AUTH", "admin"]) == "+OK"
+            && ask(
+                &mut admin,
+                &["ACL", "SETUSER", "app", "resetpass", ">second"],
+            ) == "+OK"
+            && ask(&mut admin, &["ACL", "SETUSER", "marker-of-the-change"]) == "+OK"
+    });
+    until("the node has stored the users", || {
+        let files = std::fs::read_dir(cluster.members[0].dir.path()).expect("its directory");
+        let mut contents = files.flatten().flat_map(|it| std::fs::read(it.path()));
+        contents.any(|it| memchr::memmem::find(&it, b"marker-of-the-change").is_some())
+    });
+    (cluster.members.iter_mut()).for_each(|it| it.node = None);
+    cluster.start_node_with(0, &flags);
+    check(&cluster, "second");
 }
 
 #[test]

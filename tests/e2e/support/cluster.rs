@@ -47,7 +47,7 @@ pub struct ClusterNode {
     pub http_port: u16,
     peer_port: u16,
     pub node: Option<NodeProcess>,
-    dir: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
 }
 
 /// All of them.

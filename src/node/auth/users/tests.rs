@@ -225,7 +225,7 @@ fn a_blocked_command_that_lost_its_permission_fails_and_pops_nothing() {
     let mut client = waiting(worker, &["BLPOP", "k4", "0"]);
     change_users(worker, &none);
     assert_eq!(heard(worker, &mut client), "");
-    crate::blocking::unblock_client(worker, client.conn, crate::UnblockReason::Timeout);
+    crate::blocking::unblock_client(worker, client.conn.key(), crate::UnblockReason::Timeout);
     assert_eq!(heard(worker, &mut client), "*-1 ");
     let log = ask(worker, &mut admin, &["ACL", "LOG"]);
     assert!(

@@ -133,7 +133,7 @@ impl World<'_> {
             }
             self.worker
                 .blocking
-                .on_answered(&mut self.worker.cx, client.conn);
+                .on_answered(&mut self.worker.cx, client.conn.key());
             let wait = wait.take().expect("it has sent a command");
             self.steps.push(format!("{at} hears {reply}"));
             if let [key, element, ..] = words(&reply)[..] {
@@ -211,7 +211,7 @@ impl World<'_> {
                 let at = rng.below(WAITERS);
                 if self.clients[at].1.is_some() {
                     self.steps.push(format!("{at} waits no longer"));
-                    let conn = self.clients[at].0.conn;
+                    let conn = self.clients[at].0.conn.key();
                     unblock_client(self.worker, conn, UnblockReason::Timeout);
                 }
             }
@@ -263,7 +263,7 @@ fn clients_are_served_in_order_and_no_element_is_lost() {
             world.steps
         );
         for (client, _) in &world.clients {
-            on_disconnect(world.worker, client.conn);
+            on_disconnect(world.worker, client.conn.key());
         }
         settle(world.worker);
     }

@@ -82,7 +82,7 @@ impl World<'_> {
             }
             self.worker
                 .blocking
-                .on_answered(&mut self.worker.cx, client.conn);
+                .on_answered(&mut self.worker.cx, client.conn.key());
             self.steps.push(format!("{at} hears {reply}"));
             let wait = wait.take().expect("it has sent a command");
             let is_entry = |word: &&str| word.starts_with('e') && word.len() > 1;
@@ -140,7 +140,7 @@ fn every_entry_reaches_one_consumer_and_all_readers() {
                 4..9 => world.add(&mut rng),
                 _ => {
                     world.collect_replies();
-                    let conn = world.clients[rng.below(5)].0.conn;
+                    let conn = world.clients[rng.below(5)].0.conn.key();
                     unblock_client(world.worker, conn, UnblockReason::Timeout);
                 }
             }
@@ -149,7 +149,7 @@ fn every_entry_reaches_one_consumer_and_all_readers() {
         let heard = world.steps.iter().filter(|step| step.contains(" hears *"));
         assert!(heard.count() > 5, "{:#?}", world.steps);
         for (client, _) in &world.clients {
-            on_disconnect(world.worker, client.conn);
+            on_disconnect(world.worker, client.conn.key());
         }
         settle(world.worker);
     }

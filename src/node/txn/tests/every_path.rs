@@ -179,7 +179,7 @@ impl Node {
         );
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
-        let call = ClientCall::of(&client.session, client.conn, args.as_args());
+        let call = ClientCall::of(&client.session, &client.conn, args.as_args());
         worker.route_to_group(&call, GroupId(0));
     }
 

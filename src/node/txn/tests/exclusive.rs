@@ -14,7 +14,7 @@ fn ask(worker: &mut Worker, client: &mut FakeClient, words: &[&str]) -> String {
     for _ in 0..1_000_000 {
         worker.receive();
         worker.flush();
-        if !worker.cx.io.is_waiting(client.conn) {
+        if !worker.cx.io.is_waiting(client.conn.key()) {
             return client.heard(worker);
         }
         std::thread::yield_now();

@@ -172,10 +172,11 @@ fn deferred_commands_run_although_their_client_has_gone() {
         &mut client,
         "SET Adata 1; LPUSH Bqueue job; PUBLISH news one",
     );
+    let conn = client.conn.key();
     it.worker().cx.io.close(client.conn);
     finish(it.worker());
     assert_eq!(it.ask(&mut other, "LLEN Bqueue"), ":1 ");
-    assert_eq!(it.worker().cx.io.missing_replies(client.conn), 0);
+    assert_eq!(it.worker().cx.io.missing_replies(conn), 0);
 }
 
 /// Regression: a transaction copied and logged every value that it changed.

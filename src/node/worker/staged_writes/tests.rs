@@ -33,7 +33,7 @@ impl AsyncWrite {
         let client = worker.cx.shared.clients.get(caller.session.id).unwrap();
         let mut asking = Requester {
             session: &mut caller.session,
-            conn: caller.conn,
+            conn: caller.conn.key(),
             client: &client,
             slice: &mut Slice::default(),
             out: &mut Vec::new(),

@@ -279,7 +279,7 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
         let mut watching = FakeClient::of(worker);
         watching.send(worker, &["WATCH", key]);
         watching.heard(worker);
-        multi::fetch_watched(worker, &watching.session, watching.conn);
+        multi::fetch_watched(worker, &watching.session, &watching.conn);
         assert_eq!(watching.heard(worker), "", "WATCH {key}");
         // The group has no versions yet, so the state includes a fingerprint.
         let state = answer(worker, &mut watching);

@@ -115,24 +115,25 @@ fn what_is_asked_in_the_first_moment_is_run_when_the_node_serves() {
 /// Regression: SUBSCRIBE got LOADING. Lettuce and go-redis ignore that reply, so they never got a message.
 #[test]
 fn commands_that_a_loading_redis_accepts_wait_for_the_workers() {
-    let pipelines: [&[(&str, &str)]; 5] = [
-        &[("SUBSCRIBE news", "subscribe"), ("PSUBSCRIBE 'a *'", "a *")],
-        &[("PUBLISH news changed", ":0"), ("SET key value", "+OK")],
-        &[("CLIENT TRACKING ON", "+OK")],
-        &[("WATCH key", "+OK")],
-        &[("MULTI", "+OK"), ("ECHO text", "+QUEUED"), ("EXEC", "text")],
+    let pipelines: [(&[&str], &str); 5] = [
+        (
+            &["SUBSCRIBE news", "PSUBSCRIBE 'a*'"],
+            "*3 subscribe news :1 *3 psubscribe a* :2",
+        ),
+        (&["PUBLISH news changed", "SET key value"], ":0 +OK"),
+        (&["CLIENT TRACKING ON"], "+OK"),
+        (&["WATCH key"], "+OK"),
+        (&["MULTI", "ECHO text", "EXEC"], "+OK +QUEUED *1 text"),
     ];
-    for pipeline in pipelines {
+    for (pipeline, replies) in pipelines {
         let meanwhile = |client: &mut TestClient| {
-            let commands = pipeline.iter().map(|it| it.0);
             // Its reply shows that the node has seen the commands after it.
-            client.send(&Vec::from_iter(["PING"].into_iter().chain(commands)));
+            client.send(&[&["PING"], pipeline].concat());
             assert_eq!(client.reply(), LOADING);
         };
         load("0", meanwhile, |client| {
-            for (command, expected) in pipeline {
-                let reply = client.reply();
-                assert!(reply.contains(expected), "{command}: {reply}");
+            for expected in replies.split(' ') {
+                assert_eq!(client.reply(), expected, "{pipeline:?}");
             }
         });
     }
