@@ -261,6 +261,10 @@ impl Field {
             flags: Vec::new(),
         };
         while field.take_option(args)? {}
+        // As in Redis. Stored definitions are parsed again, so this also applies to existing indexes.
+        if is_json && field.has("SORTABLE") {
+            field.flags.push("UNF");
+        }
         field
             .flags
             .sort_by_key(|flag| FLAGS.iter().position(|it| it.0 == *flag));
