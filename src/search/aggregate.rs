@@ -1,6 +1,7 @@
 //! Runs the steps of an aggregation. Each part streams its matches through the steps up to the first one that groups, sorts or limits,
 //! the *barrier*. The client's node completes that step, and runs the rest.
 
+mod distinct;
 mod groups;
 mod reducers;
 mod steps;
@@ -63,6 +64,10 @@ impl Pipeline {
         self.steps.iter().any(|it| matches!(it, Step::Group(_)))
     }
 
+    pub(crate) fn is_sorted(&self) -> bool {
+        (self.steps.iter()).any(|it| matches!(it, Step::Arrange(page) if !page.keys.is_empty()))
+    }
+
     /// Runs the steps before the barrier. Returns whether the row has passed their filters.
     pub(crate) fn admits(&self, cells: &mut Vec<Cell>, budget: &Budget) -> Result<bool> {
         self.leading()
@@ -87,7 +92,7 @@ impl Pipeline {
     pub(crate) fn resume(
         &self,
         rows: Vec<Row>,
-        groups: Vec<Groups>,
+        groups: Groups,
         total: u64,
         budget: &Budget,
     ) -> Result<(Vec<Row>, u64)> {
@@ -129,7 +134,7 @@ fn run_steps(
                     budget.memory.release(row.bytes());
                     grouping.add(&mut groups, &row.cells, b"", budget)?;
                 }
-                rows = grouping.rows(vec![groups]);
+                rows = grouping.rows(groups);
             }
             Step::Arrange(page) => {
                 Row::sort(&mut rows, &|a, b| page.compare(&a.cells, &b.cells));

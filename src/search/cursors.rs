@@ -1,7 +1,12 @@
-//! The cursors of FT.AGGREGATE on one node. A cursor holds an [outline](Pass::Outline) of the rest of a result, or of its next batch.
+//! The cursors of FT.AGGREGATE on one node. A cursor holds the rest of a result, usually as an [outline](Pass::Outline). If no step
+//! needs all rows, it holds only their next batch and its [`Members`].
 //!
 //! Any node can read it: it copies a page, loads the page's fields, and only then advances the cursor. So a failed read loses no rows.
 
+mod members;
+mod packed;
+
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -12,7 +17,10 @@ use ringfort_store::Timestamp;
 use crate::arguments::{invalid, unsupported, Arguments};
 use crate::query::Output;
 use crate::rows::Row;
-use crate::{Account, Pass, Query, Result, Table};
+use crate::{Account, Pass, Query, Result, Table, TOO_LARGE};
+pub use members::Members;
+pub(crate) use members::{member_id, MEMBER_BYTES};
+use packed::PackedRow;
 
 pub const IDLE_MS_MAX: u64 = 300_000;
 pub const CURSORS_MAX: usize = 1024;
@@ -23,6 +31,8 @@ const BATCH_ROWS_MIN: usize = 1024;
 const BATCH_ROWS_MAX: usize = 32_768;
 /// A batch takes at most one in this many of the bytes for cursors.
 const BATCH_SHARE: usize = 8;
+/// A sorted cursor copies its rows with all fields if they have at most this size.
+const COPY_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Copy)]
 pub struct CursorOptions {
@@ -97,8 +107,11 @@ struct Cursor {
     owner: CursorOwner,
     /// What its pages have in common.
     header: CursorPage,
-    rows: VecDeque<Row>,
+    rows: VecDeque<PackedRow>,
     continues_after: Option<Box<[u8]>>,
+    /// `None` if it has no further batches, or if there is no memory for them.
+    members: Option<Members>,
+    /// Includes those of later documents, which were skipped.
     rows_read: usize,
     options: CursorOptions,
     memory: Arc<Account>,
@@ -110,15 +123,17 @@ struct Cursor {
 #[derive(Default)]
 pub struct Cursors(BTreeMap<CursorId, Cursor>);
 
-/// How many of the rows have at most this size, but at least one.
-fn fitting<'a>(rows: impl Iterator<Item = &'a Row>, bytes_max: usize) -> usize {
+/// The first rows that have at most this size, but at least one.
+fn fitting<R: Borrow<Row>>(
+    rows: impl Iterator<Item = R>,
+    bytes_max: usize,
+) -> impl Iterator<Item = R> {
     let mut bytes = 0;
-    rows.enumerate()
-        .take_while(|(at, row)| {
-            bytes += row.bytes();
-            *at == 0 || bytes <= bytes_max
-        })
-        .count()
+    rows.take_while(move |row| {
+        let is_first = bytes == 0;
+        bytes += row.borrow().bytes();
+        is_first || bytes <= bytes_max
+    })
 }
 
 impl CursorId {
@@ -168,10 +183,28 @@ impl Query {
         Some(
             if pipeline.barrier().is_none() && self.is_reduced_in(&batch) {
                 batch
+            } else if self.is_copied_in(&Pass::Whole) {
+                Pass::Whole
             } else {
                 Pass::Outline
             },
         )
+    }
+
+    /// Whether the pass gets whole rows for a sorted cursor. An outline would combine old sort keys with new fields.
+    pub(crate) fn is_copied_in(&self, pass: &Pass) -> bool {
+        *pass == Pass::Whole
+            && matches!(self.output, Output::Aggregate(_, Some(_)))
+            && self.is_sorted()
+            && self.has_deferrable_fields()
+    }
+
+    /// Fails if rows of this size are too many for a cursor to copy. It is then opened with an outline.
+    pub(crate) fn check_copy(&self, pass: &Pass, bytes: u64) -> Result<()> {
+        match bytes > COPY_BYTES_MAX && self.is_copied_in(pass) {
+            true => Err(CommandError::Fixed(&TOO_LARGE)),
+            false => Ok(()),
+        }
     }
 }
 
@@ -181,9 +214,15 @@ impl Table {
         let count = fitting(
             self.rows.iter(),
             MESSAGE_BYTES_MAX.min(self.memory.cursor_bytes_max() / BATCH_SHARE),
-        );
+        )
+        .count();
         self.rows.truncate(count);
         self.is_partial = self.total > count as u64;
+    }
+
+    /// The memory that the [`Members`] of its cursor need, if further batches follow.
+    pub fn member_bytes(&self) -> Option<usize> {
+        (self.is_partial).then_some(self.total as usize * MEMBER_BYTES)
     }
 
     pub fn into_batch(self) -> Batch {
@@ -207,6 +246,7 @@ impl CursorPage {
             total: self.total,
             rows: self.rows[..count].to_vec(),
             lacks_fields: self.lacks_fields,
+            is_copy: false,
             is_partial: false,
             memory,
         };
@@ -216,37 +256,34 @@ impl CursorPage {
 }
 
 impl Cursors {
-    /// Keeps the result of a query that has asked for a cursor.
+    /// Whether a new cursor may keep members of this size. They leave a quarter of the memory for cursors to rows.
+    pub fn has_room_for_members(&self, bytes: usize, memory: &Account) -> bool {
+        self.bytes() + bytes <= memory.cursor_bytes_max() / 4 * 3
+    }
+
+    /// Keeps the result of a query that has asked for a cursor. Also returns whether it has kept `members`.
     ///
     /// # Errors
     /// The node has too many cursors, or too large ones.
     pub fn open(
         &mut self,
-        table: Table,
+        mut table: Table,
+        members: Option<Members>,
         owner: CursorOwner,
         (node, random): (u128, u32),
         now: Timestamp,
-    ) -> Result<CursorId> {
+    ) -> Result<(CursorId, bool)> {
         let (query, memory) = (table.query.clone(), table.memory.clone());
         let Output::Aggregate(_, Some(options)) = query.output else {
             return Err(CommandError::Syntax);
         };
-        memory.set(
-            table.bytes()
-                + query
-                    .arguments
-                    .iter()
-                    .map(|it| size_of_val(it) + it.len())
-                    .sum::<usize>(),
-        );
-        let (bytes_max, is_one_page) = (
-            memory.cursor_bytes_max(),
-            table.rows.len() <= options.count && !table.is_partial,
-        );
-        if !is_one_page
-            && (self.0.len() >= CURSORS_MAX || self.bytes() + memory.bytes() > bytes_max)
+        let members = members.filter(|it| self.has_room_for_members(it.bytes(), &memory));
+        let has_members = members.is_some();
+        if table.is_copy
+            && (self.bytes() + table.bytes() > memory.copied_bytes_max()
+                || table.rows.iter().any(|it| it.bytes() > MESSAGE_BYTES_MAX))
         {
-            return Err(invalid(format!("a node keeps at most {CURSORS_MAX} cursors with {} MiB in all; delete some with FT.CURSOR DEL", bytes_max >> 20)));
+            table.omit_fields();
         }
         let mut ids = (0..).map(|it| CursorId::new(node, random.wrapping_add(it)));
         let id = ids
@@ -261,25 +298,29 @@ impl Cursors {
             rows: Vec::new(),
             lacks_fields: table.lacks_fields,
         };
-        let Batch {
-            rows,
-            continues_after,
-        } = table.into_batch();
-        self.0.insert(
-            id,
-            Cursor {
-                owner,
-                header,
-                rows: rows.into(),
-                continues_after,
-                rows_read: 0,
-                options,
-                memory,
-                used_at: now,
-                is_being_read: true,
-            },
-        );
-        Ok(id)
+        let is_one_page = table.rows.len() <= options.count && !table.is_partial;
+        let batch = table.into_batch();
+        let mut cursor = Cursor {
+            owner,
+            header,
+            rows: VecDeque::with_capacity(batch.rows.len()),
+            continues_after: batch.continues_after,
+            members,
+            rows_read: 0,
+            options,
+            memory,
+            used_at: now,
+            is_being_read: true,
+        };
+        let arguments = query.arguments.iter().map(|it| size_of_val(it) + it.len());
+        let bytes = arguments.sum::<usize>() + cursor.push(batch.rows);
+        cursor.memory.set(bytes);
+        let bytes_max = cursor.memory.cursor_bytes_max();
+        if !is_one_page && (self.0.len() >= CURSORS_MAX || self.bytes() + bytes > bytes_max) {
+            return Err(invalid(format!("a node keeps at most {CURSORS_MAX} cursors with {} MiB in all; delete some with FT.CURSOR DEL", bytes_max >> 20)));
+        }
+        self.0.insert(id, cursor);
+        Ok((id, has_members))
     }
 
     pub fn answer(&mut self, request: CursorRequest, now: Timestamp) -> CursorAnswer {
@@ -321,6 +362,10 @@ impl Cursors {
         (self.0.len(), own.count())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn has_idle(&self, now: Timestamp) -> bool {
         self.0.values().any(|it| it.is_idle(now))
     }
@@ -329,16 +374,51 @@ impl Cursors {
         self.0.retain(|_, it| !it.is_idle(now));
     }
 
+    /// Whether they hold memory that was free when they were opened, and that the data has taken since.
+    pub fn exceed(&self, memory: &Account) -> bool {
+        self.bytes() > memory.open_cursor_bytes_max()
+    }
+
+    /// Returns that memory. The largest cursors lose their members, or are closed if they have none. Returns how often each happened.
+    pub fn shrink(&mut self, memory: &Account) -> (usize, usize) {
+        let (mut widened, mut closed) = (0, 0);
+        while self.exceed(memory) {
+            let Some((&id, largest)) = self.0.iter_mut().max_by_key(|it| it.1.bytes()) else {
+                break;
+            };
+            if largest.members.take().is_some() {
+                widened += 1;
+            } else {
+                self.0.remove(&id);
+                closed += 1;
+            }
+        }
+        (widened, closed)
+    }
+
     fn bytes(&self) -> usize {
-        self.0.values().map(|it| it.memory.bytes()).sum()
+        self.0.values().map(Cursor::bytes).sum()
     }
 }
 
 impl Cursor {
+    fn bytes(&self) -> usize {
+        self.memory.bytes() + self.members.as_ref().map_or(0, Members::bytes)
+    }
+
+    /// Returns the memory that the rows now take.
+    fn push(&mut self, rows: Vec<Row>) -> usize {
+        let before = self.rows.len();
+        self.rows.extend(rows.into_iter().map(PackedRow::new));
+        self.rows.range(before..).map(PackedRow::bytes).sum()
+    }
+
     fn peek(&mut self, count: Option<usize>) -> CursorPage {
         let count = count.unwrap_or(self.options.count);
         self.options.count = count;
-        let taken = fitting(self.rows.iter().take(count), MESSAGE_BYTES_MAX);
+        let unpacked = self.rows.iter().take(count).map(PackedRow::unpacked);
+        let rows = Vec::from_iter(fitting(unpacked, MESSAGE_BYTES_MAX));
+        let taken = rows.len();
         // The rows that are left must not pile up when pages are cut short.
         let needs_batch = taken == self.rows.len()
             && taken < count
@@ -353,7 +433,7 @@ impl Cursor {
             )
         };
         CursorPage {
-            rows: self.rows.range(..taken).cloned().collect(),
+            rows,
             next_batch: self
                 .continues_after
                 .clone()
@@ -368,14 +448,17 @@ impl Cursor {
         let Some(room) = self.memory.cursor_bytes_max().checked_sub(held) else {
             return CursorAnswer::Full;
         };
-        let count = fitting(batch.rows.iter(), room / 2);
+        if let Some(members) = &self.members {
+            let is_new = |row: &mut Row| !row.key.as_ref().is_some_and(|it| members.contains(it));
+            self.rows_read += batch.rows.extract_if(.., is_new).count();
+        }
+        let count = fitting(batch.rows.iter(), room / 2).count();
         if count < batch.rows.len() {
             batch.rows.truncate(count);
             batch.continues_after.clone_from(&batch.rows[count - 1].key);
         }
-        self.memory
-            .set(self.memory.bytes() + batch.rows.iter().map(Row::bytes).sum::<usize>());
-        self.rows.extend(batch.rows);
+        let bytes = self.push(batch.rows);
+        self.memory.set(self.memory.bytes() + bytes);
         self.continues_after = batch.continues_after;
         CursorAnswer::Changed
     }

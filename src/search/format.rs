@@ -11,11 +11,14 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 pub use ringfort_commands::search::EXTENDED_SINCE;
 
+/// The first semantics version whose nodes know [`Pass::Members`](crate::Pass::Members).
+pub const MEMBERS_SINCE: u16 = 11;
+
 const MARKER: u8 = 255;
 /// Raise it for any change to the layout of a body, other than a new last variant or an [`Appended`] field, and write the new one only from a new semantics version on.
 const VERSION: u8 = 1;
 
-/// The last field of a message. Release 5137c27e ignores it, and does not send it.
+/// A field at the end of a message. Earlier releases ignore it, and do not send it.
 #[derive(Clone, Debug, Default, Encode)]
 pub(crate) struct Appended<T>(pub T);
 

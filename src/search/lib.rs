@@ -40,7 +40,7 @@ pub use catalog::{
     StoredItems, UnreadableIndex, NO_INDEX_TO_DROP,
 };
 pub use cursors::{
-    CursorAnswer, CursorCall, CursorId, CursorOwner, CursorPage, CursorRequest, Cursors,
+    CursorAnswer, CursorCall, CursorId, CursorOwner, CursorPage, CursorRequest, Cursors, Members,
 };
 pub use definition::Definition;
 pub use index::{Clock, Index, Summary, View};

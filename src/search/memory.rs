@@ -1,4 +1,4 @@
-//! The memory that all running searches and cursors of a node share.
+//! The memory that all running searches and cursors of a node share: a fixed budget, and what the data leaves free of `maxmemory`.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
@@ -15,62 +15,94 @@ pub const TOO_LARGE: &str = "ERR the results exceed the memory for searches; use
 /// It may succeed when others have ended.
 pub const CROWDED: &str = "TRYAGAIN other searches and cursors use the memory for searches";
 
-/// The sum of a node's accounts.
 #[derive(Clone, Default)]
-pub struct SearchMemory(Arc<AtomicUsize>);
+pub struct SearchMemory(Arc<Gauges>);
+
+#[derive(Default)]
+struct Gauges {
+    /// The sum of the node's accounts.
+    used: AtomicUsize,
+    /// What counts against `maxmemory`.
+    data: AtomicUsize,
+}
 
 /// What one search holds, on any number of threads. It is returned when this is dropped.
 pub struct Account {
-    node: SearchMemory,
-    node_bytes_max: usize,
-    bytes_max: usize,
+    node: Arc<Gauges>,
+    budget_bytes: usize,
+    maxmemory_bytes: usize,
+    /// What earlier passes of the same search still hold.
+    earlier_bytes: usize,
     bytes: AtomicUsize,
 }
 
 impl SearchMemory {
     pub fn used_bytes(&self) -> usize {
-        self.0.load(Relaxed)
+        self.0.used.load(Relaxed)
     }
 
-    /// `node_bytes_max` is the limit for all accounts.
-    pub fn account(&self, node_bytes_max: usize) -> Arc<Account> {
+    /// Notes what the node counts against `maxmemory`.
+    pub fn set_data_bytes(&self, bytes: usize) {
+        self.0.data.store(bytes, Relaxed);
+    }
+
+    /// All accounts together may hold `budget_bytes`, and what is free below `maxmemory_bytes`.
+    pub fn account(&self, budget_bytes: usize, maxmemory_bytes: usize) -> Arc<Account> {
         Arc::new(Account {
-            node: self.clone(),
-            node_bytes_max,
-            // With all of it, a search that is too large would keep waiting for the small ones beside it.
-            bytes_max: (node_bytes_max / 4 * 3).min(SEARCH_BYTES_MAX),
+            node: self.0.clone(),
+            budget_bytes,
+            maxmemory_bytes,
+            earlier_bytes: 0,
             bytes: AtomicUsize::new(0),
         })
     }
 }
 
 impl Account {
-    pub fn bytes_max(&self) -> usize {
-        self.bytes_max
+    /// This many quarters of the budget, and all free memory.
+    fn share(&self, quarters: usize) -> usize {
+        let free = (self.maxmemory_bytes).saturating_sub(self.node.data.load(Relaxed));
+        (self.budget_bytes / 4 * quarters).saturating_add(free)
+    }
+
+    fn bytes_max(&self) -> usize {
+        // With all of it, a search that is too large would keep waiting for the small ones beside it.
+        let bytes_max = (self.share(4) / 4 * 3).min(SEARCH_BYTES_MAX);
+        bytes_max.saturating_sub(self.earlier_bytes)
     }
 
     /// For a further pass of the same search, while this one keeps what it holds.
     pub fn remainder(&self) -> Arc<Self> {
         Arc::new(Self {
             node: self.node.clone(),
-            bytes_max: self.bytes_max.saturating_sub(self.bytes()),
+            earlier_bytes: self.earlier_bytes + self.bytes(),
             bytes: AtomicUsize::new(0),
             ..*self
         })
     }
 
-    /// Cursors leave half of the node's memory to running searches.
+    /// Cursors leave half of the budget to running searches.
     pub(crate) fn cursor_bytes_max(&self) -> usize {
-        (self.node_bytes_max / 2).min(SEARCH_BYTES_MAX)
+        self.share(2).min(SEARCH_BYTES_MAX)
+    }
+
+    /// Open cursors may keep this much when the data grows. The margin spares those of a cache whose size fluctuates.
+    pub(crate) fn open_cursor_bytes_max(&self) -> usize {
+        self.share(3)
+    }
+
+    /// Cursors copy fields only while they hold less than this. It excludes free memory, which they might have to return.
+    pub(crate) fn copied_bytes_max(&self) -> usize {
+        self.budget_bytes.min(SEARCH_BYTES_MAX) / 4
     }
 
     /// # Errors
     /// [`TOO_LARGE`] or [`CROWDED`]. The bytes are counted all the same.
     pub fn hold(&self, bytes: usize) -> Result<()> {
         let [own, all] =
-            [&self.bytes, &*self.node.0].map(|it| it.fetch_add(bytes, Relaxed) + bytes);
+            [&self.bytes, &self.node.used].map(|it| it.fetch_add(bytes, Relaxed) + bytes);
         self.check(own)?;
-        (all <= self.node_bytes_max)
+        (all <= self.share(4))
             .then_some(())
             .ok_or(CommandError::Fixed(&CROWDED))
     }
@@ -87,14 +119,14 @@ impl Account {
         let (Ok(before) | Err(before)) = self
             .bytes
             .fetch_update(Relaxed, Relaxed, |it| Some(it.saturating_sub(bytes)));
-        self.node.0.fetch_sub(before.min(bytes), Relaxed);
+        self.node.used.fetch_sub(before.min(bytes), Relaxed);
     }
 
     /// Counts memory that is already in use, instead of what it has held so far.
     pub fn set(&self, bytes: usize) {
-        self.node.0.fetch_add(bytes, Relaxed);
+        self.node.used.fetch_add(bytes, Relaxed);
         self.node
-            .0
+            .used
             .fetch_sub(self.bytes.swap(bytes, Relaxed), Relaxed);
     }
 

@@ -1,14 +1,17 @@
 //! Runs a query on one index. The result is a part of the answer.
 
 mod best;
+mod merge;
 
 use std::cmp::Ordering;
+use std::mem::take;
 
 use bincode::{Decode, Encode};
 use roaring::RoaringBitmap;
 
 use crate::aggregate::{Arrangement, Groups, Pipeline, Step};
 use crate::clause::{Clause, Knn};
+use crate::cursors::{member_id, MEMBER_BYTES};
 use crate::format::Appended;
 use crate::hybrid::{Hybrid, DISTANCE, VECTOR_SIDE};
 use crate::matching::Matcher;
@@ -37,6 +40,8 @@ pub enum Pass {
     Batch(usize, Option<Box<[u8]>>),
     /// The fields of these documents, if they still match.
     Fields(Vec<Vec<u8>>),
+    /// An id for each row of an aggregation without a barrier. Requires [`MEMBERS_SINCE`](crate::format::MEMBERS_SINCE).
+    Members,
 }
 
 #[derive(Debug, Default, Encode, Decode)]
@@ -46,6 +51,7 @@ pub struct Part {
     pub(crate) rows: Vec<Row>,
     pub(crate) bytes: u64,
     pub(crate) groups: Appended<Groups>,
+    pub(crate) members: Appended<Vec<u64>>,
 }
 
 impl Pass {
@@ -68,13 +74,15 @@ impl Query {
             && !matches!(pass, Pass::Unreduced | Pass::Fields(_))
     }
 
-    /// `statistics` are those of all parts. They may be left out if this is the only one.
+    /// Adds the part of `view` to `earlier`, which the budget holds. `statistics` are those of all parts. They may be left out if
+    /// this is the only one.
     ///
     /// # Errors
     /// The budget is used up, or an expression fails.
     pub fn run(
         &self,
         view: &View,
+        mut earlier: Part,
         pass: &Pass,
         statistics: Option<&Statistics>,
         may_read: KeyFilter,
@@ -84,6 +92,7 @@ impl Query {
         let own = (is_scored && statistics.is_none())
             .then(|| self.statistics(view, budget))
             .transpose()?;
+        let earlier_total = take(&mut earlier.total);
         let mut run = Run {
             reader: RowReader {
                 query: self,
@@ -93,7 +102,7 @@ impl Query {
             pass,
             statistics: statistics.or(own.as_ref()).filter(|_| is_scored),
             may_read,
-            part: Part::default(),
+            part: earlier,
         };
         let found = run.find(&self.filter, self.knn.as_ref())?;
         run.part.total = found.len();
@@ -105,11 +114,15 @@ impl Query {
                     page.compare(&a.rank, &b.rank)
                 })?
             }
+            (Output::Aggregate(pipeline, _), _) if *pass == Pass::Members => {
+                run.members(pipeline, &found)?
+            }
             (Output::Aggregate(pipeline, _), _) if self.is_reduced_in(pass) => {
                 run.reduce(pipeline, &found)?
             }
             _ => run.first(&found, usize::MAX, &|_, _| Ordering::Equal)?,
         }
+        run.part.total += earlier_total;
         Ok(run.part)
     }
 }
@@ -227,13 +240,15 @@ impl<'a> Run<'a> {
             page.end()
         };
         let order = |a: &Candidate, b: &Candidate| page.compare(&a.cells, &b.cells);
-        let (mut best, mut groups, mut total, mut bytes) =
-            (self.best(wanted, &order), Groups::new(), 0, 0);
+        let (mut best, mut groups) = (self.best(wanted, &order), take(&mut self.part.groups.0));
+        let (pass, mut total, mut bytes) = (self.pass, 0, 0);
         self.scan(found, &mut |reader, mut candidate| {
             let Matcher { index, budget, .. } = reader.matcher;
             reader.read(&mut candidate, &|it| it.usage == Usage::InParts)?;
             if pipeline.admits(&mut candidate.cells, budget)? {
                 total += 1;
+                let least_bytes = wanted.min(total) * size_of::<Row>();
+                reader.query.check_copy(pass, least_bytes as u64)?;
                 match barrier {
                     Some(Step::Group(by)) => {
                         bytes += by.add(
@@ -248,8 +263,25 @@ impl<'a> Run<'a> {
             }
             Ok(())
         })?;
-        (self.part.total, self.part.bytes, self.part.groups.0) = (total, bytes as u64, groups);
+        (self.part.total, self.part.groups.0) = (total as u64, groups);
+        self.part.bytes = self.part.bytes.saturating_add_signed(bytes as i64);
         self.add(best)
+    }
+
+    fn members(&mut self, pipeline: &Pipeline, found: &RoaringBitmap) -> Result<()> {
+        let mut ids = take(&mut self.part.members.0);
+        ids.reserve_exact(found.len() as usize);
+        self.scan(found, &mut |reader, mut candidate| {
+            let Matcher { index, budget, .. } = reader.matcher;
+            reader.read(&mut candidate, &|it| it.usage == Usage::InParts)?;
+            if pipeline.admits(&mut candidate.cells, budget)? {
+                budget.memory.hold(MEMBER_BYTES)?;
+                ids.push(member_id(&index.document(candidate.id).key));
+            }
+            Ok(())
+        })?;
+        (self.part.bytes, self.part.members.0) = ((ids.len() * MEMBER_BYTES) as u64, ids);
+        Ok(())
     }
 
     /// Reads the rest of these rows.
@@ -277,6 +309,7 @@ impl<'a> Run<'a> {
             budget.memory.hold(row.bytes())?;
             self.part.bytes += row.bytes() as u64;
             self.part.rows.push(row);
+            query.check_copy(self.pass, self.part.bytes)?;
         }
         Ok(())
     }

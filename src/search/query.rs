@@ -195,6 +195,11 @@ impl Query {
         matches!(&self.output, Output::Aggregate(pipeline, _) if pipeline.has_group())
     }
 
+    /// Whether it is an aggregation with SORTBY.
+    pub(crate) fn is_sorted(&self) -> bool {
+        matches!(&self.output, Output::Aggregate(pipeline, _) if pipeline.is_sorted())
+    }
+
     /// Counts it for FT.INFO.
     pub fn note_use(&self) {
         self.definition.uses[usize::from(self.is_dialect_2)]

@@ -1,4 +1,4 @@
-//! Merges the parts of a query, and writes the result in the shapes that Redis has for RESP2 and RESP3.
+//! Completes a query from its merged parts, and writes the result in the shapes that Redis has for RESP2 and RESP3.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct Table {
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) lacks_fields: bool,
+    /// It has the whole rows of a cursor that can also work with an outline.
+    pub(crate) is_copy: bool,
     /// It is a batch, and more may follow.
     pub(crate) is_partial: bool,
     /// Counts its rows.
@@ -41,36 +43,17 @@ impl Query {
         matches!(&self.output, Output::Search(page) if !page.markup.is_empty())
     }
 
+    /// `all` are the [merged](Query::merge) parts.
+    ///
     /// # Errors
     /// The budget is used up, or an expression fails.
-    pub fn finish(
-        self: &Arc<Self>,
-        parts: Vec<Part>,
-        pass: &Pass,
-        budget: &Budget,
-    ) -> Result<Table> {
-        let (mut total, mut rows, mut groups) = (0, Vec::new(), Vec::new());
-        for mut part in parts {
-            total += part.total;
-            groups.push(part.groups.0);
-            if part.rows.len() > rows.len() {
-                std::mem::swap(&mut rows, &mut part.rows);
-            }
-            rows.extend(part.rows);
-        }
-        Row::sort(&mut rows, &|a, b| {
-            a.rank
-                .distance
-                .total_cmp(&b.rank.distance)
-                .then_with(|| a.key.cmp(&b.key))
-        });
+    pub fn finish(self: &Arc<Self>, all: Part, pass: &Pass, budget: &Budget) -> Result<Table> {
+        let (mut total, mut rows, groups) = (all.total, all.rows, all.groups.0);
+        Row::sort(&mut rows, &Row::break_tie);
         if let Some(knn) = &self.knn {
-            rows.truncate(knn.count);
             total = total.min(knn.count as u64);
         } else if let Some(hybrid) = &self.hybrid {
             rows = hybrid.fuse(rows, &self.columns);
-        } else if let Pass::Batch(count, _) = pass {
-            rows.truncate(*count);
         }
         match &self.output {
             Output::Search(page) => {
@@ -89,6 +72,7 @@ impl Query {
             total,
             rows,
             lacks_fields,
+            is_copy: self.is_copied_in(pass),
             is_partial: false,
             memory: budget.memory.clone(),
         };
@@ -115,19 +99,30 @@ impl Table {
         self.memory.set(self.rows.iter().map(Row::bytes).sum());
     }
 
+    /// Turns it into an outline.
+    pub(crate) fn omit_fields(&mut self) {
+        for row in &mut self.rows {
+            let cells = row.cells.iter_mut().zip(&self.query.columns);
+            (cells.filter(|it| it.1.is_deferrable())).for_each(|it| *it.0 = Cell::Missing);
+            row.content = Vec::new();
+        }
+        self.lacks_fields = true;
+    }
+
     /// The pass that gets the fields that it lacks, if it is an outline.
     pub fn missing_fields(&self) -> Option<Pass> {
         (self.lacks_fields && !self.rows.is_empty())
             .then(|| Pass::Fields(self.keys().map(<[u8]>::to_vec).collect()))
     }
 
-    /// Takes the parts of that pass. A document may have changed meanwhile, so its row is computed and filtered again, but keeps its place.
+    /// Takes the merged parts of that pass. A document may have changed meanwhile. Its row keeps its place, and is computed and
+    /// filtered again. Sorted rows instead keep the values that the steps have used, so that they stay in order.
     ///
     /// # Errors
     /// The budget is used up, or an expression fails.
-    pub fn fill(mut self, parts: Vec<Part>, budget: &Budget) -> Result<Self> {
-        let mut found = BTreeMap::new();
-        for row in parts.into_iter().flat_map(|it| it.rows) {
+    pub fn fill(mut self, all: Part, budget: &Budget) -> Result<Self> {
+        let (mut found, is_sorted) = (BTreeMap::new(), self.query.is_sorted());
+        for row in all.rows {
             found.insert(row.key, (row.cells, row.content));
         }
         for row in std::mem::take(&mut self.rows) {
@@ -135,7 +130,7 @@ impl Table {
                 for ((cell, old), column) in
                     cells.iter_mut().zip(row.cells).zip(&self.query.columns)
                 {
-                    if column.is_rank() {
+                    if column.is_rank() || is_sorted && !column.is_deferrable() {
                         *cell = old;
                     }
                 }
@@ -146,7 +141,7 @@ impl Table {
                 });
             }
         }
-        if let Output::Aggregate(pipeline, _) = &self.query.output {
+        if let (Output::Aggregate(pipeline, _), false) = (&self.query.output, is_sorted) {
             self.rows = pipeline.recompute(self.rows, budget)?;
         }
         (self.lacks_fields, self.memory) = (false, budget.memory.clone());

@@ -49,6 +49,12 @@ impl Row {
         rows.sort_by(order);
     }
 
+    /// The order of documents that the query itself does not order.
+    pub fn break_tie(&self, other: &Self) -> Ordering {
+        let by_distance = self.rank.distance.total_cmp(&other.rank.distance);
+        by_distance.then_with(|| self.key.cmp(&other.key))
+    }
+
     pub fn bytes(&self) -> usize {
         let content = self.content.iter().map(|it| {
             size_of_val(it) + allocation_bytes(it.0.len()) + allocation_bytes(it.1.len())

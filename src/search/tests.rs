@@ -1,6 +1,7 @@
 //! Tests of whole queries, and what they share.
 
 mod brute_force;
+mod cursors;
 mod parser;
 mod passes;
 mod vectors;
@@ -30,7 +31,7 @@ fn budget() -> Budget {
 fn budget_of(bytes: usize) -> Budget {
     Budget::new(
         Instant::now() + Duration::from_secs(600),
-        SearchMemory::default().account(bytes),
+        SearchMemory::default().account(bytes, 0),
     )
 }
 
@@ -85,21 +86,35 @@ fn run_on(query: &Arc<Query>, views: &[View]) -> Result<Table> {
 }
 
 fn run_pass(query: &Arc<Query>, views: &[View], pass: &Pass, budget: &Budget) -> Result<Table> {
+    let table = query.finish(merged(query, views, pass, budget)?, pass, budget)?;
+    filled_in(table, views, budget)
+}
+
+fn filled_in(table: Table, views: &[View], budget: &Budget) -> Result<Table> {
+    let Some(pass) = table.missing_fields() else {
+        return Ok(table);
+    };
+    let all = merged(&table.query, views, &pass, budget)?;
+    table.fill(all, budget)
+}
+
+/// The first view is that of the client's node. The others are counted only when their parts arrive.
+fn merged(query: &Query, views: &[View], pass: &Pass, budget: &Budget) -> Result<Part> {
     let mut statistics = Statistics::default();
     for view in views {
         statistics.add(query.statistics(view, budget)?);
     }
-    let parts = |pass| {
-        views
-            .iter()
-            .map(|it| query.run(it, &pass, Some(&statistics), None, budget))
-            .collect::<Result<_>>()
-    };
-    let table = query.finish(parts(pass.clone())?, pass, budget)?;
-    match table.missing_fields() {
-        Some(pass) => table.fill(parts(pass)?, budget),
-        None => Ok(table),
+    let run =
+        |view, earlier, budget| query.run(view, earlier, pass, Some(&statistics), None, budget);
+    let (mut others, mut all, remote) = (Part::default(), Part::default(), self::budget());
+    for view in &views[1..] {
+        let part = run(view, Part::default(), &remote)?;
+        (budget.memory).set(budget.memory.bytes() + part.bytes() as usize);
+        query.merge(&mut others, part, pass, &budget.memory)?;
     }
+    let part = run(&views[0], others, budget)?;
+    query.merge(&mut all, part, pass, &budget.memory)?;
+    Ok(all)
 }
 
 fn keys(table: &Table) -> Vec<String> {
@@ -277,6 +292,7 @@ fn a_query_ends_with_an_error_when_its_time_is_up() {
     let error = query
         .run(
             &index.view([&SlotSet::all()]),
+            Part::default(),
             &Pass::Whole,
             None,
             None,

@@ -16,6 +16,7 @@ use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::CommandError;
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
 use ringfort_search::{change_catalog, format, Account, Catalog, Cursors, SearchMemory, Summary};
+use ringfort_store::Timestamp;
 use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
@@ -117,11 +118,25 @@ impl NodeSearch {
     /// For the rows of one search.
     pub fn account(&self, maxmemory_bytes: u64, topology: &TopologyCell) -> Arc<Account> {
         // While release 5137c27e is in the cluster, an aggregation needs all its matches.
-        self.memory
-            .account(match topology.semantics() >= format::EXTENDED_SINCE {
-                true => MemoryBudgets::of(maxmemory_bytes).searches as usize,
-                false => usize::MAX,
-            })
+        let budget_bytes = match topology.semantics() >= format::EXTENDED_SINCE {
+            true => MemoryBudgets::of(maxmemory_bytes).searches as usize,
+            false => usize::MAX,
+        };
+        self.memory.account(budget_bytes, maxmemory_bytes as usize)
+    }
+
+    /// Removes idle cursors, and returns memory that the data needs. It blocks.
+    fn prune_cursors(&self, memory: &Account, now: Timestamp) {
+        let mut cursors = self.cursors();
+        cursors.remove_idle(now);
+        let (widened, closed) = cursors.shrink(memory);
+        if widened + closed > 0 {
+            tracing::warn!(
+                closed,
+                widened,
+                "the data needs memory that search cursors held; some are closed, or may return documents written after they were opened"
+            );
+        }
     }
 
     fn register(&self, database: u16, id: u64, index: &Arc<LocalIndex>) {
@@ -222,8 +237,12 @@ impl WorkerSearch {
     }
 
     /// Passes on the changes of all replicas, and counts the memory of their indexes. Returns the places in which that
-    /// has changed.
-    pub(crate) fn cycle(&mut self, cx: &mut Context) -> Vec<usize> {
+    /// has changed. `data_bytes` is what the node counts against `maxmemory`.
+    pub(crate) fn cycle(&mut self, cx: &mut Context, data_bytes: usize) -> Vec<usize> {
+        if cx.number == 0 {
+            self.node.memory.set_data_bytes(data_bytes);
+            self.check_cursors(cx);
+        }
         self.take_up_catalog(cx);
         self.idle_cycles = match cx.active.has_work() || self.is_scanning {
             true => 0,
@@ -243,13 +262,26 @@ impl WorkerSearch {
         if !resized.is_empty() {
             self.idle_cycles = 0;
         }
-        let has_idle = |cursors: MutexGuard<Cursors>| cursors.has_idle(cx.now());
-        if cx.number == 0 && self.node.cursors.try_lock().is_ok_and(has_idle) {
-            let (node, now) = (self.node.clone(), cx.now());
-            self.node
-                .spawn(Box::new(move || node.cursors().remove_idle(now)));
-        }
         resized
+    }
+
+    fn check_cursors(&self, cx: &Context) {
+        let Some(cursors) = self
+            .node
+            .cursors
+            .try_lock()
+            .ok()
+            .filter(|it| !it.is_empty())
+        else {
+            return;
+        };
+        let memory = (self.node).account(cx.live.maxmemory_bytes, &cx.shared.topology);
+        let (node, now) = (self.node.clone(), cx.now());
+        let is_due = cursors.has_idle(now) || cursors.exceed(&memory);
+        drop(cursors);
+        if is_due {
+            (self.node).spawn(Box::new(move || node.prune_cursors(&memory, now)));
+        }
     }
 
     #[inline]

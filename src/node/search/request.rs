@@ -48,7 +48,7 @@ pub enum Outcome {
     Summary(Summary),
     Statistics(Statistics),
     Part(Part),
-    /// The keys were touched or deleted.
+    /// The keys were touched or deleted, or the part was merged.
     Done,
     /// With the error for the client.
     Failed(String),
@@ -90,6 +90,17 @@ impl ReplicaRequest {
     }
 }
 
+impl Work {
+    /// `None` if it yields no part.
+    pub fn pass(&self) -> Option<&Pass> {
+        match self {
+            Self::Run(_) => Some(&Pass::Unreduced),
+            Self::Pass(_, pass) => Some(pass),
+            Self::Summary | Self::Statistics | Self::Touch(_) => None,
+        }
+    }
+}
+
 impl WireRequest {
     pub fn encode(request: &Request, slots: SlotSet, semantics: u16) -> Vec<u8> {
         let wire = Self {
@@ -122,11 +133,38 @@ impl Request {
         Budget::new(self.deadline, self.memory.clone())
     }
 
-    /// Does the work. `arguments` are those of the query, if it is not parsed yet.
+    /// Decodes an outcome from another node, and counts its part.
+    pub fn decode(&self, outcome: Outcome) -> Outcome {
+        if !matches!(outcome, Outcome::Encoded(_)) {
+            return outcome;
+        }
+        let outcome = outcome.decoded();
+        if let Outcome::Part(part) = &outcome {
+            // Merging frees what other parts have too, and checks the rest.
+            let _ = self.memory.hold(part.bytes() as usize);
+        }
+        outcome
+    }
+
+    /// Merges a part into `all`, and then returns [`Outcome::Done`]. Other outcomes are only decoded.
+    pub fn merge(&self, all: &mut Part, outcome: Outcome) -> Outcome {
+        match (self.decode(outcome), &self.query, self.work.pass()) {
+            (Outcome::Part(part), Some(query), Some(pass)) => {
+                match query.merge(all, part, pass, &self.memory) {
+                    Ok(()) => Outcome::Done,
+                    Err(error) => Outcome::Failed(error.text().into()),
+                }
+            }
+            (outcome, ..) => outcome,
+        }
+    }
+
+    /// Does the work. `arguments` are those of the query, if it is not parsed yet. A part includes `earlier`.
     pub(super) fn run(
         &self,
         arguments: Vec<Vec<u8>>,
         view: &View,
+        earlier: Part,
     ) -> Result<Outcome, CommandError> {
         let budget = self.budget();
         let parse = || Query::parse(self.definition.clone(), arguments).map(Arc::new);
@@ -135,11 +173,7 @@ impl Request {
             Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(view.summary())),
             Work::Statistics => query()?.statistics(view, &budget).map(Outcome::Statistics),
             Work::Run(statistics) | Work::Pass(statistics, _) => {
-                let pass = if let Work::Pass(_, pass) = &self.work {
-                    pass
-                } else {
-                    &Pass::Unreduced
-                };
+                let pass = self.work.pass().unwrap_or(&Pass::Unreduced);
                 let query = query()?;
                 let rights = self.rights.as_deref().map(|rights| {
                     let call = OwnedArgs::new(&query.arguments[..3]);
@@ -155,7 +189,7 @@ impl Request {
                     .map(|rights| move |key: &[u8]| rights.reads(key));
                 let may_read: KeyFilter = may_read.as_ref().map(|it| it as _);
                 query
-                    .run(view, pass, statistics.as_ref(), may_read, &budget)
+                    .run(view, earlier, pass, statistics.as_ref(), may_read, &budget)
                     .map(Outcome::Part)
             }
         }
@@ -199,7 +233,7 @@ impl Outcome {
         out
     }
 
-    pub fn decoded(self) -> Self {
+    fn decoded(self) -> Self {
         let Self::Encoded(reply) = self else {
             return self;
         };

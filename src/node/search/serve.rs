@@ -7,7 +7,7 @@ use std::time::Instant;
 use ringfort_cluster::{GroupId, Monotonic, SlotSet};
 use ringfort_commands::search::{POSITION, SEARCH_PART};
 use ringfort_protocol::OwnedArgs;
-use ringfort_search::{Clock, TIMED_OUT};
+use ringfort_search::{Clock, Part, TIMED_OUT};
 
 use super::local_index::{Demand, LocalIndex};
 use super::request::{ReplicaRequest, WireRequest, BUILDING};
@@ -179,7 +179,9 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
     });
     let (node, asked) = (search.node.clone(), request.clone());
     let run = move |found: Result<Ready, Outcome>| match found {
-        Ok(ready) => node.spawn(Box::new(move || done(ready.run(&request, wire.arguments)))),
+        Ok(ready) => node.spawn(Box::new(move || {
+            done(ready.run(&request, wire.arguments, Part::default()))
+        })),
         Err(outcome) => done(outcome),
     };
     ask_here(host, asked, group, wire.slots, Box::new(run));
@@ -328,8 +330,8 @@ impl Ready {
         }
     }
 
-    /// Does the work, and blocks. `arguments` are those of the query, if it is not parsed yet.
-    pub fn run(self, request: &Request, arguments: Vec<Vec<u8>>) -> Outcome {
+    /// Does the work, and blocks. `arguments` are those of the query, if it is not parsed yet. A part includes `earlier`.
+    pub fn run(self, request: &Request, arguments: Vec<Vec<u8>>, earlier: Part) -> Outcome {
         if Instant::now() >= request.deadline {
             return Outcome::Failed(TIMED_OUT.into());
         }
@@ -339,6 +341,7 @@ impl Ready {
         let outcome = request.run(
             arguments,
             &index.view(self.demands.iter().map(|it| &it.slots)),
+            earlier,
         );
         outcome.unwrap_or_else(|error| Outcome::Failed(error.text().into()))
     }

@@ -36,7 +36,7 @@ pub struct MemoryBudgets {
     /// Snapshots that are being sent or loaded. Each direction has its own half, so that two nodes
     /// never wait for each other.
     pub snapshots: u64,
-    /// The rows of running searches and of cursors.
+    /// The rows of running searches and of cursors. They may also use what is free below `maxmemory`.
     pub searches: u64,
 }
 

@@ -18,7 +18,8 @@ impl SearchHost for Worker {
 
 impl Worker {
     pub(super) fn search_cycle(&mut self) {
-        for place in self.search.cycle(&mut self.cx) {
+        let data_bytes = self.evictor.used_bytes() as usize;
+        for place in self.search.cycle(&mut self.cx, data_bytes) {
             self.evictor.note_changed(place);
             self.published.is_stale = true;
         }

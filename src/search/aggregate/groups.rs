@@ -41,10 +41,7 @@ impl Grouping {
             }
             let mut bytes = 0;
             let states = groups.entry(values).or_insert_with_key(|values| {
-                bytes = (size_of::<Row>()
-                    + Cell::bytes_of(values)
-                    + 2 * self.reducers.len() * size_of::<State>())
-                    as isize;
+                bytes = self.group_bytes(values) as isize;
                 self.reducers.iter().map(Reducer::start).collect()
             });
             for (reducer, state) in self.reducers.iter().zip(states) {
@@ -62,21 +59,36 @@ impl Grouping {
         Ok(held)
     }
 
-    /// One row for each group, in the order of their values.
-    pub fn rows(&self, mut parts: Vec<Groups>) -> Vec<Row> {
-        let mut all = parts.pop().unwrap_or_default();
-        for (values, states) in parts.into_iter().flatten() {
+    /// Adds the groups of another part. Returns the memory that this frees.
+    pub fn merge(&self, all: &mut Groups, mut more: Groups) -> usize {
+        if more.len() > all.len() {
+            std::mem::swap(all, &mut more);
+        }
+        let mut freed = 0;
+        for (values, states) in more {
             match all.entry(values) {
                 Entry::Vacant(entry) => _ = entry.insert(states),
                 Entry::Occupied(mut entry) => {
+                    freed += self.group_bytes(entry.key());
                     for ((reducer, state), other) in
                         self.reducers.iter().zip(entry.get_mut()).zip(states)
                     {
-                        reducer.merge(state, other);
+                        freed += reducer.merge(state, other);
                     }
                 }
             }
         }
+        freed
+    }
+
+    /// With the row that it becomes, and without the values that its reducers collect.
+    fn group_bytes(&self, values: &[Cell]) -> usize {
+        let states = self.reducers.iter().map(Reducer::state_bytes);
+        size_of::<Row>() + Cell::bytes_of(values) + states.sum::<usize>()
+    }
+
+    /// One row for each group, in the order of their values.
+    pub fn rows(&self, all: Groups) -> Vec<Row> {
         let row = |(mut cells, states): (Vec<Cell>, Vec<State>)| {
             cells.reserve_exact(states.len());
             cells.extend(

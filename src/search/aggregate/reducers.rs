@@ -1,9 +1,8 @@
 //! The reducers of GROUPBY. Each has a state that takes rows one at a time, and can be merged with that of another node.
 
-use std::collections::BTreeSet;
-
 use bincode::{Decode, Encode};
 
+use super::distinct::Distinct;
 use super::sum::ExactSum;
 use crate::arguments::{invalid, non_negative, upper, Arguments};
 use crate::cell::Cell;
@@ -60,14 +59,17 @@ pub struct Reducer {
 pub enum State {
     /// A count, a minimum or a maximum.
     Number(f64),
-    Moments {
-        count: f64,
-        sum: ExactSum,
-        squares: ExactSum,
-    },
+    Moments(Box<Moments>),
     Numbers(Vec<f64>),
-    Distinct(BTreeSet<Cell>),
+    Distinct(Distinct),
     First(Option<Box<First>>),
+}
+
+#[derive(Debug, Default, Encode, Decode)]
+pub struct Moments {
+    count: f64,
+    sum: ExactSum,
+    squares: ExactSum,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -129,15 +131,25 @@ impl Reducer {
             Function::Count => State::Number(0.0),
             Function::Min => State::Number(f64::INFINITY),
             Function::Max => State::Number(f64::NEG_INFINITY),
-            Function::Sum | Function::Average | Function::Deviation => State::Moments {
-                count: 0.0,
-                sum: ExactSum::default(),
-                squares: ExactSum::default(),
-            },
+            Function::Sum | Function::Average | Function::Deviation => {
+                State::Moments(Box::default())
+            }
             Function::Quantile(_) => State::Numbers(Vec::new()),
-            Function::CountDistinct | Function::ToList => State::Distinct(BTreeSet::new()),
+            Function::CountDistinct | Function::ToList => State::Distinct(Distinct::EMPTY),
             Function::FirstValue { .. } => State::First(None),
         }
+    }
+
+    /// The memory of a state, without the values that it collects.
+    pub fn state_bytes(&self) -> usize {
+        // A sum rarely has more terms than fit into its first allocation.
+        const TERMS_BYTES: usize = 4 * size_of::<f64>();
+        size_of::<State>()
+            + match self.function {
+                Function::Sum | Function::Average => size_of::<Moments>() + TERMS_BYTES,
+                Function::Deviation => size_of::<Moments>() + 2 * TERMS_BYTES,
+                _ => 0,
+            }
     }
 
     /// Rows count as ordered by `key`, and then as they are added. Returns the bytes by which the state has grown or shrunk.
@@ -148,16 +160,12 @@ impl Reducer {
         match state {
             State::Number(count) if self.function == Function::Count => *count += 1.0,
             State::Number(best) => *best = numbers.fold(*best, |a, b| self.combined(a, b)),
-            State::Moments {
-                count,
-                sum,
-                squares,
-            } => {
+            State::Moments(moments) => {
                 for number in numbers {
-                    *count += 1.0;
-                    sum.add(number);
+                    moments.count += 1.0;
+                    moments.sum.add(number);
                     if self.function == Function::Deviation {
-                        squares.add_product(number, number);
+                        moments.squares.add_product(number, number);
                     }
                 }
             }
@@ -167,15 +175,8 @@ impl Reducer {
                 return ((all.capacity() - before) * size_of::<f64>()) as isize;
             }
             State::Distinct(set) => {
-                // A tree's nodes are about half full, and the first one has room for eleven.
-                let root_bytes = if set.is_empty() && values.clone().next().is_some() {
-                    11 * size_of::<Cell>()
-                } else {
-                    0
-                };
                 let new = values.filter(|it| !set.contains(it) && set.insert(it.canonical()));
-                return (root_bytes + new.map(|it| it.bytes() + size_of::<Cell>()).sum::<usize>())
-                    as isize;
+                return new.map(Distinct::bytes_of).sum::<usize>() as isize;
             }
             State::First(first) if self.precedes(input(1), key, first.as_deref()) => {
                 let new = Box::new(First {
@@ -190,58 +191,52 @@ impl Reducer {
         0
     }
 
-    pub fn merge(&self, state: &mut State, other: State) {
+    /// Returns the memory that this frees.
+    pub fn merge(&self, state: &mut State, other: State) -> usize {
         match (state, other) {
             (State::Number(a), State::Number(b)) => *a = self.combined(*a, b),
-            (
-                State::Moments {
-                    count,
-                    sum,
-                    squares,
-                },
-                State::Moments {
-                    count: more,
-                    sum: terms,
-                    squares: square_terms,
-                },
-            ) => {
-                *count += more;
-                terms.terms().for_each(|it| sum.add(it));
-                square_terms.terms().for_each(|it| squares.add(it));
+            (State::Moments(all), State::Moments(more)) => {
+                all.count += more.count;
+                more.sum.terms().for_each(|it| all.sum.add(it));
+                more.squares.terms().for_each(|it| all.squares.add(it));
             }
             (State::Numbers(all), State::Numbers(more)) => all.extend(more),
-            (State::Distinct(all), State::Distinct(more)) => all.extend(more),
-            (State::First(first), State::First(Some(it)))
-                if self.precedes(&it.by, &it.key, first.as_deref()) =>
-            {
-                *first = Some(it)
+            (State::Distinct(all), State::Distinct(more)) => {
+                let freed = more.into_values().into_iter().map(|it| {
+                    let bytes = Distinct::bytes_of(&it);
+                    if all.insert(it) {
+                        0
+                    } else {
+                        bytes
+                    }
+                });
+                return freed.sum();
+            }
+            (State::First(first), State::First(Some(other))) => {
+                let dropped = match self.precedes(&other.by, &other.key, first.as_deref()) {
+                    true => first.replace(other),
+                    false => Some(other),
+                };
+                return dropped.map_or(0, |it| it.bytes().unsigned_abs());
             }
             _ => {}
         }
+        0
     }
 
     pub fn finish(&self, state: State) -> Cell {
         Cell::Number(match (state, self.function) {
             (State::Number(number), _) => number,
-            (State::Moments { sum, .. }, Function::Sum) => sum.rounded(),
-            (State::Moments { count, sum, .. }, Function::Average) => sum.rounded() / count,
-            (
-                State::Moments {
-                    count,
-                    sum,
-                    squares,
-                },
-                _,
-            ) => deviation(count, &sum, &squares),
+            (State::Moments(it), Function::Sum) => it.sum.rounded(),
+            (State::Moments(it), Function::Average) => it.sum.rounded() / it.count,
+            (State::Moments(it), _) => deviation(it.count, &it.sum, &it.squares),
             (State::Numbers(mut all), Function::Quantile(share)) if !all.is_empty() => {
                 let rank = ((share * all.len() as f64).ceil() as usize).clamp(1, all.len());
                 *all.select_nth_unstable_by(rank - 1, f64::total_cmp).1
             }
             (State::Numbers(_), _) => f64::NAN,
-            (State::Distinct(set), Function::ToList) => {
-                return Cell::List(set.into_iter().collect())
-            }
-            (State::Distinct(set), _) => set.len() as f64,
+            (State::Distinct(set), Function::ToList) => return Cell::List(set.into_values()),
+            (State::Distinct(set), _) => set.count() as f64,
             (State::First(first), _) => {
                 return first
                     .map(|it| it.value)

@@ -119,3 +119,56 @@ fn few_rows_need_little_memory_and_many_get_an_error() {
         assert_eq!(run(steps).err().unwrap().text(), TOO_LARGE, "{steps}");
     }
 }
+
+/// Regression: the groups of all parts were counted, so a query that worked on one node failed on five.
+#[test]
+fn five_parts_with_the_same_groups_need_the_memory_of_one() {
+    let line = "FT.AGGREGATE idx * GROUPBY 2 @n @v REDUCE COUNT 0 AS c REDUCE SUM 1 @n REDUCE TOLIST 1 @g REDUCE FIRST_VALUE 1 @g SORTBY 2 @c DESC MAX 10";
+    let query = Arc::new(Query::parse(define(SCHEMA), words(line)).unwrap());
+    let (whole, split) = (filled(SCHEMA, 1, 8000), filled(SCHEMA, 5, 8000));
+    let held = |indexes: &[Index]| {
+        let views = Vec::from_iter(indexes.iter().map(|it| it.view([&SlotSet::all()])));
+        let budget = budget();
+        let all = merged(&query, &views, &Pass::Whole, &budget).unwrap();
+        assert_eq!(all.bytes(), budget.memory.bytes() as u64);
+        budget.memory.bytes()
+    };
+    let bytes = held(&whole);
+    assert_eq!(held(&split), bytes);
+    let run =
+        |indexes| resp(result(indexes, line, &Pass::Whole, &budget_of(bytes / 5 * 7)).unwrap());
+    assert_eq!(run(&split), run(&whole));
+}
+
+#[test]
+fn many_parts_need_memory_for_the_best_rows_of_only_two() {
+    let indexes = filled(SCHEMA, 12, 2400);
+    for line in [
+        "FT.SEARCH idx * SORTBY n LIMIT 0 100",
+        "FT.SEARCH idx *=>[KNN,100,@v,$v] LIMIT 0 100 PARAMS 2 v 4 DIALECT 2",
+        "FT.AGGREGATE idx * LOAD * SORTBY 1 @n MAX 100",
+        "FT.HYBRID idx SEARCH run VSIM @v $v KNN 2 K 50 COMBINE RRF 2 WINDOW 50 LOAD * PARAMS 2 v 4",
+    ] {
+        let run = |budget| resp(result(&indexes, line, &Pass::Whole, &budget).unwrap());
+        assert_eq!(run(budget_of(512 << 10)), run(budget()), "{line}");
+    }
+}
+
+/// Regression: a query got only the fixed budget, however much memory was free.
+#[test]
+fn a_query_uses_the_memory_that_the_data_leaves_free() {
+    let (indexes, memory) = (filled(SCHEMA, 2, 2000), SearchMemory::default());
+    let run = || {
+        let deadline = Instant::now() + Duration::from_secs(600);
+        let budget = Budget::new(deadline, memory.account(64 << 10, 8 << 20));
+        let table = result(&indexes, "FT.AGGREGATE idx * LOAD *", &Pass::Whole, &budget);
+        table
+            .map(|it| it.rows.len())
+            .map_err(|it| it.text().to_string())
+    };
+    memory.set_data_bytes(2 << 20);
+    assert_eq!(run(), Ok(1951));
+    memory.set_data_bytes(7 << 20);
+    assert_eq!(run(), Err(TOO_LARGE.into()));
+    assert_eq!(memory.used_bytes(), 0);
+}

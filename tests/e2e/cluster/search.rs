@@ -136,7 +136,7 @@ fn read_page(client: &mut TestConnection, line: &str) -> (Vec<usize>, String) {
 #[test]
 fn a_cursor_larger_than_the_memory_for_searches_is_read_at_all_nodes() {
     const DOCUMENTS: usize = 2500;
-    let cluster = TestCluster::start_with(&[("--maxmemory", "48mb")]);
+    let cluster = TestCluster::start_with(&[("--maxmemory", "26mb")]);
     until("all nodes vote", || cluster.is_whole());
     let mut clients = [0, 1, 2].map(|at| connect(&cluster, at));
     assert_eq!(call(&mut clients[0], CREATE), "+OK");
@@ -186,4 +186,53 @@ fn a_cursor_larger_than_the_memory_for_searches_is_read_at_all_nodes() {
             call(client, "INFO search").contains("search_used_memory_queries:0")
         });
     }
+}
+
+/// Regression: the result exceeded the fixed budget of 16 MB, and was refused with most of the memory free.
+#[test]
+fn a_large_result_uses_the_memory_that_is_free() {
+    const DOCUMENTS: usize = 300;
+    let node = NodeProcess::start(&["--maxmemory", "64mb", "--search-timeout", "60000"]);
+    let mut client = node.connect();
+    assert_eq!(call(&mut client, CREATE), "+OK");
+    let padding = "x".repeat(60_000);
+    for n in 0..DOCUMENTS {
+        let line = format!("HSET doc:{n} n {n} body {padding}{n}");
+        assert_eq!(call(&mut client, &line), ":2");
+    }
+    let head = call(&mut client, "FT.AGGREGATE idx * LOAD 1 @body SORTBY 1 @n");
+    assert_eq!(head, format!("*{}", DOCUMENTS + 1));
+    next_reply(&mut client);
+    for n in 0..DOCUMENTS {
+        let [_, _, body, _, _] = [(); 5].map(|()| next_reply(&mut client));
+        assert_eq!(body.strip_prefix(&padding), Some(&*n.to_string()));
+    }
+}
+
+/// Regression: the cursor found the renamed documents again under their new keys.
+#[test]
+fn a_cursor_returns_no_document_that_was_written_after_it_was_opened() {
+    const DOCUMENTS: usize = 1200;
+    let cluster = TestCluster::start();
+    until("all nodes vote", || cluster.is_whole());
+    let mut clients = [0, 1, 2].map(|at| connect(&cluster, at));
+    assert_eq!(call(&mut clients[0], CREATE), "+OK");
+    for n in 0..DOCUMENTS {
+        let line = format!("HSET doc:{n:04} n {n} body {n}");
+        assert_eq!(call(&mut clients[0], &line), ":2");
+    }
+    let query = "FT.AGGREGATE idx * LOAD 2 @n @body WITHCURSOR COUNT 300";
+    let (mut all, mut cursor) = read_page(&mut clients[0], query);
+    for at in (0..3).cycle() {
+        let n = all.last().expect("the page has rows");
+        let line = format!("RENAME doc:{n:04} doc:new:{n}");
+        assert_eq!(call(&mut clients[at], &line), "+OK");
+        let (page, next) = read_page(&mut clients[at], &format!("FT.CURSOR READ idx {cursor}"));
+        all.extend(page);
+        cursor = next;
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(all, Vec::from_iter(0..DOCUMENTS));
 }

@@ -6,10 +6,10 @@ use std::time::Instant;
 use ringfort_control_plane::replica_search;
 use ringfort_node::{steady_clock, CommandError};
 use ringfort_protocol::Reply;
-use ringfort_search::format::EXTENDED_SINCE;
+use ringfort_search::format::{EXTENDED_SINCE, MEMBERS_SINCE};
 use ringfort_search::{
-    CursorAnswer, CursorCall, CursorOwner, CursorPage, CursorRequest, Query, Result, Table,
-    CROWDED, TIMED_OUT,
+    CursorAnswer, CursorCall, CursorOwner, CursorPage, CursorRequest, Members, Pass, Query, Result,
+    Table, CROWDED, TIMED_OUT, TOO_LARGE,
 };
 
 use super::queries::lacks_memory;
@@ -23,6 +23,12 @@ impl Search<'_> {
     /// Returns the reply with the first page.
     pub(super) async fn open_cursor(&self, table: Table) -> Result<Vec<u8>> {
         let (shared, owner) = (self.local.shared.clone(), self.owner(1));
+        let member_bytes =
+            (table.member_bytes()).filter(|_| shared.topology.semantics() >= MEMBERS_SINCE);
+        let members = match member_bytes {
+            Some(bytes) => self.members(&table.query, bytes).await?,
+            None => None,
+        };
         let seed = (
             shared.node_id().get(),
             self.local.worker.lock().cx.rng.next_u64() as u32,
@@ -31,9 +37,15 @@ impl Search<'_> {
             shared
                 .search
                 .cursors()
-                .open(table, owner, seed, steady_clock())
+                .open(table, members, owner, seed, steady_clock())
         };
-        let id = groups::offloaded(self.local, u64::MAX, open).await??;
+        let (id, has_members) = groups::offloaded(self.local, u64::MAX, open).await??;
+        if let Some(bytes) = member_bytes.filter(|_| !has_members) {
+            tracing::warn!(
+                bytes,
+                "no memory for the list of a search cursor's documents; it may also return documents written after it was opened"
+            );
+        }
         let request = CursorRequest {
             id,
             owner: self.owner(1),
@@ -45,6 +57,24 @@ impl Search<'_> {
             let _ = self.call(&request, CursorCall::Delete).await;
         }
         page
+    }
+
+    /// The documents that match now, which take about `bytes`. `None` if the node cannot keep them.
+    async fn members(&self, query: &Arc<Query>, bytes: usize) -> Result<Option<Members>> {
+        let attempt = async || {
+            let (search, memory) = (self.local.shared.search.clone(), self.account());
+            let has_room = move || search.cursors().has_room_for_members(bytes, &memory);
+            if !groups::offloaded(self.local, u64::MAX, has_room).await? {
+                return Ok(None);
+            }
+            let memory = self.account();
+            let (all, _) = self.parts(query, &Pass::Members, memory.clone()).await?;
+            groups::offloaded(self.local, all.bytes(), || Some(Members::new(all, memory))).await
+        };
+        match self.when_uncrowded(query, false, attempt).await {
+            Err(error) if error.text() == TOO_LARGE => Ok(None),
+            result => result,
+        }
     }
 
     /// FT.CURSOR.

@@ -11,8 +11,8 @@ use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done, Read
 use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_node::Local;
 use ringfort_node::{CommandError, Worker};
-use ringfort_search::{unknown_index, Result, TIMED_OUT};
-use tokio::sync::oneshot;
+use ringfort_search::{unknown_index, Part, Result, CROWDED, TIMED_OUT, TOO_LARGE};
+use tokio::sync::{oneshot, Mutex};
 use tokio::time::{sleep, timeout_at};
 
 pub const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -26,6 +26,13 @@ const TOUCHED_AT_ONCE: usize = 2000;
 
 const OVERLOADED: &str = "too many searches are waiting";
 
+/// The parts that have arrived. `None` once the attempt has failed, so that the others are dropped.
+type Merged = Mutex<Option<Part>>;
+
+pub fn is_memory_error(text: &str) -> bool {
+    [TOO_LARGE, CROWDED].contains(&text)
+}
+
 fn map_of(local: &Local) -> GroupMap {
     local.worker.lock().cx.reader.map.clone()
 }
@@ -34,19 +41,28 @@ pub fn are_several(local: &Local) -> bool {
     map_of(local).sole().is_none()
 }
 
-/// The outcome of every group. It retries while groups change, and while an index is being built.
+/// The outcome of every group, or for a pass their merged parts. It retries while groups change, and while an index is being built.
 pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
     let (request, mut backoff) = (Arc::new(request), BACKOFF_MIN);
-    let mut error = CommandError::Fixed(&TIMED_OUT);
+    let (mut error, mut in_flight_max) = (CommandError::Fixed(&TIMED_OUT), GROUPS_IN_FLIGHT_MAX);
     loop {
         request.memory.set(0);
-        let Ok(outcomes) = timeout_at(request.deadline.into(), ask_once(local, &request)).await
-        else {
+        let merged = Merged::new(Some(Part::default()));
+        let attempt = ask_once(local, &request, &merged, in_flight_max);
+        let Ok(mut outcomes) = timeout_at(request.deadline.into(), attempt).await else {
             return Err(error);
         };
         let mut is_complete = true;
         for outcome in &outcomes {
             match outcome {
+                // Parts that are computed at the same time each need memory for the same groups.
+                Outcome::Failed(text)
+                    if is_memory_error(text) && in_flight_max > 1 && outcomes.len() > 1 =>
+                {
+                    (is_complete, in_flight_max) = (false, 1);
+                    error = CommandError::new(text.clone());
+                    break;
+                }
                 Outcome::Failed(text) => return Err(CommandError::new(text.clone())),
                 Outcome::Retry(reason) => {
                     (is_complete, error) = (false, CommandError::new(format!("TRYAGAIN {reason}")))
@@ -54,7 +70,9 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
                 _ => {}
             }
         }
-        if is_complete {
+        if let Some(all) = merged.into_inner().filter(|_| is_complete) {
+            outcomes.retain(|it| !matches!(it, Outcome::Done));
+            outcomes.extend(request.work.pass().map(|_| Outcome::Part(all)));
             return Ok(outcomes);
         }
         let catalog = local.shared.search.catalog(&local.shared.topology);
@@ -69,13 +87,23 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
     }
 }
 
-async fn ask_once(local: &Local, request: &Arc<Request>) -> Vec<Outcome> {
-    let (map, mut indexes, mut outcomes) = (map_of(local), Vec::new(), Vec::new());
-    let asked = map
-        .serving()
-        .iter()
-        .map(|group| ask(local, request, &map, *group));
-    for found in join_bounded(asked, GROUPS_IN_FLIGHT_MAX).await {
+async fn ask_once(
+    local: &Local,
+    request: &Arc<Request>,
+    merged: &Merged,
+    in_flight_max: usize,
+) -> Vec<Outcome> {
+    let (map, mut indexes, mut outcomes) = (&map_of(local), Vec::new(), Vec::new());
+    let asked = map.serving().iter().map(|group| async move {
+        if merged.lock().await.is_none() {
+            return Err(Outcome::Done);
+        }
+        match ask(local, request, map, *group).await {
+            Ok(ready) => Ok(ready),
+            Err(outcome) => Err(merge(local, request, merged, outcome).await),
+        }
+    });
+    for found in join_bounded(asked, in_flight_max).await {
         match found {
             // The progress is an average over the groups.
             Ok(ready) if matches!(request.work, Work::Summary) => indexes.push(ready),
@@ -87,18 +115,55 @@ async fn ask_once(local: &Local, request: &Arc<Request>) -> Vec<Outcome> {
         .iter()
         .any(|it| matches!(it, Outcome::Retry(_) | Outcome::Failed(_)))
     {
-        let runs = indexes.into_iter().map(|ready| {
-            let request = request.clone();
-            offloaded(local, u64::MAX, move || ready.run(&request, Vec::new()))
-        });
-        outcomes.extend(
-            join_all(runs)
-                .await
-                .into_iter()
-                .map(|it| it.unwrap_or_else(|_| overloaded())),
-        );
+        let runs = (indexes.into_iter()).map(|ready| run_here(local, request, merged, ready));
+        outcomes.extend(join_bounded(runs, in_flight_max).await);
     }
     outcomes
+}
+
+/// It adds to the groups of the parts so far, instead of building its own beside them.
+async fn run_here(local: &Local, request: &Arc<Request>, merged: &Merged, ready: Ready) -> Outcome {
+    let Some(earlier) = merged.lock().await.as_mut().map(std::mem::take) else {
+        return Outcome::Done;
+    };
+    let asked = request.clone();
+    let run = move || ready.run(&asked, Vec::new(), earlier);
+    let outcome = offloaded(local, u64::MAX, run).await;
+    merge(
+        local,
+        request,
+        merged,
+        outcome.unwrap_or_else(|_| overloaded()),
+    )
+    .await
+}
+
+/// See [`Request::merge`]. Only one large part is decoded at a time.
+async fn merge(
+    local: &Local,
+    request: &Arc<Request>,
+    merged: &Merged,
+    outcome: Outcome,
+) -> Outcome {
+    let bytes = match &outcome {
+        Outcome::Encoded(reply) => reply.len() as u64,
+        Outcome::Part(part) => part.bytes(),
+        Outcome::Failed(_) => 0,
+        _ => return outcome,
+    };
+    let mut merged = merged.lock().await;
+    let Some(mut all) = merged.take() else {
+        return Outcome::Done;
+    };
+    let (request, bytes) = (request.clone(), bytes.saturating_add(all.bytes()));
+    let work = move || match request.merge(&mut all, outcome) {
+        failed @ Outcome::Failed(_) => (None, failed),
+        outcome => (Some(all), outcome),
+    };
+    let (all, outcome) =
+        (offloaded(local, bytes, work).await).unwrap_or_else(|_| (None, overloaded()));
+    *merged = all;
+    outcome
 }
 
 /// Asks this node's replica, then the leader, and then the others if the leader's index is incomplete.
@@ -136,18 +201,18 @@ async fn ask(
     Err(outcome)
 }
 
-async fn decoded(local: &Local, request: &Request, outcome: Outcome) -> Outcome {
-    let Outcome::Encoded(reply) = &outcome else {
-        return outcome;
+/// Decodes an outcome, unless it is a large part.
+async fn decoded(local: &Local, request: &Arc<Request>, outcome: Outcome) -> Outcome {
+    let bytes = match &outcome {
+        Outcome::Encoded(reply) => reply.len() as u64,
+        _ => 0,
     };
-    let decoded = offloaded(local, reply.len() as u64, || outcome.decoded()).await;
-    match decoded {
-        Ok(Outcome::Part(part)) => match request.memory.hold(part.bytes() as usize) {
-            Ok(()) => Outcome::Part(part),
-            Err(error) => Outcome::Failed(error.text().into()),
-        },
-        other => other.unwrap_or_else(|_| overloaded()),
+    if bytes > INLINE_BYTES_MAX && request.work.pass().is_some() {
+        return outcome;
     }
+    let request = request.clone();
+    let decoded = offloaded(local, bytes, move || request.decode(outcome)).await;
+    decoded.unwrap_or_else(|_| overloaded())
 }
 
 fn overloaded() -> Outcome {

@@ -7,7 +7,7 @@ use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_protocol::Reply;
 use ringfort_search::format::EXTENDED_SINCE;
 use ringfort_search::{
-    Account, Budget, Definition, Part, Pass, Query, Result, Statistics, Table, CROWDED, TOO_LARGE,
+    Account, Budget, Definition, Part, Pass, Query, Result, Statistics, Table, CROWDED,
 };
 use tokio::time::{sleep, timeout_at};
 
@@ -20,15 +20,15 @@ const CROWDED_ATTEMPTS_MAX: usize = 3;
 pub fn lacks_memory<T>(result: &Result<T>) -> bool {
     result
         .as_ref()
-        .is_err_and(|it| [TOO_LARGE, CROWDED].contains(&it.text()))
+        .is_err_and(|it| groups::is_memory_error(it.text()))
 }
 
 /// The bytes by which [`groups::offloaded`] decides.
-fn cost(query: &Query, parts: &[Part]) -> u64 {
+fn cost(query: &Query, all: &Part) -> u64 {
     if query.has_steps() {
         u64::MAX
     } else {
-        parts.iter().map(Part::bytes).sum()
+        all.bytes()
     }
 }
 
@@ -100,10 +100,10 @@ impl Search<'_> {
             };
             let result = self
                 .when_uncrowded(query, smaller.is_some(), async || {
-                    let (parts, budget) = self.parts(query, &pass, self.account()).await?;
+                    let (all, budget) = self.parts(query, &pass, self.account()).await?;
                     let (query, pass) = (query.clone(), pass.clone());
-                    groups::offloaded(self.local, cost(&query, &parts), move || {
-                        query.finish(parts, &pass, &budget)
+                    groups::offloaded(self.local, cost(&query, &all), move || {
+                        query.finish(all, &pass, &budget)
                     })
                     .await?
                 })
@@ -119,19 +119,19 @@ impl Search<'_> {
         let (Some(pass), query) = (table.missing_fields(), &table.query) else {
             return Ok(table);
         };
-        let (parts, budget) = self
+        let (all, budget) = self
             .when_uncrowded(query, can_shrink, async || {
                 self.parts(query, &pass, table.memory.remainder()).await
             })
             .await?;
-        groups::offloaded(self.local, cost(query, &parts), move || {
-            table.fill(parts, &budget)
+        groups::offloaded(self.local, cost(query, &all), move || {
+            table.fill(all, &budget)
         })
         .await?
     }
 
     /// Repeats an attempt while other searches have the memory that it needs, but not for long if the caller `can_shrink` it.
-    async fn when_uncrowded<T>(
+    pub(super) async fn when_uncrowded<T>(
         &self,
         query: &Arc<Query>,
         can_shrink: bool,
@@ -162,13 +162,13 @@ impl Search<'_> {
         }
     }
 
-    /// What all groups find, and the budget that counts it.
-    async fn parts(
+    /// The merged parts of all groups, and the budget that counts them.
+    pub(super) async fn parts(
         &self,
         query: &Arc<Query>,
         pass: &Pass,
         memory: Arc<Account>,
-    ) -> Result<(Vec<Part>, Budget)> {
+    ) -> Result<(Part, Budget)> {
         let request = |work| Request {
             memory: memory.clone(),
             ..self.request(&query.definition, work, Some(query))
@@ -188,13 +188,9 @@ impl Search<'_> {
             _ => Work::Pass(statistics, pass.clone()),
         });
         let budget = request.budget();
-        let parts = groups::ask_all(self.local, request)
-            .await?
-            .into_iter()
-            .map(|it| match it {
-                Outcome::Part(part) => Ok(part),
-                _ => Err(UNEXPECTED),
-            });
-        Ok((parts.collect::<Result<_>>()?, budget))
+        match <[Outcome; 1]>::try_from(groups::ask_all(self.local, request).await?) {
+            Ok([Outcome::Part(all)]) => Ok((all, budget)),
+            _ => Err(UNEXPECTED),
+        }
     }
 }
