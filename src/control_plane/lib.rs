@@ -16,6 +16,7 @@ pub mod wire;
 
 pub use feed_client::send_feed_request;
 pub use lifecycle::announce::announce;
+pub use lifecycle::links::await_links;
 pub use lifecycle::restart::{await_safe_stop, catch_up, report_lost_replicas};
 pub use lifecycle::shutdown::hand_over;
 pub use metadata::functions::sync_with_leader;

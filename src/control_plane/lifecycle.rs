@@ -2,6 +2,7 @@
 
 pub mod announce;
 pub mod bootstrap;
+pub mod links;
 pub mod restart;
 pub mod shutdown;
 pub mod survey;

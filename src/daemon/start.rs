@@ -11,8 +11,9 @@ use ringfort_control_plane::lifecycle::bootstrap::{
     form, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort_control_plane::{
-    announce, await_safe_stop, catch_up, configured_users, hand_over, load_initial_users,
-    report_lost_replicas, serve_status, sync_with_leader, watch_health, MetaService,
+    announce, await_links, await_safe_stop, catch_up, configured_users, hand_over,
+    load_initial_users, report_lost_replicas, serve_status, sync_with_leader, watch_health,
+    MetaService,
 };
 use ringfort_controller::bootstrap::{Setup, Stored};
 use ringfort_node::auth::users::StoredUsers;
@@ -192,7 +193,7 @@ pub fn serve(
             }
         }
         tokio::select! {
-            is_newest = sync_with_leader(&shared) => if is_newest {
+            (is_newest, ()) = async { tokio::join!(sync_with_leader(&shared), await_links(&shared)) } => if is_newest {
                 report_lost_replicas(&shared).await;
             } else {
                 tracing::warn!("no cluster leader reachable; serving with cached users, settings and functions");

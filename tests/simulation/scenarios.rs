@@ -19,6 +19,7 @@ mod leader_placement;
 mod load_divisions;
 mod long_commands;
 mod one_shard;
+mod restarted_publisher;
 mod script_cache;
 mod scripts_in_multi;
 mod self_healing;

@@ -76,7 +76,7 @@ impl LinksTable {
     }
 
     /// Whether a node is unlikely to answer soon.
-    pub(crate) fn is_dead(&self, node: NodeId) -> bool {
+    pub fn is_dead(&self, node: NodeId) -> bool {
         self.refusing.locked().contains(&node) || self.down.locked().contains(&node)
     }
 
@@ -86,6 +86,14 @@ impl LinksTable {
 
     pub fn has(&self, node: NodeId) -> bool {
         self.links.locked().keys().any(|link| link.node == node)
+    }
+
+    /// Whether each of this node's `workers` can send commands and messages to a node.
+    pub fn can_send(&self, node: NodeId, workers: u16) -> bool {
+        let is_wanted = |it: &&LinkName| {
+            it.node == node && it.is_outgoing && it.channel == Channel::Forward.place()
+        };
+        self.links.locked().keys().filter(is_wanted).count() >= workers.into()
     }
 
     /// Records what a node states on a link that is about to come up; 0 if its version states nothing.

@@ -17,6 +17,7 @@ use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Config, GroupId, NodeId, Replica, ReplicaId, Restored};
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
+use ringfort_control_plane::await_links;
 use ringfort_control_plane::lifecycle::shutdown::hand_over_to_others;
 use ringfort_durability::{Marker, RealDisk, SharedDisk};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
@@ -150,6 +151,7 @@ impl TestNode {
                     tokio::spawn(accept_loop(listener, home, count, move |worker, node| {
                         let _ = queues[usize::from(worker)].try_send(Arrival::Node(Box::new(node)));
                     }));
+                await_links(&shared).await;
                 let accepting = [(plain, Port::Plain), (cluster, Port::Cluster)]
                     .map(|(from, port)| from.accept(port, &shared, &workers.accepted).unwrap());
                 ready.send(shared.clone()).unwrap();

@@ -169,11 +169,6 @@ fn a_node_that_comes_back_learns_who_is_subscribed() {
     });
     members[2].start();
     let mut returned = members[2].client();
-    // Not with PUBLISH: if the subscriber missed a message, it could be disconnected.
-    until("the node knows the other", || {
-        returned.send(&["PUBSUB NUMSUB news"]);
-        message(&mut returned)[1] == ":1"
-    });
     assert_eq!(returned.ask("PUBLISH news late"), ":1");
     while message(&mut subscriber)[2] != "late" {}
 }
