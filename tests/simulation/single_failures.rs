@@ -1,9 +1,11 @@
 //! One machine or link fails at a time. The clients of all other machines must get no error, keep
-//! their connections, and wait at most two seconds.
+//! their connections, and wait at most two seconds. Only a search cursor is lost with its node.
 
 use ringfort::node::group::GroupReplica;
+use ringfort::node::search::CursorId;
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::sim::{Micros, Shape};
+use ringfort_cluster::NodeId;
 
 use crate::context::{Context, Event};
 use crate::plan::{Fault, MILLISECOND, SECOND};
@@ -48,7 +50,19 @@ pub struct Failed {
     failure: Failure,
     /// The two ends of a link, or the same machine twice.
     machines: [usize; 2],
+    /// The node on the first of them.
+    node: NodeId,
     at: Micros,
+}
+
+impl Failed {
+    /// Whether a symptom names a call for a cursor that only the failed node has (docs/search.md).
+    fn has_cursor_in(&self, symptom: &str) -> bool {
+        let call = symptom.split_once("FT.CURSOR ").map(|it| it.1);
+        let id = call.and_then(|it| it.split(' ').nth(2)?.parse().ok());
+        self.machines[0] == self.machines[1]
+            && id.is_some_and(|id| CursorId(id).may_be_on(self.node.get()))
+    }
 }
 
 impl Simulation {
@@ -83,6 +97,7 @@ impl Simulation {
         context.failed = Some(Failed {
             failure,
             machines: [machine, other],
+            node: self.nodes[machine].id(),
             at,
         });
         context.count("single failures", 1);
@@ -120,13 +135,13 @@ pub fn has_lagging_voter(shard: &GroupReplica) -> bool {
 impl Context {
     /// Fails the run if `machine` is not the one that has failed.
     pub fn check_has_failed(&mut self, machine: usize, symptom: impl FnOnce() -> String) {
-        if let Some(it) = self.failed.filter(|it| !it.machines.contains(&machine)) {
-            let Failed {
-                failure, machines, ..
-            } = it;
+        let Some(it) = self.failed.filter(|it| !it.machines.contains(&machine)) else {
+            return;
+        };
+        let (failure, machines, symptom) = (it.failure, it.machines, symptom());
+        if !it.has_cursor_in(&symptom) {
             self.check(Err(format!(
-                "after {failure:?} of {machines:?}, machine {machine} {}",
-                symptom()
+                "after {failure:?} of {machines:?}, machine {machine} {symptom}"
             )));
         }
     }

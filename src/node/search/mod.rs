@@ -29,7 +29,9 @@ use crate::state::budgets::MemoryBudgets;
 use feed::Feed;
 use local_index::LocalIndex;
 pub use request::{Outcome, ReplicaRequest, Request, Work};
-pub use ringfort_search::{stored_definitions, CursorAnswer, CursorRequest, StoredDefinition};
+pub use ringfort_search::{
+    stored_definitions, CursorAnswer, CursorId, CursorRequest, StoredDefinition,
+};
 
 /// More than the cores of a worker may be, so that a few slow queries do not delay all others.
 const QUERY_THREADS_PER_WORKER: usize = 8;
