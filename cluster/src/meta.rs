@@ -141,6 +141,15 @@ pub enum MetaCommand {
         requests: Vec<ExclusionRequest>,
         confirms: bool,
     },
+    /// [`MetaCommand::SetItems`], which also stores the receipt of a client's change, and so is never a no-op. Proposed
+    /// from [`RECEIPTS_SINCE`](crate::topology::RECEIPTS_SINCE) on.
+    SetItemsWithReceipt {
+        map: MetadataKey,
+        based_on: Epoch,
+        items: Vec<(String, Option<Vec<u8>>)>,
+        number: u64,
+        reply: Vec<u8>,
+    },
 }
 
 /// The result of an accepted command.

@@ -8,6 +8,7 @@ mod masters;
 mod members;
 mod node;
 mod place;
+mod receipts;
 mod shard_parts;
 mod sharing;
 
@@ -21,6 +22,7 @@ pub use node::{
 pub use place::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_GROUP_MAX,
 };
+pub use receipts::{ChangeId, ChangeState, Receipt, Receipts, RECEIPTS_SINCE};
 pub use shard_parts::ShardPart;
 pub use sharing::{PendingRegroup, Sharing, FORGETTING_SINCE, SHARING_SINCE};
 
@@ -87,6 +89,8 @@ const SCHEMA_WITH_SHARING: u16 = 3;
 const SCHEMA_WITH_INDEXES: u16 = 4;
 /// The base of the group map and the ids of the groups, followed by that schema.
 const SCHEMA_WITH_BASE: u16 = 5;
+/// The [`Receipts`], followed by a topology of one of those schemas, with its version.
+const SCHEMA_WITH_RECEIPTS: u16 = 6;
 
 /// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -131,6 +135,7 @@ pub struct Topology {
     pub sharing: Option<Sharing>,
     /// Where the changes of `sharing` begin, once earlier ones are forgotten.
     pub map_base: Option<MapBase>,
+    pub receipts: Receipts,
 }
 
 impl Topology {
@@ -203,7 +208,12 @@ impl Topology {
             () if !self.splits.is_empty() || self.splitting.is_some() => SCHEMA_WITH_SPLITS,
             () => SCHEMA,
         };
-        let mut bytes = codec::encode(&schema)?;
+        let mut bytes = Vec::new();
+        if self.receipts != Receipts::default() {
+            codec::encode_into(&SCHEMA_WITH_RECEIPTS, &mut bytes)?;
+            codec::encode_into(&self.receipts, &mut bytes)?;
+        }
+        codec::encode_into(&schema, &mut bytes)?;
         if let Some(base) = &self.map_base {
             codec::encode_into(&(base, self.groups.ids()), &mut bytes)?;
         }
@@ -227,6 +237,16 @@ impl Topology {
     /// # Errors
     /// If the input has an unknown schema version, is corrupt, or describes an invalid state.
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
+        let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
+        if schema != SCHEMA_WITH_RECEIPTS {
+            return Self::decode_after(Receipts::default(), bytes);
+        }
+        let (receipts, more) = codec::decode_prefix(&bytes[length..])?;
+        Self::decode_after(receipts, &bytes[length + more..])
+    }
+
+    /// Decodes what follows the receipts.
+    fn decode_after(receipts: Receipts, bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         let (mut bytes, mut base) = (&bytes[length..], None);
         if schema == SCHEMA_WITH_BASE {
@@ -280,6 +300,7 @@ impl Topology {
             splitting,
             sharing,
             map_base,
+            receipts,
         };
         topology.check()?;
         Ok(topology)

@@ -184,12 +184,12 @@ impl OperatorRequest {
     /// Whether the request changes state. If its response is lost, the outcome is unknown.
     pub fn changes(&self) -> bool {
         match self {
+            Self::Functions { command } => !command.is_empty(),
             Self::Drain { .. }
             | Self::Undrain { .. }
             | Self::Remove { .. }
             | Self::Rebalance
             | Self::SetReplicas { .. }
-            | Self::Functions { .. }
             | Self::Indexes { .. }
             | Self::Users { .. }
             | Self::FlushScripts

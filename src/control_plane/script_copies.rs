@@ -5,6 +5,7 @@
 //! That also finds scripts that EVAL has cached elsewhere.
 
 use std::collections::BTreeSet;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use ringfort_node::peer::{ask, DialTarget};
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest, Sha};
 use ringfort_node::Shared;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, Instant};
 
 use crate::wire::{ControlRequest, Response};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that counts as down is still asked, because it may have just returned.
 const REQUEST_TIMEOUT_IF_DOWN: Duration = Duration::from_millis(100);
+const REACHABILITY_POLL: Duration = Duration::from_millis(50);
 /// How long a client's command may wait for other nodes, including its turn.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_IN_FLIGHT_MAX: usize = 16;
@@ -52,7 +54,8 @@ pub async fn share(shared: &Shared, sha: Sha) {
 async fn put_everywhere(shared: &Shared, page: &ScriptPage) {
     let put = async |node: Node| {
         let request = ScriptRequest::Put(page.clone());
-        exchange(shared, &node, request, time_limit(shared, &node)).await;
+        let put = exchange(shared, &node, request, time_limit(shared, &node));
+        while_reachable(shared, &node, put).await;
     };
     join_bounded(others(shared).into_iter().map(put), NODES_IN_FLIGHT_MAX).await;
 }
@@ -67,7 +70,8 @@ pub async fn fetch(shared: &Shared, digests: impl Iterator<Item = Sha>) {
         let found_all = Notify::new();
         let get = async |node: Node| {
             for part in missing.chunks(DIGESTS_MAX) {
-                copy(shared, &node, Some(part), time_limit(shared, &node)).await;
+                let get = copy(shared, &node, Some(part), time_limit(shared, &node));
+                while_reachable(shared, &node, get).await;
             }
             if !missing.iter().any(is_missing) {
                 found_all.notify_one();
@@ -79,6 +83,21 @@ pub async fn fetch(shared: &Shared, digests: impl Iterator<Item = Sha>) {
         }
     };
     let _ = timeout(COMMAND_TIMEOUT, search).await;
+}
+
+/// Runs a request to a node, unless that turns out to have failed.
+async fn while_reachable(shared: &Shared, node: &Node, request: impl Future) {
+    let began = Instant::now();
+    let failed = async {
+        while shared.may_yet_answer(node.id, began.elapsed()) {
+            sleep(REACHABILITY_POLL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = request => {}
+        () = failed => {}
+    }
 }
 
 /// Fills the cache of a node that has just started or joined. Retries until it has succeeded.

@@ -6,7 +6,7 @@ use ringfort_cluster::control_codec::ControllerMessageError;
 use ringfort_cluster::heal::{HealAnswer, HealRequest};
 use ringfort_cluster::recover::{RecoverAnswer, RecoverRequest};
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest};
-use ringfort_cluster::topology::{Topology, TopologyError, NODES_MAX};
+use ringfort_cluster::topology::{ChangeId, Topology, TopologyError, NODES_MAX};
 use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
 use ringfort_controller::bootstrap::{
     shortened, BootstrapMessage, MessageError, ADDRESS_BYTES_MAX, REASON_BYTES_MAX,
@@ -47,6 +47,7 @@ const RESERVE: u8 = 24;
 const SHORT_REPORT: u8 = 20;
 const SEARCH: u8 = 25;
 const CURSOR: u8 = 26;
+const CHANGE: u8 = 30;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -68,6 +69,8 @@ pub enum ControlRequest {
     Suspects(SuspectsRequest),
     /// An admin request from another node.
     Operate(Box<OperatorRequest>),
+    /// The same for a change that may be sent again. Answered by [`Response::Operate`]. Requires semantics version 11.
+    Change(Attempt, Box<OperatorRequest>),
     /// About the digest of the receiver's replica of a shard.
     Digest(DigestRequest),
     /// Forced recovery of groups that have permanently lost their quorum.
@@ -120,6 +123,14 @@ pub enum Response {
     Cursor(Box<CursorAnswer>),
     /// The receiver cannot serve the request.
     Refused(String),
+}
+
+/// One attempt to make a client's change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct Attempt {
+    pub id: ChangeId,
+    /// An earlier attempt may have been applied, or may still arrive.
+    pub is_repeat: bool,
 }
 
 /// What a shortened report leaves out, and what its answer may.
@@ -217,6 +228,10 @@ impl ControlRequest {
             Self::Clock(told) => tagged(CLOCK, &codec::encode(told)?),
             Self::Backup(request) => tagged(BACKUP, &codec::encode(request)?),
             Self::Operate(request) => tagged(OPERATE, &request.to_json()?),
+            Self::Change(attempt, request) => {
+                let parts = [codec::encode(attempt)?, request.to_json()?];
+                tagged(CHANGE, &parts.concat())
+            }
             Self::Digest(request) => tagged(DIGEST, &request.encode()),
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
@@ -272,10 +287,15 @@ impl ControlRequest {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
                 _ => return Err(ControlError::Invalid("too many reservations")),
             },
-            OPERATE if rest.len() > OPERATE_BYTES_MAX => {
+            OPERATE | CHANGE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Invalid("request too long"));
             }
             OPERATE => Self::Operate(Box::new(OperatorRequest::from_json(rest)?)),
+            CHANGE => {
+                let (attempt, length) = codec::decode_prefix(rest)?;
+                let request = OperatorRequest::from_json(&rest[length..])?;
+                Self::Change(attempt, Box::new(request))
+            }
             DIGEST => Self::Digest(DigestRequest::decode(rest)?),
             kind => return Err(ControlError::Kind(kind)),
         })

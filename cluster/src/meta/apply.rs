@@ -4,8 +4,8 @@
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
 use crate::slot::ShardMap;
 use crate::topology::{
-    metadata_fits, takes_reserve, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX,
-    NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
+    metadata_fits, takes_reserve, ClusterId, GroupPlacement, Node, Receipt, Topology,
+    NAME_BYTES_MAX, NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
 };
 use crate::types::Epoch;
 use crate::NodeId;
@@ -37,12 +37,21 @@ impl Topology {
                 map,
                 based_on,
                 items,
+            } => self.set_items_based_on(*based_on, *map, items)?,
+            MetaCommand::SetItemsWithReceipt {
+                map,
+                based_on,
+                items,
+                number,
+                reply,
             } => {
-                let (asked, now) = (*based_on, self.epoch);
-                if asked != now {
-                    return Err(MetaError::MovedOn { asked, now });
-                }
-                self.set_items(*map, items.iter().map(|(name, value)| (name, value)))?
+                self.set_items_based_on(*based_on, *map, items)?;
+                self.receipts.add(Receipt {
+                    number: *number,
+                    epoch: self.epoch.next(),
+                    reply: reply.clone(),
+                });
+                true
             }
             MetaCommand::SetReplicas { replicas } => self.set_replicas(*replicas)?,
             MetaCommand::RaiseSemantics { semantics } => self.raise_semantics(*semantics)?,
@@ -244,6 +253,19 @@ impl Topology {
     /// The nodes that are not draining.
     pub fn staying(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|node| !node.draining)
+    }
+
+    fn set_items_based_on(
+        &mut self,
+        asked: Epoch,
+        map: MetadataKey,
+        items: &[(String, Option<Vec<u8>>)],
+    ) -> ApplyResult {
+        let now = self.epoch;
+        if asked != now {
+            return Err(MetaError::MovedOn { asked, now });
+        }
+        self.set_items(map, items.iter().map(|(name, value)| (name, value)))
     }
 
     fn set_items<'a>(

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::topology::tests::node;
-use crate::topology::{ReplicaIdState, Topology, META_GROUP};
+use crate::topology::{ChangeId, ChangeState, Receipt, ReplicaIdState, Topology, META_GROUP};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -434,6 +434,34 @@ fn several_named_bytes_change_together_or_not_at_all() {
         &set(now, &[("c", Some(half)), ("a", None)])
     ));
     assert!(topology.functions.keys().eq(["b", "c"]));
+}
+
+#[test]
+fn a_receipt_is_stored_with_its_change_or_not_at_all() {
+    let mut topology = formed();
+    let after = topology.epoch;
+    let set = |number, based_on, name: &str| MetaCommand::SetItemsWithReceipt {
+        map: MetadataKey::Users,
+        based_on,
+        items: vec![(name.into(), Some(vec![7]))],
+        number,
+        reply: b":1".to_vec(),
+    };
+    refuse(&mut topology, &set(1, after, ""));
+    assert!(accept(&mut topology, &set(1, after, "a")));
+    refuse(&mut topology, &set(1, after, "a"));
+    // It changes no item, but a second attempt must still find it.
+    assert!(accept(&mut topology, &set(2, after.next(), "a")));
+    let restored = Topology::decode(&topology.encode().unwrap()).unwrap();
+    assert_eq!(restored, topology);
+    let state_of = |number| restored.receipts.state_of(ChangeId { number, after });
+    let receipt = Receipt {
+        number: 2,
+        epoch: topology.epoch,
+        reply: b":1".to_vec(),
+    };
+    assert_eq!(state_of(2), ChangeState::Applied(&receipt));
+    assert_eq!(state_of(3), ChangeState::NotApplied);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::NodeId;
 /// Why a topology cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
-    #[error("topology has schema version {0}, but this ringfort supports up to version 5: it was written by a newer ringfort")]
+    #[error("topology has schema version {0}, but this ringfort supports up to version 6: it was written by a newer ringfort")]
     Schema(u16),
     #[error("topology cannot be read: {0}")]
     Codec(#[from] CodecError),

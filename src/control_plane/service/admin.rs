@@ -8,6 +8,7 @@ mod operate;
 mod orders;
 mod plans;
 pub(super) mod split;
+mod to_leader;
 mod verify;
 
 use ringfort_cluster::topology::Topology;

@@ -112,7 +112,10 @@ impl ControlPlane {
             Request::Suspects(request) => Response::Suspects(self.handle_suspects(request).await),
             Request::Recover(request) => Response::Recover(self.handle_recover(request).await),
             Request::Operate(request) => {
-                Response::Operate(Box::new(self.answer_here(&request).await))
+                Response::Operate(Box::new(self.answer_here(&request, None).await))
+            }
+            Request::Change(attempt, request) => {
+                Response::Operate(Box::new(self.answer_here(&request, Some(attempt)).await))
             }
             Request::Backup(request) => {
                 self.handle_blocking(move |node| {

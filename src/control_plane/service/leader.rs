@@ -364,7 +364,8 @@ impl ControlPlane {
 fn redacted(command: &MetaCommand) -> String {
     match command {
         MetaCommand::SetItem { map, name, .. } => format!("SetItem {map:?} {name}"),
-        MetaCommand::SetItems { map, items, .. } => {
+        MetaCommand::SetItems { map, items, .. }
+        | MetaCommand::SetItemsWithReceipt { map, items, .. } => {
             let names: Vec<&String> = items.iter().map(|(name, _)| name).collect();
             format!("SetItems {map:?} {names:?}")
         }

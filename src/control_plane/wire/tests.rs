@@ -68,6 +68,16 @@ fn requests() -> Vec<ControlRequest> {
             node: "abcd".into(),
             force: true,
         })),
+        ControlRequest::Change(
+            Attempt {
+                id: ChangeId {
+                    number: 7,
+                    after: Epoch(4),
+                },
+                is_repeat: true,
+            },
+            Box::new(OperatorRequest::FlushScripts),
+        ),
         ControlRequest::Digest(DigestRequest {
             group: GroupId(1),
             token: 5,

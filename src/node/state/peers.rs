@@ -11,6 +11,10 @@ use crate::os::clock::monotonic_clock;
 
 /// No election takes this long while a node reaches a majority.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+/// How long a request waits for a node that is not reached, and for one that answers late. It has
+/// its own connection, which may work while the links have yet to recover.
+const UNREACHED_WAIT: Duration = Duration::from_millis(250);
+const UNSTEADY_WAIT: Duration = Duration::from_secs(1);
 
 impl NodeState {
     /// This node's worst impairment. Beside older nodes only clock skew counts: their controller
@@ -42,6 +46,13 @@ impl NodeState {
     /// Whether a node is connected and answers, as far as is known.
     pub fn reaches(&self, node: NodeId) -> bool {
         node == self.node_id() || self.links.has(node) && !self.impairments.is_silent(node)
+    }
+
+    /// Whether a client's command that can do without a node should go on waiting for it.
+    pub fn may_yet_answer(&self, node: NodeId, waited: Duration) -> bool {
+        waited < UNREACHED_WAIT
+            || self.reaches(node)
+                && (waited < UNSTEADY_WAIT || !self.impairments.troubled_links().contains(&node))
     }
 
     /// Whether most groups have no leader that this node reaches, and an election will not help.

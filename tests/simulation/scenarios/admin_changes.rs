@@ -1,10 +1,12 @@
-//! Changes of users and settings while the meta group's leader changes.
+//! Changes of users, settings, functions and indexes while nodes fail or the meta leader changes.
 
 use std::io::Write;
 
 use ringfort_cluster::sim::Shape;
 
-use super::support::{ask, both_ways, next_reply, sleep, until, with, TestCluster};
+use super::support::{
+    ask, both_ways, next_reply, simulated, sleep, until, with, MoreFlags, TestCluster,
+};
 use crate::plan::{MILLISECOND, SECOND};
 
 fn find_leader() -> Option<usize> {
@@ -97,5 +99,136 @@ fn a_leader_that_was_paused_does_not_take_its_users_for_current() {
         sleep(SECOND);
         let reply = ask(&mut client, &["AUTH", "reader", "secret"]);
         assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
+    });
+}
+
+/// Commands with their replies. Most would get another reply if they ran twice. `prepare` must run first.
+fn changes(round: usize) -> Vec<(String, String)> {
+    let code =
+        format!("\"#!lua name=lib{round}\\nredis.register_function('f{round}', function() end)\"");
+    [
+        (format!("FT.CREATE new{round} SCHEMA a TAG"), "+OK".into()),
+        (
+            format!("FT.ALTER kept SCHEMA ADD a{round} TAG"),
+            "+OK".into(),
+        ),
+        (format!("FT.ALIASADD alias{round} kept"), "+OK".into()),
+        (format!("FT.DROPINDEX old{round}"), "+OK".into()),
+        (format!("FUNCTION LOAD {code}"), format!("lib{round}")),
+        (format!("ACL SETUSER new{round} on"), "+OK".into()),
+        (format!("ACL DELUSER old{round}"), ":1".into()),
+        (format!("CONFIG SET hz {}", 20 + round), "+OK".into()),
+        ("SCRIPT FLUSH".into(), "+OK".into()),
+    ]
+    .into()
+}
+
+fn prepare(cluster: &TestCluster, at: usize, round: usize) {
+    let old = format!("old{round}");
+    assert_eq!(cluster.ask(at, &["ACL", "SETUSER", &old]), "+OK");
+    for name in [&*old].into_iter().chain((round == 0).then_some("kept")) {
+        let create = ["FT.CREATE", name, "SCHEMA", "a", "TAG"];
+        assert_eq!(cluster.ask(at, &create), "+OK");
+    }
+}
+
+/// Sends the commands to a node, each on its own connection, and then calls `meanwhile`.
+fn expect_prompt_replies(
+    cluster: &TestCluster,
+    at: usize,
+    commands: &[(String, String)],
+    meanwhile: impl FnOnce(),
+) {
+    let mut clients = Vec::from_iter(commands.iter().map(|_| cluster.connect(at)));
+    for (client, (command, _)) in clients.iter_mut().zip(commands) {
+        let line = format!("{command}\r\n");
+        client.0.get_mut().write_all(line.as_bytes()).unwrap();
+    }
+    let sent_at = with(|it| it.context.now());
+    meanwhile();
+    for (client, (command, reply)) in clients.iter_mut().zip(commands) {
+        assert_eq!(next_reply(client), *reply, "{command}");
+        let waited_ms = (with(|it| it.context.now()) - sent_at) / MILLISECOND;
+        assert!(waited_ms < 2000, "{command} took {waited_ms} ms");
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Failure {
+    Kill,
+    Hang,
+    Cut,
+}
+
+const FAILURES: [Failure; 3] = [Failure::Kill, Failure::Hang, Failure::Cut];
+const CLUSTER_SCOPE: MoreFlags = &[("--admin-scope", "cluster")];
+
+impl Failure {
+    fn begin(self, cluster: &TestCluster, at: usize) {
+        match self {
+            Self::Kill => cluster.kill(at),
+            Self::Hang => cluster.pause(at),
+            Self::Cut => with(|it| it.context.network.links.set(Shape::Isolated(at), 0)),
+        }
+    }
+
+    /// Returns once the node no longer counts as impaired.
+    fn end(self, cluster: &TestCluster, at: usize) {
+        match self {
+            Self::Kill => cluster.start_node_with(at, CLUSTER_SCOPE),
+            Self::Hang => cluster.resume(at),
+            Self::Cut => with(|it| it.context.network.links.set(Shape::Whole, 0)),
+        }
+        sleep(15 * SECOND);
+    }
+}
+
+/// A request to a failed leader waited for its timeout, and a leader waited for a failed node until
+/// it counted as down.
+#[test]
+fn changes_take_less_than_two_seconds_when_any_other_node_fails() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(CLUSTER_SCOPE);
+        until("the cluster is whole", || cluster.is_whole());
+        // The failed node and the client's, counted from the leader.
+        let roles = [(0, 1), (1, 0), (1, 2)];
+        let cases = FAILURES
+            .iter()
+            .flat_map(|it| roles.map(|roles| (*it, roles)));
+        for (round, (failure, (failed, at))) in cases.enumerate() {
+            let leader = find_leader().expect("the cluster is settled");
+            let (failed, at) = ((leader + failed) % 3, (leader + at) % 3);
+            prepare(&cluster, at, round);
+            let mut commands = changes(round);
+            let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+            commands.push(("SCRIPT LOAD \"return 1\"".into(), sha.into()));
+            commands.push(("FCALL missing 0".into(), "-ERR Function not found".into()));
+            expect_prompt_replies(&cluster, at, &commands, || failure.begin(&cluster, failed));
+            failure.end(&cluster, failed);
+        }
+    });
+}
+
+/// They were answered with UNKNOWN.
+#[test]
+fn changes_whose_replies_are_lost_with_the_leader_are_applied_once() {
+    simulated(|| {
+        let (cluster, learner) = TestCluster::start_four(CLUSTER_SCOPE);
+        for (round, failure) in FAILURES.into_iter().enumerate() {
+            let leader = find_leader().expect("the cluster is settled");
+            let at = (0..4).find(|it| ![leader, learner].contains(it)).unwrap();
+            prepare(&cluster, at, round);
+            // The leader commits the changes, and then waits for this node's acknowledgement.
+            cluster.pause(learner);
+            expect_prompt_replies(&cluster, at, &changes(round), || {
+                sleep(200 * MILLISECOND);
+                let topology = with(|it| it.newest_topology()).expect("nodes run");
+                assert!(topology.functions.contains_key(&format!("lib{round}")));
+                assert!(!topology.users.contains_key(&format!("old{round}")));
+                failure.begin(&cluster, leader);
+                cluster.resume(learner);
+            });
+            failure.end(&cluster, leader);
+        }
     });
 }

@@ -1,11 +1,12 @@
 //! Changes cluster-wide functions, indexes, users and settings, on the meta leader. A change is acknowledged
-//! once the live nodes have it, so that the client sees it on whichever node it uses next.
+//! once the live nodes have it, so that the client sees it on whichever node it uses next. A change with an
+//! identity is stored together with its reply, which answers all further attempts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::topology::Topology;
+use ringfort_cluster::meta::{MetaCommand, MetadataKey};
+use ringfort_cluster::topology::{ChangeState, Topology};
 use ringfort_cluster::{Epoch, NodeId};
 use ringfort_node::api::{Changed, OperatorAnswer, OperatorError, Packed, Refusal};
 use ringfort_node::auth::cluster_password::newly_agreed;
@@ -23,14 +24,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
 use super::names::display_name;
-use super::{conflict, done, invalid, unknown_outcome, OperatorResult};
+use super::{conflict, done, invalid, unavailable, unknown_outcome, OperatorResult};
 use crate::service::leader::{Leadership, PUSH_TIMEOUT};
 use crate::service::{ControlPlane, NO_SUCCESSOR};
-use crate::wire::{ControlRequest, Response};
+use crate::wire::{Attempt, ControlRequest, Response};
 
 /// How often a change is recomputed after losing a race with another topology change.
 const ATTEMPTS_MAX: usize = 64;
-/// How long to wait for other nodes. A node that is down or cut off gets the change on its return.
+/// How long to wait for other nodes that are busy. A node that is down or cut off gets the change on its return.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for `ringfort config`. Longer than it takes to detect that a node is down.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(6);
@@ -45,43 +46,86 @@ fn changed(epoch: Epoch, reply: Vec<u8>) -> OperatorResult {
     Ok(OperatorAnswer::Changed(Changed { epoch, reply }))
 }
 
+/// Turns a change of metadata, or none, into the command that also stores its reply.
+fn with_receipt(
+    command: Option<MetaCommand>,
+    based_on: Epoch,
+    number: u64,
+    reply: Vec<u8>,
+) -> MetaCommand {
+    let (map, items) = match command {
+        Some(MetaCommand::SetItems { map, items, .. }) => (map, items),
+        Some(MetaCommand::SetItem { map, name, value }) => (map, vec![(name, value)]),
+        Some(_) => unreachable!("clients change only metadata"),
+        None => (MetadataKey::Settings, Vec::new()),
+    };
+    MetaCommand::SetItemsWithReceipt {
+        map,
+        based_on,
+        items,
+        number,
+        reply,
+    }
+}
+
 impl ControlPlane {
-    pub(super) async fn change_functions(&self, command: &[Packed]) -> OperatorResult {
+    pub(super) async fn change_functions(
+        &self,
+        command: &[Packed],
+        attempt: Option<Attempt>,
+    ) -> OperatorResult {
         // An empty command asks for the current epoch.
         if command.len() < 2 {
             return changed(self.topology().epoch, Vec::new());
         }
-        let (epoch, reply, _) = self.run_command(command, functions::change).await?;
-        changed(epoch, reply)
-    }
-
-    pub(super) async fn change_indexes(&self, command: &[Packed]) -> OperatorResult {
         let (epoch, reply, _) = self
-            .run_command(command, search::change_definitions)
+            .run_command(command, attempt, functions::change)
             .await?;
         changed(epoch, reply)
     }
 
-    pub(super) async fn flush_scripts(&self) -> OperatorResult {
-        let compute = async |topology: Arc<Topology>| Ok((Some(flush_scripts(&topology)), ()));
-        let (epoch, ()) = self.commit_with_retry(compute).await?;
-        self.await_propagation(epoch).await;
-        changed(epoch, b"+OK\r\n".to_vec())
+    pub(super) async fn change_indexes(
+        &self,
+        command: &[Packed],
+        attempt: Option<Attempt>,
+    ) -> OperatorResult {
+        let (epoch, reply, _) = self
+            .run_command(command, attempt, search::change_definitions)
+            .await?;
+        changed(epoch, reply)
     }
 
-    pub(super) async fn switch_master(&self) -> OperatorResult {
-        let roster = self.shared.roster();
-        let Some(successor) = self.successor(&roster, false).await else {
-            return changed(roster.epoch(), NO_SUCCESSOR.to_vec());
+    pub(super) async fn flush_scripts(&self, attempt: Option<Attempt>) -> OperatorResult {
+        let compute = async |topology: Arc<Topology>| {
+            Ok((Some(flush_scripts(&topology)), b"+OK\r\n".to_vec()))
         };
-        let epoch = self.commit(&roster.choose(successor)).await?.epoch;
+        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
         self.await_propagation(epoch).await;
-        changed(epoch, b"+OK\r\n".to_vec())
+        changed(epoch, reply)
+    }
+
+    pub(super) async fn switch_master(&self, attempt: Option<Attempt>) -> OperatorResult {
+        let compute = async |_: Arc<Topology>| {
+            let roster = self.shared.roster();
+            Ok(match self.successor(&roster, false).await {
+                Some(successor) => (Some(roster.choose(successor)), b"+OK\r\n".to_vec()),
+                None => (None, NO_SUCCESSOR.to_vec()),
+            })
+        };
+        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
+        if !reply.starts_with(b"-") {
+            self.await_propagation(epoch).await;
+        }
+        changed(epoch, reply)
     }
 
     /// Success means that a revoked permission no longer works on any live node, so the change
     /// fails with an unknown outcome if that cannot be confirmed.
-    pub(super) async fn change_users(&self, command: &[Packed]) -> OperatorResult {
+    pub(super) async fn change_users(
+        &self,
+        command: &[Packed],
+        attempt: Option<Attempt>,
+    ) -> OperatorResult {
         let settings = &self.shared.settings;
         let (password, hashing) = (settings.live().requirepass.clone(), hashing(settings));
         let change = move |topology: &Topology, args: &OwnedArgs| {
@@ -90,7 +134,7 @@ impl ControlPlane {
         // Loading the first users, as a starting node does, revokes nothing.
         let is_load = (command.get(1)).is_some_and(|word| word.0.eq_ignore_ascii_case(b"load"));
         let is_first = is_load && self.topology().users.is_empty();
-        match self.run_command(command, change).await? {
+        match self.run_command(command, attempt, change).await? {
             (.., false) if !is_first => {
                 Err(OperatorError::new(Refusal::Unknown, USERS_NOT_PROPAGATED))
             }
@@ -103,6 +147,7 @@ impl ControlPlane {
     async fn run_command(
         &self,
         command: &[Packed],
+        attempt: Option<Attempt>,
         change: impl Fn(&Topology, &OwnedArgs) -> (Option<MetaCommand>, Vec<u8>)
             + Clone
             + Send
@@ -115,27 +160,40 @@ impl ControlPlane {
             let computed = spawn_blocking(move || change(&topology, &args)).await;
             computed.map_err(|error| unknown_outcome(&error.to_string()))
         };
-        let (epoch, reply) = self.commit_with_retry(compute).await?;
+        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
         let is_propagated = reply.starts_with(b"-") || self.await_propagation(epoch).await;
         Ok((epoch, reply, is_propagated))
     }
 
-    /// Commits the command that `compute` derives from the current topology, and starts over if it
-    /// conflicts with a concurrent change.
-    async fn commit_with_retry<T>(
+    /// Commits the command that `compute` derives from the current topology, unless an earlier
+    /// attempt has. Starts over if it conflicts with a concurrent change. Returns the epoch and the reply.
+    async fn commit_with_retry(
         &self,
-        compute: impl AsyncFn(Arc<Topology>) -> OperatorResult<(Option<MetaCommand>, T)>,
-    ) -> OperatorResult<(Epoch, T)> {
+        attempt: Option<Attempt>,
+        compute: impl AsyncFn(Arc<Topology>) -> OperatorResult<(Option<MetaCommand>, Vec<u8>)>,
+    ) -> OperatorResult<(Epoch, Vec<u8>)> {
         for _ in 0..ATTEMPTS_MAX {
             let topology = self.topology();
             let base = topology.epoch;
-            let (command, output) = compute(topology).await?;
-            let Some(command) = command else {
-                return Ok((base, output));
+            match attempt.map(|it| topology.receipts.state_of(it.id)) {
+                Some(ChangeState::Applied(it)) => return Ok((it.epoch, it.reply.clone())),
+                Some(ChangeState::TooOld) => {
+                    return Err(unavailable("too many other changes were made meanwhile"))
+                }
+                Some(ChangeState::NotApplied) | None => {}
+            }
+            let (command, reply) = compute(topology).await?;
+            let command = match (command, attempt) {
+                // A repeat is recorded even if it changes nothing, or the first attempt could still be applied.
+                (command, Some(it)) if command.is_some() || it.is_repeat => {
+                    with_receipt(command, base, it.id.number, reply.clone())
+                }
+                (Some(command), _) => command,
+                (None, _) => return Ok((base, reply)),
             };
             match self.commit(&command).await {
                 Err(error) if error.kind == Refusal::Conflict && self.topology().epoch != base => {}
-                result => return Ok((result?.epoch, output)),
+                result => return Ok((result?.epoch, reply)),
             }
         }
         Err(conflict("the cluster topology keeps changing; try again"))
@@ -153,12 +211,18 @@ impl ControlPlane {
     }
 
     /// Stores cluster values in one entry, and answers once every live node has applied them.
-    pub(super) async fn store_settings(&self, set: &[Named], unset: &[String]) -> OperatorResult {
+    pub(super) async fn store_settings(
+        &self,
+        set: &[Named],
+        unset: &[String],
+        attempt: Option<Attempt>,
+    ) -> OperatorResult {
         let compute = async |topology: Arc<Topology>| {
             let (command, is_changed) = configure(&topology, set, unset).map_err(invalid)?;
-            Ok((Some(command), is_changed))
+            Ok((Some(command), vec![is_changed.into()]))
         };
-        let (epoch, is_changed) = self.commit_with_retry(compute).await?;
+        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
+        let is_changed = reply == [1];
         let down = self.await_confirmation(epoch).await?;
         // The message omits the values: they may be secret.
         let set = set.iter().map(|(name, _)| format!("{name} is set"));
@@ -197,14 +261,17 @@ impl ControlPlane {
     /// Waits, up to a timeout, until the live nodes have `epoch`. Returns false if this node loses
     /// the leadership meanwhile, and cannot confirm that all have it.
     async fn await_propagation(&self, epoch: Epoch) -> bool {
-        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+        let began = Instant::now();
         self.control_now.notify_one();
-        while Instant::now() < deadline {
+        while began.elapsed() < PROPAGATION_TIMEOUT {
             let topology = self.topology();
             let is_propagated = self.as_leader(|state, now| {
                 let acked = |id| self.acked_epoch(state, &topology, id);
                 // A new leader has not had a report from every live node yet.
-                let is_live = |id| state.controller.is_up(id, now) || self.has_raft_link(id);
+                let is_live = |id| {
+                    (state.controller.is_up(id, now) || self.has_raft_link(id))
+                        && self.shared.may_yet_answer(id, began.elapsed())
+                };
                 users::is_spread(&topology, epoch, acked, is_live)
             });
             match is_propagated {
@@ -231,7 +298,7 @@ impl ControlPlane {
 
     /// Waits until every node has `epoch` or is down. Returns the names of those that are down.
     async fn await_confirmation(&self, epoch: Epoch) -> OperatorResult<Vec<String>> {
-        let (deadline, limits) = (Instant::now() + CONFIRM_TIMEOUT, self.limits());
+        let (began, limits) = (Instant::now(), self.limits());
         self.control_now.notify_one();
         let why = loop {
             let topology = self.topology();
@@ -240,7 +307,10 @@ impl ControlPlane {
                 let stale =
                     nodes.filter(|it| self.acked_epoch(state, &topology, it.id) < Some(epoch));
                 let is_new = state.is_new(now, &limits);
-                stale.partition::<Vec<_>, _>(|node| is_new || state.controller.is_up(node.id, now))
+                stale.partition::<Vec<_>, _>(|node| {
+                    (is_new || state.controller.is_up(node.id, now))
+                        && self.shared.may_yet_answer(node.id, began.elapsed())
+                })
             });
             let Some((live, down)) = stale else {
                 if self.is_confirmed_by_all(epoch).await {
@@ -250,7 +320,7 @@ impl ControlPlane {
             };
             match live.first() {
                 None => return Ok(down.into_iter().map(display_name).collect()),
-                Some(node) if Instant::now() >= deadline => {
+                Some(node) if began.elapsed() >= CONFIRM_TIMEOUT => {
                     break format!("node {} has not confirmed it", display_name(node));
                 }
                 Some(_) => sleep(PROPAGATION_POLL).await,

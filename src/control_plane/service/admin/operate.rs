@@ -1,8 +1,7 @@
 //! Routes admin requests: most go to the meta leader, some run on the node that received them.
 //!
-//! A read is retried if the leader is lost, and falls back to this node's own view
-//! (`status/local_view.rs`). A change whose response is lost is never retried: its outcome is
-//! reported as unknown.
+//! A read that reaches no leader (`to_leader.rs`) falls back to this node's own view
+//! (`status/local_view.rs`).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,23 +13,14 @@ use ringfort_node::health::config_view::node_settings;
 use ringfort_node::monotonic_clock;
 use ringfort_node::os::tasks::spawn_local;
 use tokio::sync::{mpsc, Semaphore};
-use tokio::time::{sleep, Instant};
+use tokio::time::sleep;
 
-use super::{invalid, no_leader, unavailable, unknown_outcome, OperatorResult};
-use crate::service::rpc::CallError;
+use super::{invalid, no_leader, OperatorResult};
 use crate::service::status::overview::Overview;
 use crate::service::ControlPlane;
-use crate::wire::{ControlRequest, Response};
+use crate::wire::Attempt;
 
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
-/// How long a request waits for a leader. An election takes less.
-const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// How long a read waits for a leader before it falls back to this node's view.
-const VIEW_LEADER_WAIT: Duration = Duration::from_secs(2);
-/// The backoff starts short, because a single node elects itself almost immediately.
-const BACKOFF_MIN: Duration = Duration::from_millis(2);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a new leader checks whether all nodes have reported.
 const REPORTS_POLL: Duration = Duration::from_millis(50);
 /// A shard that has been leaderless for less than this is in a transfer or an election.
@@ -106,50 +96,12 @@ impl ControlPlane {
         OperatorAnswer::Shards(all)
     }
 
-    /// Has the meta leader answer, and retries for a while if there is none.
-    pub(crate) async fn ask_leader(&self, request: &OperatorRequest) -> OperatorAnswer {
-        let deadline = match request.is_view() {
-            true => Instant::now() + VIEW_LEADER_WAIT,
-            false => Instant::now() + LEADER_WAIT,
-        };
-        let mut backoff = BACKOFF_MIN;
-        loop {
-            let answer = match self.is_leader() {
-                true => self.answer_here(request).await,
-                false => (self.forward(request).await).unwrap_or_else(OperatorAnswer::Refused),
-            };
-            if !is_unavailable(&answer) || Instant::now() >= deadline {
-                return answer;
-            }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
-        }
-    }
-
-    async fn forward(&self, request: &OperatorRequest) -> OperatorResult {
-        let leader = self.leader().filter(|id| *id != self.me());
-        let leader = leader.ok_or_else(no_leader)?;
-        let address = self.address_of(leader).ok_or_else(no_leader)?;
-        let control = ControlRequest::Operate(Box::new(request.clone()));
-        let error = match self.call(leader, &control, FORWARD_TIMEOUT).await {
-            Ok(Response::Operate(answer)) => return Ok(*answer),
-            other => other.err().unwrap_or(CallError::Unexpected),
-        };
-        let reason = format!("request to the cluster leader {leader} at {address} failed: {error}");
-        Err(match error {
-            CallError::Encode(_) => invalid("the request is too large"),
-            CallError::Rejected(_) | CallError::NotAMember => unavailable(reason),
-            CallError::Transport(error) if error.is_certainly_unseen() => {
-                self.leader_hint.set(None);
-                unavailable(reason)
-            }
-            _ if request.changes() => unknown_outcome(&reason),
-            _ => unavailable(reason),
-        })
-    }
-
     /// Answers without forwarding: a request about this node, or any other as the meta leader.
-    pub(crate) async fn answer_here(&self, request: &OperatorRequest) -> OperatorAnswer {
+    pub(crate) async fn answer_here(
+        &self,
+        request: &OperatorRequest,
+        attempt: Option<Attempt>,
+    ) -> OperatorAnswer {
         use OperatorRequest as Request;
         let result = match request {
             Request::Activity => Ok(OperatorAnswer::Activity(self.own_activity().await)),
@@ -187,13 +139,13 @@ impl ControlPlane {
             Request::PlanReplicas { count } => self.plan_replicas(*count).await,
             Request::SetReplicas { count } => self.set_replicas(*count).await,
             Request::Rebalance => self.rebalance(),
-            Request::Functions { command } => self.change_functions(command).await,
-            Request::Indexes { command } => self.change_indexes(command).await,
-            Request::Users { command } => self.change_users(command).await,
-            Request::FlushScripts => self.flush_scripts().await,
-            Request::SwitchMaster => self.switch_master().await,
+            Request::Functions { command } => self.change_functions(command, attempt).await,
+            Request::Indexes { command } => self.change_indexes(command, attempt).await,
+            Request::Users { command } => self.change_users(command, attempt).await,
+            Request::FlushScripts => self.flush_scripts(attempt).await,
+            Request::SwitchMaster => self.switch_master(attempt).await,
             Request::Settings { set } => self.change_settings(set).await,
-            Request::Configure { set, unset } => self.store_settings(set, unset).await,
+            Request::Configure { set, unset } => self.store_settings(set, unset, attempt).await,
             // `route` handles these on the node that receives them.
             Request::Shards
             | Request::Cache { .. }
