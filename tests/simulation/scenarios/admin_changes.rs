@@ -232,3 +232,21 @@ fn changes_whose_replies_are_lost_with_the_leader_are_applied_once() {
         }
     });
 }
+
+/// The others may not know yet that the change is committed.
+#[test]
+fn a_leader_that_is_cut_off_does_not_take_all_other_nodes_for_failed() {
+    simulated(|| {
+        let (cluster, learner) = TestCluster::start_four(&[]);
+        let leader = find_leader().expect("the cluster is settled");
+        let mut client = cluster.connect(leader);
+        // The leader commits the change, and then waits for this node's acknowledgement.
+        cluster.kill(learner);
+        let sent = client.0.get_mut().write_all(b"ACL SETUSER reader\r\n");
+        sent.unwrap();
+        sleep(100 * MILLISECOND);
+        Failure::Cut.begin(&cluster, leader);
+        let reply = next_reply(&mut client);
+        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+    });
+}

@@ -16,6 +16,7 @@ use ringfort_node::membership::attributes::forget_gone;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::os::tasks::join_all;
+use ringfort_node::raft::meta::Proposed;
 use ringfort_node::scripting::functions;
 use ringfort_node::search;
 use ringfort_protocol::OwnedArgs;
@@ -265,22 +266,37 @@ impl ControlPlane {
         self.control_now.notify_one();
         while began.elapsed() < PROPAGATION_TIMEOUT {
             let topology = self.topology();
-            let is_propagated = self.as_leader(|state, now| {
+            let spread = self.as_leader(|state, now| {
                 let acked = |id| self.acked_epoch(state, &topology, id);
                 // A new leader has not had a report from every live node yet.
-                let is_live = |id| {
-                    (state.controller.is_up(id, now) || self.has_raft_link(id))
-                        && self.shared.may_yet_answer(id, began.elapsed())
-                };
-                users::is_spread(&topology, epoch, acked, is_live)
+                let is_live = |id| state.controller.is_up(id, now) || self.has_raft_link(id);
+                let is_awaited =
+                    |id| is_live(id) && self.shared.may_yet_answer(id, began.elapsed());
+                (
+                    users::is_spread(&topology, epoch, acked, is_live),
+                    users::is_spread(&topology, epoch, acked, is_awaited),
+                )
             });
-            match is_propagated {
-                Some(false) => sleep(PROPAGATION_POLL).await,
-                Some(true) => return true,
+            match spread {
+                Some((true, _)) => return true,
+                Some((false, true)) => return self.reaches_quorum().await,
+                Some((false, false)) => sleep(PROPAGATION_POLL).await,
                 None => return self.is_confirmed_by_all(epoch).await,
             }
         }
         true
+    }
+
+    /// Commits an entry without effect. A leader does that before it gives up on nodes that do not
+    /// answer, because it may be the one that is cut off.
+    async fn reaches_quorum(&self) -> bool {
+        let nothing = MetaCommand::SetItems {
+            map: MetadataKey::Settings,
+            based_on: self.topology().epoch,
+            items: Vec::new(),
+        };
+        let outcome = self.propose(&nothing).await;
+        matches!(outcome, Proposed::Done(_) | Proposed::Refused(_))
     }
 
     /// Sends the topology to all nodes, and returns whether each has `epoch`. For a node that has
@@ -319,6 +335,9 @@ impl ControlPlane {
                 break "the leader changed before all nodes had confirmed it".into();
             };
             match live.first() {
+                None if !down.is_empty() && !self.reaches_quorum().await => {
+                    break "the leader was lost before all nodes had confirmed it".into();
+                }
                 None => return Ok(down.into_iter().map(display_name).collect()),
                 Some(node) if began.elapsed() >= CONFIRM_TIMEOUT => {
                     break format!("node {} has not confirmed it", display_name(node));
