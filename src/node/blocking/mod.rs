@@ -94,6 +94,12 @@ impl Blocking {
         !self.waiters.is_empty()
     }
 
+    /// Whether nothing is blocked here: no command on a group, and no connection.
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiters.is_empty() && self.clients.is_empty() && self.multi_group.is_empty()
+    }
+
     /// Whether [`serve_ready`] has anything to do.
     #[inline]
     pub fn has_work(&self, cx: &Context) -> bool {

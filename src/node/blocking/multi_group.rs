@@ -109,6 +109,11 @@ impl MultiGroupWaits {
         }
     }
 
+    #[cfg(feature = "testing")]
+    pub fn is_empty(&self) -> bool {
+        self.waits.is_empty()
+    }
+
     pub fn take_action(&mut self) -> Option<MultiGroupAction> {
         self.actions.pop_front()
     }

@@ -70,7 +70,9 @@ impl<T> ConnTable<T> {
     #[inline]
     pub fn get_mut(&mut self, conn: ConnKey) -> Option<&mut T> {
         let (uses, state) = self.slots.get_mut(conn.place as usize)?;
-        state.as_mut().filter(|_| *uses == conn.uses)
+        state
+            .as_mut()
+            .filter(|_| *uses == conn.uses || planted!(ClosedConnectionOverlooked))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ConnKey, &T)> {

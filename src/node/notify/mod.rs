@@ -238,7 +238,9 @@ fn count_dropped(cx: &Context) {
 /// To be called before a connection closes.
 pub fn on_disconnect(worker: &mut impl NotifyHost, client: u64) {
     let (notifier, _) = worker.notifier();
-    notifier.pubsub.unsubscribe_all(client);
+    if !planted!(SubscriptionOutlivesClient) {
+        notifier.pubsub.unsubscribe_all(client);
+    }
     notifier.caches.remove(client);
     run_actions(worker);
 }

@@ -480,6 +480,12 @@ impl ReplyRouter {
         }
     }
 
+    /// Whether it keeps anything for replies besides the outboxes of open connections.
+    #[cfg(feature = "testing")]
+    pub(crate) fn expects_replies(&self) -> bool {
+        !(self.lingering.is_empty() && self.redirected.is_empty() && self.collectors.is_empty())
+    }
+
     /// Treats the reply for a client as the reply to a retry of the blocked command `number`.
     pub(crate) fn redirect(&mut self, waiter: Waiter, number: u64) {
         if let Waiter::Client {

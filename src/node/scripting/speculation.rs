@@ -61,6 +61,8 @@ fn spawn(
     let spawned = thread.stack_size(STACK_BYTES).spawn(move || {
         scripts.join(None);
         tally::keep_slower_than(logged_from_ns);
+        #[cfg(feature = "testing")]
+        crate::testing::observe(|it| it.computing());
         run(busy);
     });
     let failed = |error| CommandError::new(format!("ERR cannot start a script thread: {error}"));

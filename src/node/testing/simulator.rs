@@ -23,6 +23,9 @@ pub trait Observer: Sync {
     /// `group` is the state after the entry.
     fn applied(&self, group: &GroupReplica, entry: &LogEntry);
 
+    /// Is called on the thread of a slow script before it runs. May sleep, to stand for its computation.
+    fn computing(&self);
+
     /// A snapshot from the leader has replaced the group's data.
     fn installed(&self, group: &GroupReplica);
 
@@ -59,6 +62,21 @@ pub fn try_lock(worker: &SharedWorker) -> Option<WorkerGuard<'_>> {
 pub fn has_waiter_of(worker: &Worker, peer: PeerWorker) -> bool {
     let origin = worker.forwarding.origins.find(peer);
     origin.is_some_and(|it| worker.blocking.waiters.has_origin(worker.cx.number, it))
+}
+
+/// Names something that a worker keeps for a client or its commands.
+pub fn held_for_clients(worker: &Worker) -> Option<&'static str> {
+    let (notifier, mut groups) = (&worker.host.notifier, worker.cx.groups.iter());
+    let has_locks = groups.any(|group| group.locks.as_ref().is_some_and(|it| !it.is_empty()));
+    let held = [
+        ("a blocked command", !worker.blocking.is_empty()),
+        ("a lock", has_locks),
+        ("a transaction", !worker.transactions.is_empty()),
+        ("a subscription", !notifier.pubsub.is_empty()),
+        ("a tracking client", !notifier.caches.is_empty()),
+        ("a place for a reply", worker.cx.io.expects_replies()),
+    ];
+    held.into_iter().find(|it| it.1).map(|it| it.0)
 }
 
 /// The number of the log segment that a worker is writing.

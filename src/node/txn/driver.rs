@@ -93,6 +93,12 @@ impl Transactions {
             && self.batches.is_empty()
     }
 
+    /// Whether it coordinates nothing, and has deferred no command.
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.pipelines.is_empty() && self.batches.is_empty()
+    }
+
     /// The queue needs no bound of its own: a connection has at most one such job in flight.
     pub(crate) fn pool(&self) -> &ThreadPool {
         let start = || ThreadPool::fifo("ringfort-txn", THREADS_MAX, usize::MAX);

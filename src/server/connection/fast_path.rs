@@ -230,7 +230,11 @@ pub async fn send_reads(local: Rc<ClientThread>) {
     loop {
         reads.has_answered.notified().await;
         let mut answered = reads.answered.take();
-        for handle in answered.drain(..).filter_map(|conn| local.handle(conn)) {
+        for conn in answered.drain(..) {
+            let Some(handle) = local.handle(conn) else {
+                reached("reads of closed connections", 1);
+                continue;
+            };
             let replies = handle.ready.take();
             if !replies.is_empty() {
                 local.coalescer.borrow_mut().answer(&handle.last_answer);
