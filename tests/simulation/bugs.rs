@@ -86,6 +86,8 @@ bugs! {
     NoOpNotLogged,
     /// A deposed leader sends its clients' commands again although their entry was committed.
     SurvivorResubmitted,
+    /// A script that has run on its own thread is sent on without its identity.
+    SlowScriptLosesIdentity,
 
     // The write path.
     /// A SET is acknowledged when it is proposed.
@@ -237,6 +239,10 @@ RetiredAtOnce,
     StagedWriteOvertaken,
     /// The part of a reply that the socket does not accept is dropped.
     ShortWriteForgotten,
+    /// What is meant for a closed connection goes to the next one in its slot.
+    ClosedConnectionOverlooked,
+    /// The subscriptions of a closed connection stay.
+    SubscriptionOutlivesClient,
     /// BLPOP waits beyond its timeout.
     BlockingTimeoutIgnored,
     /// A step of WATCH or EXEC does not wait for the replies to earlier commands.
@@ -327,6 +333,15 @@ impl Bug {
                 | DurabilityChangeUnchecked
                 | ResetForgotten
                 | ResetNotReported
+        ) || self.needs_rude_clients_or_slow_scripts()
+    }
+
+    /// The plans of other bugs leave these out.
+    pub fn needs_rude_clients_or_slow_scripts(self) -> bool {
+        use Bug::*;
+        matches!(
+            self,
+            SlowScriptLosesIdentity | ClosedConnectionOverlooked | SubscriptionOutlivesClient
         )
     }
 
@@ -334,6 +349,7 @@ impl Bug {
     pub fn can_show_in(self, plan: &Plan) -> bool {
         use Bug::*;
         match self {
+            SlowScriptLosesIdentity => plan.slow_scripters > 0,
             GapNotReported => plan.has_subscribers,
             WaiterLostWithLink => plan.consumers > 0,
             SilentNodeKeepsWaiters => plan.consumers > 0 && plan.faults.contains(&Fault::Pause),

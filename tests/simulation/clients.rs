@@ -14,9 +14,11 @@ mod pipelines;
 mod queues;
 mod registers;
 mod replies;
+mod rude;
 mod searches;
 mod short_lived;
 mod slot_maps;
+mod slow_scripts;
 mod swarm;
 mod twins;
 mod unchecked;
@@ -29,6 +31,7 @@ use ringfort_cluster::{GroupId, GroupMap};
 
 use crate::cluster::{CACHE_DATABASE, CLUSTER_PORT, MEMCACHED_PORT, PLAIN_PORT};
 use crate::context::{Context, Event};
+use crate::mishaps::Departure;
 use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
 use connection::Connection;
@@ -40,10 +43,12 @@ use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
 pub use replies::{encode, Outcome, Reply};
+use rude::RudeClient;
 use searches::{SearchCall, Searches};
 use short_lived::{ShortLived, ShortLivedCall};
 pub use slot_maps::own_slots;
 use slot_maps::{SlotMapCall, SlotMapClient};
+use slow_scripts::SlowScripts;
 use swarm::SwarmStep;
 pub use swarm::{contents, Swarm};
 use twins::TwinsCall;
@@ -86,6 +91,8 @@ enum Call {
     Database(DatabaseCall),
     SlotMap(SlotMapCall),
     ShortLived(ShortLivedCall),
+    /// With the number of the call.
+    SlowScript(usize),
     Counter {
         is_increment: bool,
     },
@@ -98,6 +105,13 @@ impl Request {
     fn new(line: &str, call: Call) -> Self {
         let commands = vec![words(line)];
         Self { commands, call }
+    }
+
+    /// Whether it has no effect until its last byte has arrived.
+    fn is_atomic(&self) -> bool {
+        let end = self.commands.iter().position(|it| it[0] == "EXEC");
+        self.commands.len() == 1
+            || self.commands[0][0] == "MULTI" && end == Some(self.commands.len() - 1)
     }
 }
 
@@ -148,6 +162,10 @@ enum Role {
     Databases,
     /// Uses the cluster port, with a slot map that may be stale.
     ClusterClient,
+    /// Calls scripts that are moved to their own thread.
+    SlowScripter,
+    /// Opens a connection for each request, and does not wait for the replies.
+    Rude,
     /// Sends drawn commands on its own keys. With its number among these clients.
     Swarm(usize),
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
@@ -161,6 +179,10 @@ enum Role {
 }
 
 impl Role {
+    fn blocks(self) -> bool {
+        matches!(self, Self::Consumer | Self::JobTaker(_))
+    }
+
     /// Whether it begins after the workloads have ended.
     fn is_final(self) -> bool {
         matches!(
@@ -191,6 +213,8 @@ pub struct Clients {
     searches: Searches,
     databases: OwnDatabases,
     slot_maps: SlotMapClient,
+    rude: RudeClient,
+    pub slow_scripts: SlowScripts,
     pub swarm: Swarm,
     /// The hash tag of each shard.
     tags: Vec<String>,
@@ -214,6 +238,8 @@ impl Clients {
             searches: Searches::default(),
             databases: OwnDatabases::default(),
             slot_maps: SlotMapClient::default(),
+            rude: RudeClient::default(),
+            slow_scripts: SlowScripts::default(),
             swarm: Swarm::new(plan.swarm_clients, &mut SimRng::new(plan.seed ^ 0x5AA8)),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
@@ -248,7 +274,9 @@ impl Clients {
             .chain((0..plan.swarm_clients).map(Role::Swarm))
             .chain(std::iter::repeat_n(Role::Searcher, plan.searchers))
             .chain(plan.has_databases.then_some(Role::Databases))
-            .chain(plan.has_cluster_client.then_some(Role::ClusterClient));
+            .chain(plan.has_cluster_client.then_some(Role::ClusterClient))
+            .chain(std::iter::repeat_n(Role::SlowScripter, plan.slow_scripters))
+            .chain(plan.has_rude_client.then_some(Role::Rude));
         roles
             .filter(|_| !plan.is_scripted)
             .for_each(|role| clients.add(role, context));
@@ -303,10 +331,12 @@ impl Clients {
                 self.connections[socket].input.extend(bytes);
                 self.take_replies(socket, context);
             }
-            Received::Closed { is_refused } => {
-                context.check_has_failed(self.connections[socket].machine, || {
-                    "closes a connection".into()
-                });
+            Received::Closed {
+                is_refused,
+                departure,
+            } => {
+                self.check_closed(socket, departure, context);
+                self.connections[socket].unsent_bytes = departure.map_or(0, |it| it.unsent_bytes);
                 let outcome = if is_refused {
                     Outcome::Refused
                 } else {
@@ -315,6 +345,21 @@ impl Clients {
                 self.disconnect(socket, context);
                 self.end_pending(socket, &outcome, context);
             }
+        }
+    }
+
+    /// A healthy node closes only connections that their clients have ended. A client that still
+    /// reads gets the replies to its complete requests first, unless they block.
+    fn check_closed(&self, socket: usize, departure: Option<Departure>, context: &mut Context) {
+        let connection = &self.connections[socket];
+        let is_unexpected = departure.is_none_or(|it| {
+            it.still_reads
+                && !connection.pending.is_empty()
+                && !connection.is_next_cut(it.unsent_bytes)
+                && !self.clients[connection.client].role.blocks()
+        });
+        if is_unexpected {
+            context.check_has_failed(connection.machine, || "closes a connection".into());
         }
     }
 
@@ -357,6 +402,10 @@ impl Clients {
         if is_done || self.is_finishing && !role.is_final() {
             self.clients[client].is_done = true;
             return;
+        }
+        if role == Role::Rude {
+            self.rude.visit(&self.tags, &mut self.rng, context);
+            return self.think(client, context);
         }
         let waiting = socket.map_or(0, |socket| self.connections[socket].pending.len());
         let is_consuming = |it: &Client| it.role == Role::Consumer && !it.is_done;
@@ -475,6 +524,8 @@ impl Clients {
                 self.searches
                     .next(number, tags, unique, !context.plan.has_single_failures, rng)
             }
+            (Role::SlowScripter, _) => self.slow_scripts.next(tags, rng),
+            (Role::Rude, _) => unreachable!("it has its own connections"),
             (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),
             (Role::FinalLedger(part), ledger) => ledger
@@ -508,6 +559,9 @@ impl Clients {
             pending: VecDeque::new(),
             replies: Vec::new(),
             answered: 0,
+            request_ends: Vec::new(),
+            unsent_bytes: 0,
+            has_had_mishap: false,
             waits_since: None,
             counter: 0,
         });
@@ -532,10 +586,8 @@ impl Clients {
 
     fn send(&mut self, socket: usize, requests: Vec<Request>, context: &mut Context) {
         let (connection, mut bytes) = (&mut self.connections[socket], Vec::new());
-        let blocks = matches!(
-            self.clients[connection.client].role,
-            Role::Consumer | Role::JobTaker(_)
-        );
+        let blocks = self.clients[connection.client].role.blocks();
+        let written = connection.written_bytes();
         if connection.pending.is_empty() {
             connection.waits_since = (!blocks).then(|| context.now());
         }
@@ -550,11 +602,17 @@ impl Clients {
                     false => encode(words, &mut bytes),
                 }
             }
+            connection.request_ends.push(written + bytes.len());
             connection
                 .pending
                 .push_back((request.commands.len(), request));
         }
         context.write(connection.id, bytes);
+        connection.has_had_mishap |= context.mishaps.affects(connection.id);
+        if connection.has_had_mishap {
+            // The wait may be the client's own fault.
+            connection.waits_since = None;
+        }
     }
 
     fn take_replies(&mut self, socket: usize, context: &mut Context) {
@@ -574,6 +632,9 @@ impl Clients {
             replies.push(reply.clone());
             if *expected == 0 {
                 let (_, request) = pending.pop_front().expect("it was just seen");
+                let departure = context.mishaps.departure(self.connections[socket].id);
+                let is_half_closed = departure.is_some_and(|it| it.still_reads);
+                context.count("replies after a half-close", is_half_closed.into());
                 self.end(socket, request, reply.into(), context);
             }
         }
@@ -592,6 +653,10 @@ impl Clients {
 
     fn end_pending(&mut self, socket: usize, outcome: &Outcome, context: &mut Context) {
         for (_, request) in std::mem::take(&mut self.connections[socket].pending) {
+            let connection = &self.connections[socket];
+            let is_void = connection.is_next_cut(connection.unsent_bytes) && request.is_atomic();
+            context.count("cut requests checked", is_void.into());
+            let outcome = if is_void { &Outcome::Refused } else { outcome };
             self.end(socket, request, outcome.clone(), context);
         }
     }
@@ -644,6 +709,7 @@ impl Clients {
             Call::Monotonic(reads) => monotonic::record(reads, &replies, context),
             Call::Swarm(client, steps) => self.swarm.record(*client, steps, &replies, context),
             Call::ShortLived(call) => self.short_lived.record(*call, &outcome, context),
+            Call::SlowScript(call) => self.slow_scripts.record(*call, &outcome, context),
             Call::Search(call) => {
                 self.searches
                     .record(call, request.commands.len(), &replies, context)

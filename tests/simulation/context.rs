@@ -11,6 +11,7 @@ use crate::bugs::Bug;
 use crate::clients::ClientEvent;
 use crate::kernel::{self, SocketId, Wakeup};
 use crate::losses::Losses;
+use crate::mishaps::Mishaps;
 use crate::network::Traffic;
 use crate::plan::{Fault, Plan};
 use crate::probe::{Probe, RaftFrame};
@@ -25,6 +26,8 @@ pub enum Event {
     Wake(Wakeup),
     /// The next segments from this socket arrive at its peer.
     Deliver(SocketId),
+    /// The client of this socket goes on with its mishap.
+    Mishap(SocketId),
     /// An intercepted frame arrives.
     RaftFrame {
         to: NodeId,
@@ -79,6 +82,7 @@ pub struct Context {
     pub probe: &'static Probe,
     pub losses: Losses,
     pub traffic: Traffic,
+    pub mishaps: Mishaps,
     /// By machine: it has no power, so not even its kernel answers.
     pub is_off: Vec<bool>,
     /// With [`Plan::has_single_failures`], the latest one.
@@ -111,6 +115,7 @@ impl Context {
             probe: Probe::install(&plan, is_verbose),
             losses: Losses::default(),
             traffic: Traffic::default(),
+            mishaps: Mishaps::new(plan.seed),
             is_off: vec![false; plan.machines()],
             failed: None,
             frozen_until: 0,

@@ -20,7 +20,7 @@ use crate::process::Process;
 use crate::simulation::Simulation;
 
 /// After the last fault every request is answered within this time.
-const ANSWERS_WITHIN: u64 = 16 * SECOND;
+pub const ANSWERS_WITHIN: u64 = 16 * SECOND;
 /// And the cluster has settled within this time.
 const SETTLES_WITHIN: u64 = 40 * SECOND;
 /// The time for a new node: its moves, the joins after them, and 15 seconds until their sources are retired.
@@ -88,6 +88,7 @@ impl Simulation {
                 let violation = probe.state().oracle.violation.take();
                 self.context.check(violation.map_or(Ok(()), Err));
                 self.compare_final_data();
+                self.check_slow_scripts();
             }
         }
         self.has_ended = true;
@@ -188,6 +189,20 @@ impl Simulation {
             found.into_iter().flatten().collect()
         });
         let counted = compared.map(|keys| self.context.count("swarm keys compared", keys));
+        self.context.check(counted);
+    }
+
+    /// Reads the leaders' data, because a script may be repeated long after its client's last request.
+    fn check_slow_scripts(&mut self) {
+        let checked = self.clients.slow_scripts.check(|key| {
+            let found = self.map_replicas(|group| {
+                let keyspace = group.leads().then(|| group.databases.keyspace(0))?;
+                let value = keyspace.peek_str(key.as_bytes(), Timestamp(0)).ok()??;
+                Some(value.to_vec())
+            });
+            found.into_iter().flatten().flatten().collect()
+        });
+        let counted = checked.map(|calls| self.context.count("slow scripts checked", calls));
         self.context.check(counted);
     }
 

@@ -25,11 +25,12 @@ const AMBUSH_WORDS: [&str; 2] = ["", "SET"];
 /// A fault that waits for a node to be in the middle of something, where a random time rarely falls.
 pub struct Ambush {
     fault: Fault,
-    machine: usize,
+    /// `None` stands for any.
+    machine: Option<usize>,
     /// It counts the steps in which any machine commits an entry, not those in which its own sends.
     after_entry: bool,
     /// Otherwise, what its own machine must send.
-    word: &'static str,
+    word: String,
     steps: u64,
 }
 
@@ -51,14 +52,29 @@ impl Simulation {
             let after_entry = context.rng.one_in(2);
             self.ambush = Some(Ambush {
                 fault,
-                machine,
+                machine: Some(machine),
                 after_entry,
-                word: AMBUSH_WORDS[context.rng.index(AMBUSH_WORDS.len())],
+                word: AMBUSH_WORDS[context.rng.index(AMBUSH_WORDS.len())].into(),
                 steps: context.rng.between(1, 6),
             });
+            if context.plan.slow_scripters > 0 && !context.rng.one_in(4) {
+                self.ambush_slow_script(fault);
+            }
         } else if self.inject(fault, machine) {
             self.context.count_fault(fault);
         }
+    }
+
+    /// Lets a fault wait for a machine that sends the next slow script. The client's node sends it
+    /// first. The leader then proposes it, and does so again after it has run on its own thread.
+    fn ambush_slow_script(&mut self, fault: Fault) {
+        self.ambush = Some(Ambush {
+            fault,
+            machine: None,
+            after_entry: false,
+            word: self.clients.slow_scripts.next_mark(),
+            steps: [1, 2, 2, 2, 2, 3][self.context.rng.index(6)],
+        });
     }
 
     /// A thread of the machine has taken a step, whose output has not left yet.
@@ -66,14 +82,20 @@ impl Simulation {
         let is_due = |it: &mut Ambush| {
             let counts = match it.after_entry {
                 true => has_committed,
-                false => it.machine == machine && kernel::with(|kernel| kernel.is_sending(it.word)),
+                false => {
+                    it.machine.is_none_or(|own| own == machine)
+                        && kernel::with(|kernel| kernel.is_sending(&it.word))
+                }
             };
             it.steps -= u64::from(counts);
             it.steps == 0
         };
-        let Some(Ambush { fault, .. }) = self.ambush.take_if(is_due) else {
+        let Some(ambush) = self.ambush.take_if(is_due) else {
             return;
         };
+        let (fault, is_at_script) = (ambush.fault, ambush.machine.is_none());
+        self.context
+            .count("faults at slow scripts", is_at_script.into());
         self.context
             .log(|| format!("fault: {fault:?} strikes machine {machine}"));
         let written = kernel::with(|it| it.segments_in_output());

@@ -19,7 +19,7 @@ use std::sync::OnceLock;
 use ringfort::node::os::simulated::Machine;
 use ringfort_cluster::sim::{Clock, Micros, SimRng};
 
-pub use sockets::{Segment, SocketId};
+pub use sockets::{Segment, SocketId, WriteLimit};
 pub use threads::{exit, leave, resume, sleep, spawn, Wakeup};
 
 /// The monotonic clocks start within a second after this.

@@ -13,8 +13,10 @@ mod end;
 mod faults;
 mod isolation;
 mod kernel;
+mod leftovers;
 mod long_commands;
 mod losses;
+mod mishaps;
 mod network;
 mod node;
 mod operator;
@@ -123,6 +125,22 @@ const MUST_HAPPEN: &[&str] = &[
     "transactions on databases",
     "keys moved",
     "evictions at maxmemory",
+    "client resets",
+    "client exits",
+    "client half-closes",
+    "client stalls",
+    "reads of closed connections",
+    "requests cut",
+    "cut requests checked",
+    "replies after a half-close",
+    "short writes to clients",
+    "failed writes to clients",
+    "runs without leftovers",
+    "scripts on their own thread",
+    "faults at slow scripts",
+    "slow scripts checked",
+    "slow scripts in MULTI",
+    "slow scripts on two shards",
 ];
 
 fn number(name: &str) -> Option<u64> {

@@ -9,6 +9,7 @@ use ringfort_cluster::sim::Micros;
 use crate::cluster::{host_of, machine_at, CLIENT_HOST};
 use crate::context::{Context, Event};
 use crate::kernel::{self, Segment, SocketId};
+use crate::mishaps::Departure;
 use crate::oracle::hash;
 use crate::plan::MILLISECOND;
 
@@ -41,6 +42,8 @@ pub enum Owner {
     Users,
     /// With the number of the client.
     Subscribers(usize),
+    /// A client of `clients/rude.rs`, which ignores its replies.
+    Rude,
 }
 
 /// What has arrived at a client's socket.
@@ -49,6 +52,8 @@ pub enum Received {
     /// `is_refused`: no process has accepted the connection.
     Closed {
         is_refused: bool,
+        /// Set if the client itself has ended it.
+        departure: Option<Departure>,
     },
 }
 
@@ -68,8 +73,12 @@ impl Context {
         socket
     }
 
-    pub fn write(&mut self, socket: SocketId, bytes: Vec<u8>) {
-        kernel::with(|it| it.send_all(socket, bytes));
+    /// A workload's write may have a mishap.
+    pub fn write(&mut self, socket: SocketId, mut bytes: Vec<u8>) {
+        self.withhold(socket, &mut bytes);
+        if !bytes.is_empty() {
+            kernel::with(|it| it.send_all(socket, bytes));
+        }
     }
 
     pub fn read(&mut self, socket: SocketId) -> Option<Received> {
@@ -77,16 +86,22 @@ impl Context {
             Ok(bytes) if !bytes.is_empty() => Some(Received::Bytes(bytes)),
             Err(libc::EAGAIN) => None,
             end => {
+                let departure = self.mishaps.departure(socket);
                 self.close(socket);
-                let is_refused = end == Err(libc::ECONNREFUSED);
-                Some(Received::Closed { is_refused })
+                Some(Received::Closed {
+                    is_refused: end == Err(libc::ECONNREFUSED),
+                    departure,
+                })
             }
         }
     }
 
     pub fn close(&mut self, socket: SocketId) {
         self.traffic.owners.remove(&socket);
-        kernel::with(|it| it.close(socket));
+        match self.mishaps.forget(socket) {
+            true => kernel::with(|it| it.abort(socket)),
+            false => kernel::with(|it| it.close(socket)),
+        }
     }
 
     pub fn owner_of(&self, socket: SocketId) -> Option<Owner> {

@@ -212,6 +212,12 @@ pub struct Plan {
     pub flushes_all: bool,
     /// A client of the cluster port has those databases instead.
     pub has_cluster_client: bool,
+    /// Clients whose scripts compute for long before their first write.
+    pub slow_scripters: usize,
+    /// A client opens connections in all states, and each has a mishap. At the end the nodes must keep nothing for any client.
+    pub has_rude_client: bool,
+    /// One in this many writes of the other clients has a mishap too.
+    pub writes_per_mishap: Option<u64>,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
     /// The range of that key's TTL. By default it is long enough for followers to answer the first reads.
@@ -323,6 +329,9 @@ impl Plan {
             short_ttl_ms: (300, 700),
             has_monotonic_reader: false,
             searchers: 0,
+            slow_scripters: 0,
+            has_rude_client: false,
+            writes_per_mishap: None,
             has_databases: false,
             flushes_all: false,
             has_cluster_client: false,
@@ -368,7 +377,29 @@ impl Plan {
             plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
                 || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
         }
+        if bug.is_none_or(Bug::needs_rude_clients_or_slow_scripts) {
+            plan.draw_mishaps(&mut SimRng::new(seed ^ 0x2DE0));
+            plan.draw_slow_scripts(&mut SimRng::new(seed ^ 0x510E));
+        }
         plan
+    }
+
+    fn draw_mishaps(&mut self, rng: &mut SimRng) {
+        self.has_rude_client = true;
+        // Each leaves outcomes unknown, which weakens the checks of its workload.
+        self.writes_per_mishap = [None, Some(100), Some(25)][rng.index(3)];
+    }
+
+    fn draw_slow_scripts(&mut self, rng: &mut SimRng) {
+        let keeps_keys = !(self.loses_quorums || self.flushes_all || self.evicts_at_maxmemory);
+        if keeps_keys && rng.one_in(4) {
+            self.slow_scripters = 2;
+            self.faults.extend([Fault::Pause; 4]);
+            // One would end the scripts. With the other, a MULTI could get BUSY and its commands
+            // then run one by one, as in Redis.
+            let unfit = ["script-instructions-max", "busy-reply-threshold"];
+            self.settings = self.settings.clone().without(&unfit);
+        }
     }
 
     fn draw_replicas(&mut self, rng: &mut SimRng) {
@@ -619,6 +650,9 @@ impl Plan {
             has_users: false,
             has_subscribers: false,
             swarm_clients: 0,
+            slow_scripters: 0,
+            has_rude_client: false,
+            writes_per_mishap: None,
             sharing,
             ..Self::new(seed, None)
         }

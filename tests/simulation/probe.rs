@@ -12,6 +12,7 @@ use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort::node::testing::{Observer, OBSERVER};
 use ringfort::node::{monotonic_clock, raft, Shared, Worker};
 use ringfort_cluster::entry::RegroupEntry;
+use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{LogEntry, NodeId, Replica};
 use ringfort_controller::{carry_out, BegunOrder, Order, OrderRefused};
 use tracing::field::Field;
@@ -25,7 +26,10 @@ use crate::context::print_line;
 use crate::kernel;
 use crate::long_commands::LongCommands;
 use crate::oracle::Oracle;
-use crate::plan::Plan;
+use crate::plan::{Plan, MILLISECOND};
+
+/// The longest time that a slow script spends on its own thread.
+const COMPUTATION_US_MAX: Micros = 40 * MILLISECOND;
 
 pub struct Probe {
     bug: Option<Bug>,
@@ -46,6 +50,8 @@ pub struct ProbeState {
     /// How often a replica has applied a join.
     pub joins_applied: u64,
     pub long_commands: LongCommands,
+    /// Draws the times of slow scripts, if the plan has that workload.
+    computations: Option<SimRng>,
 }
 
 pub enum Note {
@@ -68,6 +74,8 @@ impl Probe {
         probe.state().oracle.keeps_keys = is_verbose;
         // A digest after each entry would take too long with the data of a scenario.
         probe.state().oracle.is_suspended = plan.is_scripted;
+        probe.state().computations =
+            (plan.slow_scripters > 0).then(|| SimRng::new(plan.seed ^ 0xC09E));
         let kept_in = plan.is_scripted.then_some(probe);
         OBSERVER.get_or_init(|| probe);
         if let Some(bug) = bug {
@@ -125,6 +133,12 @@ impl Observer for Probe {
         state.oracle.applied(group, entry);
         let is_join = RegroupEntry::of(&entry.data).is_some_and(|it| it.source().is_some());
         state.joins_applied += u64::from(is_join);
+    }
+
+    fn computing(&self) {
+        reached("scripts on their own thread", 1);
+        let takes = (self.state().computations.as_mut()).map(|it| it.below(COMPUTATION_US_MAX));
+        takes.into_iter().for_each(kernel::sleep);
     }
 
     fn installed(&self, group: &GroupReplica) {

@@ -12,7 +12,7 @@ use crate::cluster::machine_of;
 use crate::context::{Context, Event};
 use crate::faults::Ambush;
 use crate::kernel::{self, Exit, Output, Pid, SocketId, Wakeup};
-use crate::network::Owner;
+use crate::network::{Owner, Received};
 use crate::node::SimNode;
 use crate::plan::{Plan, MILLISECOND, SECOND, TICK_US};
 use crate::probe::Note;
@@ -100,6 +100,7 @@ impl Simulation {
         } else if self.context.violation.is_none() {
             let checked = self.clients.check(&mut self.context);
             let checked = checked.and_then(|()| self.check_other_ports());
+            let checked = checked.and_then(|()| self.check_leftovers());
             self.context.check(checked);
         }
         self.report()
@@ -134,6 +135,12 @@ impl Simulation {
         match event {
             Event::Wake(wakeup) => self.wake(wakeup),
             Event::Deliver(from) => self.deliver(from),
+            Event::Mishap(socket) => {
+                let owner = self.context.owner_of(socket);
+                if let Some((owner, end)) = owner.zip(self.context.continue_mishap(socket)) {
+                    self.receive(owner, socket, end);
+                }
+            }
             Event::RaftFrame { to, frame } => {
                 let node = &self.nodes[machine_of(to)];
                 if let Some(shared) = node.shared().filter(|_| node.id() == to) {
@@ -143,6 +150,7 @@ impl Simulation {
             Event::Tick => self.tick(),
             Event::Client(event) => self.clients.handle(event, &mut self.context),
             Event::Users(event) => self.users.handle(event, &mut self.context),
+            Event::Subscribers { .. } if self.has_ended => {}
             Event::Subscribers { client } => self.subscribers.act(client, &mut self.context),
             Event::Start { machine } => self.nodes[machine].start(&mut self.context),
             Event::Rebuild { machine } => self.rebuild(machine),
@@ -229,14 +237,22 @@ impl Simulation {
             let Some(received) = self.context.read(socket) else {
                 return;
             };
-            match owner {
-                Owner::Clients(number) => self.clients.receive(number, received, &mut self.context),
-                Owner::Subscribers(client) => {
-                    self.subscribers
-                        .receive(client, received, &mut self.context)
-                }
-                Owner::Users => self.users.receive(socket, received, &mut self.context),
+            self.receive(owner, socket, received);
+        }
+    }
+
+    fn receive(&mut self, owner: Owner, socket: SocketId, received: Received) {
+        let context = &mut self.context;
+        match (owner, received) {
+            (Owner::Clients(number), received) => self.clients.receive(number, received, context),
+            (Owner::Subscribers(client), received) => {
+                self.subscribers.receive(client, received, context)
             }
+            (Owner::Users, received) => self.users.receive(socket, received, context),
+            (Owner::Rude, Received::Bytes(bytes)) => {
+                context.log(|| format!("{socket:?} -> {:.200}", bytes.escape_ascii().to_string()))
+            }
+            (Owner::Rude, Received::Closed { .. }) => {}
         }
     }
 
@@ -349,7 +365,10 @@ impl Simulation {
         }
         let (oracle, network) = (&context.probe.state().oracle, context.network.counts);
         let settled_us = context.calm_since.map_or(0, |since| context.now() - since);
+        let limited = kernel::with(|it| it.limited_writes());
         context.totals.extend([
+            ("short writes to clients", limited.short),
+            ("failed writes to clients", limited.failed),
             ("entries", oracle.entries),
             ("digests compared", oracle.digests),
             ("elections", oracle.elections),

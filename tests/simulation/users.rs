@@ -276,7 +276,7 @@ impl Users {
         let connection = self.connections.get_mut(&socket).expect("it is open");
         match (received, &connection.awaited) {
             (Received::Bytes(bytes), _) => connection.input.extend(bytes),
-            (Received::Closed { is_refused }, Some(Awaited::Change)) => {
+            (Received::Closed { is_refused, .. }, Some(Awaited::Change)) => {
                 let outcome = if is_refused {
                     Outcome::Refused
                 } else {

@@ -19,6 +19,11 @@ pub(super) struct Connection {
     /// The replies to the first of them so far.
     pub replies: Vec<Reply>,
     pub answered: usize,
+    /// For each request: the bytes that the client has written up to its end.
+    pub request_ends: Vec<usize>,
+    /// How many of those a mishap has kept from being sent, once the connection is closed.
+    pub unsent_bytes: usize,
+    pub has_had_mishap: bool,
     /// Since when it waits for its next reply, unless its commands block.
     pub waits_since: Option<Micros>,
     /// The highest value of the counter that an increment has returned on this connection.
@@ -26,6 +31,15 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    pub fn written_bytes(&self) -> usize {
+        self.request_ends.last().copied().unwrap_or(0)
+    }
+
+    /// Whether the first unanswered request is incomplete without the last `unsent_bytes`.
+    pub fn is_next_cut(&self, unsent_bytes: usize) -> bool {
+        self.request_ends[self.answered] + unsent_bytes > self.written_bytes()
+    }
+
     /// A reply has arrived, or the client gives up.
     pub fn end_wait(&mut self, context: &mut Context) {
         if let (Some(since), Some((_, request))) = (&mut self.waits_since, self.pending.front()) {

@@ -224,7 +224,11 @@ replace! {
     }
 
     fn getpeername(descriptor: c_int, out: *mut sockaddr_in, length: *mut socklen_t) -> c_int {
-        write_address(socket_of(descriptor)?.peer(), out, length);
+        let socket = socket_of(descriptor)?;
+        if with(|kernel| kernel.is_closed(socket)) {
+            return Some(returned(Err(libc::ENOTCONN)));
+        }
+        write_address(socket.peer(), out, length);
         Some(0)
     }
 

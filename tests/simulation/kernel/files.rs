@@ -97,6 +97,15 @@ impl Kernel {
         own.iter().for_each(|it| self.close_descriptor(it.1));
     }
 
+    /// The sockets for which a process has a descriptor.
+    pub fn sockets_of(&self, pid: Pid) -> Vec<SocketId> {
+        let socket = |file: &(Pid, File)| match *file {
+            (owner, File::Socket(socket)) if owner == pid => Some(socket),
+            _ => None,
+        };
+        self.files.descriptors.values().filter_map(socket).collect()
+    }
+
     /// Without a token, the file is no longer watched.
     pub(super) fn watch(&mut self, epoll: usize, file: File, token: Option<u64>) {
         let watchers = &mut self.files.open.entry(file).or_default().watchers;

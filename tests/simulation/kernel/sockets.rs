@@ -40,6 +40,21 @@ enum State {
     Closed,
 }
 
+/// What a socket accepts, whatever its window.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteLimit {
+    pub bytes: usize,
+    /// The write after those bytes finds the connection reset. Otherwise it finds the socket full.
+    pub then_fails: bool,
+}
+
+/// How often a [`WriteLimit`] has taken effect.
+#[derive(Clone, Copy, Default)]
+pub struct LimitedWrites {
+    pub short: u64,
+    pub failed: u64,
+}
+
 #[derive(Clone)]
 struct Socket {
     state: State,
@@ -47,6 +62,7 @@ struct Socket {
     input: VecDeque<u8>,
     /// Bytes that it has sent and its peer has not read.
     unread: usize,
+    limit: Option<WriteLimit>,
     has_received_fin: bool,
     has_sent_fin: bool,
     /// When its last segment arrived.
@@ -61,6 +77,19 @@ pub(super) struct Sockets {
     listeners: BTreeMap<SocketAddrV4, SocketId>,
     /// When the first host last got an answer to a keepalive from the second.
     answered_at: BTreeMap<(Ipv4Addr, Ipv4Addr), Micros>,
+    limited_writes: LimitedWrites,
+}
+
+impl Socket {
+    /// The bytes that the next write may send.
+    fn room(&self, window_bytes: usize) -> usize {
+        let room = window_bytes.saturating_sub(self.unread);
+        self.limit.map_or(room, |it| room.min(it.bytes))
+    }
+
+    fn fails_next_write(&self) -> bool {
+        self.limit.is_some_and(|it| it.bytes == 0 && it.then_fails)
+    }
 }
 
 impl Kernel {
@@ -71,6 +100,7 @@ impl Kernel {
             address: SocketAddrV4::new(host, EPHEMERAL_PORTS | (number / 2) as u16),
             input: VecDeque::new(),
             unread: 0,
+            limit: None,
             has_received_fin: false,
             has_sent_fin: false,
             heard_at: 0,
@@ -115,16 +145,38 @@ impl Kernel {
     /// Sends as much as the window allows.
     pub(super) fn send(&mut self, id: SocketId, mut bytes: Vec<u8>) -> Result<usize, Errno> {
         let socket = &self.sockets.all[id.0];
-        let room = self.settings.window_bytes.saturating_sub(socket.unread);
+        let (room, wanted) = (socket.room(self.settings.window_bytes), bytes.len());
         match socket.state {
             State::Failed(_) => return Err(EPIPE),
             _ if socket.has_sent_fin => return Err(EPIPE),
+            State::Established if socket.fails_next_write() => {
+                // A reset can arrive between two calls of a thread that does not block.
+                self.sockets.limited_writes.failed += 1;
+                self.deliver(id, Segment::Reset);
+                self.transmit(id, Segment::Reset);
+                return Err(ECONNRESET);
+            }
             State::Established if room > 0 => bytes.truncate(room),
             _ => return Err(EAGAIN),
         }
         let sent = bytes.len();
+        if let Some(limit) = &mut self.sockets.all[id.0].limit {
+            limit.bytes -= sent;
+            self.sockets.limited_writes.short += u64::from(limit.bytes == 0 && sent < wanted);
+        }
         self.send_all(id, bytes);
         Ok(sent)
+    }
+
+    /// `None` lifts the limit.
+    pub fn limit_writes(&mut self, id: SocketId, limit: Option<WriteLimit>) {
+        if std::mem::replace(&mut self.socket(id).limit, limit).is_some() {
+            self.notify(File::Socket(id));
+        }
+    }
+
+    pub fn limited_writes(&self) -> LimitedWrites {
+        self.sockets.limited_writes
     }
 
     /// For the simulator's own sockets, which buffer whatever cannot be sent yet.
@@ -158,7 +210,7 @@ impl Kernel {
         Ok(bytes)
     }
 
-    pub(super) fn shut_down_writes(&mut self, id: SocketId) {
+    pub fn shut_down_writes(&mut self, id: SocketId) {
         if !std::mem::replace(&mut self.socket(id).has_sent_fin, true) {
             self.transmit(id, Segment::Fin);
         }
@@ -177,6 +229,14 @@ impl Kernel {
             State::Established if has_input => self.transmit(id, Segment::Reset),
             State::Established | State::Connecting => self.shut_down_writes(id),
             State::New | State::Failed(_) | State::Closed => {}
+        }
+    }
+
+    /// Closes a connection with a reset, as `SO_LINGER` of zero does.
+    pub fn abort(&mut self, id: SocketId) {
+        let state = std::mem::replace(&mut self.socket(id).state, State::Closed);
+        if matches!(state, State::Established | State::Connecting) {
+            self.transmit(id, Segment::Reset);
         }
     }
 
@@ -249,7 +309,7 @@ impl Kernel {
         use libc::{EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP};
         let socket = &self.sockets.all[id.0];
         let when = |holds: bool, events: i32| if holds { events as u32 } else { 0 };
-        let has_room = socket.unread < self.settings.window_bytes;
+        let has_room = socket.room(self.settings.window_bytes) > 0 || socket.fails_next_write();
         when(
             !socket.backlog.is_empty() || !socket.input.is_empty(),
             EPOLLIN,
