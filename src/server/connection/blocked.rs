@@ -3,8 +3,8 @@
 //! that is gone.
 
 use std::future::Future;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::pin::{pin, Pin};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::io::{Interest, ReadBuf};
@@ -20,11 +20,10 @@ use crate::deferred::{pending, search};
 #[cfg(test)]
 mod tests;
 
-/// Bytes read ahead while a command waits. Beyond that, a disconnect is noticed only with the
-/// reply.
+/// Bytes read ahead while a command waits.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
-/// How often WAIT checks whether its client is still connected.
+/// How often a connection that is not being read checks whether its client is still connected.
 const DISCONNECT_POLL: Duration = Duration::from_millis(200);
 
 /// An expired timeout takes effect only where the command's keys are known to be empty, so it is
@@ -40,6 +39,8 @@ pub(super) struct Wait {
     /// `None` if there is no timeout, or it has been enforced.
     timer: Option<Pin<Box<Sleep>>>,
     repeats: u32,
+    /// Set once nothing more is read ahead.
+    disconnect_poll: Option<Pin<Box<Sleep>>>,
     /// The client has closed its sending side, which counts as a disconnect.
     has_ended: bool,
     /// The wait was ended because of a shutdown.
@@ -56,6 +57,7 @@ impl Connection {
         Some(Box::new(Wait {
             timer,
             repeats: 0,
+            disconnect_poll: None,
             has_ended: false,
             leaves: false,
         }))
@@ -80,7 +82,7 @@ impl Connection {
         if leaves && !std::mem::replace(&mut wait.leaves, true) {
             self.end_wait(UnblockReason::Leaving);
         }
-        if !wait.has_ended && self.reads_end(cx) {
+        if !wait.has_ended && self.reads_end(cx, &mut wait) {
             wait.has_ended = true;
             self.end_wait(UnblockReason::Gone);
         }
@@ -159,29 +161,29 @@ impl Connection {
         pending::run_deferred(&self.local, &self.handle.client, self.handle.conn, pending).await
     }
 
-    /// Waits for a disconnect. It is not noticed while unread requests precede it.
-    pub(super) async fn until_disconnected(&self) {
-        let stream: &TcpStream = self.read.as_ref();
-        let mut byte = [0];
+    async fn until_disconnected(&self) {
         loop {
             // A half-closed client may still receive a reply that is about to be sent.
             sleep(DISCONNECT_POLL).await;
-            if !matches!(stream.peek(&mut byte).await, Ok(1)) {
-                return;
-            }
-            // The unread byte may be TLS's close_notify.
-            let state = match self.handle.tls {
-                Some(_) => stream.ready(Interest::READABLE).await,
-                None => continue,
-            };
-            if state.map_or(true, |ready| ready.is_read_closed()) {
+            if self.is_read_closed() {
                 return;
             }
         }
     }
 
+    /// Whether the client has closed or reset the connection, even behind unread requests. These
+    /// keep the socket readable, so the caller has to poll.
+    fn is_read_closed(&self) -> bool {
+        let stream: &TcpStream = self.read.as_ref();
+        let state = pin!(stream.ready(Interest::READABLE));
+        match state.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(state) => state.map_or(true, |ready| ready.is_read_closed()),
+            Poll::Pending => false,
+        }
+    }
+
     /// Reads ahead. Returns true at the end of the input.
-    fn reads_end(&mut self, cx: &mut Context<'_>) -> bool {
+    fn reads_end(&mut self, cx: &mut Context<'_>, wait: &mut Wait) -> bool {
         let local = self.local.clone();
         let mut buffer = local.read_buffer.borrow_mut();
         while self.input.len() < AHEAD_BYTES_MAX {
@@ -199,6 +201,9 @@ impl Connection {
                 Poll::Ready(_) => return true,
             }
         }
-        false
+        while (wait.disconnect_poll.as_mut()).is_none_or(|it| it.as_mut().poll(cx).is_ready()) {
+            wait.disconnect_poll = Some(Box::pin(sleep(DISCONNECT_POLL)));
+        }
+        self.is_read_closed()
     }
 }

@@ -6,7 +6,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::support::connection::{connect_to, TestConnection, START_MAX};
+use socket2::SockRef;
+
+use crate::support::connection::{connect_to, TestConnection, POLL_INTERVAL, START_MAX};
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
 
@@ -31,6 +33,22 @@ fn ask(connection: &mut TestConnection, command: &str) -> String {
     line(connection)
 }
 
+/// Waits until INFO clients has this line.
+fn wait_for_info(connection: &mut TestConnection, field: &str) {
+    let began = Instant::now();
+    loop {
+        let length = ask(connection, "INFO clients")[1..].parse::<usize>();
+        let mut info = vec![0; length.expect("a bulk string") + 2];
+        connection.0.read_exact(&mut info).expect("a reply");
+        let info = String::from_utf8_lossy(&info);
+        if info.lines().any(|line| line == field) {
+            return;
+        }
+        assert!(began.elapsed() < START_MAX, "no {field} in {info}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 /// Takes that many replies, each of them these bytes.
 fn expect_all(connection: &mut TestConnection, reply: &str, count: usize) {
     let mut found = vec![0; reply.len()];
@@ -53,6 +71,32 @@ fn a_pipeline_may_be_written_whole_before_its_replies_are_read() {
     const GETS: usize = 60_000;
     write_whole(&mut client, &"GET value\r\n".repeat(GETS));
     expect_all(&mut client, &format!("$1024\r\n{value}\r\n"), GETS);
+}
+
+/// The node did not look past requests that it had not read. The connection stayed for ever, and
+/// its BLPOP took the next element.
+#[test]
+fn a_blocked_client_that_leaves_with_unread_requests_is_closed() {
+    let node = NodeProcess::start(&["--threads", "1"]);
+    let mut observer = node.connect();
+    // BLPOP reads 1 MiB ahead, and WAIT nothing.
+    for (command, pings) in [("BLPOP jobs 0\r\n", 175_000), ("WAIT 1 0\r\n", 1)] {
+        for linger in [None, Some(Duration::ZERO)] {
+            let mut client = node.connect();
+            let linger_set = SockRef::from(client.0.get_ref()).set_linger(linger);
+            linger_set.expect("a way to close");
+            write_whole(&mut client, command);
+            wait_for_info(&mut observer, "blocked_clients:1");
+            write_whole(&mut client, &"PING\r\n".repeat(pings));
+            // A reset would discard what has not been sent yet.
+            std::thread::sleep(Duration::from_millis(300));
+            drop(client);
+            wait_for_info(&mut observer, "connected_clients:1");
+            wait_for_info(&mut observer, "blocked_clients:0");
+        }
+    }
+    assert_eq!(ask(&mut observer, "RPUSH jobs one"), ":1");
+    assert_eq!(ask(&mut observer, "LLEN jobs"), ":1");
 }
 
 /// The queue took no more than a million words.
