@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ringfort_backup::{
@@ -37,6 +37,9 @@ pub fn make(
     stop: &AtomicBool,
 ) -> Result<FullCopy, BackupError> {
     let _alone = COPY_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if stop.load(Relaxed) {
+        return Err(BackupError::Nodes("stopped before the copy began".into()));
+    }
     let place = private::temporary_directory(&std::env::temp_dir());
     let place = place.map_err(BackupError::Output)?;
     let store = TemporaryStore(DirectoryStore::new(place.path().to_path_buf()));

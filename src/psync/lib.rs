@@ -44,7 +44,7 @@ pub fn start(
     let thread = std::thread::Builder::new().name("psync".into());
     let run = move || {
         if let Err(error) = stream::run(&nodes, &traits, &stream) {
-            if !matches!(error, StreamError::Ended) {
+            if !stream.has_ended() {
                 tracing::warn!(%error, "replication stream failed; the replica must fully resync");
             }
             stream.end(&error.to_string());

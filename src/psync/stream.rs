@@ -34,7 +34,7 @@ pub fn run(
     if traits.takes_data_alone {
         let copy = match traits.leaves_keys {
             true => without_keys(traits, &known)?,
-            false => make(nodes, traits, &AtomicBool::new(false))?.copy,
+            false => make(nodes, traits, stream.end_flag())?.copy,
         };
         stream.put_copy(copy);
         return Ok(());

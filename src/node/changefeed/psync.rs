@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -30,14 +31,20 @@ impl ExternalReplicas {
         all
     }
 
-    /// False if there are too many.
+    /// False if too many replicas are connected. The stream of the replica that has been
+    /// disconnected longest makes room.
     pub fn add(&self, stream: Arc<ReplicationStream>) -> bool {
         let mut all = self.all();
-        let has_room = all.len() < EXTERNAL_REPLICAS_MAX;
-        if has_room {
-            all.push(stream);
+        if all.len() >= EXTERNAL_REPLICAS_MAX {
+            let left =
+                |(at, it): (usize, &Arc<ReplicationStream>)| Some((it.state.locked().left_ms?, at));
+            let Some((_, oldest)) = all.iter().enumerate().filter_map(left).min() else {
+                return false;
+            };
+            all.remove(oldest).end("a new replica needs its place");
         }
-        has_room
+        all.push(stream);
+        true
     }
 
     /// A partial resync: gives stream `id` to a new connection, if its backlog reaches back to
@@ -84,6 +91,7 @@ pub struct ReplicationStream {
     /// 40 hexadecimal digits.
     pub id: String,
     state: Mutex<StreamState>,
+    has_ended: AtomicBool,
     changed: Notify,
 }
 
@@ -128,6 +136,7 @@ impl ReplicationStream {
         Arc::new(Self {
             id,
             state: Mutex::new(state),
+            has_ended: AtomicBool::new(false),
             changed: Notify::new(),
         })
     }
@@ -224,13 +233,19 @@ impl ReplicationStream {
     pub fn end(&self, reason: &str) {
         let mut state = self.state.locked();
         state.ended.get_or_insert_with(|| reason.into());
+        self.has_ended.store(true, Relaxed);
         (state.pieces, state.copy) = Default::default();
         drop(state);
         self.changed.notify_waiters();
     }
 
     pub fn has_ended(&self) -> bool {
-        self.state.locked().ended.is_some()
+        self.has_ended.load(Relaxed)
+    }
+
+    /// [`Self::has_ended`], for work that stops at a flag.
+    pub fn end_flag(&self) -> &AtomicBool {
+        &self.has_ended
     }
 }
 
@@ -339,6 +354,26 @@ mod tests {
         assert!(matches!(again.take_next(1), NextChunk::Ended(_)));
         again.leave(1, 30);
         assert_eq!(replicas.report(30).len(), 1);
+    }
+
+    /// Regression: a replica that had left 32 times within a minute locked all others out.
+    #[test]
+    fn a_disconnected_replica_gives_way_to_a_new_one() {
+        let replicas = ExternalReplicas::default();
+        let new = || ReplicationStream::new("id".into(), replica_connection(1), 0);
+        let streams = [(); EXTERNAL_REPLICAS_MAX].map(|()| new());
+        for stream in &streams {
+            assert!(replicas.add(stream.clone()));
+            assert!(taken(stream, 1).is_empty());
+        }
+        assert!(!replicas.add(new()));
+        streams[7].leave(1, 10);
+        streams[3].leave(1, 20);
+        assert!(replicas.add(new()));
+        assert!(streams[7].has_ended() && !streams[3].has_ended());
+        assert!(replicas.add(new()));
+        assert!(!replicas.add(new()));
+        assert_eq!(replicas.report(30).len(), EXTERNAL_REPLICAS_MAX);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A connection after SYNC or PSYNC. It runs no more commands, and sends the replication stream
 //! that `ringfort_psync` produces until either side ends it.
 
+use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -47,7 +48,7 @@ impl Connection {
                 };
                 let said = self.put(answer.as_bytes()).await;
                 let done = match said {
-                    Ok(()) => self.send_stream(&stream).await,
+                    Ok(()) => until_ended(&stream, self.send_stream(&stream)).await,
                     error => error,
                 };
                 stream.leave(self.session.id, steady_clock().0);
@@ -85,7 +86,7 @@ impl Connection {
             return self.put(refusal.as_bytes()).await;
         }
         ringfort_psync::start(&shared, send_feed_request, order.of.clone(), stream.clone())?;
-        let done = self.send_all(order, &stream).await;
+        let done = until_ended(&stream, self.send_all(order, &stream)).await;
         stream.leave(self.session.id, steady_clock().0);
         done
     }
@@ -125,9 +126,6 @@ impl Connection {
             let changed = stream.changed();
             if let Some(copy) = stream.take_copy() {
                 return Ok(copy);
-            }
-            if stream.has_ended() {
-                return Err(io::Error::other("the snapshot could not be created"));
             }
             tokio::select! {
                 () = changed => {}
@@ -237,6 +235,28 @@ impl Connection {
         let stats = self.local.stats();
         stats.output_bytes.add(sent as u64);
         Ok(())
+    }
+}
+
+/// Gives up `sending` when the stream ends, because it may be waiting for a replica that no longer
+/// reads.
+async fn until_ended(
+    stream: &ReplicationStream,
+    sending: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let ended = async {
+        loop {
+            let changed = stream.changed();
+            if stream.has_ended() {
+                return;
+            }
+            changed.await;
+        }
+    };
+    tokio::select! {
+        biased;
+        done = sending => done,
+        () = ended => Err(io::Error::other("the node has dropped the stream")),
     }
 }
 

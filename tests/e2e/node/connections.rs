@@ -99,6 +99,72 @@ fn a_blocked_client_that_leaves_with_unread_requests_is_closed() {
     assert_eq!(ask(&mut observer, "LLEN jobs"), ":1");
 }
 
+/// Its stream was dropped, but its connection stayed until it read again.
+#[test]
+fn a_stalled_replica_is_closed_at_its_output_limit() {
+    let node = NodeProcess::start(&["--threads", "1"]);
+    let (mut writer, mut replica) = (node.connect(), node.connect());
+    assert_eq!(
+        ask(&mut replica, "REPLCONF rdb-filter-only functions"),
+        "+OK"
+    );
+    assert!(ask(&mut replica, "PSYNC ? -1").starts_with("+FULLRESYNC"));
+    while !line(&mut replica).starts_with('$') {}
+    // More than the sockets hold.
+    let set = request(&["SET", "value", &"v".repeat(1 << 20)]);
+    for _ in 0..24 {
+        write_whole(&mut writer, &set);
+        assert_eq!(line(&mut writer), "+OK");
+    }
+    let limit = r#"CONFIG SET client-output-buffer-limit "replica 1mb 0 0""#;
+    assert_eq!(ask(&mut writer, limit), "+OK");
+    wait_for_info(&mut writer, "connected_clients:1");
+}
+
+/// Copies are made one at a time. Each `redis-cli --rdb` that had left still got its own, and
+/// replicas waited behind them all.
+#[test]
+fn no_copy_is_made_for_a_client_that_has_left() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let node = NodeProcess::start(&["--threads", "1"]);
+    let process = format!("/proc/{}", node.process.id());
+    let written_bytes = || -> usize {
+        let io = std::fs::read_to_string(format!("{process}/io")).unwrap();
+        let count = io.lines().find_map(|line| line.strip_prefix("wchar: "));
+        count.unwrap().parse().unwrap()
+    };
+    let is_copying = || {
+        let mut threads = std::fs::read_dir(format!("{process}/task")).unwrap();
+        threads.any(|thread| {
+            let name = thread.and_then(|it| std::fs::read_to_string(it.path().join("comm")));
+            name.is_ok_and(|name| name == "psync\n")
+        })
+    };
+    let mut observer = node.connect();
+    // Digits of a hash, which compress to no less than half.
+    let digits = |at: u64| format!("{:016x}", at.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let value: String = (0..VALUE_BYTES as u64 / 16).map(digits).collect();
+    write_whole(&mut observer, &request(&["SET", "value", &value]));
+    assert_eq!(line(&mut observer), "+OK");
+    let clients = [(); 30].map(|()| {
+        let mut client = node.connect();
+        assert_eq!(ask(&mut client, "REPLCONF rdb-only 1"), "+OK");
+        assert!(ask(&mut client, "PSYNC ? -1").starts_with("+FULLRESYNC"));
+        client
+    });
+    drop(clients);
+    wait_for_info(&mut observer, "connected_clients:1");
+    let (before, began) = (written_bytes(), Instant::now());
+    while is_copying() {
+        // Copies are made at the lowest priority.
+        assert!(began.elapsed() < 10 * START_MAX, "a copy does not end");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    // One copy may have been in progress. It writes the value up to three times.
+    let written = written_bytes() - before;
+    assert!(written < 5 * VALUE_BYTES, "{written} bytes were written");
+}
+
 /// The queue took no more than a million words.
 #[test]
 fn a_transaction_of_300_000_commands_is_carried_out() {
