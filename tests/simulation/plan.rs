@@ -615,6 +615,11 @@ impl Plan {
             evicts_at_maxmemory: false,
             has_users: false,
             think_us: plan.think_us / 2,
+            // The smallest window limits a link to less than 1 MB/s, which is a second failure.
+            kernel: KernelSettings {
+                window_bytes: plan.kernel.window_bytes.max(64 << 10),
+                ..plan.kernel
+            },
             // A failover takes longer than the shortest wait. A slow snapshot can hold back writes
             // for the whole of a split (docs/design.md).
             settings: plan
