@@ -2,7 +2,7 @@
 //! command runs meanwhile. A disconnect must be noticed, or an element could be popped for a client
 //! that is gone.
 
-use std::future::Future;
+use std::future::{poll_fn, Future};
 use std::pin::{pin, Pin};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::{planted, Pending, UnblockReason};
 
 use super::Connection;
-use crate::deferred::{pending, search};
+use crate::deferred::{pending, search, wait_replicas};
 
 #[cfg(test)]
 mod tests;
@@ -82,7 +82,7 @@ impl Connection {
         if leaves && !std::mem::replace(&mut wait.leaves, true) {
             self.end_wait(UnblockReason::Leaving);
         }
-        if !wait.has_ended && self.reads_end(cx, &mut wait) {
+        if !wait.has_ended && self.reads_end(cx, &mut wait.disconnect_poll) {
             wait.has_ended = true;
             self.end_wait(UnblockReason::Gone);
         }
@@ -101,7 +101,6 @@ impl Connection {
             return self.follow(&order).await;
         }
         let wanted = std::mem::replace(&mut self.session.wants_pending, true);
-        let may_be_left = matches!(pending, Pending::Acknowledged(_));
         let runs_commands = matches!(
             pending,
             Pending::Steps
@@ -122,11 +121,15 @@ impl Connection {
             Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Login(args) => self.log_in(&args).await,
             Pending::FlushWithIndexes(database, args) => self.flush_boxed(database, args).await,
-            pending => tokio::select! {
-                biased;
-                reply = self.run_deferred(pending) => reply,
-                () = self.until_disconnected(), if may_be_left => return self.handle.client.set_closing(),
-            },
+            Pending::Acknowledged(asked) => {
+                let (local, handle) = (self.local.clone(), self.handle.clone());
+                tokio::select! {
+                    biased;
+                    reply = wait_replicas::answer(&local, &handle.client, handle.conn, asked) => reply,
+                    () = self.until_disconnected() => return handle.client.set_closing(),
+                }
+            }
+            pending => self.run_deferred(pending).await,
         };
         if self.session.close_after_reply {
             self.input.clear();
@@ -161,14 +164,16 @@ impl Connection {
         pending::run_deferred(&self.local, &self.handle.client, self.handle.conn, pending).await
     }
 
-    async fn until_disconnected(&self) {
-        loop {
-            // A half-closed client may still receive a reply that is about to be sent.
-            sleep(DISCONNECT_POLL).await;
-            if self.is_read_closed() {
-                return;
-            }
-        }
+    /// Reads ahead meanwhile, because the end of the input may be behind requests that do not fit in the socket.
+    async fn until_disconnected(&mut self) {
+        // A half-closed client may still receive a reply that is about to be sent.
+        sleep(DISCONNECT_POLL).await;
+        let mut timer = None;
+        poll_fn(|cx| match self.reads_end(cx, &mut timer) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        })
+        .await;
     }
 
     /// Whether the client has closed or reset the connection, even behind unread requests. These
@@ -182,8 +187,8 @@ impl Connection {
         }
     }
 
-    /// Reads ahead. Returns true at the end of the input.
-    fn reads_end(&mut self, cx: &mut Context<'_>, wait: &mut Wait) -> bool {
+    /// Reads ahead. Returns true at the end of the input. Once enough is buffered, `timer` wakes the task to check again.
+    fn reads_end(&mut self, cx: &mut Context<'_>, timer: &mut Option<Pin<Box<Sleep>>>) -> bool {
         let local = self.local.clone();
         let mut buffer = local.read_buffer.borrow_mut();
         while self.input.len() < AHEAD_BYTES_MAX {
@@ -201,8 +206,11 @@ impl Connection {
                 Poll::Ready(_) => return true,
             }
         }
-        while (wait.disconnect_poll.as_mut()).is_none_or(|it| it.as_mut().poll(cx).is_ready()) {
-            wait.disconnect_poll = Some(Box::pin(sleep(DISCONNECT_POLL)));
+        while timer
+            .as_mut()
+            .is_none_or(|it| it.as_mut().poll(cx).is_ready())
+        {
+            *timer = Some(Box::pin(sleep(DISCONNECT_POLL)));
         }
         self.is_read_closed()
     }

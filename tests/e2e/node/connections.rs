@@ -79,8 +79,8 @@ fn a_pipeline_may_be_written_whole_before_its_replies_are_read() {
 fn a_blocked_client_that_leaves_with_unread_requests_is_closed() {
     let node = NodeProcess::start(&["--threads", "1"]);
     let mut observer = node.connect();
-    // BLPOP reads 1 MiB ahead, and WAIT nothing.
-    for (command, pings) in [("BLPOP jobs 0\r\n", 175_000), ("WAIT 1 0\r\n", 1)] {
+    // A node reads 1 MiB ahead.
+    for (command, pings) in [("BLPOP jobs 0\r\n", 175_000), ("WAIT 1 0\r\n", 175_000)] {
         for linger in [None, Some(Duration::ZERO)] {
             let mut client = node.connect();
             let linger_set = SockRef::from(client.0.get_ref()).set_linger(linger);
