@@ -20,6 +20,8 @@ pub const DEFAULT_USER: &[u8] = b"default";
 pub struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     keeps_default: bool,
+    /// Whether `default` has this node's own password.
+    has_own_password: bool,
 }
 
 impl Default for Users {
@@ -40,7 +42,9 @@ pub struct UsersChange {
 impl Users {
     /// Parses the stored users. `password` is that of `default`, unless that user is stored too.
     pub fn new<'a>(kept: impl Iterator<Item = (&'a str, &'a [u8])>, password: &str) -> Self {
-        Self::with_default(kept, || User::default_with(password))
+        let mut users = Self::with_default(kept, || User::default_with(password));
+        users.has_own_password = !users.keeps_default;
+        users
     }
 
     /// The same, for a cluster-wide password of `default` that is known by its hash.
@@ -64,6 +68,7 @@ impl Users {
         Self {
             by_name,
             keeps_default,
+            has_own_password: false,
         }
     }
 
@@ -189,6 +194,13 @@ impl Users {
     /// Whether the cluster may have revoked a user's permissions without this node knowing.
     pub fn may_be_revoked(&self, name: &[u8]) -> bool {
         name != DEFAULT_USER || self.keeps_default
+    }
+
+    /// Whether a login that was checked against these users holds for `newer` ones. A change of this node's own
+    /// `requirepass` ends no login.
+    pub fn has_same_login(&self, newer: &Users, name: &[u8]) -> bool {
+        name == DEFAULT_USER && self.has_own_password && newer.has_own_password
+            || self.find(name) == newer.find(name)
     }
 
     fn remove<'a>(

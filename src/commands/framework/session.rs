@@ -230,7 +230,7 @@ impl Session {
     /// The node has learned that the users are not those by which it has checked this session `before`. If its user differs,
     /// the session must authenticate again, unless that user needs no password.
     pub fn prove_again(&mut self, before: &Users, users: &Users, login: Option<OwnedArgs>) {
-        if self.is_own || before.find(self.user_name()) == users.find(self.user_name()) {
+        if self.is_own || before.has_same_login(users, self.user_name()) {
             return;
         }
         let is_open = |user: &Arc<User>| user.is_open();

@@ -101,8 +101,10 @@ impl EarlyCommands {
             (_, Some(queue)) => !queue.is_spoiled,
             // The password may be right by the cluster's current users, so the client is told to try again.
             ("auth" | "hello", None) => false,
-            // It needs the cluster's leader. Without one, a node that serves would fail it too.
-            _ if is_early(command, self.allowed) => !matches!(state, ServingState::Waiting(_)),
+            // These need other nodes. Without them, a node that serves would fail them too.
+            (name, None) if name == "watch" || is_early(command, self.allowed) => {
+                !matches!(state, ServingState::Waiting(_))
+            }
             _ => true,
         }
     }

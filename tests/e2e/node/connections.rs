@@ -342,12 +342,17 @@ fn a_node_that_waits_for_others_says_so() {
     assert!(ask(&mut client, "GET key").starts_with("-NOAUTH "));
     assert_eq!(ask(&mut client, "AUTH secret"), "+OK");
     assert_eq!(ask(&mut client, "CLIENT SETINFO lib-name test"), "+OK");
-    for command in ["PING", "GET key", "WATCH key", "SUBSCRIBE news"] {
+    for command in ["PING", "GET key", "WATCH key", "ACL SETUSER app"] {
         let reply = ask(&mut client, command);
         assert!(reply.starts_with("-CLUSTERDOWN "), "{command}: {reply}");
     }
     assert!(ask(&mut client, "NONSENSE").starts_with("-ERR unknown command"));
-    assert!(ask(&mut client, "INFO").starts_with('$'));
+    // SUBSCRIBE waits for the cluster, but not after its client has left.
+    let mut subscriber = connect_to(node.port);
+    assert_eq!(ask(&mut subscriber, "AUTH secret\r\nSUBSCRIBE news"), "+OK");
+    wait_for_info(&mut client, "connected_clients:2");
+    drop(subscriber);
+    wait_for_info(&mut client, "connected_clients:1");
 }
 
 /// A connection that ends when it is told to, and a process that it tells.

@@ -148,6 +148,7 @@ fn users(text: &str) -> StoredUsers {
 #[test]
 fn a_starting_node_applies_the_users_that_it_knows() {
     let meanwhile = |client: &mut TestClient, node: &Shared| {
+        assert_eq!(client.ask("CONFIG SET requirepass own"), "+OK");
         assert_eq!(client.ask("SELECT 1"), "+OK");
         let app = "user app on >secret ~* +@all -config";
         node.users
