@@ -171,6 +171,10 @@ impl Connection {
             if self.has_unknown_outcome() {
                 return Poll::Ready(());
             }
+            if self.handle.is_broken.get() {
+                // The client is gone, even if its transaction has to wait.
+                self.local.shared.clients.remove(self.session.id);
+            }
             let mut worker = self.local.worker.lock();
             if !worker.cx.io.outbox(&self.conn).is_waiting() {
                 return Poll::Ready(());

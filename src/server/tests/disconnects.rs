@@ -38,30 +38,3 @@ fn a_reset_during_a_read_ends_only_that_connection() {
         }
     });
 }
-
-/// Regression: an EXEC of several steps stopped after the step during which its client left.
-#[test]
-fn a_transaction_runs_to_its_end_when_its_client_leaves() {
-    both_ways([1, 1, 1], |nodes| {
-        let mut client = nodes[0].client();
-        assert_eq!(client.ask("SET page text"), "+OK");
-        for node in &nodes {
-            let mut leaving = node.client();
-            let info = leaving.ask("CLIENT INFO");
-            let address = info
-                .split(' ')
-                .find_map(|it| it.strip_prefix("addr="))
-                .unwrap();
-            // The scripts leave time to close the connection after the first step.
-            let pause = "EVAL 'for i = 1, 900000 do end' 0";
-            let steps = ["TIME", pause].repeat(20);
-            leaving.send(&[&["MULTI", "INCR first"], &steps[..], &["INCR last", "EXEC"]].concat());
-            until("the transaction has begun", || {
-                client.ask("EXISTS first") == ":1"
-            });
-            assert_eq!(node.client().ask(&format!("CLIENT KILL {address}")), "+OK");
-            until("it has ended", || client.ask("EXISTS last") == ":1");
-            assert_eq!(client.ask("DEL first last"), ":2");
-        }
-    });
-}

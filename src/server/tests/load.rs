@@ -87,7 +87,8 @@ fn messages_for_a_worker_that_is_behind_are_bounded() {
     assert_eq!(there[1].reply(), "last");
 }
 
-/// Regression: a killed connection waited forever for the reply to a step of its EXEC.
+/// Regression: a killed connection waited forever for the reply to a step of its EXEC. Later it
+/// ended at once, and left the transaction half done.
 #[test]
 fn a_connection_that_is_killed_within_exec_ends() {
     let (nodes, [mut here, _there]) = two_workers();
@@ -103,10 +104,10 @@ fn a_connection_that_is_killed_within_exec_ends() {
     );
     drop(of_second);
     let id = id_of(&mut killed);
-    for command in ["MULTI", &set, "DBSIZE"] {
+    for command in ["MULTI", &set, "DBSIZE", "TIME", "SET last value"] {
         assert!(killed.ask(command).starts_with('+'));
     }
-    let _held_up = hold_up(&nodes[0], 1);
+    let held_up = hold_up(&nodes[0], 1);
     killed.send(&["EXEC"]);
     let clients = &nodes[0].shared().clients;
     let other = &mut here[0];
@@ -117,4 +118,8 @@ fn a_connection_that_is_killed_within_exec_ends() {
     });
     assert_eq!(other.ask(&format!("CLIENT KILL ID {id}")), ":1");
     until("the connection has ended", || clients.get(id).is_none());
+    drop(held_up);
+    until("the transaction has ended", || {
+        other.ask("GET last") == "value"
+    });
 }
