@@ -69,7 +69,13 @@ fn a_small_write_passes_a_large_one() {
 fn a_large_write_survives_a_restart_of_its_leader_from_a_snapshot() {
     simulated(|| {
         let (cluster, client) = with_half_an_upload();
-        assert_eq!(cluster.ask(0, &["SAVE"]), "+OK");
+        // The parts may have filled the log, which starts a snapshot.
+        let mut saved = String::new();
+        until("no other snapshot is running", || {
+            saved = cluster.ask(0, &["SAVE"]);
+            saved != "-ERR Background save already in progress"
+        });
+        assert_eq!(saved, "+OK");
         cluster.kill(0);
         cluster.start_node_with(0, &[]);
         assert_eq!(cluster.ask(0, &["EXISTS", "large"]), ":0");
