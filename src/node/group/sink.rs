@@ -124,7 +124,7 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
 impl Forwarded {
     /// An owned copy of a command that is pending on a group, to run it again or elsewhere.
     ///
-    /// `None` if nobody waits for it. A deposed leader has handed such a command back to its sender,
+    /// `None` if it has no waiter. A deposed leader has handed such a command back to its sender,
     /// together with its identity, so a copy would be applied in addition to the sender's retry.
     pub fn again(pending: &PendingCommand, args: &Args, group: GroupId) -> Option<Self> {
         (pending.is_awaited() || planted!(SlowScriptLosesIdentity)).then(|| Self {

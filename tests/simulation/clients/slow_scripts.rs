@@ -1,4 +1,4 @@
-//! Scripts that compute for so long before their first write that they are moved to their own thread.
+//! Scripts that compute long enough before their first write to be moved to their own thread.
 //! Each call appends its mark to one key or two. It must be applied at most once, and to both or neither.
 
 use std::collections::BTreeSet;
