@@ -129,6 +129,7 @@ impl WorkerSnapshots {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             is_durable: self.is_durable,
+            was_opened: self.unread.was_opened.clone(),
             databases: cx.databases() as u32,
             seed: cx.reader.hash_seed.0,
             founding: cx.reader.map.founding(),

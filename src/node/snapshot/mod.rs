@@ -5,4 +5,5 @@ mod codec;
 pub mod digests;
 pub mod move_pace;
 pub(crate) mod replica_gc;
+mod unread;
 pub(crate) mod writer;

@@ -20,6 +20,7 @@ use ringfort_store::{AccessHistory, CapturedLargeValue, Copied, Timestamp};
 
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
+use super::unread::UnreadSnapshots;
 use crate::context::Context;
 use crate::group::GroupReplica;
 use crate::membership::group_numbers::group_of_file;
@@ -50,6 +51,8 @@ pub struct WorkerSnapshots {
     pub(crate) disk_worker: DiskWorker,
     /// Snapshots are kept on disk for a restart, and are not only for other nodes.
     pub(super) is_durable: bool,
+    /// Empty unless the node is diskless.
+    pub(super) unread: UnreadSnapshots,
     /// Transfers to followers that the server has not started yet.
     pub(super) transfers: Vec<WantedSnapshot>,
     /// A group supports one capture at a time, so its snapshot and its digest exclude each other.
@@ -107,6 +110,7 @@ impl WorkerSnapshots {
             dir,
             disk_worker,
             is_durable: storage.is_some(),
+            unread: UnreadSnapshots::default(),
             transfers: Vec::new(),
             digests: Digests::default(),
             old: storage.map(|it| it.recovered.old_segments()),
@@ -190,6 +194,9 @@ impl WorkerSnapshots {
     /// Once per cycle: queues the snapshots that were requested and, if the log is too long, those
     /// of the groups with its oldest entries.
     pub(crate) fn cycle(&mut self, cx: &mut Context) {
+        for group in self.unread.cycle() {
+            self.files(cx).clear_unread(group);
+        }
         let requests = cx.shared.snapshots.requests.count();
         if std::mem::replace(&mut self.requests_seen, requests) != requests {
             (0..cx.groups.len()).for_each(|place| self.queue_if_requested(cx, place));
@@ -375,7 +382,10 @@ impl WorkerSnapshots {
         cx.active.wake(running.place);
         let local = &mut cx.groups[running.place];
         match result {
-            Ok(_) if !self.is_durable => cx.io.stats.snapshots_taken.add(1),
+            Ok(_) if !self.is_durable => {
+                self.unread.add(local.id);
+                cx.io.stats.snapshots_taken.add(1);
+            }
             Ok(info) => {
                 local.snapshot_index = running.covers.index;
                 local.note_saved();

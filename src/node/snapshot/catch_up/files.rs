@@ -2,6 +2,7 @@
 //! the log or for the sending node.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, GroupNumber, Index, ReplicaId};
@@ -12,6 +13,7 @@ use ringfort_durability::{SharedDisk, SnapshotReader};
 
 use super::wire::Header;
 use crate::membership::group_numbers::{file_number, group_of_file};
+use crate::os::region::free;
 use crate::recovery::{read_snapshot, LoadedSnapshot};
 
 /// A handle to a worker's snapshot files.
@@ -26,6 +28,8 @@ pub struct SnapshotFiles {
     pub(super) founding: u16,
     /// The files are kept for a restart, and not only until they have been transferred.
     pub(super) is_durable: bool,
+    /// Tells the worker that its snapshots still have a reader.
+    pub(super) was_opened: Arc<AtomicBool>,
 }
 
 /// An open snapshot file that is being sent.
@@ -74,7 +78,9 @@ impl SnapshotFiles {
     ) -> Result<Option<OutgoingFile>, String> {
         let newest = OutgoingFile::newest(&self.disk, &self.dir, self.file_number(group));
         let newest = newest.map_err(|error| error.to_string())?;
-        Ok(newest.filter(|file| file.meta().index >= at_least))
+        let newest = newest.filter(|file| file.meta().index >= at_least);
+        self.was_opened.fetch_or(newest.is_some(), Relaxed);
+        Ok(newest)
     }
 
     /// Creates the file for an incoming snapshot. `number` distinguishes concurrent transfers.
@@ -114,6 +120,16 @@ impl SnapshotFiles {
                 self.file_number(group),
                 Index(u64::MAX),
             );
+        }
+    }
+
+    /// Like [`SnapshotFiles::clear_sent`] for the worker of a diskless node: another thread frees the memory.
+    pub(crate) fn clear_unread(&self, group: GroupId) {
+        let file = OutgoingFile::newest(&self.disk, &self.dir, self.file_number(group));
+        self.clear_sent(group);
+        if let Ok(Some(file)) = file {
+            let bytes = file.bytes() as usize;
+            free(file, bytes);
         }
     }
 

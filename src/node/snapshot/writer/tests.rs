@@ -2,6 +2,7 @@
 
 use super::*;
 
+use crate::snapshot::unread::UNREAD_CYCLES_MAX;
 use crate::testing::{Alone, FakeClient};
 use crate::Worker;
 
@@ -48,5 +49,28 @@ fn writers_that_outrun_the_snapshots_make_them_in_their_own_turns() {
         assert!(Instant::now() < deadline, "no snapshot was made");
         write(worker);
     }
+    alone.stop();
+}
+
+/// Regression: a replica that left before its full sync was read left a copy of the whole cache in memory.
+#[test]
+fn a_diskless_node_frees_a_snapshot_that_its_reader_has_abandoned() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::start(dir.path(), "none");
+    alone.write(0, 0..100, "value");
+    alone.worker.flush();
+    let Worker { snapshots, cx, .. } = &mut alone.worker;
+    snapshots.queue_unless_failing(cx, 0);
+    while snapshots.step(cx) {}
+    let (files, group) = (snapshots.files(cx), cx.groups[0].id);
+    let mut open_after = |cycles: u32| {
+        (0..cycles).for_each(|_| snapshots.cycle(cx));
+        files.newest_from(group, Index::ZERO).unwrap()
+    };
+    assert!(open_after(UNREAD_CYCLES_MAX - 1).is_some());
+    let open = open_after(UNREAD_CYCLES_MAX).expect("opening it has prolonged its life");
+    assert!(open_after(UNREAD_CYCLES_MAX + 1).is_none());
+    let read = open.read(0, open.bytes() as usize).unwrap();
+    assert_eq!(read.len() as u64, open.bytes(), "a slow reader keeps it");
     alone.stop();
 }
