@@ -10,8 +10,10 @@ The targets are a million connections in 30 minutes, and no CLUSTERDOWN or simil
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
 import random
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
@@ -55,18 +57,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, directory: str) -> int:
     certs, draw = secured.make_certificates(directory), random.Random(options.seed)
     shapes = [SHAPES[name] for name in options.shape or SHAPES]
-    tally, disruptions = Tally(), collections.Counter[str]()
+    tally, trials = Tally(), list[Trial]()
     connections_min = LONG_CONNECTIONS if options.seconds >= LONG_SECONDS else 0
-    for done, shape in enumerate(shapes):
-        began = time.monotonic()
-        goal = Goal(options.seconds / len(shapes), tally.missing_cases(), (connections_min - tally.connections) / (len(shapes) - done))
-        with started(shape, directory, certs) as (cluster, nodes):
-            trial = Trial(shape, cluster, nodes, draw, goal)
-            growth = trial.run()
-        tally.add(trial.tally)
-        disruptions += trial.witnesses.disruptions
-        print(f"rude_clients: {shape.name}: {trial.tally.connections:,} connections, {trial.witnesses.exchanges:,} checked exchanges, "
-              f"memory {growth / 1e6:+.1f} MB, in {time.monotonic() - began:.0f} s")
+    # Nodes keep the buffers of a departed replica for some time. The next shape runs during that wait.
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        endings: list[concurrent.futures.Future[None]] = []
+        for done, shape in enumerate(shapes):
+            goal = Goal(options.seconds / len(shapes), tally.missing_cases(), (connections_min - tally.connections) / (len(shapes) - done))
+            with contextlib.ExitStack() as deployment:
+                cluster, nodes = deployment.enter_context(started(shape, tempfile.mkdtemp(dir=directory), certs))
+                trial = Trial(shape, cluster, nodes, random.Random(draw.getrandbits(64)), goal)
+                trial.disturb()
+                endings.append(pool.submit(trial.conclude, deployment.pop_all()))
+            tally.add(trial.tally)
+            trials.append(trial)
+        for ending in endings:
+            ending.result()
+    disruptions = sum((trial.witnesses.disruptions for trial in trials), collections.Counter[str]())
     print_tally(tally)
     if missing := [event.value for event in crowd.EVENTS if not tally.events[event]]:
         raise Failed(f"never reached: {', '.join(missing)}")
@@ -90,27 +97,42 @@ class Trial:
         self.tally = Tally()
         self.witnesses = witnesses.Witnesses(nodes, shape.is_cache)
         self.failures: list[Exception] = []
+        self.began = time.monotonic()
+        self.before: list[leaks.Usage] = []
 
-    def run(self) -> int:
-        """Returns by how many bytes the memory of a node has grown at most."""
+    def disturb(self) -> None:
         seconds = self.goal.seconds
-        try:
+        with self.explaining_aborts():
+            fresh = [leaks.usage_of(node) for node in self.nodes]
             self.store()
             self.restart_nodes(seconds * RESTARTS_SHARE)
             # A restart or `timeout` would clear a leak away, so they come first.
             self.use_timeout(seconds * TIMEOUT_SHARE)
-            before = self.settle(None, is_patient=False, pause_seconds=min(seconds / 10, BUFFERS_SECONDS))
+            used = self.settle(None, is_patient=False, pause_seconds=min(seconds / 10, BUFFERS_SECONDS))
+            self.before = list(map(leaks.baseline, fresh, used))
             self.keep_steady(seconds * STEADY_SHARE)
-            after = self.settle(before, is_patient=seconds > leaks.RESUME_SECONDS)
-            self.check_service()
+
+    def conclude(self, deployment: contextlib.ExitStack) -> None:
+        """Checks that the nodes serve and hold no more than before, and stops them."""
+        with deployment:
+            with self.explaining_aborts():
+                after = self.settle(self.before, is_patient=self.goal.seconds > leaks.RESUME_SECONDS)
+                self.check_service()
+            for node in self.nodes:
+                self.stop(node)
+        held = max(usage.memory_bytes for usage in after)
+        print(f"rude_clients: {self.shape.name}: {self.tally.connections:,} connections, {self.witnesses.exchanges:,} checked exchanges, "
+              f"{held / 1e6:.1f} MB outside the data, in {time.monotonic() - self.began:.0f} s", flush=True)
+
+    @contextlib.contextmanager
+    def explaining_aborts(self) -> Iterator[None]:
+        try:
+            yield
         except Exception:
             # An abort is the cause of whatever the clients saw, and the process may take a moment to end.
             time.sleep(1)
             self.check_alive()
             raise
-        for node in self.nodes:
-            self.stop(node)
-        return max(new.memory_bytes - old.memory_bytes for old, new in zip(before, after, strict=True))
 
     def restart_nodes(self, seconds: float) -> None:
         end = time.monotonic() + seconds

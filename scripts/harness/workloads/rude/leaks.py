@@ -25,6 +25,8 @@ GAUGES = (
 )
 # Tables and pools keep the size of their busiest moment. One leaked upload, or 100 bytes for each of 50,000 connections, exceeds this.
 MEMORY_SLACK_BYTES = 4 << 20
+# What the first clients may add to a new node for good, such as Lua states and the search index.
+WARM_UP_BYTES_MAX = 8 << 20
 PEER = "connection to another node"
 # Nodes keep idle connections to each other for later requests, and a thread opens its ring when it first needs one.
 DESCRIPTORS_SLACK = collections.Counter({PEER: 16, "anon_inode:[io_uring]": 4})
@@ -40,6 +42,11 @@ class Usage(NamedTuple):
 def usage_of(node: Node) -> Usage:
     info = node.info()
     return Usage(descriptors_of(node), int(info["mem_not_counted_for_evict"]) - int(info["mem_replication_backlog"]))
+
+
+def baseline(fresh: Usage, used: Usage) -> Usage:
+    """The usage of a node that has had clients, without buffers that it has yet to free. A leak could hide behind those."""
+    return used._replace(memory_bytes=min(max(used.memory_bytes, fresh.memory_bytes), fresh.memory_bytes + WARM_UP_BYTES_MAX))
 
 
 def descriptors_of(node: Node) -> collections.Counter[str]:
