@@ -100,6 +100,12 @@ pub struct Users {
     contacts: Vec<Contact>,
 }
 
+/// Such a node runs no command on data for any user. A serving node's CLUSTERDOWN is about a command that it has admitted.
+fn is_from_starting_node(error: &str) -> bool {
+    error.starts_with("LOADING")
+        || error.starts_with("CLUSTERDOWN") && !error.ends_with("was not applied")
+}
+
 impl Users {
     pub fn new(context: &mut Context) -> Self {
         let actors = (0..CLIENTS).map(UsersEvent::ClientActs);
@@ -310,7 +316,7 @@ impl Users {
                 (Awaited::Command(command), Reply::Error(text)) if text.starts_with("NOPERM") => {
                     (command, Admission::Denied)
                 }
-                (Awaited::Command(_), Reply::Error(text)) if text.starts_with("LOADING") => {
+                (Awaited::Command(_), Reply::Error(text)) if is_from_starting_node(&text) => {
                     continue
                 }
                 (Awaited::Command(command), _) => (command, Admission::Passed),
