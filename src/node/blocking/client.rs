@@ -11,7 +11,8 @@ use ringfort_protocol::OwnedArgs;
 use super::{run_multi_group_actions, with_multi_group};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
-use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId, TIMEOUT_IF_EMPTY_SINCE};
+use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
+use crate::multikey::copy_run::CopyRun;
 use crate::multikey::scratch;
 use crate::multikey::spread::{send_parts, split_and_join, target_groups, TargetGroups};
 use crate::reply::io::Forwarded;
@@ -25,6 +26,8 @@ pub(super) struct BlockedClient {
     location: Location,
     /// Why it is to be unblocked. The request can miss a command that is moving to another group.
     unblocked: Option<UnblockReason>,
+    /// Likewise for its timeout.
+    has_timed_out: bool,
     /// `None` blocks indefinitely.
     timeout_ms: Option<u64>,
     /// Kept because the user may lose the permission to run it. Its `group` is unused.
@@ -75,7 +78,9 @@ impl Blocking {
         } else {
             let empty = || scratch::empty_databases(cx, None);
             let databases = self.scratch.get_or_insert_with(empty);
-            scratch::run(cx, databases, invocation, cx.wall(), &mut Vec::new())?;
+            if let CopyRun::Failed(error) = scratch::run(cx, databases, invocation, cx.wall()) {
+                return Err(error);
+            }
         }
         waits.timeout_ms(&call)
     }
@@ -107,6 +112,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
         conn: call.conn.key(),
         location: Location::Resolving,
         unblocked: None,
+        has_timed_out: false,
         timeout_ms,
         call: Forwarded::new(invocation, GroupId(0), cx.io.target_of(call)),
     };
@@ -119,7 +125,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
 }
 
 fn start_waiting(worker: &mut impl BlockingHost, client: BlockedClient, invocation: &Invocation) {
-    let (conn, target) = (client.conn, client.call.target);
+    let (conn, target, has_timed_out) = (client.conn, client.call.target, client.has_timed_out);
     let (blocking, cx) = worker.blocking();
     let location = match target_groups(cx, invocation) {
         TargetGroups::One(group) => {
@@ -135,6 +141,9 @@ fn start_waiting(worker: &mut impl BlockingHost, client: BlockedClient, invocati
     match location {
         Location::Group(group, _) => worker.send(invocation, group, target),
         _ => run_multi_group_actions(worker),
+    }
+    if has_timed_out {
+        unblock_client(worker, conn, UnblockReason::TimeoutIfEmpty);
     }
     let (blocking, cx) = worker.blocking();
     blocking.on_answered(cx, conn);
@@ -232,6 +241,9 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
             unblock_client(worker, conn, UnblockReason::Unblocked);
             if let Some(client) = worker.blocking().0.client(conn) {
                 client.location = Location::MultiGroup(number);
+                if client.has_timed_out {
+                    unblock_client(worker, conn, UnblockReason::TimeoutIfEmpty);
+                }
             }
         }
     }
@@ -239,14 +251,11 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
 
 /// Unblocks a connection's command. The reply takes the usual path and may still contain data.
 pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: UnblockReason) {
-    let reason = match worker.cx().semantics() < TIMEOUT_IF_EMPTY_SINCE {
-        true => reason.lasting().unwrap_or(UnblockReason::Timeout),
-        false => reason,
-    };
     let Some(client) = worker.blocking().0.client(conn) else {
         return;
     };
-    client.unblocked = client.unblocked.or(reason.lasting());
+    client.unblocked = client.unblocked.or(reason.unconditional());
+    client.has_timed_out |= reason.unconditional().is_none();
     match client.location {
         Location::Group(group, id) => worker.task(worker.cx().worker_of(group), move |there| {
             super::unblock(there, group, id, reason);

@@ -21,7 +21,7 @@ mod waiters;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::{GroupId, GroupMap, Monotonic};
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::internal::uploads::uploaded_command;
@@ -201,7 +201,14 @@ pub fn serve_ready(worker: &mut impl BlockingHost) {
     for key in ready_keys {
         with_waiters(worker, |waiters, cx| waiters.serve(&key, cx));
     }
+    with_waiters(worker, Waiters::end_timed_out);
     worker.cx_mut().turn.is_held = was_held;
+}
+
+/// To be called once per cycle.
+pub fn on_cycle(worker: &mut impl BlockingHost, now: Monotonic) {
+    worker.blocking().0.waiters.on_cycle(now);
+    with_multi_group(worker, MultiGroupWaits::retry_timed_out);
 }
 
 /// Unblocks a command. Must be called on its group's worker, after the command has arrived there.
@@ -284,6 +291,9 @@ fn forward_blocked(worker: &mut impl BlockingHost, blocked: &BlockedCommand) {
     let key = &blocked.keys[0];
     let invocation = Invocation::for_reply(&target, CommandLine::of(args), key.database);
     forward::submit(worker, &invocation, key.group, target);
+    if blocked.has_timed_out {
+        forward::unblock(worker, key.group, blocked.id, UnblockReason::TimeoutIfEmpty);
+    }
 }
 
 /// Applies `change` to multi-group command `number` of worker `owner` after this turn. It cannot be

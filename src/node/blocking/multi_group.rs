@@ -42,8 +42,8 @@ struct MultiGroupWait {
     runs_again: bool,
     /// A run has seen all its keys empty.
     has_found_nothing: bool,
-    /// See [`UnblockReason::Overdue`].
-    is_overdue: bool,
+    /// It ends when a run finds nothing.
+    has_timed_out: bool,
     /// Unblocks it if the current run finds nothing.
     pending_unblock: Option<UnblockReason>,
     /// Its user lost the permission to run it, which must be checked again before each run.
@@ -95,6 +95,8 @@ pub(super) struct MultiGroupWaits {
     map: GroupMap,
     waits: HashMap<u64, MultiGroupWait>,
     last_number: u64,
+    /// The commands whose timeouts have expired. Some may have ended since.
+    timed_out: Vec<u64>,
     actions: VecDeque<MultiGroupAction>,
 }
 
@@ -105,6 +107,7 @@ impl MultiGroupWaits {
             map,
             waits: HashMap::new(),
             last_number: 0,
+            timed_out: Vec::new(),
             actions: VecDeque::new(),
         }
     }
@@ -196,7 +199,7 @@ impl MultiGroupWaits {
             is_running: false,
             runs_again: false,
             has_found_nothing: false,
-            is_overdue: false,
+            has_timed_out: false,
             pending_unblock: None,
             is_revoked: false,
         };
@@ -269,14 +272,15 @@ impl MultiGroupWaits {
         };
         wait.is_running = false;
         wait.has_found_nothing |= is_nothing(&reply);
-        // A blocked command also waits out a leader election, but a removed node never gets a leader.
+        // Until its timeout, a blocked command also waits out a leader election, but a removed node never gets a leader.
         let lacks_leader = wait.uses_probes
+            && !wait.has_timed_out
             && reply.starts_with(b"-CLUSTERDOWN ")
             && !reply[1..].starts_with(REMOVED.as_bytes());
         if !is_nothing(&reply) && !is_retryable(&reply) && !lacks_leader {
             return self.answer(number, reply);
         }
-        let has_timed_out = wait.is_overdue && !is_retryable(&reply);
+        let has_timed_out = wait.has_timed_out && is_nothing(&reply);
         if let Some(reason) =
             (wait.pending_unblock).or(has_timed_out.then_some(UnblockReason::Timeout))
         {
@@ -300,15 +304,29 @@ impl MultiGroupWaits {
         let Some(wait) = self.waits.get_mut(&number) else {
             return;
         };
-        wait.is_overdue |= reason == UnblockReason::Overdue;
+        if reason.unconditional().is_none() && !std::mem::replace(&mut wait.has_timed_out, true) {
+            self.timed_out.push(number);
+        }
         if wait.is_running {
-            wait.pending_unblock = wait.pending_unblock.or(reason.lasting());
-        } else if reason.lasting().is_none() && !wait.has_found_nothing && !wait.is_revoked {
+            wait.pending_unblock = wait.pending_unblock.or(reason.unconditional());
+        } else if reason.unconditional().is_none() && !wait.has_found_nothing && !wait.is_revoked {
             self.actions.push_back(MultiGroupAction::RunLater(number));
         } else if let Some(call) = self.remove(number) {
             let action = MultiGroupAction::Unblocked(call, reason);
             self.actions.push_back(action);
         }
+    }
+
+    /// Runs the commands again that have timed out, and whose last run was aborted.
+    pub fn retry_timed_out(&mut self) {
+        self.timed_out
+            .retain(|number| self.waits.contains_key(number));
+        let idle = self
+            .timed_out
+            .iter()
+            .filter(|it| !self.waits[it].is_running);
+        self.actions
+            .extend(idle.copied().map(MultiGroupAction::RunLater));
     }
 
     fn answer(&mut self, number: u64, reply: Vec<u8>) {

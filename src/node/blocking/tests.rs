@@ -137,7 +137,10 @@ fn a_command_times_out_only_if_its_keys_are_empty() {
     client.send(worker, &["BRPOP", "queue", "0.01"]);
     assert_eq!(time_out(worker, &client), "");
     worker.blocking.waiters.reservations.reset(0);
-    assert_eq!(time_out(worker, &client), "*2 $5 queue $1 a ");
+    let now = worker.cx.monotonic();
+    super::on_cycle(worker, now);
+    crate::testing::settle(worker);
+    assert_eq!(client.heard(worker), "*2 $5 queue $1 a ");
     client.send(worker, &["BRPOP", "queue", "0.01"]);
     assert_eq!(time_out(worker, &client), "*-1 ");
 }

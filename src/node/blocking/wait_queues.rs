@@ -50,6 +50,8 @@ pub(super) struct BlockedCommand {
     pub guessed_key: Option<BlockingKey>,
     /// Unblocks it if the current run finds nothing.
     pub pending_unblock: Option<UnblockReason>,
+    /// It ends as soon as its keys are empty.
+    pub has_timed_out: bool,
 }
 
 impl BlockedCommand {
@@ -80,6 +82,7 @@ impl BlockedCommand {
             is_running: false,
             guessed_key: None,
             pending_unblock: None,
+            has_timed_out: false,
         }
     }
 
@@ -320,6 +323,7 @@ mod tests {
             is_running: false,
             guessed_key: None,
             pending_unblock: None,
+            has_timed_out: false,
         }
     }
 

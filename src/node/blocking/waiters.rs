@@ -34,6 +34,8 @@ pub struct Waiters {
     ready: Vec<BlockingKey>,
     /// The same, but not to be checked before the next cycle: the key was reserved or locked.
     deferred: Vec<BlockingKey>,
+    /// The commands whose timeouts have expired while their keys were not known to be empty.
+    timed_out: Vec<u64>,
     pub reservations: Reservations,
     /// Groups that this node has stopped leading.
     lost_groups: Vec<GroupId>,
@@ -86,7 +88,10 @@ impl Waiters {
         self.lost_groups.push(group);
     }
 
-    pub fn on_cycle(&mut self, now: Monotonic) {
+    pub(super) fn on_cycle(&mut self, now: Monotonic) {
+        let timed_out = self.timed_out.iter().filter_map(|it| self.queues.get(*it));
+        self.ready
+            .extend(timed_out.flat_map(|it| it.keys.iter().cloned()));
         self.ready.append(&mut self.deferred);
         self.ready.extend(self.queues.keys_of_claimers().cloned());
         self.reservations.expire(now);
@@ -266,17 +271,41 @@ impl Waiters {
                 self.serve(key, cx);
             }
         }
-        let is_empty = |it: &BlockedCommand| it.keys.iter().all(|key| has_nothing_for(it, key, cx));
-        if why.lasting().is_some() || self.queues.get(number).is_some_and(is_empty) {
+        if why.unconditional().is_some() {
             self.unblock_when_idle(number, why, cx);
+        } else if let Some(command) = self.queues.get_mut(number) {
+            let is_new = !std::mem::replace(&mut command.has_timed_out, true);
+            if is_new && !self.end_if_empty(number, cx) {
+                self.timed_out.push(number);
+            }
         }
         true
+    }
+
+    /// Ends the commands that have timed out, and whose keys are empty now.
+    pub(super) fn end_timed_out(&mut self, cx: &mut Context) {
+        let mut numbers = std::mem::take(&mut self.timed_out);
+        numbers.retain(|number| !self.end_if_empty(*number, cx));
+        self.timed_out = numbers;
+    }
+
+    /// Returns false if a command that has timed out is still queued.
+    fn end_if_empty(&mut self, number: u64, cx: &mut Context) -> bool {
+        let Some(command) = self.queues.get(number) else {
+            return true;
+        };
+        let is_over = !command.is_running
+            && (command.keys.iter()).all(|key| has_nothing_for(command, key, cx));
+        if is_over {
+            self.unblock_when_idle(number, UnblockReason::TimeoutIfEmpty, cx);
+        }
+        is_over
     }
 
     fn unblock_when_idle(&mut self, number: u64, reason: UnblockReason, cx: &mut Context) {
         if let Some(running) = self.queues.get_mut(number).filter(|it| it.is_running) {
             // It may still get data. The first reason wins.
-            running.pending_unblock = running.pending_unblock.or(reason.lasting());
+            running.pending_unblock = running.pending_unblock.or(Some(reason));
         } else if let Some(command) = self.remove(number, cx) {
             if reason != UnblockReason::Returned {
                 cx.io.stats.called_often(command.command.id, 1, 0);

@@ -41,7 +41,7 @@ use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
 use retry::{ForwardAction, ForwardView, Released};
 pub use retry::{Forwarding, SESSION_IDLE_MS};
-use unblock::{answer_blocked, UnblockReason, WaiterId};
+use unblock::{answer_blocked, UnblockReason, WaiterId, TIMEOUT_IF_EMPTY_SINCE};
 use wire::{
     command_bytes, put_command, put_map_version, put_probe, put_unblock, ForwardOutcome, Head,
 };
@@ -51,6 +51,8 @@ pub trait ForwardHost: Dispatcher {
     fn forwarding(&mut self) -> (&mut Forwarding, LinkContext<'_>);
     /// Runs a held command whose group this node now leads.
     fn run_held(&mut self, command: &Forwarded);
+    /// Tells a blocking command, wherever it is on this worker, that its timeout has expired.
+    fn time_out(&mut self, group: GroupId, id: WaiterId);
     /// Sends on a command that [`is_misrouted`].
     fn reroute(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo);
 
@@ -272,6 +274,7 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
     for Released {
         command,
         predates_split,
+        timed_out,
     } in released
     {
         let (call, target) = (command.invocation(), command.target);
@@ -295,6 +298,9 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
             }
         }
         submit(worker, &call, command.group, target);
+        if let Some(id) = timed_out {
+            worker.time_out(command.group, id);
+        }
     }
 }
 
@@ -399,12 +405,19 @@ fn run_actions(worker: &mut impl ForwardHost) {
                 answer(worker, &command, &reply);
             }
             ForwardAction::Run(command) => worker.run_held(&command),
+            ForwardAction::TimedOut(group, id) => worker.time_out(group, id),
             ForwardAction::Fail(target, text) => worker.cx_mut().complete_error(target, text),
             ForwardAction::Unblocked(target, reason) => {
                 answer_blocked(worker, target, &reason.reply(target.proto));
             }
             // Without a link, the other node cancels the command when it sees the disconnect.
-            ForwardAction::SendUnblock(to, unblock) => {
+            ForwardAction::SendUnblock(to, mut unblock) => {
+                if worker.cx().semantics() < TIMEOUT_IF_EMPTY_SINCE {
+                    unblock.reason = unblock
+                        .reason
+                        .unconditional()
+                        .unwrap_or(UnblockReason::Timeout);
+                }
                 if let Some(peers) = worker.forwarding().1.to(to) {
                     peers.push_own_frame(to, |frame| put_unblock(frame, unblock));
                 }

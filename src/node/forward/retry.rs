@@ -135,6 +135,8 @@ pub struct Held {
     number: u64,
     /// A blocking command that was unblocked while it was at another node.
     unblocked: Option<UnblockReason>,
+    /// A blocking command whose timeout has expired.
+    has_timed_out: bool,
     /// The tick before which it is not sent; see `stall`.
     not_before: Option<u64>,
 }
@@ -150,6 +152,10 @@ impl Held {
 
     fn group(&self) -> GroupId {
         self.command.group
+    }
+
+    fn timed_out(&self) -> Option<WaiterId> {
+        self.waiter_id().filter(|_| self.has_timed_out)
     }
 
     fn may_block(&self) -> bool {
@@ -244,6 +250,8 @@ pub enum ForwardAction {
     /// A blocking command ended and was certainly not applied.
     Unblocked(ReplyTo, UnblockReason),
     SendUnblock(NodeId, Unblock),
+    /// The blocking command that has just been run locally has an expired timeout.
+    TimedOut(GroupId, WaiterId),
     /// A command was held. This node may be the leader and only lack its lease.
     RenewLease(GroupId),
 }
@@ -370,6 +378,7 @@ impl Forwarding {
             until: Some(self.deadline(view.wait_us(), view)),
             number: self.numbers.end,
             unblocked: None,
+            has_timed_out: false,
             not_before: None,
             is_renewed: false,
         };
@@ -398,6 +407,7 @@ impl Forwarding {
                 until: Some(self.deadline(view.wait_us(), view)),
                 number: self.numbers.start,
                 unblocked: None,
+                has_timed_out: false,
                 not_before: None,
                 is_renewed: false,
             };
@@ -449,8 +459,14 @@ impl Forwarding {
             record: is_recorded.then(|| identity.id().sequence),
             held,
         };
+        let (group, has_timed_out) = (sent.held.group(), sent.held.has_timed_out);
         self.sent.insert(request, sent);
         self.actions.push_back(ForwardAction::Send { to, request });
+        if has_timed_out {
+            let unblock = Unblock::new(request, group, UnblockReason::TimeoutIfEmpty);
+            self.actions
+                .push_back(ForwardAction::SendUnblock(to, unblock));
+        }
     }
 
     /// An in-flight command and its wire header.
@@ -538,7 +554,11 @@ impl Forwarding {
             self.fail(&held, REMOVED);
         } else if runs_here {
             self.held_bytes -= held.cost();
+            let timed_out = held
+                .timed_out()
+                .map(|id| ForwardAction::TimedOut(group, id));
             self.actions.push_back(ForwardAction::Run(held.command));
+            self.actions.extend(timed_out);
         } else if self.is_past(until, view) || view.is_dead(group) {
             self.fail(&held, NO_LEADER);
         } else if let Some(to) =
@@ -692,22 +712,25 @@ impl Forwarding {
 
     /// Unblocks a blocking command that is held or in flight.
     pub(super) fn unblock(&mut self, group: GroupId, id: WaiterId, reason: UnblockReason) {
-        let ends_held = reason.lasting().is_some()
-            || reason == UnblockReason::Overdue && !self.families.contains_key(&group);
+        let unconditional = reason.unconditional();
         if let Some(&request) = self.blocked.get(&id) {
             if let Some(sent) = self.sent.get_mut(&request) {
-                // If that node refuses the command, it must not be retried.
-                sent.held.unblocked = sent.held.unblocked.or(reason.lasting());
-                let reason = reason.lasting().unwrap_or(UnblockReason::TimeoutIfEmpty);
+                // For the case that the node refuses the command.
+                sent.held.unblocked = sent.held.unblocked.or(unconditional);
+                sent.held.has_timed_out |= unconditional.is_none();
                 let action =
                     ForwardAction::SendUnblock(sent.to, Unblock::new(request, group, reason));
                 self.actions.push_back(action);
             }
-        } else if let Some(queue) = self.held.get_mut(&group).filter(|_| ends_held) {
+        } else if let Some(queue) = self.held.get_mut(&group) {
             let is_match = |held: &Held| WaiterId::of(&held.command.target) == Some(id);
-            let at = queue.iter().position(is_match);
-            if let Some(held) = at.and_then(|at| queue.remove(at)) {
-                self.answer_unblocked(&held, reason);
+            match (queue.iter().position(is_match), unconditional) {
+                (Some(at), None) => queue[at].has_timed_out = true,
+                (Some(at), Some(reason)) => {
+                    let held = queue.remove(at).expect("it was just found");
+                    self.answer_unblocked(&held, reason);
+                }
+                (None, _) => {}
             }
         }
     }

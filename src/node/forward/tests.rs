@@ -258,6 +258,7 @@ impl World {
                             .push_back(Frame::End(unblock.request));
                     }
                 }
+                ForwardAction::TimedOut(..) => unreachable!("no command has a timeout"),
             }
         }
     }

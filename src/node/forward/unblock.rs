@@ -11,7 +11,7 @@ use crate::request::target::{ConnKey, ReplyTo, Waiter};
 /// Why a blocked command ends without data. The discriminants are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReason {
-    /// CLIENT UNBLOCK, or a timeout that can wait no longer.
+    /// CLIENT UNBLOCK, or a timeout that is sent to an older node.
     Timeout = 0,
     /// CLIENT UNBLOCK ... ERROR.
     Unblocked = 1,
@@ -22,31 +22,26 @@ pub enum UnblockReason {
     /// The leader has lost contact with the client's node, which is to find out the outcome and send
     /// the command again. It is never sent.
     Returned = 4,
-    /// Its timeout has expired. This ends only a command whose keys are known to be empty. Anywhere
-    /// else it is dropped, and the connection repeats it.
+    /// Its timeout has expired. The command takes that with it wherever it goes, and ends when its keys are seen to be empty.
     TimeoutIfEmpty = 5,
-    /// Like [`UnblockReason::TimeoutIfEmpty`], as which it is sent, but it also ends a command that waits for a leader.
-    Overdue = 6,
 }
 
-/// The first semantics version whose nodes know [`UnblockReason::TimeoutIfEmpty`].
-pub const TIMEOUT_IF_EMPTY_SINCE: u16 = 10;
+/// The first semantics version whose nodes remember [`UnblockReason::TimeoutIfEmpty`] until it takes effect.
+pub const TIMEOUT_IF_EMPTY_SINCE: u16 = 11;
 
 const LEAVING: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
 
 impl UnblockReason {
-    /// The reason, if it is to be kept for a command that cannot end yet.
-    pub(crate) fn lasting(self) -> Option<Self> {
-        (!matches!(self, Self::TimeoutIfEmpty | Self::Overdue)).then_some(self)
+    /// The reason, if it ends a command whether or not its keys are empty.
+    pub(crate) fn unconditional(self) -> Option<Self> {
+        (self != Self::TimeoutIfEmpty).then_some(self)
     }
 
     /// The client's reply, which is empty if it has disconnected.
     pub(crate) fn reply(self, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Self::Timeout | Self::TimeoutIfEmpty | Self::Overdue => {
-                Reply::new(&mut out, proto).null_array()
-            }
+            Self::Timeout | Self::TimeoutIfEmpty => Reply::new(&mut out, proto).null_array(),
             Self::Unblocked => out.extend_from_slice(UNBLOCKED),
             Self::Leaving => out.extend_from_slice(LEAVING),
             Self::Returned => out.extend_from_slice(IN_DOUBT),

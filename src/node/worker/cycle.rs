@@ -103,7 +103,7 @@ impl Worker {
         self.host.notifier.pubsub.confirm_overdue(now);
         notify::report_gaps(self);
         notify::run_actions(self);
-        self.blocking.waiters.on_cycle(now);
+        crate::blocking::on_cycle(self, now);
         super::key_load::cycle(self);
         if self.feeds.poll_readers(&mut self.cx, &self.shared.backups) {
             let files = self.snapshots.files(&self.cx);

@@ -7,7 +7,7 @@ use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
 use crate::context::Dispatcher;
-use crate::forward::unblock::WaiterId;
+use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::forward::wire::{records, ForwardRecord, Unblock};
 use crate::forward::{self, inbound, shutdown, ForwardHost, Forwarding, LinkContext};
 use crate::memory::eviction;
@@ -26,6 +26,10 @@ impl ForwardHost for Worker {
     fn forwarding(&mut self) -> (&mut Forwarding, LinkContext<'_>) {
         let (cx, peers) = (&mut self.cx, self.peers.as_mut());
         (&mut self.forwarding, LinkContext { cx, peers })
+    }
+
+    fn time_out(&mut self, group: GroupId, id: WaiterId) {
+        blocking::unblock(self, group, id, UnblockReason::TimeoutIfEmpty);
     }
 
     fn run_held(&mut self, held: &Forwarded) {

@@ -26,19 +26,10 @@ const AHEAD_BYTES_MAX: usize = 1 << 20;
 /// How often a connection that is not being read checks whether its client is still connected.
 const DISCONNECT_POLL: Duration = Duration::from_millis(200);
 
-/// An expired timeout takes effect only where the command's keys are known to be empty, so it is
-/// repeated at this interval.
-const TIMEOUT_REPEAT: Duration = Duration::from_millis(10);
-/// After this many repetitions it also ends a command that waits for a leader.
-const OVERDUE_REPEATS: u32 = 100;
-/// After this many it ends the command wherever that is. No command waits longer for a lock.
-const TIMEOUT_REPEATS_MAX: u32 = 1000;
-
 /// The state of a blocking command.
 pub(super) struct Wait {
-    /// `None` if there is no timeout, or it has been enforced.
+    /// `None` if there is no timeout, or it has expired.
     timer: Option<Pin<Box<Sleep>>>,
-    repeats: u32,
     /// Set once nothing more is read ahead.
     disconnect_poll: Option<Pin<Box<Sleep>>>,
     /// The client has closed its sending side, which counts as a disconnect.
@@ -56,7 +47,6 @@ impl Connection {
         let timer = timeout_ms.map(|ms| Box::pin(sleep(Duration::from_millis(ms))));
         Some(Box::new(Wait {
             timer,
-            repeats: 0,
             disconnect_poll: None,
             has_ended: false,
             leaves: false,
@@ -68,16 +58,12 @@ impl Connection {
         let Some(mut wait) = self.wait.take() else {
             return;
         };
-        while (wait.timer.as_mut()).is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            let reason = match wait.repeats {
-                0..OVERDUE_REPEATS => UnblockReason::TimeoutIfEmpty,
-                OVERDUE_REPEATS..TIMEOUT_REPEATS_MAX => UnblockReason::Overdue,
-                _ => UnblockReason::Timeout,
-            };
-            wait.repeats += 1;
-            wait.timer =
-                (reason != UnblockReason::Timeout).then(|| Box::pin(sleep(TIMEOUT_REPEAT)));
-            self.end_wait(reason);
+        if (wait
+            .timer
+            .take_if(|timer| timer.as_mut().poll(cx).is_ready()))
+        .is_some()
+        {
+            self.end_wait(UnblockReason::TimeoutIfEmpty);
         }
         if leaves && !std::mem::replace(&mut wait.leaves, true) {
             self.end_wait(UnblockReason::Leaving);

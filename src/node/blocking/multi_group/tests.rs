@@ -114,22 +114,20 @@ fn times_out_only_after_a_run_has_found_nothing() {
     let (mut waits, number) = begun(false);
     waits.unblock(number, UnblockReason::TimeoutIfEmpty);
     waits.on_reply(number, b"-TRYAGAIN later".into());
-    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
+    waits.retry_timed_out();
     assert_eq!(done(&mut waits), "run, probe 0, probe 1, later");
     waits.try_run(number);
     waits.on_reply(number, NOTHING.into());
-    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
-    assert_eq!(done(&mut waits), "run, end 0, end 1, TimeoutIfEmpty");
+    assert_eq!(done(&mut waits), "run, end 0, end 1, Timeout");
 }
 
 #[test]
-fn an_overdue_command_outlasts_an_aborted_run_but_not_a_missing_leader() {
+fn a_command_that_has_timed_out_without_a_leader_gets_the_error() {
     let (mut waits, number) = begun(false);
-    waits.unblock(number, UnblockReason::Overdue);
-    waits.on_reply(number, b"-TRYAGAIN later".into());
-    waits.unblock(number, UnblockReason::Overdue);
-    assert_eq!(done(&mut waits), "run, probe 0, probe 1, later");
-    waits.try_run(number);
+    waits.unblock(number, UnblockReason::TimeoutIfEmpty);
     waits.on_reply(number, b"-CLUSTERDOWN no leader".into());
-    assert_eq!(done(&mut waits), "run, end 0, end 1, Timeout");
+    let mut actions = std::iter::from_fn(|| waits.take_action());
+    assert!(actions.any(
+        |it| matches!(it, MultiGroupAction::Answer(_, reply) if reply.starts_with(b"-CLUSTERDOWN"))
+    ));
 }

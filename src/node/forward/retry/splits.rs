@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use ringfort_cluster::{GroupId, GroupMap, MapVersion, Regroup};
 
 use super::{ForwardView, Forwarding, Held};
+use crate::forward::unblock::WaiterId;
 use crate::reply::io::Forwarded;
 use crate::request::target::Waiter;
 
@@ -21,6 +22,8 @@ pub struct Released {
     pub command: Forwarded,
     /// Its connection has ordered it without knowing of the split.
     pub predates_split: bool,
+    /// Set for a blocking command whose timeout has expired.
+    pub timed_out: Option<WaiterId>,
 }
 
 impl Forwarding {
@@ -116,6 +119,7 @@ impl Forwarding {
         all.sort_unstable_by_key(|held| held.number);
         let release = |held: Held| Released {
             predates_split: self.before_split.contains(&held.number),
+            timed_out: held.timed_out(),
             command: self.release(held),
         };
         all.into_iter().map(release).collect()

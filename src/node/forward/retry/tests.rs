@@ -285,21 +285,26 @@ fn a_write_that_is_skipped_after_a_long_wait_is_sent_again() {
 
 /// Regression: a BRPOP whose queue was locked for over a second returned nil beside a job.
 #[test]
-fn an_overdue_command_ends_without_its_leader_only_if_there_is_none() {
+fn an_expired_timeout_follows_its_command_to_the_next_leader() {
     let (mut forwarding, view) = (sender(), View::default());
     submit(&mut forwarding, "BRPOP queue 1", &view);
     let request = next_request(&mut forwarding, &view).unwrap().unwrap();
     let id = forwarding.sent[&request].held.waiter_id().unwrap();
-    forwarding.unblock(GroupId(0), id, UnblockReason::Overdue);
+    forwarding.unblock(GroupId(0), id, UnblockReason::TimeoutIfEmpty);
     assert!(matches!(
         forwarding.take_action(),
         Some(ForwardAction::SendUnblock(LEADER, it)) if it.reason == UnblockReason::TimeoutIfEmpty
     ));
     forwarding.on_not_leader(request, None, &view);
     assert!(forwarding.take_action().is_none());
-    forwarding.unblock(GroupId(0), id, UnblockReason::Overdue);
+    let mut queue = forwarding.held.remove(&GroupId(0)).unwrap();
+    forwarding.retry_first(&mut queue, true, &view);
     assert!(matches!(
         forwarding.take_action(),
-        Some(ForwardAction::Unblocked(..))
+        Some(ForwardAction::Run(_))
+    ));
+    assert!(matches!(
+        forwarding.take_action(),
+        Some(ForwardAction::TimedOut(GroupId(0), it)) if it == id
     ));
 }
