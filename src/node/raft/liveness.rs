@@ -20,6 +20,9 @@ const IDLE_SILENT_US: u64 = 350_000;
 const EXCUSED_SILENCE_US_MAX: u64 = 650_000;
 /// How long a successful probe counts.
 const PROBE_US: u64 = 500_000;
+/// How long the meta group waits for a leader that executes a command. With node leases it is so short that these are renewed in time.
+const META_WAIT_US: u64 = 5_000_000;
+const LEASED_META_WAIT_US: u64 = 2_000_000;
 /// A link is loaded if this many bytes are queued on it, or arrive within [`LOAD_WINDOW_US`]. The
 /// heartbeats of one group then queue behind the entries of others.
 const LOADED_BYTES: usize = 1 << 20;
@@ -38,6 +41,8 @@ struct Contact {
     /// When `window_bytes` last exceeded [`LOADED_BYTES`].
     loaded_at: Option<Monotonic>,
     excused_until: Monotonic,
+    /// When the node first reported an execution since it was last heard.
+    executing_since: Option<Monotonic>,
 }
 
 impl Contact {
@@ -51,7 +56,7 @@ impl NodeContacts {
     #[inline]
     pub(super) fn heard(&mut self, node: NodeId, now: Monotonic) {
         match self.0.iter_mut().find(|contact| contact.node == node) {
-            Some(contact) => contact.heard_at = now,
+            Some(contact) => (contact.heard_at, contact.executing_since) = (now, None),
             None => self.0.push(Contact {
                 node,
                 heard_at: now,
@@ -59,6 +64,7 @@ impl NodeContacts {
                 window_bytes: 0,
                 loaded_at: None,
                 excused_until: now,
+                executing_since: None,
             }),
         }
     }
@@ -127,11 +133,22 @@ pub fn node_has_answered(raft: &mut RaftDriver, cx: &mut Context, node: NodeId, 
     };
     let now = cx.refresh_monotonic();
     cx.shared.executions.heard(node, &report, now);
+    let (topology, mut blocks_meta) = (cx.shared.topology.current(), false);
+    let meta_wait_us = match topology.leases_since() {
+        Some(_) if topology.has_short_leases() => 0,
+        Some(_) => LEASED_META_WAIT_US,
+        None => META_WAIT_US,
+    };
     if let Some(contact) = raft.contacts.0.iter_mut().find(|it| it.node == node) {
         contact.discount(BUSY_US_MAX, now);
+        blocks_meta = now.since_us(*contact.executing_since.get_or_insert(now)) >= meta_wait_us;
     }
     for place in 0..cx.groups.len() {
         let group = &mut cx.groups[place];
+        // Its next leader has none of this work to do.
+        if blocks_meta && group.meta.is_some() && group.leader_node() == Some(node) {
+            continue;
+        }
         let theirs = group.standing.nodes.iter().filter(|it| it.1 == node);
         let mut has_committed = false;
         for &(id, _) in theirs.filter(|_| group.standing.is_held) {

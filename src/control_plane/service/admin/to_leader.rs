@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringfort_cluster::topology::{ChangeId, RECEIPTS_SINCE};
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Refusal};
+use ringfort_node::monotonic_clock;
 use tokio::time::{sleep, Instant};
 
 use super::{invalid, no_leader, unavailable, unknown_outcome, OperatorResult};
@@ -45,7 +46,7 @@ fn leaves_receipt(request: &OperatorRequest) -> bool {
 impl ControlPlane {
     /// Has the meta leader answer, and retries for a while if there is none.
     pub(crate) async fn ask_leader(&self, request: &OperatorRequest) -> OperatorAnswer {
-        let deadline = match request.is_view() {
+        let mut deadline = match request.is_view() {
             true => Instant::now() + VIEW_LEADER_WAIT,
             false => Instant::now() + LEADER_WAIT,
         };
@@ -60,10 +61,16 @@ impl ControlPlane {
                 }),
                 None => self.first_attempt(request),
             };
+            let asked = self.leader();
             let error = match self.try_leader(request, attempt).await {
                 Ok(OperatorAnswer::Refused(error)) | Err(error) => error,
                 Ok(answer) => return answer,
             };
+            // A leader that executes a long command soon answers or is replaced.
+            let executing = self.shared.executions.others(monotonic_clock());
+            if !request.is_view() && asked.is_some_and(|it| executing.contains(&it)) {
+                deadline = Instant::now() + LEADER_WAIT;
+            }
             let may_retry = match (error.kind, attempt) {
                 (Refusal::Unknown, Some(attempt)) => {
                     doubt = Some((attempt.id, error.clone()));
