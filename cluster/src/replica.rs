@@ -175,6 +175,8 @@ pub struct Replica {
     delivered: Index,
     applied: Index,
     applied_term: Term,
+    /// See [`Replica::set_stalled`].
+    is_stalled: bool,
 }
 
 /// A report from the driver about a peer. Buffered during a write, with at most one of each kind per peer.
@@ -268,6 +270,7 @@ impl Replica {
             delivered: applied,
             applied,
             applied_term,
+            is_stalled: false,
         };
         replica.note_membership();
         replica.compact();
@@ -532,6 +535,22 @@ impl Replica {
         self.applied
     }
 
+    /// Says whether the driver can apply the next entry only after a later one is committed, which is not among those delivered.
+    /// No replica has then applied the membership changes that are pending here, so they do not keep this one from campaigning or from
+    /// a forced recovery. To be repeated while it holds, and revoked before any entry is applied.
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        self.is_stalled = is_stalled;
+        if self.solo.is_none() {
+            let may_campaign = is_stalled && !self.is_leader();
+            let index = if may_campaign {
+                self.delivered
+            } else {
+                self.applied
+            };
+            self.raw.raft.raft_log.applied = index.get();
+        }
+    }
+
     /// Reports that every entry up to `index` has been applied.
     #[inline]
     pub fn applied(&mut self, index: Index) {
@@ -549,6 +568,12 @@ impl Replica {
             self.group.name()
         );
         self.applied = index;
+        if self.is_stalled {
+            // A snapshot has ended the wait.
+            self.is_stalled = false;
+            let raft_log = &mut self.raw.raft.raft_log;
+            raft_log.applied = raft_log.applied.min(index.get());
+        }
         if let Some(solo) = &mut self.solo {
             if index == self.delivered {
                 solo.forget_applied();

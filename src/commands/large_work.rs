@@ -19,9 +19,9 @@ pub fn expect_elements(
     reply: &Reply,
     wanted: usize,
 ) -> Result<(), TooLong> {
-    match reply.expect(wanted) {
-        Ok(()) => Ok(()),
-        Err(_) => reply.expect(wanted.min(elements(keyspace, call.arg(1), call.now))),
+    match reply.is_short(wanted) {
+        true => Ok(()),
+        false => reply.expect(wanted.min(elements(keyspace, call.arg(1), call.now))),
     }
 }
 
@@ -33,7 +33,7 @@ pub fn expect_elements_of_first<'a>(
     reply: &Reply,
     wanted: usize,
 ) -> Result<(), TooLong> {
-    if reply.expect(wanted).is_ok() {
+    if reply.is_short(wanted) {
         return Ok(());
     }
     let first = keys.find(|key| keyspace.contains(key, call.now));
@@ -57,6 +57,6 @@ pub fn expect_change(keyspace: &Keyspace, call: &Call, reply: &Reply) -> Result<
     let copied = keyspace.copied_to_change(call.arg(1), call.now);
     match copied <= COPIED_AT_ONCE {
         true => Ok(()),
-        false => reply.expect_bytes(copied),
+        false => reply.expect_local_copy(copied),
     }
 }

@@ -20,6 +20,7 @@ mod script;
 mod shebang;
 mod speculative_run;
 mod stored_code;
+pub mod supervised;
 mod table;
 mod terms;
 mod texts;
@@ -28,11 +29,14 @@ mod wanted_keys;
 pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, PreparedEval, WhenFull};
 pub use fcall::as_asked;
-pub use finding::{while_assuming, while_finding, Hindrances};
+pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
 pub use listing::{is_stand_in, wanted_names, whole_listings, with_keys, CursorBlock, WantedNames};
-pub use lua::{lua_bytes, sha1_hex, take_published, Borrower, Loan, Said, PUT_OFF, WANTS};
+pub use lua::{
+    keep_published, lua_bytes, published_count, sha1_hex, take_published, take_published_after,
+    Borrower, Loan, Said, PUT_OFF, WANTS,
+};
 pub use own_keys::is_confined_to_its_keys;
 pub use script::{missing_script, write_existing, ScriptTask};
 pub use speculative_run::{

@@ -1,6 +1,7 @@
 //! The transaction commands and their per-connection state. The node queues the commands between MULTI and EXEC
 //! (`Worker::dispatch`) and runs them; [`packed`] combines them into one command.
 
+pub mod confined;
 pub mod guards;
 pub mod packed;
 mod queue;

@@ -11,6 +11,7 @@ pub mod lifecycle;
 pub mod metadata;
 pub mod replica_search;
 pub mod script_copies;
+mod script_kill;
 pub mod service;
 pub mod wire;
 

@@ -43,6 +43,8 @@ use crate::{continuous_backup, durability_change, replicaof, AnyError, StopSigna
 #[error("{0}")]
 pub struct Rejected(String);
 
+/// How long a script may run on a node that is stopping.
+const SCRIPT_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
 const SECOND_SIGNAL: &str = "second signal received; stopping immediately";
 
 /// Whether [`serve`] has failed because the cluster rejects this node.
@@ -495,8 +497,11 @@ async fn wait_for_stop(shared: &Shared, signals: &mut StopSignals, logs: Option<
     let mut level = tokio::time::interval(std::time::Duration::from_secs(1));
     loop {
         tokio::select! {
-            () = signals.caught() => stop_when_safe(shared, signals).await,
-            () = shared.lifecycle.stop.notified() => {}
+            () = signals.caught() => {
+                shared.busy_scripts.stop_after(SCRIPT_GRACE);
+                stop_when_safe(shared, signals).await;
+            }
+            () = shared.lifecycle.stop.notified() => shared.busy_scripts.stop_after(SCRIPT_GRACE),
             _ = level.tick() => if let Some(logs) = logs {
                 logs.set_level(shared.settings.live().log_level);
             },

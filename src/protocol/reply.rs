@@ -2,6 +2,8 @@
 //!
 //! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 
+use std::cell::Cell;
+
 use super::format_double;
 
 /// The protocol version a connection speaks; HELLO changes it.
@@ -23,6 +25,8 @@ pub struct Reply<'a> {
     /// A long bulk string that would end past this offset is omitted.
     end_max: usize,
     is_cut: bool,
+    /// See [`Reply::work`].
+    work: Cell<usize>,
 }
 
 /// `expect_bytes` always accepts a string up to this size.
@@ -33,6 +37,8 @@ const BYTES_LIKE_AN_ELEMENT: usize = 64;
 const ELEMENTS_LIKE_A_LOOK_UP: usize = 8;
 /// A string up to this size counts as an ordinary element, and is never omitted.
 const SHORT_BYTES: usize = 512;
+/// See [`Reply::is_short`].
+const SHORT_ELEMENTS_MAX: usize = 1024;
 
 /// See [`Reply::expect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,7 @@ impl<'a> Reply<'a> {
             elements_max: usize::MAX,
             end_max: usize::MAX,
             is_cut: false,
+            work: Cell::new(0),
         }
     }
 
@@ -84,10 +91,42 @@ impl<'a> Reply<'a> {
     /// If the count exceeds the limit. The caller must then write nothing.
     #[inline]
     pub fn expect(&self, elements: usize) -> Result<(), TooLong> {
-        match elements <= self.elements_max {
-            true => Ok(()),
-            false => Err(TooLong),
-        }
+        self.work.set(self.work.get().max(elements));
+        self.accepts(elements).then_some(()).ok_or(TooLong)
+    }
+
+    /// Whether an upper bound is so low that the actual number of elements need not be determined for [`Reply::expect`].
+    #[inline]
+    pub fn is_short(&self, elements_max: usize) -> bool {
+        self.accepts(elements_max) && elements_max <= SHORT_ELEMENTS_MAX
+    }
+
+    /// Like [`Reply::expect_bytes`], for a copy that depends on how this node stores a value. It does not count as [work](Reply::work).
+    ///
+    /// # Errors
+    /// If its cost exceeds the limit.
+    #[inline]
+    pub fn expect_local_copy(&self, bytes: usize) -> Result<(), TooLong> {
+        let accepts = bytes <= LARGE_BYTES || self.accepts(bytes / BYTES_LIKE_AN_ELEMENT);
+        accepts.then_some(()).ok_or(TooLong)
+    }
+
+    /// Counts the bytes that a command has processed or allocated as [work](Reply::work).
+    #[inline]
+    pub fn count_bytes(&self, bytes: usize) {
+        (self.work).set(self.work.get().max(bytes / BYTES_LIKE_AN_ELEMENT));
+    }
+
+    /// The largest number of elements that was expected or counted. It must be about the same on all replicas and in all
+    /// versions, because it decides whether a script needs a verdict (docs/design.md, "A long script needs a verdict").
+    #[inline]
+    pub fn work(&self) -> usize {
+        self.work.get()
+    }
+
+    #[inline]
+    fn accepts(&self, elements: usize) -> bool {
+        elements <= self.elements_max
     }
 
     /// Like [`Reply::expect`], before this many individual lookups or random picks.
@@ -105,10 +144,8 @@ impl<'a> Reply<'a> {
     /// If its cost exceeds the limit.
     #[inline]
     pub fn expect_bytes(&self, bytes: usize) -> Result<(), TooLong> {
-        match bytes <= LARGE_BYTES {
-            true => Ok(()),
-            false => self.expect(bytes / BYTES_LIKE_AN_ELEMENT),
-        }
+        self.count_bytes(bytes);
+        self.expect_local_copy(bytes)
     }
 
     #[inline]

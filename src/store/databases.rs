@@ -4,6 +4,7 @@ mod join;
 mod split;
 mod subset;
 mod touched;
+mod undo;
 mod unprefixed;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 pub(crate) use touched::ListedFor;
 pub use touched::Observer;
 use touched::{Sizes, Touched};
+pub use undo::UndoLog;
 
 /// The pseudo database numbers under which snapshots and digests store the state outside the databases: transaction
 /// records, code, shard-wide values such as the wall clock's offset and the limits, and uploads.
@@ -47,6 +49,8 @@ pub struct Databases {
     keyspaces: Vec<Keyspace>,
     /// Only in [temporary databases](Databases::subset).
     subset: Option<Box<subset::Subset>>,
+    /// See [`Databases::begin_undo`].
+    undo: Option<Box<UndoLog>>,
     /// Only this many leading databases have ever been used.
     reach: usize,
     /// The version of the running or the last write; see [`super::versions`].
@@ -90,6 +94,7 @@ impl Databases {
         Self {
             keyspaces,
             subset: None,
+            undo: None,
             reach: 0,
             version: 0,
             limits,
@@ -148,6 +153,9 @@ impl Databases {
 
     #[inline]
     pub fn keyspace_mut(&mut self, number: u16) -> &mut Keyspace {
+        if self.undo.is_some() {
+            self.record_changes_of(number);
+        }
         let at = self.position(number);
         self.reach = self.reach.max(at + 1);
         let keyspace = &mut self.keyspaces[at];
@@ -172,6 +180,12 @@ impl Databases {
 
     /// Two different databases at once (MOVE, COPY ... DB).
     pub fn pair_mut(&mut self, first: u16, second: u16) -> (&mut Keyspace, &mut Keyspace) {
+        self.record_changes_of(first);
+        self.record_changes_of(second);
+        self.unrecorded_pair(first, second)
+    }
+
+    fn unrecorded_pair(&mut self, first: u16, second: u16) -> (&mut Keyspace, &mut Keyspace) {
         let positions = [self.position(first), self.position(second)];
         self.reach = self.reach.max(positions[0].max(positions[1]) + 1);
         let pair = self.keyspaces.get_disjoint_mut(positions);
@@ -208,6 +222,9 @@ impl Databases {
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        if self.undo.is_some() {
+            (self.numbers().into_iter()).for_each(|number| self.record_changes_of(number));
+        }
         self.touched = Touched::all();
         for keyspace in &mut self.keyspaces {
             keyspace.versions.current = self.version;
@@ -219,7 +236,8 @@ impl Databases {
         if first == second {
             return;
         }
-        let (a, b) = self.pair_mut(first, second);
+        self.record_swap(first, second);
+        let (a, b) = self.unrecorded_pair(first, second);
         a.touch_all();
         b.touch_all();
         std::mem::swap(a, b);

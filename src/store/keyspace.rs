@@ -20,6 +20,7 @@ mod names;
 mod propagation;
 mod sorting;
 mod traces;
+mod undo;
 mod versions;
 mod walks;
 mod watched;
@@ -49,6 +50,7 @@ pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
 pub use propagation::{PropagatedCommands, TouchedKeys};
+pub(crate) use undo::KeyspaceUndo;
 pub use versions::KeyState;
 
 /// What a write does to the expiry time of the key that it replaces.
@@ -106,6 +108,7 @@ pub struct Keyspace {
     /// Bytes of entries and what they own, table excluded.
     entry_bytes: sorting::EntryBytes,
     indexed: Option<Box<indexed::IndexTracker>>,
+    undo: Option<Box<KeyspaceUndo>>,
     misses: AtomicU64,
     pub(super) versions: versions::Versions,
     /// The number of keys removed because they had expired.
@@ -141,6 +144,7 @@ impl Keyspace {
             entry_bytes: sorting::EntryBytes::default(),
             capture: None,
             indexed: None,
+            undo: None,
             access: AccessClock::default(),
             listed_for: crate::databases::ListedFor::default(),
             expected: KnownHash::NONE,
@@ -464,6 +468,10 @@ impl Keyspace {
         deadline: Option<Timestamp>,
         now: Timestamp,
     ) -> bool {
+        self.patching(key, now, [], |it| it.change_deadline(key, deadline, now))
+    }
+
+    fn change_deadline(&mut self, key: &[u8], deadline: Option<Timestamp>, now: Timestamp) -> bool {
         let hash = self.hash(key);
         let Some(place) = self.prepare(hash, key, now) else {
             return false;
@@ -486,6 +494,7 @@ impl Keyspace {
     /// Removes everything.
     pub fn clear(&mut self) {
         self.note_all_changed();
+        self.save_all();
         self.versions.note_removal();
         let bytes = self.bytes();
         let emptied = self.table.emptied();
@@ -526,10 +535,10 @@ impl Keyspace {
         Some(entry).filter(|entry| !is_due(entry, now))
     }
 
-    /// Prepares a change of `key`: a running snapshot copies it first, and an expired key is removed.
+    /// Prepares a change of `key`: a running snapshot or undo log copies it first, and an expired key is removed.
     #[inline]
     fn prepare(&mut self, hash: u64, key: &[u8], now: Timestamp) -> Option<TablePosition> {
-        self.capture_key(hash);
+        self.copy_key(hash, key);
         let (place, entry) = self.table.find(hash, key)?;
         self.begin_change(hash, key, place, is_due(entry, now))
     }
@@ -550,6 +559,15 @@ impl Keyspace {
             return None;
         }
         Some(place)
+    }
+
+    /// Must precede every change of a key by a command.
+    #[inline(always)]
+    fn copy_key(&mut self, hash: u64, key: &[u8]) {
+        self.capture_key(hash);
+        if self.undo.is_some() {
+            self.save_key(hash, key);
+        }
     }
 
     #[inline]

@@ -61,7 +61,7 @@ pub use bloom::{
 pub use capture::{CapturedLargeValue, Copied, Encode};
 pub use compressed::{compress, is_worth_trying, Compressed, CompressedRef, CompressedTotals};
 pub use container::Container;
-pub use databases::{client_key, Databases, KeyScope, Observer};
+pub use databases::{client_key, Databases, KeyScope, Observer, UndoLog};
 pub use defrag::{DefragCursor, MoveCounts, Mover, SlabUsage};
 pub use digest::Digest;
 pub use edited_str::EditedStr;

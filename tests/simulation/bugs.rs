@@ -88,6 +88,10 @@ bugs! {
     SurvivorResubmitted,
     /// A script that has run on its own thread is sent on without its identity.
     SlowScriptLosesIdentity,
+    /// A leader acknowledges a long script without a verdict.
+    LongScriptUnconfirmed,
+    /// A replica keeps the writes of a script that it has stopped.
+    StoppedScriptNotUndone,
 
     // The write path.
     /// A SET is acknowledged when it is proposed.
@@ -341,7 +345,11 @@ impl Bug {
         use Bug::*;
         matches!(
             self,
-            SlowScriptLosesIdentity | ClosedConnectionOverlooked | SubscriptionOutlivesClient
+            SlowScriptLosesIdentity
+                | LongScriptUnconfirmed
+                | StoppedScriptNotUndone
+                | ClosedConnectionOverlooked
+                | SubscriptionOutlivesClient
         )
     }
 
@@ -349,7 +357,9 @@ impl Bug {
     pub fn can_show_in(self, plan: &Plan) -> bool {
         use Bug::*;
         match self {
-            SlowScriptLosesIdentity => plan.slow_scripters > 0,
+            SlowScriptLosesIdentity | LongScriptUnconfirmed | StoppedScriptNotUndone => {
+                plan.slow_scripters > 0
+            }
             GapNotReported => plan.has_subscribers,
             WaiterLostWithLink => plan.consumers > 0,
             SilentNodeKeepsWaiters => plan.consumers > 0 && plan.faults.contains(&Fault::Pause),

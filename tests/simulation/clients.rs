@@ -524,7 +524,10 @@ impl Clients {
                 self.searches
                     .next(number, tags, unique, !context.plan.has_single_failures, rng)
             }
-            (Role::SlowScripter, _) => self.slow_scripts.next(tags, rng),
+            (Role::SlowScripter, _) => {
+                self.slow_scripts
+                    .next(tags, !context.plan.has_single_failures, rng)
+            }
             (Role::Rude, _) => unreachable!("it has its own connections"),
             (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),

@@ -149,7 +149,8 @@ impl Oracle {
     pub fn restored(&mut self, group: &GroupReplica) {
         let key = (group.id, group.applied().0);
         // Before its first entry a replica has nothing, or its group's initial state.
-        if key.1 == Index::ZERO || !self.checks_log_of(group) {
+        // One that awaits a verdict is in the middle of an entry, and is compared when it has applied that.
+        if key.1 == Index::ZERO || group.awaits_verdict() || !self.checks_log_of(group) {
             return;
         }
         let digest = digest(group);

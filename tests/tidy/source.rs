@@ -33,6 +33,7 @@ impl SourceTree {
             "src/lib.rs",
             "src/bin/ringfort/main.rs",
             "cluster/src/lib.rs",
+            "src/commands/build.rs",
         ];
         for root in own.into_iter().chain(loads.iter().map(String::as_str)) {
             tree.walk(PathBuf::from(root), false);

@@ -45,7 +45,7 @@ impl Replica {
         let unstable = &raft.raft_log.unstable;
         let is_at_rest = self.in_flight.is_none()
             && self.solo.is_none()
-            && self.delivered == self.applied
+            && (self.delivered == self.applied || self.is_stalled)
             && unstable.entries.is_empty()
             && unstable.snapshot.is_none();
         let is_free = raft.state != StateRole::Leader && raft.term < force.term.get();
@@ -60,6 +60,9 @@ impl Replica {
         };
         let (state, before) = (self.hard_state(), self.membership());
         self.drop_ties();
+        // The new `raft` delivers the entries of a stalled driver again.
+        self.delivered = self.applied;
+        self.changes_due.clear();
         self.begin_alone(state, forced, force.term);
         let appended = self.append_change(&change);
         let at = appended.expect("a new leader has room for an entry").index;

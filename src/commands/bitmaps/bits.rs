@@ -38,20 +38,22 @@ pub fn setbit(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
         }
     };
     expect_change(keyspace, call, reply)?;
-    let (was, grows) = keyspace.edit_str(call.arg(1), call.now, |bytes| {
-        let was = bit(StrRef::Bytes(bytes), offset);
-        let place = (offset / 8) as usize;
-        let grows = bytes.len() <= place;
-        bytes.lengthen(place + 1);
-        if on {
-            bytes[place] |= mask(offset);
-        } else {
-            bytes[place] &= !mask(offset);
-        }
-        (was, grows)
-    })?;
+    let (key, place) = (call.arg(1), (offset / 8) as usize);
+    let (was, grows) =
+        keyspace.edit_str_within(key, call.now, Some(place..place + 1), |bytes| {
+            let was = bit(StrRef::Bytes(bytes), offset);
+            reply.count_bytes(place.saturating_sub(bytes.len()));
+            let grows = bytes.len() <= place;
+            bytes.lengthen(place + 1);
+            if on {
+                bytes[place] |= mask(offset);
+            } else {
+                bytes[place] &= !mask(offset);
+            }
+            (was, grows)
+        })?;
     if was != on || grows {
-        keyspace.notify(STRING, "setbit", call.arg(1));
+        keyspace.notify(STRING, "setbit", key);
     }
     reply.int(was.into());
     Ok(())

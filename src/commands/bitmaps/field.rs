@@ -67,12 +67,14 @@ type Operations = SmallVec<[Operation; 8]>;
 pub fn bitfield(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let operations = operations(keyspace, call)?;
     let written = operations.iter().filter(|operation| operation.writes());
-    let Some(end) = written.map(Operation::end).max() else {
+    let Some(end) = written.clone().map(Operation::end).max() else {
         return read_all(keyspace, call, &operations, reply);
     };
     expect_change(keyspace, call, reply)?;
     let bytes_min = end.div_ceil(8) as usize;
-    let is_written = keyspace.edit_str(call.arg(1), call.now, |bytes| {
+    let ranges = written.map(|it| (it.offset / 8) as usize..it.end().div_ceil(8) as usize);
+    let is_written = keyspace.edit_str_within(call.arg(1), call.now, ranges, |bytes| {
+        reply.count_bytes(bytes_min.saturating_sub(bytes.len()));
         // The string grows even if every operation then fails, as in Redis.
         bytes.lengthen(bytes_min);
         reply.array(operations.len());

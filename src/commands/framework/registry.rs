@@ -35,6 +35,8 @@ pub struct Registered {
     pub is_special: bool,
     /// Whether it runs a script or a function that may write.
     pub is_writing_script: bool,
+    /// That, or a transaction that writes and so may contain scripts.
+    pub may_log_scripts: bool,
     /// Whether it stands for a write that was uploaded in parts.
     pub is_assembly: bool,
     /// Whether it works on a single key and can be routed to that key's group with no further checks.
@@ -248,6 +250,8 @@ impl Registry {
             .stands_for
             .and_then(|name| self.find(name.as_bytes()));
         let only_takes = !is_internal && !is_special && only_takes(command);
+        let is_writing_script =
+            command.is_scripting() && command.is_write() && !command.keys.is_empty();
         let registered = Box::leak(Box::new(Registered {
             command,
             name,
@@ -268,9 +272,9 @@ impl Registry {
             may_wait: command.waits.is_some(),
             is_special,
             is_assembly: command.name == crate::internal::uploads::ASSEMBLE,
-            is_writing_script: command.is_scripting()
-                && command.is_write()
-                && !command.keys.is_empty(),
+            is_writing_script,
+            may_log_scripts: is_writing_script
+                || command.keys_within.is_some() && command.is_write(),
             is_simple: is_simple && !is_internal,
             reads_named_keys: matches!(command.run, Run::Read(_)) && command.more_keys.is_none(),
             rights: known.map_or(id, |known| known.id),

@@ -4,7 +4,7 @@ use super::database_number;
 use crate::events::GENERIC;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
-use ringfort_store::{Databases, DetachedValue, Keyspace, KeyspaceEvent, Timestamp};
+use ringfort_store::{Databases, DetachedValue, Keyspace, KeyspaceEvent, Timestamp, ValueRef};
 
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
@@ -82,6 +82,9 @@ pub fn copy(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Comman
     let target = databases.keyspace_mut(target);
     match found {
         Some(held) if replace || !target.contains(to, call.now) => {
+            if let ValueRef::Str(string) = held.value.as_value_ref() {
+                reply.count_bytes(string.len());
+            }
             put(target, to, held, call.now);
             target.notify(GENERIC, "copy_to", to);
             reply.int(1);

@@ -2,8 +2,8 @@
 //! that runs scripts registers with its node ([`BusyScripts::join`]).
 
 use std::cell::{Cell, RefCell};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringfort_protocol::{Args, OwnedArgs};
@@ -13,7 +13,7 @@ use super::lua::sha1_hex;
 use super::texts;
 
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
-/// The reply to SCRIPT KILL for a script that is in the log.
+/// The reply to SCRIPT KILL for a script that has finished on its leader, or whose entry needs no verdict.
 pub const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
 /// What Redis answers while a script runs.
 pub const SCRIPT_RUNS: &str =
@@ -36,11 +36,11 @@ pub struct Busy {
     pub since: Instant,
     /// The worker whose thread it occupies until it ends; `None` if it runs on a background thread.
     worker: Option<u16>,
-    /// It cannot be killed, because it has written or is in the log.
+    /// It cannot be killed, because its writes have to stand.
     is_bound: bool,
     is_killed: AtomicBool,
-    /// Its effects are being recorded for followers.
-    is_recorded: AtomicBool,
+    /// Its followers wait for its effects or its verdict.
+    is_awaited: AtomicBool,
 }
 
 /// A running script, for the node's health report.
@@ -66,6 +66,9 @@ struct All {
     list: Mutex<Vec<Arc<Busy>>>,
     /// The number of scripts that occupy a worker thread.
     holding: AtomicUsize,
+    /// Set once the node is stopping: since when, and how many milliseconds a script may still run.
+    stopping: OnceLock<Instant>,
+    grace_ms: AtomicU64,
 }
 
 impl BusyScripts {
@@ -85,9 +88,44 @@ impl BusyScripts {
         }
     }
 
-    /// Whether this worker runs a script whose effects its followers will get.
-    pub fn is_recorded_by(&self, worker: u16) -> bool {
-        (self.list().iter()).any(|it| it.worker == Some(worker) && it.is_recorded.load(Relaxed))
+    /// Whether this worker runs a script for whose effects or verdict its followers wait.
+    pub fn is_awaited_by(&self, worker: u16) -> bool {
+        (self.list().iter()).any(|it| it.worker == Some(worker) && it.is_awaited.load(Relaxed))
+    }
+
+    /// Kills all present and future scripts that can be killed. Returns false if a worker runs another one.
+    pub fn stop(&self) -> bool {
+        self.0.stopping.get_or_init(Instant::now);
+        self.0.grace_ms.store(0, Relaxed);
+        !self.list().iter().any(|busy| busy.is_bound)
+    }
+
+    /// Like [`BusyScripts::stop`], but each script gets this much more time to finish.
+    pub fn stop_after(&self, grace: Duration) {
+        self.0.stopping.get_or_init(|| {
+            self.0.grace_ms.store(grace.as_millis() as u64, Relaxed);
+            Instant::now()
+        });
+    }
+
+    /// Kills all killable functions, or all killable scripts.
+    ///
+    /// # Errors
+    /// The error reply if there is nothing to kill.
+    pub fn kill(&self, functions: bool) -> Result<(), &'static str> {
+        let all = self.list();
+        let is_meant = |busy: &&Arc<Busy>| busy.function.is_some() == functions && !busy.is_bound;
+        let mut killed = all.iter().filter(is_meant).peekable();
+        if killed.peek().is_some() {
+            killed.for_each(|busy| busy.is_killed.store(true, Relaxed));
+            return Ok(());
+        }
+        Err(match all.first() {
+            None => NOT_BUSY,
+            _ if all.iter().any(|busy| busy.is_bound) => UNKILLABLE,
+            _ if functions => SCRIPT_RUNS,
+            _ => FUNCTION_RUNS,
+        })
     }
 
     /// The scripts that have run for at least `elapsed`, oldest first.
@@ -154,7 +192,7 @@ impl Entered {
             worker,
             is_bound,
             is_killed: AtomicBool::new(false),
-            is_recorded: AtomicBool::new(false),
+            is_awaited: AtomicBool::new(false),
         });
         let all = all();
         all.list().push(busy.clone());
@@ -177,12 +215,15 @@ impl Entered {
         });
     }
 
-    pub(super) fn set_recorded(&self, is_recorded: bool) {
-        self.0.is_recorded.store(is_recorded, Relaxed);
+    pub(super) fn set_awaited(&self, is_awaited: bool) {
+        self.0.is_awaited.store(is_awaited, Relaxed);
     }
 
     pub fn is_killed(&self) -> bool {
-        self.0.is_killed.load(Relaxed)
+        let (busy, all) = (&self.0, &self.1 .0);
+        let grace = || Duration::from_millis(all.grace_ms.load(Relaxed));
+        let is_late = |stop: &Instant| !busy.is_bound && busy.since.max(*stop).elapsed() >= grace();
+        busy.is_killed.load(Relaxed) || all.stopping.get().is_some_and(is_late)
     }
 }
 
@@ -253,29 +294,19 @@ pub fn offloaded() -> usize {
         .count()
 }
 
-/// Kills all killable functions, or all killable scripts.
-///
-/// # Errors
-/// The error reply if there is nothing to kill.
-pub fn kill(functions: bool) -> Result<(), &'static str> {
-    let all = all();
-    let all = all.list();
-    let is_meant = |busy: &&Arc<Busy>| busy.function.is_some() == functions;
-    let mut killed = all
-        .iter()
-        .filter(is_meant)
-        .filter(|busy| !busy.is_bound)
-        .peekable();
-    if killed.peek().is_some() {
-        killed.for_each(|busy| busy.is_killed.store(true, Relaxed));
-        return Ok(());
+/// [`BusyScripts::kill`] on this thread's node.
+pub(super) fn kill(functions: bool) -> Result<(), &'static str> {
+    all().kill(functions)
+}
+
+/// The reply to a kill that was sent to other nodes. Each answers with the text of its error, or with nothing if it has killed a script.
+pub fn kill_reply<'a>(answers: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+    let has = |text: &&str| answers.clone().any(|it| it == text.as_bytes());
+    let by_precedence = ["", UNKILLABLE, SCRIPT_RUNS, FUNCTION_RUNS];
+    match by_precedence.into_iter().find(has).unwrap_or(NOT_BUSY) {
+        "" => b"+OK\r\n".to_vec(),
+        error => format!("-{error}\r\n").into_bytes(),
     }
-    Err(match all.first() {
-        None => NOT_BUSY,
-        _ if all.iter().any(|busy| busy.is_bound) => UNKILLABLE,
-        _ if functions => SCRIPT_RUNS,
-        _ => FUNCTION_RUNS,
-    })
 }
 
 /// Whether a reply says that no script is running.

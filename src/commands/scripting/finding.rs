@@ -16,6 +16,8 @@ pub struct Hindrances {
     pub wants: bool,
     /// A script is long-running and can be deferred.
     pub is_put_off: bool,
+    /// See [`while_confined`].
+    is_confined: bool,
 }
 
 thread_local! {
@@ -58,6 +60,24 @@ pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
     }
     met.missing.dedup();
     (result, met)
+}
+
+/// Like [`while_finding`], on the data of a group instead of copies. A script stops at the first key of another group.
+pub fn while_confined<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
+    HINDRANCES.set(Some(Hindrances {
+        is_confined: true,
+        ..Hindrances::default()
+    }));
+    (run(), HINDRANCES.take().unwrap_or_default())
+}
+
+pub(super) fn is_confined() -> bool {
+    HINDRANCES.with_borrow(|met| met.as_ref().is_some_and(|it| it.is_confined))
+}
+
+/// Whether a script of the current transaction could not complete.
+pub fn is_hindered() -> bool {
+    HINDRANCES.with_borrow(|met| met.as_ref().is_some_and(|it| it.wants || it.is_put_off))
 }
 
 /// Whether the current script is part of such a transaction.

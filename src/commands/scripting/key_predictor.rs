@@ -262,6 +262,8 @@ struct KeyPatterns {
     candidates: Vec<MadeKey>,
     takes_long: bool,
     needs_entries: bool,
+    /// A call has failed to complete in the group of its declared keys.
+    leaves_group: bool,
     calls: u32,
 }
 
@@ -295,15 +297,33 @@ pub struct KeyPredictor {
 impl KeyPredictor {
     pub fn learn(&mut self, samples: Vec<KeySample>) {
         for sample in samples {
-            if self.scripts.len() >= SCRIPTS_MAX && !self.scripts.contains_key(&sample.sha) {
-                self.scripts.clear();
-            }
-            let patterns = self.scripts.entry(sample.sha).or_default();
+            let patterns = self.patterns_of(sample.sha);
             patterns.takes_long |= sample.took_long;
             patterns.needs_entries |= sample.needs_entries;
             for made in sample.missed {
                 patterns.learn(made);
             }
+        }
+    }
+
+    fn patterns_of(&mut self, sha: Sha) -> &mut KeyPatterns {
+        if self.scripts.len() >= SCRIPTS_MAX && !self.scripts.contains_key(&sha) {
+            self.scripts.clear();
+        }
+        self.scripts.entry(sha).or_default()
+    }
+
+    /// Whether a call's script may well complete in one group. False for functions, which are not tracked.
+    pub fn may_stay_in_group(&self, call: &Args) -> bool {
+        lua::digest_of(call.at(1)).is_some_and(|sha| {
+            !(self.scripts.get(&sha)).is_some_and(|it| it.leaves_group || it.takes_long)
+        })
+    }
+
+    /// Records that the call has not.
+    pub fn has_left_group(&mut self, call: &Args) {
+        if let Some(sha) = lua::digest_of(call.at(1)) {
+            self.patterns_of(sha).leaves_group = true;
         }
     }
 

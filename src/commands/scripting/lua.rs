@@ -1,6 +1,6 @@
 //! Runs scripts. Each thread has one Lua state and caches its compiled scripts.
 //!
-//! Every script starts from the same observable state on every replica; `globals` and `limits` ensure that.
+//! Every script starts from the same observable state on every replica; `globals`, `limits` and `determinism.h` ensure that.
 
 mod base;
 mod bits;
@@ -24,6 +24,7 @@ mod structs;
 #[cfg(test)]
 mod tests;
 mod text;
+mod watch;
 
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
@@ -40,18 +41,22 @@ use super::finding;
 use super::key_predictor;
 use super::own_keys::names_its_keys;
 use super::shebang::{self, ScriptFlags};
+use super::supervised::{self, Runner};
 use super::terms::Terms;
 use super::texts;
 use library::Loading;
 use limits::{Excess, ScriptMemory};
-use running::{keep_published, while_running, Buffers};
+use running::{while_running, Buffers};
 use stack::{ffi, Stack, REGISTRY};
 use steps::{learn, run, Discovery, ProtectedCall};
 
 pub use library::{is_name, Function, NAME};
 pub use loan::{Borrower, Loan};
 pub use redis::sha1_hex;
-pub use running::{take_published, Data, RunningScript, Said};
+pub use running::{
+    keep_published, published_count, take_published, take_published_after, Data, RunningScript,
+    Said,
+};
 
 /// The maximum number and total text size of a thread's compiled scripts. Beyond that the cache is cleared, so that a
 /// client that generates a new script for each call cannot exhaust memory.
@@ -341,6 +346,13 @@ impl Lua {
         reply: &mut Reply,
     ) {
         tally::script_begins();
+        running.watch.supervised = supervised::current();
+        let runner = running.watch.supervised.map(|it| it.runner);
+        if let (Some(Runner::Proposer | Runner::Replica), Data::Write(databases)) =
+            (runner, &mut running.data)
+        {
+            databases.begin_undo();
+        }
         let may_end = running.budget.may_be_put_off() || running.found_keys.is_some();
         if running.found_keys.is_some() {
             key_predictor::begins();
@@ -367,6 +379,9 @@ impl Lua {
             if running.excess.is_some() || !finding::may_assume(&running.wanted) {
                 running.excess = Some(Excess::Wants);
             }
+        }
+        if runner.is_some() {
+            end_supervision(&mut running, name);
         }
         if let Some(excess) = running.excess {
             reply.rewind(mark);
@@ -444,7 +459,7 @@ impl Lua {
         let step: *mut T = step;
         // SAFETY: the state is open, and the function gets what it expects.
         let (status, left) = unsafe {
-            (*self.memory).begin(running.collects);
+            (*self.memory).begin(running.collects, running.watch.processed_max());
             limits::count_instructions(self.stack());
             let status = while_running(running, || ffi::lua_cpcall(self.state, call, step.cast()));
             (status, (*self.memory).end())
@@ -480,17 +495,40 @@ impl Lua {
     }
 }
 
-/// Whether the code contains any keyword that allows a loop or recursion.
+/// Whether the code has a keyword that allows a loop or recursion.
 fn may_loop(body: &[u8]) -> bool {
-    let words: [&[u8]; 4] = [b"for", b"while", b"repeat", b"function"];
-    words
-        .iter()
-        .any(|word| memchr::memmem::find(body, word).is_some())
+    let has = |word: &str| memchr::memmem::find(body, word.as_bytes()).is_some();
+    ["for", "while", "repeat", "function"].into_iter().any(has)
+}
+
+/// Reports the end of a supervised script.
+fn end_supervision(running: &mut RunningScript, name: &[u8]) {
+    let work = running.work();
+    running.is_undone = match running.excess {
+        Some(Excess::Killed) => true,
+        // Otherwise every replica would spend the same time and memory on it.
+        Some(Excess::Instructions | Excess::Memory) => running.watch.needs_verdict(work),
+        _ => false,
+    };
+    let excess = running.excess.filter(|_| running.is_undone);
+    supervised::script_ended(work, excess.map(|it| error_of(it, running, name)));
+}
+
+/// The text of the error for a script that was killed or has exceeded a limit.
+fn error_of(excess: Excess, running: &RunningScript, name: &[u8]) -> String {
+    let (text, name) = (
+        limits::text_of(excess, running),
+        String::from_utf8_lossy(name),
+    );
+    match (excess, &running.ended_at[..]) {
+        (Excess::Killed, "") => format!("{text} script: {name}."),
+        (Excess::Killed, place) => format!("{text} script: {name}, on {place}."),
+        _ => text,
+    }
 }
 
 /// Writes the reply for a script that was stopped before it completed.
 fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut Reply) {
-    let text = limits::text_of(excess, running);
     match excess {
         Excess::PutOff => {
             finding::puts_off();
@@ -502,11 +540,9 @@ fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut R
             finding::misses(&running.wanted);
             running.wanted.write(reply);
         }
-        Excess::Killed => {
-            let name = String::from_utf8_lossy(name);
-            reply.error(&format!("{text} script: {name}, on {}.", running.ended_at));
+        Excess::Killed | Excess::Instructions | Excess::Memory | Excess::Undecided => {
+            reply.error(&error_of(excess, running, name));
         }
-        Excess::Instructions | Excess::Memory => reply.error(&text),
     }
 }
 

@@ -7,7 +7,7 @@ use ringfort_store::Databases;
 use super::cache::{parse_sha, Scripts, Sha};
 use super::{busy, eval};
 
-/// The part of a command that involves the script caches of other nodes.
+/// The part of a command that involves the scripts of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScriptTask {
     /// SCRIPT LOAD of a new script: send it to the other nodes.
@@ -18,6 +18,8 @@ pub enum ScriptTask {
     Queued(Sha),
     /// SCRIPT FLUSH.
     Flush,
+    /// SCRIPT KILL or FUNCTION KILL has found nothing to kill on this node.
+    Kill { functions: bool },
 }
 
 pub fn load(
@@ -87,7 +89,7 @@ pub fn flush(
     Ok(())
 }
 
-/// SCRIPT KILL and FUNCTION KILL. If nothing is running here, the node asks the other nodes (RF.KILL).
+/// SCRIPT KILL and FUNCTION KILL. If nothing is running here, the node asks the other nodes.
 pub fn kill(_: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let functions = call.is_word(0, "FUNCTION");
     busy::kill(functions).map_err(CommandError::new)?;
@@ -95,7 +97,7 @@ pub fn kill(_: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
-/// RF.KILL: the same, sent to every node. A failure is a status reply and not an error, because another node may
+/// RF.KILL: the same, sent to every group before semantics version 11. A failure is a status reply and not an error, because another node may
 /// succeed.
 pub fn kill_here(_: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     match busy::kill(call.is_word(1, "FUNCTION")) {

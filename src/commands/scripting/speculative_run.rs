@@ -11,6 +11,7 @@ use ringfort_store::Databases;
 
 use super::busy::{self, Entered};
 use super::lua::{take_published, Borrower, Data, Said, LOST, TRIED};
+use super::supervised::{supervise, Ending, Runner};
 use super::terms::Terms;
 use super::{eval, fcall};
 
@@ -29,9 +30,9 @@ pub struct SpeculativeRun {
 pub enum SpeculationOutcome {
     /// It completed. The reply is valid if the data did not change during the run.
     Ended,
-    /// It exceeded a limit. Any writes went only to scratch data or to copies.
+    /// It soon exceeded a limit. Any writes went only to scratch data.
     Stopped,
-    /// SCRIPT KILL stopped it. Any copies that it wrote to must be discarded.
+    /// SCRIPT KILL stopped it, or a limit after it had run long.
     Killed,
     /// It is about to write.
     Writes,
@@ -43,7 +44,7 @@ pub enum SpeculationOutcome {
 pub enum SpeculationData<'a> {
     /// Data borrowed from its group.
     Borrowed(&'a Borrower),
-    /// Its own data: it declares no keys, or works on copies.
+    /// Its own data: it declares no keys.
     Nowhere(&'a mut Databases),
 }
 
@@ -56,21 +57,19 @@ pub fn try_out(call: &Call, place: SpeculationData, busy: Entered) -> Speculativ
         SpeculationData::Borrowed(borrower) => Data::Lent(borrower),
         SpeculationData::Nowhere(databases) => Data::Write(databases),
     };
-    let was_killed = busy::while_speculating(busy, || {
-        let mut writer = Reply::new(&mut reply, call.proto);
-        if let Err(error) = run(data, call, &mut writer) {
-            writer.rewind(0);
-            error.write(&mut writer);
-        }
-        busy::is_killed_here()
+    let ((), ending) = busy::while_speculating(busy, || {
+        supervise(Runner::Coordinator, || {
+            let mut writer = Reply::new(&mut reply, call.proto);
+            if let Err(error) = run(data, call, &mut writer) {
+                writer.rewind(0);
+                error.write(&mut writer);
+            }
+        })
     });
     let outcome = match &reply {
         reply if reply.starts_with(TRIED) => SpeculationOutcome::Writes,
         reply if reply.starts_with(LOST) => SpeculationOutcome::Lost,
-        // It may have completed despite the kill.
-        reply if was_killed && reply.starts_with(b"-ERR Script killed ") => {
-            SpeculationOutcome::Killed
-        }
+        _ if ending != Ending::Short => SpeculationOutcome::Killed,
         reply if reply.starts_with(b"-ERR the script was ended") => SpeculationOutcome::Stopped,
         _ => SpeculationOutcome::Ended,
     };

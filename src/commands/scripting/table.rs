@@ -5,7 +5,7 @@ use crate::framework::spec::{
 };
 use crate::help::HELP;
 
-use super::{eval, script};
+use super::{eval, script, supervised};
 
 pub(super) const READ_NOTES: &str = "the script decides what it reads";
 pub(super) const WRITE_NOTES: &str = "the script decides what it reads and writes";
@@ -109,11 +109,23 @@ pub static COMMANDS: &[Command] = &[
         ..EVAL_RO
     },
     Command {
+        name: supervised::VERDICT,
+        since: "7.2.0",
+        family: CommandFamily::Server,
+        complexity: "O(1)",
+        summary: "Says whether a long script of an earlier entry has finished.",
+        arity: Arity::Exact(4),
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        run: Run::Databases(supervised::verdict),
+        semantics: supervised::VERDICTS_SINCE,
+        ..Command::BASE
+    },
+    Command {
         name: "RF.KILL",
         since: "7.2.0",
         family: CommandFamily::Server,
         complexity: "O(1)",
-        summary: "Kills the scripts or functions of a node that have written nothing.",
+        summary: "Kills the scripts or functions of a node.",
         arity: Arity::Exact(2),
         flags: Flags::READONLY.and(Flags::INTERNAL),
         run: Run::View(script::kill_here),

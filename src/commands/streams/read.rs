@@ -79,7 +79,7 @@ pub(super) fn expect_range(
     reply: &Reply,
 ) -> Result<(), TooLong> {
     let most = count.min(stream.len());
-    if reply.expect(most).is_ok() {
+    if reply.is_short(most) {
         return Ok(());
     }
     reply.expect(most.min(stream.count_about(start, end, COUNTED_MAX)))

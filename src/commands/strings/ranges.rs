@@ -53,8 +53,9 @@ pub fn append(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
         return Ok(());
     };
     check_length(keyspace, string.len(), tail.len())?;
+    let end = Some(string.len()..string.len() + tail.len());
     expect_change(keyspace, call, reply)?;
-    let length = keyspace.edit_str(key, call.now, |bytes| {
+    let length = keyspace.edit_str_within(key, call.now, end, |bytes| {
         bytes.extend_from_slice(tail);
         bytes.len()
     })?;
@@ -75,8 +76,9 @@ pub fn setrange(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
     }
     check_length(keyspace, offset, patch.len())?;
     expect_change(keyspace, call, reply)?;
-    let length = keyspace.edit_str(key, call.now, |bytes| {
-        let end = offset + patch.len();
+    let end = offset + patch.len();
+    reply.count_bytes(end.saturating_sub(old_length));
+    let length = keyspace.edit_str_within(key, call.now, Some(offset..end), |bytes| {
         bytes.lengthen(end);
         bytes[offset..end].copy_from_slice(patch);
         bytes.len()

@@ -23,6 +23,7 @@ use super::super::element::expect_values;
 use super::super::scripting::{self, WantedKeys, FOUND_RUNS_MAX, FOUND_VALUES_MAX};
 use super::super::tally;
 use super::super::{Call, CommandError, CommandResult};
+use super::confined;
 use super::guards::{self, Guard};
 use super::queue::{QueuedCommand, WatchedKeys};
 use crate::framework::registry::{for_each_key, registry, Registered};
@@ -63,6 +64,15 @@ pub static COMMANDS: &[Command] = &[
         summary: "Runs the commands of a transaction, regardless of maxmemory.",
         flags: WRITE,
         run: Run::Databases(exec),
+        ..PACKED
+    },
+    Command {
+        name: confined::EXEC_CONFINED,
+        summary:
+            "Runs the commands of a transaction, unless its scripts need keys of other groups.",
+        flags: WRITE.and(Flags::DENYOOM),
+        run: Run::Databases(confined::exec),
+        semantics: confined::CONFINED_SINCE,
         ..PACKED
     },
     Command {
@@ -248,6 +258,8 @@ pub fn has_guards(command: &Command, args: &Args) -> bool {
 /// Whether a call has nested commands, at least one of which is a script.
 pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     let is_script = |item| match item {
+        // Every EXEC that is applied gets here, so most commands are not looked up.
+        Item::Command { args, .. } if !may_name_script(args.at(0)) => false,
         Item::Command { args, .. } => {
             let within = registry().called(&args, None);
             within.is_none_or(|within| within.command.is_scripting())
@@ -255,6 +267,13 @@ pub fn holds_scripts(command: &Command, args: &Args) -> bool {
         _ => false,
     };
     command.keys_within.is_some() && Items::new(*args).any(is_script)
+}
+
+fn may_name_script(name: &[u8]) -> bool {
+    let starts = |with: &str| {
+        (name.get(..with.len())).is_some_and(|it| it.eq_ignore_ascii_case(with.as_bytes()))
+    };
+    ["EVAL", "FCALL", "RF."].into_iter().any(starts)
 }
 
 /// Whether a call can run on copies from the selected database alone. A script counts if it can be run again, because it

@@ -1,4 +1,4 @@
-//! SCRIPT LOAD, EXISTS and FLUSH in a cluster, and EVALSHA in MULTI.
+//! SCRIPT LOAD, EXISTS, FLUSH and KILL in a cluster, and EVALSHA in MULTI.
 
 use ringfort_node::api::OperatorRequest;
 use ringfort_node::scripting::sharing::{parse_sha, write_existing, ScriptTask};
@@ -7,6 +7,7 @@ use ringfort_protocol::{Proto, Reply};
 
 use super::functions::submit;
 use crate::script_copies::{fetch, share};
+use crate::script_kill::kill_elsewhere;
 
 /// Runs the task and returns its command's reply, which is the same in RESP2 and RESP3.
 pub async fn run(shared: &Shared, task: ScriptTask) -> Vec<u8> {
@@ -26,6 +27,7 @@ pub async fn run(shared: &Shared, task: ScriptTask) -> Vec<u8> {
             fetch(shared, std::iter::once(sha)).await;
             Reply::new(&mut out, Proto::Resp2).simple("QUEUED");
         }
+        ScriptTask::Kill { functions } => out = kill_elsewhere(shared, functions).await,
         ScriptTask::Flush => {
             out = submit(shared, OperatorRequest::FlushScripts, "the scripts").await;
         }

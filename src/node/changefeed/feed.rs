@@ -278,7 +278,7 @@ impl FeedWriter {
         self.is_on
     }
 
-    /// Records an entry that is about to be applied.
+    /// Records an entry, if the feed is on.
     #[inline(always)]
     pub fn note(&mut self, group: GroupId, entry: &LogEntry) {
         if self.is_on {

@@ -54,7 +54,12 @@ impl GroupImage {
         let loaded =
             LoadedSnapshot::of_records(meta, records, records.len() as u64, databases, seed)?;
         let replica = placeholder(group);
-        Ok(Self(loaded.into_group(replica)))
+        Ok(Self::of(loaded.into_group(replica)))
+    }
+
+    fn of(mut group: GroupReplica) -> Self {
+        group.expect_settled_entries();
+        Self(group)
     }
 
     /// Sets the slots that it has unless a split has set others. Scripts and splits depend on them.
@@ -92,7 +97,7 @@ impl GroupImage {
         let empty = Databases::new(0, self.0.databases.seed(), *self.0.databases.limits());
         let mut group = GroupReplica::new(id, empty, placeholder(id), start, self.clock());
         group.begin_as(child, None);
-        Some((id, Self(group)))
+        Some((id, Self::of(group)))
     }
 
     /// The last applied entry.

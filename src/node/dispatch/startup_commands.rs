@@ -16,6 +16,7 @@ pub use ringfort_commands::scripting::busy::{set_hook as set_script_hook, SCRIPT
 use crate::host::NodeHost;
 use crate::metrics::report::ServingState;
 use crate::os::clock::wall_clock;
+use crate::os::process;
 use crate::shared::Shared;
 
 /// Redis' text. Clients retry on it.
@@ -206,6 +207,15 @@ impl EarlyCommands {
             None => EarlyOutcome::Answered,
         }
     }
+}
+
+/// Carries out [`EarlyOutcome::Ends`]. The shutdown needs the workers, so it ends their scripts, or else the process.
+pub fn shut_down(shared: &Shared) {
+    if !shared.busy_scripts.stop() {
+        tracing::warn!("SHUTDOWN during a script that cannot be killed; stopping immediately");
+        std::process::exit(0);
+    }
+    process::end_in_order();
 }
 
 fn refuse(session: &mut Session, mut reply: Reply, text: &str) -> EarlyOutcome {

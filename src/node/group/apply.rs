@@ -4,7 +4,7 @@ use ringfort_cluster::entry::SEMANTICS_FIRST;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{codec, Batch, LogEntry, Stamp};
+use ringfort_cluster::{codec, Batch, LogEntry, Stamp, Term};
 use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
@@ -14,9 +14,10 @@ use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Fla
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
 
-use super::large_apply::{Progress, Work};
+use super::large_apply::{Hindrance, Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
 use super::split::split_in;
+use super::verdicts::{runs_scripts, ScriptCommand};
 use super::{once, GroupReplica, InFlight, ReplySink};
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
@@ -30,6 +31,7 @@ struct Applying<'a> {
     reads: &'a [u8],
     /// It was proposed here, so its commands get replies.
     is_local: bool,
+    term: Term,
     is_prefetched: bool,
     progress: Progress,
 }
@@ -50,7 +52,7 @@ impl Applying<'_> {
 
 impl GroupReplica {
     /// Applies a committed entry: on leaders, on followers and in a replay. Returns false if the
-    /// entry waits for a large write; [`GroupReplica::resume`] then returns it.
+    /// entry is paused; [`GroupReplica::resume`] or [`GroupReplica::take_decided`] then returns it.
     ///
     /// # Panics
     /// If the entry cannot be decoded. Its checksum was verified, so that is a bug, and continuing
@@ -117,6 +119,7 @@ impl GroupReplica {
             semantics,
             reads: &[],
             is_local: turn.is_some(),
+            term: entry.term,
             is_prefetched: false,
             progress,
         };
@@ -132,17 +135,17 @@ impl GroupReplica {
             // The node that proposed the entry publishes the messages of its scripts.
             drop(scripting::take_published());
             let progress = Progress::after(applying.progress.writes, 0);
-            return large.is_none_or(|(_, work)| self.pause(entry, work, None, progress));
+            return large.is_none_or(|(_, why)| self.pause(entry, why, None, progress));
         };
         debug_assert!(turn.commands.are_in(&batch()) && batch().stamp() == stamp);
         (applying.reads, applying.is_prefetched) = (&turn.reads, turn.is_prefetched);
         applying.progress.attached = std::mem::take(&mut turn.attached);
         applying.progress.attached.reverse();
-        if let Some((at, work)) = self.run_commands(&mut turn.commands, &mut applying, replies) {
+        if let Some((at, why)) = self.run_commands(&mut turn.commands, &mut applying, replies) {
             let progress = Progress::after(applying.progress.writes, at);
             turn.attached = applying.progress.attached;
             turn.attached.reverse();
-            return self.pause(entry, work, Some(turn), progress);
+            return self.pause(entry, why, Some(turn), progress);
         }
         self.finish_turn(turn, replies);
         true
@@ -196,13 +199,13 @@ impl GroupReplica {
         }
     }
 
-    /// Runs commands in order. Stops at a large write, and returns its position and its work.
+    /// Runs commands in order. Stops at one that cannot be applied now, and returns its position.
     fn run_commands(
         &mut self,
         commands: &mut Commands,
         applying: &mut Applying,
         replies: &mut impl ReplySink,
-    ) -> Option<(usize, Work)> {
+    ) -> Option<(usize, Hindrance)> {
         let elements_max = replies.writes_elements_max();
         let writes_before = applying.progress.writes;
         for at in applying.progress.at..commands.list.len() {
@@ -244,15 +247,25 @@ impl GroupReplica {
             } else {
                 0
             });
-            if pending.command.is_writing_script {
-                let whole = self.run_script(pending, &call, applying.is_local);
+            if runs_scripts(pending.command, &call.args) {
+                let leads = self.replica.is_leader() && self.replica.term() == applying.term;
+                let command = ScriptCommand {
+                    position: applying.progress.writes,
+                    is_proposer: applying.is_local && leads,
+                    is_local: applying.is_local,
+                    decided: applying.progress.decided.take(),
+                };
+                let whole = match self.run_script(pending, &call, command, replies) {
+                    Ok(whole) => whole,
+                    Err(undecided) => return Some((at, Hindrance::Script(undecided))),
+                };
                 let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
                 self.finish_write(pending, &args, run, applying, replies);
                 continue;
             }
             if pending.command.is_assembly {
                 match self.run_uploaded(pending, &call, applying, replies) {
-                    Some(work) => return Some((at, work)),
+                    Some(work) => return Some((at, Hindrance::Write(work))),
                     None => continue,
                 }
             }
@@ -260,7 +273,7 @@ impl GroupReplica {
                 Some((_, values)) => self.run_with(pending, &call, values),
                 None if self.run_write(pending, &call, elements_max) => {}
                 None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
-                None => return Some((at, self.large_work(pending, &call))),
+                None => return Some((at, Hindrance::Write(self.large_work(pending, &call)))),
             }
             self.finish_write(pending, &call.args, run, applying, replies);
             if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {

@@ -8,8 +8,9 @@ use ringfort_cluster::Index;
 use super::GroupReplica;
 use crate::request::target::ReplyTo;
 use ringfort_commands::scripting::{code_args, CalledCode, Sha};
+use ringfort_commands::transactions::confined::confined;
 use ringfort_commands::{registry, CommandError, Registered};
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{Databases, WriteId};
 
 /// Bytes of code that a group stores. Beyond this it drops all of it.
@@ -98,7 +99,7 @@ impl Codes {
 }
 
 impl GroupReplica {
-    /// As [`GroupReplica::queue_write_once`], for a call of a script or a function.
+    /// As [`GroupReplica::queue_write_once`], for a call of a script or a function, or an RF.EXECCONFINED.
     #[inline(never)]
     pub fn queue_script(
         &mut self,
@@ -108,23 +109,39 @@ impl GroupReplica {
         command: &'static Registered,
         target: ReplyTo,
     ) -> Result<usize, CommandError> {
-        let Some(callee) = CalledCode::of(args, self.semantics) else {
-            return self.queue_write_once(id, database, args, command, None, target);
-        };
-        let applied = self.applied.0;
         let mut bytes = 0;
-        if !self.codes.knows(&callee.digest, &self.databases, applied) {
+        let call = match command.is_writing_script {
+            true => self.store_code(args, &mut bytes)?,
+            // A script whose code cannot be stored keeps it.
+            false => Some(confined(args, |it| self.store_code(it, &mut bytes).ok()?)),
+        };
+        let args = call.as_ref().map_or(*args, OwnedArgs::as_args);
+        Ok(bytes + self.queue_write_once(id, database, &args, command, None, target)?)
+    }
+
+    /// Returns the call without its code, if the group will have that. Adds what it has queued for this to `bytes`.
+    fn store_code(
+        &mut self,
+        args: &Args,
+        bytes: &mut usize,
+    ) -> Result<Option<OwnedArgs>, CommandError> {
+        let Some(callee) = CalledCode::of(args, self.semantics) else {
+            return Ok(None);
+        };
+        if !self
+            .codes
+            .knows(&callee.digest, &self.databases, self.applied.0)
+        {
             if callee.is_script() && self.codes.is_first_call(callee.digest) {
-                return self.queue_write_once(id, database, args, command, None, target);
+                return Ok(None);
             }
             let must_clear = self.codes.add(&callee, &self.databases);
             let code = code_args(&callee, must_clear);
             let command = registry().find(b"RF.CODE").expect("it is declared");
             let added = self.queue_write(0, &code.as_args(), command, None, ReplyTo::NOBODY);
-            bytes = added.inspect_err(|_| self.codes.invalidate(None))?;
+            *bytes += added.inspect_err(|_| self.codes.invalidate(None))?;
         }
-        let call = callee.omit_from(args);
-        Ok(bytes + self.queue_write_once(id, database, &call.as_args(), command, None, target)?)
+        Ok(Some(callee.omit_from(args)))
     }
 }
 
@@ -132,7 +149,6 @@ impl GroupReplica {
 mod tests {
     use super::super::tests::Lone;
     use super::*;
-    use ringfort_protocol::OwnedArgs;
 
     /// A library whose function increments a key, padded to `bytes` with a comment.
     fn library(name: &str, bytes: usize) -> String {

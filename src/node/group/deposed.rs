@@ -84,7 +84,7 @@ impl GroupReplica {
                 pending.target = ReplyTo::NOBODY;
             }
         }
-        if !self.in_flight.is_empty() {
+        if !self.in_flight.is_empty() || self.awaits_verdict() {
             self.deposed.get_or_insert(Deposed { term, until });
         }
     }
@@ -112,7 +112,8 @@ impl GroupReplica {
     /// commands whose entries are lost, in order.
     #[inline]
     pub fn take_lost_commands(&mut self) -> Option<Vec<Forwarded>> {
-        self.deposed.take_if(|_| self.in_flight.is_empty())?;
+        let is_over = self.in_flight.is_empty() && !self.awaits_verdict();
+        self.deposed.take_if(|_| is_over)?;
         Some(std::mem::take(&mut self.returned))
     }
 

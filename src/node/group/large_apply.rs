@@ -1,6 +1,6 @@
 //! Applies a write over many elements (SPOP, ZREMRANGEBYRANK, SINTERSTORE ...) on another thread,
 //! on copy-on-write copies of its keys. The group applies nothing else until it is done. Reads
-//! continue, and see the keys as they were.
+//! continue, and see the keys as they were. A script that waits for its verdict pauses the group in the same way.
 
 use bytes::Bytes;
 use ringfort_cluster::LogEntry;
@@ -14,6 +14,7 @@ use ringfort_store::{
 };
 
 use super::image::Image;
+use super::verdicts::{has_scripts, Undecided};
 use super::zero_copy::Attached;
 use super::{once, GroupReplica, InFlight, PendingCommand, ReplySink};
 use crate::reply::io::Gathered;
@@ -64,6 +65,7 @@ enum Done {
     Decoded(Vec<Gathered>),
     /// The step only has to store this record.
     Prepared(TransactionId, PreparedRecord),
+    Decided(Box<Undecided>),
 }
 
 struct Written {
@@ -80,17 +82,66 @@ struct Written {
 /// The value with its version; None if the key was removed.
 type NewValue = Option<(DetachedValue, AccessHistory, u32)>;
 
-/// An entry that waits for a large write.
+/// Why a command cannot be applied now.
+pub(super) enum Hindrance {
+    Write(Work),
+    Script(Box<Undecided>),
+}
+
+/// An entry that waits for a large write or for a verdict.
 pub(super) struct Paused {
     entry: LogEntry,
     /// None if the entry was not proposed here, or its commands were abandoned.
     turn: Option<InFlight>,
     progress: Progress,
-    /// Until the worker takes it.
-    work: Option<Work>,
+    /// A write is here until the worker takes it.
+    hindrance: Option<Hindrance>,
     done: Option<Done>,
     /// Committed entries that follow it.
     queued: Vec<LogEntry>,
+    /// One of those, or the entry itself, runs a script.
+    pub has_scripts: bool,
+}
+
+impl Paused {
+    pub fn awaits_verdict(&self) -> bool {
+        self.undecided().is_some()
+    }
+
+    pub fn undecided(&self) -> Option<(&LogEntry, &Undecided)> {
+        match &self.hindrance {
+            Some(Hindrance::Script(undecided)) => Some((&self.entry, undecided)),
+            _ => None,
+        }
+    }
+
+    pub fn undecided_mut(&mut self) -> Option<&mut Undecided> {
+        match &mut self.hindrance {
+            Some(Hindrance::Script(undecided)) => Some(undecided),
+            _ => None,
+        }
+    }
+
+    /// Ends the wait for a verdict, if that is among the queued entries or among `later`.
+    fn find_verdict(&mut self, later: &[LogEntry]) -> bool {
+        let is_decided = |it: &mut Hindrance| match it {
+            Hindrance::Script(it) => {
+                it.search(&self.entry, &self.queued) || it.search(&self.entry, later)
+            }
+            Hindrance::Write(_) => false,
+        };
+        let Some(Hindrance::Script(decided)) = self.hindrance.take_if(is_decided) else {
+            return false;
+        };
+        self.done = Some(Done::Decided(decided));
+        true
+    }
+
+    fn take_entries(&mut self) -> Vec<LogEntry> {
+        let mut entries = vec![self.entry.clone()];
+        entries.append(&mut self.queued);
+        entries
+    }
 }
 
 /// How far an entry has been applied.
@@ -102,6 +153,8 @@ pub(super) struct Progress {
     pub writes: u64,
     /// Values for the remaining writes, the next one last.
     pub attached: Vec<Attached>,
+    /// The next command, if it has waited for its verdict.
+    pub decided: Option<Box<Undecided>>,
 }
 
 impl Progress {
@@ -109,7 +162,7 @@ impl Progress {
         Self {
             at,
             writes,
-            attached: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -247,12 +300,12 @@ impl GroupReplica {
         }
     }
 
-    /// Suspends an entry until `work` is done. Returns false, for [`GroupReplica::apply`].
+    /// Suspends an entry. Returns false, for [`GroupReplica::apply`].
     #[cold]
     pub(super) fn pause(
         &mut self,
         entry: &LogEntry,
-        work: Work,
+        hindrance: Hindrance,
         turn: Option<InFlight>,
         progress: Progress,
     ) -> bool {
@@ -261,19 +314,23 @@ impl GroupReplica {
             entry: entry.clone(),
             turn,
             progress,
-            work: Some(work),
+            hindrance: Some(hindrance),
             done: None,
             queued: Vec::new(),
+            has_scripts: has_scripts(entry),
         }));
         false
     }
 
     /// Takes the large write that the paused entry waits for, to run it on another thread.
     pub fn take_work(&mut self) -> Option<LargeApply> {
-        let paused = self.paused.as_mut()?;
+        let paused = self.paused.as_mut().filter(|it| !it.awaits_verdict())?;
+        let Hindrance::Write(work) = paused.hindrance.take()? else {
+            return None;
+        };
         Some(LargeApply {
             number: self.pauses,
-            work: paused.work.take()?,
+            work,
             entry: paused.entry.data.clone(),
         })
     }
@@ -285,16 +342,40 @@ impl GroupReplica {
             return Vec::new();
         };
         paused.done = Some(applied.done);
-        let mut entries = vec![paused.entry.clone()];
-        entries.append(&mut paused.queued);
-        entries
+        paused.take_entries()
     }
 
-    /// Queues an entry and returns true, unless the large write is done.
+    /// If the verdict for the paused entry has been delivered, returns the entries to apply now, starting with that one.
+    #[inline]
+    pub fn take_decided(&mut self) -> Option<Vec<LogEntry>> {
+        let paused = self.paused.as_mut()?;
+        paused.find_verdict(&[]).then_some(())?;
+        self.replica.set_stalled(false);
+        Some(paused.take_entries())
+    }
+
+    /// For a replay, which keeps the entries that follow a paused one. Returns whether that can be applied now.
+    pub(crate) fn find_verdict_in(&mut self, committed: &[LogEntry]) -> bool {
+        (self.paused.as_mut()).is_some_and(|it| it.find_verdict(committed))
+    }
+
+    /// Whether the paused entry and those behind it are certain to be applied as they were logged.
+    pub(crate) fn is_paused_without_scripts(&self) -> bool {
+        self.paused.as_ref().is_some_and(|it| !it.has_scripts)
+    }
+
+    /// Queues an entry and returns true, unless the wait is over.
     #[cold]
     pub(super) fn queue_if_paused(&mut self, entry: &LogEntry) -> bool {
-        let waiting = self.paused.as_mut().filter(|paused| paused.done.is_none());
-        waiting.map(|it| it.queued.push(entry.clone())).is_some()
+        let Some(paused) = self.paused.as_mut().filter(|it| it.done.is_none()) else {
+            return false;
+        };
+        // Raft delivers the entries again after a replay or a forced recovery.
+        if entry.index > paused.queued.last().unwrap_or(&paused.entry).index {
+            paused.has_scripts = paused.has_scripts || has_scripts(entry);
+            paused.queued.push(entry.clone());
+        }
+        true
     }
 
     /// Puts the result of the large write into effect, and returns where its entry continues.
@@ -318,6 +399,10 @@ impl GroupReplica {
                 let attached = turn.as_mut().map(|turn| &mut turn.attached);
                 let attached = attached.unwrap_or(&mut progress.attached);
                 attached.insert(0, (progress.at, values));
+                return (turn, progress);
+            }
+            Done::Decided(decided) => {
+                progress.decided = Some(decided);
                 return (turn, progress);
             }
             Done::Prepared(id, record) => {

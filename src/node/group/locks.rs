@@ -30,6 +30,12 @@ pub const LOST: &str = "RF.LOST the locks of the transaction are gone";
 /// An attempt to lock without waiting has met a conflict.
 pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
 
+/// The modes of RF.LOCKALL that renew the locks of a transaction whose command is running, and of one that waits for other locks.
+pub const RUNNING: &[u8] = b"RUNNING";
+pub const WAITING: &[u8] = b"WAITING";
+/// The first semantics version whose leaders know these.
+pub const RENEWALS_SINCE: u16 = 11;
+
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";
 
@@ -91,12 +97,20 @@ struct Hold {
     may_be_abandoned: bool,
     /// Its transaction may still be waiting at other groups.
     waits_elsewhere: bool,
+    /// What its coordinator has last reported, if it has taken long.
+    renewal: Option<Renewal>,
     /// Its effects are proposed or prepared.
     is_bound: bool,
     /// The step that ends it has been admitted.
     ends_soon: bool,
     /// Once this index is applied, the step that bound it is applied too, or never will be.
     log_end: Option<Index>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    Running,
+    Waiting,
 }
 
 struct Waiting {
@@ -193,6 +207,7 @@ impl Hold {
             since,
             may_be_abandoned: caller_of(target).is_some(),
             waits_elsewhere: false,
+            renewal: None,
             is_bound: false,
             ends_soon: false,
             log_end: None,
@@ -201,6 +216,10 @@ impl Hold {
 
     fn claim(&self) -> Option<&[Key]> {
         (!self.is_exclusive).then_some(&self.keys)
+    }
+
+    fn runs_long(&self) -> bool {
+        !self.is_bound && self.renewal == Some(Renewal::Running)
     }
 
     /// A local coordinator is still running the command. Such locks never expire: its steps cannot
@@ -244,11 +263,21 @@ impl Locks {
             .any(|hold| hold.is_bound && hold.is_exclusive)
     }
 
-    /// Whether a transaction holds at least [`LARGE_HOLD_KEYS`] keys, which makes it slow to repeat.
+    /// Whether a transaction would be slow to repeat: it has run long, or holds at least [`LARGE_HOLD_KEYS`] keys.
     pub(crate) fn has_large_hold(&self) -> bool {
-        self.holds
-            .values()
-            .any(|hold| hold.keys.len() >= LARGE_HOLD_KEYS)
+        (self.holds.values()).any(|hold| hold.keys.len() >= LARGE_HOLD_KEYS || hold.runs_long())
+    }
+
+    /// The coordinator of a transaction is alive, so its locks last as long as if they were new.
+    pub(super) fn renew(&mut self, id: TransactionId, is_running: bool, now: Monotonic) {
+        if let Some(hold) = self.holds.get_mut(&id).filter(|it| !it.is_bound) {
+            let renewal = if is_running {
+                Renewal::Running
+            } else {
+                Renewal::Waiting
+            };
+            (hold.since, hold.renewal) = (now, Some(renewal));
+        }
     }
 
     /// While it is closed, only transactions that have their locks go on. Everything else waits.
@@ -348,20 +377,23 @@ impl Locks {
     }
 
     /// Removes and returns the commands that have waited longer than `us_max`, presumably for an
-    /// unreachable decider. Waiting for a command that is running here, or with all groups locked, does not count.
+    /// unreachable decider. Waiting for a transaction that is known to be alive, or has all groups locked, does not count.
     pub(super) fn take_overdue(&mut self, now: Monotonic, us_max: u64) -> Vec<Forwarded> {
         if self.waiting.is_empty() {
             return Vec::new();
         }
-        let running = self
-            .holds
-            .values()
-            .filter(|hold| hold.is_running_here() || hold.is_exclusive && !hold.is_bound);
+        let running = self.holds.values().filter(|hold| {
+            let lasts = hold.is_exclusive || hold.renewal.is_some();
+            hold.is_running_here() || lasts && !hold.is_bound
+        });
         if running.clone().next().is_some() {
             // They may hold thousands of keys, of which few matter.
             let wanted = self.waiting.iter().flat_map(|it| it.claim.iter().flatten());
             let wanted: BTreeSet<&Key> = wanted.collect();
-            let holds_all = running.clone().any(|hold| hold.is_exclusive);
+            // Behind a long command, others also wait for those that are waiting for it.
+            let holds_all = running
+                .clone()
+                .any(|hold| hold.is_exclusive || hold.runs_long());
             let held = running.flat_map(|hold| &hold.keys);
             let held: BTreeSet<&Key> = held.filter(|key| wanted.contains(key)).collect();
             for waiting in &mut self.waiting {

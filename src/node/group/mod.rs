@@ -29,6 +29,7 @@ mod steps;
 pub(crate) mod time;
 mod unapplied_keys;
 pub mod values;
+mod verdicts;
 pub mod wanted;
 mod zero_copy;
 
@@ -52,7 +53,7 @@ pub use leased_reads::KeyToRead;
 pub use pending::PendingCommand;
 use pending::{hash_of, push_args, Added, Commands};
 pub(crate) use reads::answer_up_to;
-pub use replies::ReplySink;
+pub use replies::{ReplySink, SuspendedCall};
 use standing::GroupStanding;
 use zero_copy::Attached;
 
@@ -149,7 +150,7 @@ pub struct GroupReplica {
     /// The commands of such entries that were lost.
     returned: Vec<Forwarded>,
     open_run: Option<once::OpenRun>,
-    /// The entry that waits for a large write on another thread.
+    /// The entry that waits for a large write on another thread, or for a verdict.
     paused: Option<Box<large_apply::Paused>>,
     /// How often an entry was paused.
     pauses: u64,
@@ -158,6 +159,7 @@ pub struct GroupReplica {
     pub load: load::LoadMeter,
     codes: codes::Codes,
     effects: scripts::ScriptEffects,
+    verdicts: verdicts::Verdicts,
     /// Values for the writes of this turn.
     attached: Vec<Attached>,
     /// Entries that a replay has read, and that are not known to be committed yet.
@@ -216,6 +218,7 @@ impl GroupReplica {
             load: Default::default(),
             codes: codes::Codes::default(),
             effects: Default::default(),
+            verdicts: Default::default(),
             attached: Vec::new(),
             locks: None,
             snapshot_index: Index(0),
@@ -363,7 +366,7 @@ impl GroupReplica {
 
     /// Skips entries that are lost, with the operator's consent.
     pub(super) fn skip_to(&mut self, index: Index, term: Term) {
-        self.applied = (index, term);
+        (self.applied, self.paused) = ((index, term), None);
         self.unapplied.clear();
     }
 
@@ -375,7 +378,7 @@ impl GroupReplica {
         clock: Timestamp,
         topology: Option<Topology>,
     ) {
-        (self.paused, self.leased_reads, self.effects) = Default::default();
+        (self.paused, self.leased_reads, self.effects, self.verdicts) = Default::default();
         self.applied = (meta.index, meta.term);
         self.snapshot_index = meta.index;
         self.membership = meta.membership;
@@ -394,7 +397,7 @@ impl GroupReplica {
     /// Drops the data and the replica. No command may be pending.
     pub(crate) fn vacate(&mut self, empty: Databases, placeholder: Replica) {
         self.replica = placeholder;
-        (self.paused, self.leased_reads, self.effects) = Default::default();
+        (self.paused, self.leased_reads, self.effects, self.verdicts) = Default::default();
         self.membership = self.replica.membership();
         let mut before = std::mem::replace(&mut self.databases, empty);
         self.databases.take_over(&mut before);

@@ -3,8 +3,17 @@
 use super::PendingCommand;
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered};
+use ringfort_commands::tally::SlowCall;
 use ringfort_protocol::Args;
 use ringfort_store::KeyEvents;
+
+/// The timing of a command that has run, and whose reply has to wait.
+#[derive(Default)]
+pub struct SuspendedCall {
+    pub nanos: u64,
+    /// The slow commands that it has called.
+    pub slow: Vec<SlowCall>,
+}
 
 /// Takes the replies of commands as they are applied.
 pub trait ReplySink {
@@ -22,6 +31,13 @@ pub trait ReplySink {
 
     /// Takes the events of a command, if there are listeners. Called before its reply.
     fn heard(&mut self, _pending: Option<&PendingCommand>, _events: KeyEvents) {}
+
+    /// The command that has just run gets its reply only after [`ReplySink::resume_call`].
+    fn suspend_call(&mut self) -> SuspendedCall {
+        SuspendedCall::default()
+    }
+
+    fn resume_call(&mut self, _call: SuspendedCall) {}
 
     /// Whether any read waits for an RF.ANCHOR.
     fn awaits_anchors(&self) -> bool {

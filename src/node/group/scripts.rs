@@ -14,7 +14,8 @@ use ringfort_commands::scripting::{effects, with_code, with_script, PUT_OFF};
 use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 
-use super::{GroupReplica, PendingCommand};
+use super::verdicts::{ScriptCommand, Undecided};
+use super::{GroupReplica, PendingCommand, ReplySink};
 use crate::os::reached;
 
 /// The first semantics version whose nodes can receive effects.
@@ -32,38 +33,59 @@ pub(super) struct ScriptEffects {
 }
 
 impl GroupReplica {
-    /// Applies a call of a script or a function. Leaves its reply in `scratch` if it `is_local` or a session records it. Returns
+    /// Applies a command that runs scripts. Leaves its reply in `scratch` if it is local or a session records it. Returns
     /// its arguments with the code, if the log has omitted code that is needed for the reply.
+    ///
+    /// # Errors
+    /// It has to wait for a verdict.
     #[inline(never)]
     pub(super) fn run_script(
         &mut self,
         pending: &PendingCommand,
         call: &Call,
-        is_local: bool,
-    ) -> Option<OwnedArgs> {
+        command: ScriptCommand,
+        replies: &mut impl ReplySink,
+    ) -> Result<Option<OwnedArgs>, Box<Undecided>> {
+        if !pending.command.is_writing_script {
+            return self
+                .decide_script(pending, call, command, replies)
+                .map(|()| None);
+        }
         // The replica that has proposed it must also publish its messages and count its commands.
-        if !is_local && self.apply_effects(call).is_some() {
-            reached("scripts applied by their effects", 1);
-            return None;
+        if !command.is_local && command.decided.is_none() && self.apply_effects(call).is_some() {
+            return Ok(None);
         }
         let whole = with_script(&call.args, &self.databases);
         reached("stored scripts run", usize::from(whole.is_some()));
         let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
-        let has_followers = self.replica.is_leader() && !self.standing.decides_alone;
-        let mut run = || _ = self.run_write(pending, &Call { args, ..*call }, usize::MAX);
-        if !has_followers || call.semantics < EFFECTS_SINCE {
-            run();
-        } else if let Some(writes) = effects::record(run) {
-            self.add_effects(call.seed, &writes);
-        }
-        match self.scratch == PUT_OFF {
+        self.decide_script(pending, &Call { args, ..*call }, command, replies)?;
+        Ok(match self.scratch == PUT_OFF {
             // The group may have dropped the code by the time that it runs again.
             true => with_code(&call.args, &self.databases),
             false => whole,
-        }
+        })
     }
 
-    fn add_effects(&mut self, seed: u64, writes: &[u8]) {
+    /// Runs the command. Returns its writes, if the followers are to get them.
+    pub(super) fn run_recorded(
+        &mut self,
+        pending: &PendingCommand,
+        call: &Call,
+    ) -> Option<Vec<u8>> {
+        let has_followers = self.replica.is_leader() && !self.standing.decides_alone;
+        let mut run = || _ = self.run_write(pending, call, usize::MAX);
+        if has_followers && pending.command.is_writing_script && call.semantics >= EFFECTS_SINCE {
+            return effects::record(run);
+        }
+        run();
+        None
+    }
+
+    /// The script's reply must be in `scratch`.
+    pub(super) fn add_effects(&mut self, seed: u64, writes: Option<Vec<u8>>) {
+        let Some(writes) = writes.as_deref() else {
+            return;
+        };
         let is_recorded = self.databases.sessions.run().is_some();
         let reply = if is_recorded { &self.scratch[..] } else { &[] };
         let out = &mut self.effects.recorded;
@@ -85,7 +107,25 @@ impl GroupReplica {
         effects::apply(writes, &mut self.databases, call, &mut self.scratch).then_some(())?;
         reply.clone_into(&mut self.scratch);
         *all = all.slice_ref(rest);
+        reached("scripts applied by their effects", 1);
         Some(())
+    }
+
+    /// Applies the effects of a script that has waited for its verdict. They follow those of scripts that have run here.
+    pub(super) fn apply_later_effects(&mut self, call: &Call) -> bool {
+        let next = self.effects.received.front_mut();
+        if let Some((_, all)) = next.filter(|it| it.0 == self.applied.0.next()) {
+            let after_one = |it: &&[u8]| -> Option<usize> {
+                let (_, rest) = split_sized(it.get(size_of::<u64>()..)?)?;
+                Some(split_sized(rest)?.1.len())
+            };
+            let mut rests =
+                std::iter::successors(Some(&all[..]), |it| Some(&it[it.len() - after_one(it)?..]));
+            if let Some(own) = rests.find(|it| it.starts_with(&call.seed.to_le_bytes())) {
+                *all = all.slice_ref(own);
+            }
+        }
+        self.apply_effects(call).is_some()
     }
 
     /// Keeps the effects of the committed entry at `index` until it is applied.

@@ -5,11 +5,11 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
-use ringfort_commands::{for_each_key, Call};
+use ringfort_commands::{for_each_key, tally, Call};
 use ringfort_protocol::Args;
 use ringfort_store::{KeyEvents, Timestamp};
 
-use super::{GroupReplica, PendingCommand, ReplySink};
+use super::{GroupReplica, PendingCommand, ReplySink, SuspendedCall};
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
 use crate::request::line::CommandLine;
@@ -38,6 +38,19 @@ impl ReplySink for ReplyRouter {
 
     fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
         self.complete(pending.target, reply);
+    }
+
+    fn suspend_call(&mut self) -> SuspendedCall {
+        let (began, ended) = (self.last_reading(), self.start_clock());
+        SuspendedCall {
+            nanos: self.ticks.delta_as_nanos(began, ended),
+            slow: tally::take_slow(),
+        }
+    }
+
+    fn resume_call(&mut self, call: SuspendedCall) {
+        tally::give_back_slow(call.slow);
+        self.took(call.nanos);
     }
 
     #[inline]

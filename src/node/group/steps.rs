@@ -16,7 +16,9 @@ use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
 use super::locks::reservations::{Ticket, RESERVATIONS_SINCE, RESERVE};
-use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks, LOST, TAKEN, WAIT_US_MAX};
+use super::locks::{
+    caller_of, is_exclusive, key_of, Admission, Locks, LOST, RUNNING, TAKEN, WAITING, WAIT_US_MAX,
+};
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
@@ -25,10 +27,11 @@ use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
+const RENEWED: &str = "RF.RENEWED the step needs no reply";
 const NO_ID: &str = "ERR invalid transaction id";
 const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
 
-/// After this long, locks that nothing depends on expire.
+/// After this long, locks that nothing depends on expire, unless their coordinator renews them.
 const LOCKED_US_MAX: u64 = 5_000_000;
 /// Bytes of unapplied entries that are searched for a key.
 const SEARCHED_BYTES_MAX: usize = 64 << 10;
@@ -76,6 +79,10 @@ impl GroupReplica {
         match call.args.at(0) {
             b"RF.LOCKALL" if call.args.at(2) == PROBE => Admission::GoesOn,
             b"RF.LOCK" | b"RF.LOCKALL" => match LockOptions::split(call.args.at(2)).0 {
+                mode @ (RUNNING | WAITING) => {
+                    locks.renew(id, mode == RUNNING, now);
+                    Admission::Refused(RENEWED)
+                }
                 b"MORE" | LIST if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.holds(id) => Admission::GoesOn,

@@ -103,7 +103,22 @@ impl Lone {
         }
     }
 
+    /// Commits all proposals without applying them, after which the group cannot be used.
+    pub fn take_unapplied(&mut self) -> Vec<LogEntry> {
+        assert!(self.group.replica.ready(&mut self.outputs));
+        self.group.replica.persisted(&mut self.outputs);
+        std::mem::take(&mut self.outputs.committed)
+    }
+
     fn apply(&mut self) {
+        self.apply_delivered();
+        while let Some(entries) = self.group.take_decided() {
+            self.outputs.committed = entries;
+            self.apply_delivered();
+        }
+    }
+
+    fn apply_delivered(&mut self) {
         for entry in std::mem::take(&mut self.outputs.committed) {
             if self.group.apply(&entry, &mut self.recorded) {
                 self.group.replica.applied(entry.index);

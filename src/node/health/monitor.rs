@@ -440,7 +440,7 @@ fn of_script(script: &LongScript) -> NodeProblem {
     let (name, seconds) = (&script.name, script.elapsed.as_secs());
     let advice = match script.is_killable {
         true => "End it with SCRIPT KILL or FUNCTION KILL, or wait. The node's log shows how a script's source begins.",
-        false => "It may have written, so it cannot be killed: it ends by itself or at script-instructions-max. The node's log shows how a script's source begins.",
+        false => "It cannot be killed, because its writes have to stand: it has finished on its leader, or an older version has logged it. The node's log shows how a script's source begins.",
     };
     let (kind, severity, cause) = match script.worker {
         Some(worker) => {

@@ -5,7 +5,7 @@
 //! which the local replicas may answer at once, or one that has not asked for a key yet.
 
 use ringfort_commands::internal::exclusive::is_exclusive;
-use ringfort_commands::scripting::{self, WantedKeys};
+use ringfort_commands::scripting;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 use smallvec::SmallVec;
@@ -13,7 +13,8 @@ use smallvec::SmallVec;
 use super::cost::{has_many_keys, visits_whole_values, work_of, OFFLOAD_COST_MIN};
 use super::gathered::{database_range, named_keys, only_database};
 use super::many_keys::{prefetch, KeyLookup};
-use super::{scratch, MultiKeyHost};
+use super::scratch::{self, Executed};
+use super::MultiKeyHost;
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
 use crate::group::KeyToRead;
@@ -91,9 +92,8 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
         cx.io.note_duration(command, args, nanos, &target);
     }
     match outcome {
-        Err(error) => cx.complete_error(target, error.text()),
-        Ok(outcome) if outcome.reply.starts_with(scripting::WANTS) => {
-            let wanted = WantedKeys::read(&outcome.reply).unwrap_or_default();
+        Executed::Done(Err(error)) => cx.complete_error(target, error.text()),
+        Executed::Wants(wanted, _) => {
             if wanted.needs_restart() {
                 return host.run_as_transaction(invocation, target);
             }
@@ -102,11 +102,11 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
                 None => cx.complete_error(target, TOO_MANY_KEYS),
             }
         }
-        Ok(outcome) if outcome.reply == scripting::PUT_OFF => {
+        Executed::Slow => {
             let args = scripting::as_a_whole(args);
             host.run_as_transaction(&invocation.with_args(args.as_args()), target);
         }
-        Ok(outcome) => {
+        Executed::Done(Ok(outcome)) => {
             assert!(outcome.effects.is_empty(), "only a transaction may write");
             cx.io.complete_with(target, outcome.reply);
             // A client gets its script's own messages after the reply.

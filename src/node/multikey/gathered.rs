@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::exclusive::DatabaseWrite;
-use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrites};
+use ringfort_commands::internal::recording::{rename_effect, RecordedCommand};
 use ringfort_commands::internal::two_phase::Effect;
-use ringfort_commands::scripting::{Said, WantedKeys};
+use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::needs_one_database;
 use ringfort_commands::{for_each_key, put_args, Further};
-use ringfort_protocol::{OwnedArgs, Proto, Reply};
+use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
+use super::copy_run::EndedRun;
 use crate::group::image::{put_held, WORDS_BYTES};
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
@@ -41,18 +42,14 @@ pub struct GatheredOutcome {
     /// The large values in `effects`, so that local groups need not decode them from the log.
     pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
-    /// Set if scripts accessed further keys and ran as if those were missing.
-    pub assumed: Option<Box<AssumedRun>>,
 }
 
 /// A script run that is valid only if the keys that it could not see are missing.
-pub struct AssumedRun {
+pub(crate) struct AssumedRun {
     pub table: ScratchDatabases,
     pub now: Timestamp,
-    pub reply: Vec<u8>,
-    pub messages: Vec<Said>,
+    pub run: EndedRun,
     pub counts: RunCounts,
-    pub writes: RecordedWrites,
 }
 
 /// Statistics that are recorded only if the run is accepted.
@@ -75,7 +72,6 @@ impl GatheredOutcome {
             extended: BTreeMap::new(),
             values: Vec::new(),
             notifications: Notifications::default(),
-            assumed: None,
         }
     }
 
@@ -91,17 +87,6 @@ impl GatheredOutcome {
         for ((database, key), (group, held)) in std::mem::take(&mut self.extended) {
             let args = put_args(&key, held.form, 0, |out| put_held(&held, out));
             self.effects.push((group, Effect { database, args }));
-        }
-    }
-
-    /// The outcome of scripts that have run assuming that `missing` do not exist. Its reply
-    /// requests those keys.
-    pub fn assuming_missing(missing: &WantedKeys, run: AssumedRun) -> Self {
-        let mut wanted = Vec::new();
-        missing.write(&mut Reply::new(&mut wanted, Proto::Resp2));
-        Self {
-            assumed: Some(Box::new(run)),
-            ..Self::without_effects(wanted)
         }
     }
 }
@@ -186,16 +171,18 @@ impl ScratchDatabases {
 
     /// The outcome of a command that has run at the wall-clock time `now`. All nodes know the
     /// semantics version `semantics`.
-    pub fn outcome(
+    pub(crate) fn outcome(
         mut self,
-        recorded: RecordedWrites,
+        run: EndedRun,
         now: Timestamp,
         semantics: u16,
-        reply: Vec<u8>,
         group_of: impl Fn(&[u8]) -> GroupId,
     ) -> GatheredOutcome {
-        let mut outcome = GatheredOutcome::without_effects(reply);
-        outcome.notifications.events = self.databases.take_key_events(None).events;
+        let (recorded, mut outcome) = (run.writes, GatheredOutcome::without_effects(run.reply));
+        outcome.notifications = Notifications {
+            events: self.databases.take_key_events(None).events,
+            messages: run.messages,
+        };
         for write in recorded.databases {
             self.follow(write);
             outcome.database_effects.push(write.effect());

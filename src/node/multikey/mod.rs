@@ -4,6 +4,7 @@
 //!
 //! Each entry point has a predicate without side effects, so that the caller chooses the path.
 
+pub(crate) mod copy_run;
 pub(crate) mod cost;
 pub(crate) mod exec_parts;
 pub(crate) mod gather;

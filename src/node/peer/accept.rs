@@ -67,7 +67,7 @@ where
                 Ok(accepted)
                     if matches!(
                         accepted.dialer.purpose,
-                        Purpose::Health | Purpose::Execution
+                        Purpose::Health | Purpose::Execution | Purpose::Kill { .. }
                     ) =>
                 {
                     health::answer(accepted, &home).await;

@@ -78,6 +78,7 @@ impl Purpose {
             Self::Reports => 6,
             Self::Execution => 7,
             Self::Relay => 8,
+            Self::Kill { functions } => 9 + u8::from(functions),
         }
     }
 
@@ -91,6 +92,8 @@ impl Purpose {
             6 => Self::Reports,
             7 => Self::Execution,
             8 => Self::Relay,
+            9 => Self::Kill { functions: false },
+            10 => Self::Kill { functions: true },
             _ => return None,
         })
     }

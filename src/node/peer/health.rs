@@ -36,6 +36,25 @@ pub async fn fetch_health(
     target: DialTarget<'_>,
     connect_limit: Duration,
 ) -> Result<Vec<u8>, ProbeError> {
+    fetch(home, target, Purpose::Health, connect_limit).await
+}
+
+/// Kills the node's scripts or functions. Returns the text of its error, or nothing if it has killed any.
+pub async fn kill_scripts(
+    home: &LocalNode,
+    target: DialTarget<'_>,
+    functions: bool,
+    connect_limit: Duration,
+) -> Result<Vec<u8>, ProbeError> {
+    fetch(home, target, Purpose::Kill { functions }, connect_limit).await
+}
+
+async fn fetch(
+    home: &LocalNode,
+    target: DialTarget<'_>,
+    purpose: Purpose,
+    connect_limit: Duration,
+) -> Result<Vec<u8>, ProbeError> {
     fn unreachable(error: impl ToString) -> ProbeError {
         ProbeError::Unreachable(error.to_string())
     }
@@ -56,7 +75,7 @@ pub async fn fetch_health(
     let exchange = async {
         let secured = secure(home, target.address, stream).await;
         let (mut stream, _) = secured.map_err(unreachable)?;
-        let introduced = handshake::introduce(&mut stream, home, target.node, Purpose::Health, 0);
+        let introduced = handshake::introduce(&mut stream, home, target.node, purpose, 0);
         introduced.await.map_err(unreachable)?;
         let report = FrameReader::new(REPORT_BYTES_MAX).read(&mut stream).await;
         Ok(report.map_err(unreachable)?.to_vec())
@@ -96,7 +115,7 @@ pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Opti
     listening.spawn(asked).await.ok()?
 }
 
-/// The server side of [`fetch_health`] and [`probe`].
+/// The server side of [`fetch_health`], [`kill_scripts`] and [`probe`].
 pub(super) async fn answer(accepted: AcceptedPeer, home: &LocalNode) {
     let report = home.report(accepted.dialer.purpose);
     let limit = home.timing.handshake;

@@ -32,6 +32,7 @@
 //! control      dialer    one frame, the request      acceptor  one frame, the response
 //! reports      the same, repeatedly
 //! health       acceptor  one frame, the report
+//! kill         acceptor  one frame: the text of the error, or nothing
 //! execution    the same. Asked only of a node whose Challenge has said that it is executing
 //! relay        dialer    a node's id u128            acceptor  1 u8, once it has connected to that node
 //!                        Both leave TLS, and a new connection with that node begins on the same socket
@@ -85,6 +86,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringfort_cluster::topology::ClusterId;
 use ringfort_cluster::NodeId;
+use ringfort_commands::scripting::busy::BusyScripts;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -94,7 +96,7 @@ pub use control::{ask, KeptConnection, RpcError, CONTROL_BYTES_MAX, CONTROL_INFL
 pub use dial::{DialError, DialTarget};
 pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use handshake::HandshakeError;
-pub use health::{fetch_health, probe, ProbeError, ReportSource};
+pub use health::{fetch_health, kill_scripts, probe, ProbeError, ReportSource};
 pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 pub use security::{PeerSecurity, PeerTls, Secret};
 pub use serve::{ControlHandler, PeerServer, SnapshotHandler};
@@ -138,6 +140,10 @@ enum Purpose {
     Execution,
     /// Requires semantics version 10.
     Relay,
+    /// SCRIPT KILL or FUNCTION KILL. Requires semantics version 11.
+    Kill {
+        functions: bool,
+    },
 }
 
 /// A worker of another node.
@@ -260,6 +266,8 @@ pub struct LocalNode {
     pub health: OnceLock<ReportSource>,
     /// Its response to [`probe`]: empty unless a worker is executing a long command.
     pub execution: OnceLock<ReportSource>,
+    /// The scripts that it ends for [`kill_scripts`].
+    pub scripts: OnceLock<BusyScripts>,
 }
 
 impl LocalNode {
@@ -277,6 +285,7 @@ impl LocalNode {
             listening: OnceLock::new(),
             health: OnceLock::new(),
             execution: OnceLock::new(),
+            scripts: OnceLock::new(),
         }
     }
 
@@ -284,6 +293,10 @@ impl LocalNode {
     fn report(&self, purpose: Purpose) -> Vec<u8> {
         let source = match purpose {
             Purpose::Execution => &self.execution,
+            Purpose::Kill { functions } => {
+                let scripts = self.scripts.get().cloned().unwrap_or_default();
+                return scripts.kill(functions).err().unwrap_or_default().into();
+            }
             _ => &self.health,
         };
         source.get().map(|it| it()).unwrap_or_default()

@@ -113,7 +113,7 @@ impl PeerServer {
                         tracing::info!(%node, %error, "incoming snapshot stream failed");
                     }
                 }
-                Purpose::Health | Purpose::Execution | Purpose::Relay => {} // Answered where it was accepted.
+                Purpose::Health | Purpose::Execution | Purpose::Relay | Purpose::Kill { .. } => {} // Answered where it was accepted.
             }
         });
     }

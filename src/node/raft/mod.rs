@@ -23,6 +23,7 @@ pub mod replicas;
 mod support;
 pub mod suspects;
 pub mod topology;
+pub(crate) mod verdicts;
 mod watch;
 
 use ringfort_cluster::entry::RegroupEntry;
@@ -231,6 +232,9 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     for at in 0..host.cx().active.places().len() {
         let RaftParts { raft, cx, .. } = host.raft_parts();
         let place = cx.active.places()[at];
+        if cx.groups[place].awaits_verdict() {
+            verdicts::advance(cx, place);
+        }
         if !is_replicated(&cx.groups[place]) || raft.healing.awaits_renewal(&cx.groups[place], now)
         {
             continue;

@@ -231,11 +231,13 @@ impl<'a> GroupReplay<'a> {
         Ok(())
     }
 
-    /// Applies the entries of a group up to `commit`, or up to a division or a join that has to wait.
+    /// Applies the entries of a group up to `commit`, or up to a division, a join or a script that has to wait.
     fn apply_up_to(&mut self, at: usize, commit: Index) {
         let mut unapplied = std::mem::take(&mut self.groups[at].unapplied);
-        let committed = unapplied.iter().take_while(|entry| entry.index <= commit);
-        let applied = committed.take_while(|entry| self.apply(at, entry)).count();
+        let committed = &unapplied[..unapplied.partition_point(|entry| entry.index <= commit)];
+        let applied = (committed.iter())
+            .take_while(|entry| self.apply(at, entry, committed))
+            .count();
         let has_frozen = applied > 0 && self.groups[at].frozen_for().is_some();
         unapplied.drain(..applied);
         if unapplied.first().is_some_and(|it| it.index <= commit) {
@@ -250,7 +252,7 @@ impl<'a> GroupReplay<'a> {
         }
     }
 
-    fn apply(&mut self, at: usize, entry: &LogEntry) -> bool {
+    fn apply(&mut self, at: usize, entry: &LogEntry, committed: &[LogEntry]) -> bool {
         let split = split_in(entry);
         if let Some((source, version)) = split
             .as_ref()
@@ -271,7 +273,11 @@ impl<'a> GroupReplay<'a> {
         };
         if disposition != ChildDisposition::Unknown {
             let group = &mut self.groups[at];
-            group.apply(entry, &mut NoReplies);
+            while !group.apply(entry, &mut NoReplies) {
+                if !group.find_verdict_in(committed) {
+                    return false;
+                }
+            }
             if group.databases.is_merging() {
                 group.databases.sort_step(usize::MAX);
             }

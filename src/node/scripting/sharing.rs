@@ -1,8 +1,9 @@
-//! The messages by which nodes share their script caches. `server/peer/scripts.rs` sends them.
+//! The messages by which nodes share their script caches. `control_plane/script_copies.rs` sends them.
 
 use bincode::{Decode, Encode};
 use tokio::sync::Semaphore;
 
+pub use ringfort_commands::scripting::busy::kill_reply;
 pub use ringfort_commands::scripting::{parse_sha, write_existing, ScriptTask, Sha};
 use ringfort_commands::scripting::{ScriptBatch, ScriptOrigin, Scripts};
 

@@ -4,16 +4,18 @@
 //! fixed number of instructions, all of them abandon it as if it had never run. The leader then
 //! runs it speculatively (`commands::scripting::speculative_run`), lending it the group's data
 //! between turns. If it ends and the data has not changed, its reply stands. If it is about to
-//! write, it is proposed again and runs to its end.
+//! write, it is proposed again and is not deferred.
 
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS, UNKILLABLE};
+use ringfort_commands::scripting::supervised::VERDICTS_SINCE;
 use ringfort_commands::scripting::{
-    as_a_whole, try_out, Borrower, Loan, SpeculationData, SpeculationOutcome, SpeculativeRun, Terms,
+    as_a_whole, try_out, Borrower, Loan, ScriptTask, SpeculationData, SpeculationOutcome,
+    SpeculativeRun, Terms,
 };
-use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge};
+use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge, Pending};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 
@@ -213,8 +215,16 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
     spawned.err().map(|error| Worked::Ran(Err(error)))
 }
 
-/// Passes on a SCRIPT KILL or FUNCTION KILL that found nothing here. Returns false if there is no
-/// other node to try.
+/// The task for a SCRIPT KILL or FUNCTION KILL that found nothing here, if other nodes can be asked while scripts occupy them.
+#[cold]
+pub(crate) fn kill_task(cx: &Context, call: &Invocation) -> Option<Pending> {
+    let has_others = cx.shared.topology.current().nodes.len() > 1;
+    let functions = call.command.full_name == "function|kill";
+    (has_others && !call.caller.is_cluster && cx.semantics() >= VERDICTS_SINCE)
+        .then_some(Pending::Scripts(ScriptTask::Kill { functions }))
+}
+
+/// Passes such a command on to the leaders of older nodes. Returns false if there is no other node to try.
 #[cold]
 pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> bool {
     let (cx, invocation) = (host.cx(), &call.invocation);

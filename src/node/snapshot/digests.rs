@@ -254,8 +254,9 @@ pub(crate) fn propose_stamped(
     let entry = build(clock.0);
     if let Some(wal) = &mut cx.log.wal {
         let bytes = record_bytes(2, 1, entry.len());
-        // A leader must log its clock even if a full disk is why it leaves.
-        let purpose = match cx.groups[place].standing.is_leaving {
+        // A leader must log a verdict on a full disk too, and its clock if that is why it leaves.
+        let group = &cx.groups[place];
+        let purpose = match group.standing.is_leaving || group.awaits_verdict() {
             true => Purpose::Frees,
             false => Purpose::Grows,
         };

@@ -71,15 +71,15 @@ impl Executions {
         }
     }
 
-    /// `None` unless a worker has been executing for long. Any thread may call this. The entry of a worker that `sends_effects` is
-    /// left out, so that its followers wait for these.
-    pub fn report(&self, sends_effects: impl Fn(u16) -> bool) -> Option<ExecutionReport> {
+    /// `None` unless a worker has been executing for long. Any thread may call this. The entry of a worker that `is_awaited` is
+    /// left out, so that its followers wait for its effects or its verdict.
+    pub fn report(&self, is_awaited: impl Fn(u16) -> bool) -> Option<ExecutionReport> {
         let current = (0..)
             .zip(&self.workers)
             .filter_map(|(number, it)| Some((number, (*it.0.locked())?)));
         let long =
             Vec::from_iter(current.filter(|it| monotonic_clock().since_us(it.1.since) > LONG_US));
-        let repeated = long.iter().filter(|it| !sends_effects(it.0));
+        let repeated = long.iter().filter(|it| !is_awaited(it.0));
         (!long.is_empty()).then(|| ExecutionReport {
             entries: repeated.filter_map(|it| it.1.entry).collect(),
             scripts: Occupancy::Free,

@@ -221,7 +221,7 @@ impl NodeState {
 
     /// What other nodes are told while a worker executes a long command.
     pub fn execution_report(&self) -> Option<ExecutionReport> {
-        let mut report = (self.executions).report(|it| self.busy_scripts.is_recorded_by(it))?;
+        let mut report = (self.executions).report(|it| self.busy_scripts.is_awaited_by(it))?;
         let held = (0..self.workers()).map(|it| self.busy_scripts.held_for(it));
         report.scripts = match held.min().flatten() {
             Some(shortest) if self.exceeds_busy_threshold(shortest) => Occupancy::Overdue,

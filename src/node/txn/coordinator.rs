@@ -24,7 +24,7 @@ use ringfort_store::{Timestamp, TransactionId};
 
 use crate::forward::misrouted::MISROUTED;
 use crate::group::locks::reservations::Ticket;
-use crate::group::locks::{LOST, TAKEN};
+use crate::group::locks::{LOST, RUNNING, TAKEN, WAITING};
 use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
 pub(super) use locking::COPY;
@@ -317,6 +317,23 @@ impl Coordinator {
 
     pub fn is_over(&self) -> bool {
         self.stage == Stage::Over
+    }
+
+    /// The steps that renew its locks, unless it has begun to commit or abort. They have no replies.
+    pub(super) fn renewals(&self) -> Vec<(GroupId, OwnedArgs)> {
+        let mode = match self.stage {
+            Stage::Executing => RUNNING,
+            Stage::LockingGroups
+            | Stage::Listing(_)
+            | Stage::Locking
+            | Stage::LockingExtra { .. } => WAITING,
+            _ => return Vec::new(),
+        };
+        // It names neither keys nor a map version, so it is never misrouted.
+        let step =
+            |it: &Participant| OwnedArgs::new([b"RF.LOCKALL", &it.id(self.id).0[..], mode, b"-"]);
+        let locked = self.participants.iter().filter(|it| it.is_locked);
+        locked.map(|it| (it.group, step(it))).collect()
     }
 
     pub(super) fn is_forwarded(&self) -> bool {

@@ -8,7 +8,8 @@ use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
-use ringfort_commands::{scripting, tally, CommandError};
+use ringfort_commands::transactions::confined::UNDONE;
+use ringfort_commands::{tally, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::TransactionId;
@@ -26,10 +27,12 @@ use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
+use crate::group::locks::RENEWALS_SINCE;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
+use crate::os::reached;
 use crate::os::region::free;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::identity::{IN_DOUBT, SKIPPED};
@@ -126,6 +129,8 @@ pub(super) struct RunningTransaction {
     /// The keys for which batches wait, until it no longer blocks them.
     claims: Vec<Claim>,
     commit_sent_at: Monotonic,
+    /// How many calls of [`renew_locks`] it has lasted for.
+    age: u32,
     /// The values of its keys, until the command has run for the last time.
     pub inputs: Inputs,
     /// The databases and names of the keys that KEYS has found for its EXEC. Several patterns can repeat one.
@@ -206,6 +211,7 @@ pub(super) fn run(
         request,
         claims,
         commit_sent_at: Monotonic(0),
+        age: 0,
         inputs: Inputs::default(),
         listed: Vec::new(),
         work: None,
@@ -272,6 +278,12 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
                 let receipts = request.receipts(running.coordinator.reply());
                 steps = running.coordinator.seal(Receipts(&receipts));
             }
+            Some(CoordinatorAction::Committed(reply))
+                if running.request.as_ref().is_some_and(|it| it.is_confined) =>
+            {
+                let request = all.remove(&number).and_then(|it| it.request);
+                return end_confined(host, request.expect("it has no reply yet"), &reply);
+            }
             Some(CoordinatorAction::Committed(reply)) => {
                 let notifications = std::mem::take(&mut running.notifications);
                 if let Some(request) = running.request.take() {
@@ -299,6 +311,24 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
             None => return,
         }
     }
+}
+
+/// Handles the reply to an RF.EXECCONFINED.
+fn end_confined(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8]) {
+    let is_undone = reply == UNDONE;
+    reached("confined scripts undone", usize::from(is_undone));
+    reached("confined scripts run", usize::from(reply.starts_with(b"*")));
+    for call in request.scripts().filter(|_| is_undone) {
+        host.transactions().predictor.has_left_group(&call);
+    }
+    // At full memory, only a run on copies shows whether the scripts allocate.
+    if is_undone || reply.starts_with(b"-OOM ") {
+        request.needs_locks = true;
+        return begin(host, request);
+    }
+    let is_wrapped = request.command.command.keys_within.is_none();
+    let own = reply.strip_prefix(b"*1\r\n").filter(|_| is_wrapped);
+    respond(host, request, own.unwrap_or(reply));
 }
 
 fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
@@ -369,14 +399,33 @@ pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
         .remove(&group)
         .unwrap_or_default()
     {
-        let step = Forwarded {
-            group,
-            database: 0,
-            target: ReplyTo::NOBODY,
-            line: CommandLine::of(args),
-        };
-        host.hand_over(step);
+        send_without_reply(host, group, args);
     }
+}
+
+/// Renews the locks of the transactions that are taking long, once for every two calls.
+pub(super) fn renew_locks(host: &mut impl TxnHost) {
+    let mut steps = Vec::new();
+    for running in host.transactions().running.values_mut() {
+        running.age += 1;
+        if running.age % 2 == 0 {
+            steps.append(&mut running.coordinator.renewals());
+        }
+    }
+    if host.cx().semantics() >= RENEWALS_SINCE {
+        for (group, args) in steps {
+            send_without_reply(host, group, args);
+        }
+    }
+}
+
+fn send_without_reply(host: &mut impl TxnHost, group: GroupId, args: OwnedArgs) {
+    host.hand_over(Forwarded {
+        group,
+        database: 0,
+        target: ReplyTo::NOBODY,
+        line: CommandLine::of(args),
+    });
 }
 
 /// What becomes of a request whose attempt has ended without a reply.
@@ -652,16 +701,10 @@ impl RunningTransaction {
     /// Prepares the effects of the command that has run, or aborts.
     pub fn executed(
         &mut self,
-        request: &mut TransactionRequest,
+        request: &TransactionRequest,
         result: Result<(GatheredOutcome, Vec<(GroupId, Effects)>), CommandError>,
     ) -> Vec<Step> {
         match result {
-            // One script of a batch is slow.
-            Ok((outcome, _))
-                if outcome.reply == scripting::PUT_OFF && request.is_packed_batch() =>
-            {
-                self.coordinator.give_up(CoordinatorAction::OneByOne)
-            }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
                 for (group, value) in outcome.values {

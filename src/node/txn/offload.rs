@@ -8,26 +8,26 @@ use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
 use ringfort_cluster::{GroupId, GroupMap};
-use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
-use ringfort_commands::scripting::{
-    try_out, was_put_off, SpeculationData, SpeculationOutcome, WantedKeys, WANTS,
-};
+use ringfort_commands::scripting::{was_put_off, WantedKeys};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
-use ringfort_commands::{run_on, Call, CommandError, CommandFamily};
+use ringfort_commands::{Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp, Value};
 
 use super::coordinator::{Participant, STAGE_BYTES_MAX};
 use super::request::TransactionRequest;
 use crate::group::{values, wanted};
+use crate::multikey::copy_run::{self, CopyRun};
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
-use crate::multikey::scratch::scope_of;
 use crate::reply::io::Gathered;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
+
+const NOT_ALONE: &str =
+    "ERR cannot repeat the script within this transaction. No changes were made";
 
 /// Up to this cost, running [`Work`] is cheaper than handing it to another thread.
 const INLINE_COST_MAX: usize = 16 << 10;
@@ -267,20 +267,18 @@ impl Work {
         };
         self.now = self.now.max(now);
         // Starting over would release the locks, and a set that keeps growing would never be caught up with.
-        let kept = busy.as_ref().map(|_| Inputs::kept(&mut values, self.now));
+        let kept = match self.call.line.command.command.is_scripting() {
+            true => Inputs::kept(&mut values, self.now),
+            false => Inputs::default(),
+        };
         self.scratch.put(values, self.now);
         let extra = self.locked.take().map(|it| self.extra_participants(&it));
         if let Some(extra) = extra.filter(|extra| !extra.is_empty()) {
             return Worked::NeedsExtra(self, extra);
         }
-        let ran = self.execute(busy);
-        let wanted = ran
-            .as_ref()
-            .ok()
-            .and_then(|it| WantedKeys::read(&it.outcome.reply));
-        match wanted.zip(kept) {
-            Some((wanted, kept)) => Worked::Wants(wanted, kept),
-            None => Worked::Ran(ran.map(Box::new)),
+        match self.execute(busy) {
+            Ok(ran) => Worked::Ran(Ok(Box::new(ran))),
+            Err(wanted) => Worked::Wants(wanted, kept),
         }
     }
 
@@ -304,7 +302,7 @@ impl Work {
         participants
     }
 
-    fn execute(self: Box<Self>, busy: Option<Entered>) -> Result<WorkResult, CommandError> {
+    fn execute(self: Box<Self>, busy: Option<Entered>) -> Result<WorkResult, WantedKeys> {
         let began = Instant::now();
         let (invocation, mut scratch) = (self.call.invocation(), self.scratch);
         let call = Call {
@@ -312,53 +310,34 @@ impl Work {
             ..invocation.call(self.now)
         };
         let databases = &mut scratch.databases;
-        if busy.is_some() || invocation.command.command.keys_within.is_some() {
-            databases.set_scope(Some(scope_of(&invocation)));
-        }
         if let Some(totals) = &self.key_totals {
             databases.set_uncopied(totals, self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
-        let (mut reply, mut said, mut is_killed) = (Vec::new(), Vec::new(), false);
-        let writes;
-        let mut counts = if let Some(busy) = busy {
-            let run;
-            (run, writes) = record(&call, |call| {
-                try_out(call, SpeculationData::Nowhere(databases), busy)
-            });
-            is_killed = matches!(run.outcome, SpeculationOutcome::Killed);
-            (reply, said) = (run.reply, run.said);
-            (run.tally, run.slow)
-        } else {
-            let mut writer = Reply::new(&mut reply, call.proto);
-            let result;
-            (result, writes) = record(&call, |call| {
-                run_on(databases, invocation.command, call, &mut writer)
-            });
-            result?;
-            (tally::take(), tally::take_slow())
-        };
-        if reply.starts_with(WANTS) {
-            // Only the run that completes is counted.
-            counts = Default::default();
-        }
-        let (tally, slow) = counts;
+        let ran = copy_run::run(databases, &invocation, &call, busy);
         let lookups = scratch.take_lookups();
-        let mut outcome = if is_killed || reply.starts_with(WANTS) {
+        let fail = |error: CommandError| {
+            let mut reply = Vec::new();
+            error.write(&mut Reply::new(&mut reply, call.proto));
             GatheredOutcome::without_effects(reply)
-        } else {
-            let group_of = |key: &[u8]| self.map.group_of_key(key);
-            let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, group_of);
-            outcome.notifications.messages = said;
-            outcome
+        };
+        let group_of = |key: &[u8]| self.map.group_of_key(key);
+        let mut outcome = match ran {
+            CopyRun::Ended(run) => scratch.outcome(run, self.now, self.semantics, group_of),
+            CopyRun::Failed(error) => fail(error),
+            CopyRun::Wants(wanted) if invocation.command.command.is_scripting() => {
+                return Err(wanted)
+            }
+            // Only a script that runs alone is handed over, and it is not deferred again.
+            CopyRun::Wants(_) | CopyRun::Slow => fail(CommandError::new(NOT_ALONE)),
         };
         Ok(WorkResult {
             effects: effects_by_group(&mut outcome, self.map.serving().iter().copied(), false),
             outcome,
             lookups,
             took_ns: began.elapsed().as_nanos() as u64,
-            tally: tally.map(Box::new),
-            slow,
+            tally: tally::take().map(Box::new),
+            slow: tally::take_slow(),
         })
     }
 }

@@ -69,11 +69,12 @@ impl Transactions {
     }
 }
 
-/// Drops old commit records and expires stale locks. To be called every [`CLEAN_UP_MS`].
+/// Drops old commit records, renews the locks that are in use, and expires stale ones. To be called every [`CLEAN_UP_MS`].
 pub(crate) fn clean_up(host: &mut impl TxnHost) {
     while let Some((&group, _)) = host.transactions().forgets.first_key_value() {
         driver::send_forgets(host, group);
     }
+    driver::renew_locks(host);
     let cx = host.cx_mut();
     for at in 0..cx.active.places().len() {
         let place = cx.active.places()[at];

@@ -7,6 +7,7 @@ use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::internal::exclusive::listings;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::internal::NAMES_SINCE;
+use ringfort_commands::transactions::confined::CONFINED_SINCE;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_protocol::OwnedArgs;
@@ -57,6 +58,13 @@ pub(super) fn start(
     let cluster = Cluster::of(cx);
     let sealed_at = request.sealed_at(cx);
     let may_forward = !request.is_blind_write() && sealed_at.is_none();
+    let confined = may_forward
+        .then(|| confine(transactions, cx, request))
+        .flatten();
+    request.is_confined = confined.is_some();
+    if let Some((group, command)) = confined {
+        return Coordinator::forward(id, group, command);
+    }
     let mut coordinator = match by_commands(cx, id, request) {
         Some(coordinator) if coordinator.participants.len() == 1 && may_forward => {
             let whole = OwnedArgs::clone(&request.args);
@@ -102,6 +110,26 @@ pub(super) fn start(
     }
     let steps = coordinator.begin();
     (coordinator, steps)
+}
+
+/// The RF.EXECCONFINED of a request whose scripts will probably use only one group, and that group.
+fn confine(
+    transactions: &Transactions,
+    cx: &Context,
+    request: &TransactionRequest,
+) -> Option<(GroupId, OwnedArgs)> {
+    // The claims lack the keys of MSET.
+    let group = request.claims.first()?.group;
+    let is_plausible = request.runs_scripts
+        && request.may_run_unlocked()
+        && !request.is_exclusive
+        && cx.semantics() >= CONFINED_SINCE
+        && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) == group)
+        && request
+            .scripts()
+            .all(|it| transactions.predictor.may_stay_in_group(&it));
+    let command = is_plausible.then(|| request.confined())?;
+    (command.as_args().payload_bytes() <= STAGE_BYTES_MAX).then_some((group, command))
 }
 
 /// The coordinator of a request whose commands can run on their groups, if it is one.

@@ -13,6 +13,7 @@ use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
 };
+use ringfort_commands::transactions::confined::confined;
 use ringfort_commands::transactions::packed::{
     has_guards, holds_scripts, needs_one_database, scripts_within, with_found_keys, Item, Items,
     Packing,
@@ -94,6 +95,8 @@ pub struct TransactionRequest {
     pub(super) accepted_by: Option<ReplicaId>,
     /// It must not run on unlocked copies.
     pub(super) needs_locks: bool,
+    /// Its current attempt is an RF.EXECCONFINED.
+    pub(super) is_confined: bool,
     /// A local replica was too far behind, so the leaders send all values.
     pub(super) lacks_replica: bool,
     /// Its scripts have read a placeholder, or the entries of a large stream.
@@ -161,6 +164,7 @@ impl TransactionRequest {
             accepted_by: None,
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
+            is_confined: false,
             lacks_replica: false,
             needs_whole_values: false,
             members: Vec::new(),
@@ -231,6 +235,22 @@ impl TransactionRequest {
                 _ => {}
             }
         }
+    }
+
+    /// Its calls of scripts.
+    pub(super) fn scripts(&self) -> impl Iterator<Item = Args<'_>> {
+        scripts_within(self.command.command, self.database, self.args.as_args()).map(|it| it.1)
+    }
+
+    /// Its commands as an RF.EXECCONFINED, with the texts of its scripts.
+    pub(super) fn confined(&self) -> OwnedArgs {
+        let mut packing = Packing::default();
+        self.pack(&mut packing);
+        let packed = packing.take(true).expect("it has a script");
+        confined(&packed.args.as_args(), |call| {
+            let text = (self.texts.iter()).find(|it| it.sha.eq_ignore_ascii_case(call.at(1)));
+            text.map(|it| it.put_into(call))
+        })
     }
 
     /// Takes this member's reply from those of its batch.
@@ -503,8 +523,7 @@ impl TransactionRequest {
         if !are_scripts || !command.is_write() || self.needs_whole_values {
             return false;
         }
-        let mut calls = scripts_within(command, self.database, self.args.as_args());
-        calls.all(|(_, call)| predictor.needs_no_entries(&call))
+        self.scripts().all(|call| predictor.needs_no_entries(&call))
     }
 }
 

@@ -22,7 +22,7 @@ use super::{plan, TxnHost};
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{database_range, GatheredOutcome};
-use crate::multikey::scratch;
+use crate::multikey::scratch::{self, Executed};
 use crate::reply::io::Gathered;
 
 /// The first semantics version whose groups understand `RF.LOCK ... MORE`.
@@ -74,7 +74,7 @@ pub(super) fn execute_locked(
     if let Some(totals) = &running.coordinator.key_totals {
         (table.databases).set_uncopied(totals, running.uncopied_names(request));
     }
-    let mut outcome = scripting::with_texts(&request.texts, || {
+    let ran = scripting::with_texts(&request.texts, || {
         scratch::execute(
             cx,
             &mut transactions.predictor,
@@ -84,19 +84,23 @@ pub(super) fn execute_locked(
         )
     });
     time_run(&mut cx.io, request);
-    if let (Ok(outcome), Some(kept)) = (&mut outcome, kept) {
-        if outcome.reply == scripting::PUT_OFF && !request.is_packed_batch() {
-            running.inputs = kept;
-            request.run_to_completion();
-            return None;
+    if !matches!(ran, Executed::Done(_)) {
+        running.inputs = kept.expect("only scripts run again");
+    }
+    match ran {
+        Executed::Done(outcome) => Some(executed(running, request, outcome)),
+        Executed::Wants(wanted, assumed) => {
+            running.assumed = assumed.map(|run| (run, count));
+            Some(lock_more(transactions, cx, running, request, &wanted))
         }
-        if let Some(wanted) = WantedKeys::read(&outcome.reply) {
-            running.assumed = outcome.assumed.take().map(|run| (run, count));
-            running.inputs = kept;
-            return Some(lock_more(transactions, cx, running, request, &wanted));
+        Executed::Slow if request.is_packed_batch() => {
+            Some(running.coordinator.give_up(CoordinatorAction::OneByOne))
+        }
+        Executed::Slow => {
+            request.run_to_completion();
+            None
         }
     }
-    Some(executed(running, request, outcome))
 }
 
 /// All groups are locked, and have listed their keys. Those that a script has listed are fetched, because it may use them.
@@ -182,7 +186,7 @@ pub(super) fn lock_more(
 
 fn executed(
     running: &mut RunningTransaction,
-    request: &mut TransactionRequest,
+    request: &TransactionRequest,
     outcome: Result<GatheredOutcome, CommandError>,
 ) -> Vec<Step> {
     let result = outcome.map(|mut outcome| {

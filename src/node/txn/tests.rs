@@ -1,7 +1,8 @@
 //! Tests of transactions over several groups.
 
 pub(crate) mod bare_streams;
-pub(crate) mod every_path;
+pub(crate) mod confined;
+mod every_path;
 mod exclusive;
 mod model;
 mod pipelines;

@@ -195,6 +195,17 @@ impl Worker {
 
     /// Applies the committed entries in order, and notifies the subsystems that follow them.
     pub(crate) fn apply_all(&mut self, place: usize) {
+        self.apply_delivered(place);
+        while let Some(entries) = self.cx.groups[place].take_decided() {
+            self.cx.turn.outputs.committed = entries;
+            self.apply_delivered(place);
+        }
+        if self.cx.groups[place].awaits_verdict() {
+            raft::verdicts::advance(&mut self.cx, place);
+        }
+    }
+
+    fn apply_delivered(&mut self, place: usize) {
         let is_membership = |entry: &LogEntry| entry.kind == EntryKind::Membership;
         let (trackers, propagation) = (&self.shared.trackers, self.feeds.propagation.is_on());
         let now = self.cx.monotonic();
@@ -206,7 +217,6 @@ impl Worker {
                 is_delayed = true;
                 continue;
             }
-            self.feeds.feed.note(group.replica.group(), entry);
             if !group.is_paused() {
                 let is_own = group.leads() || group.has_led(entry.term);
                 group.databases.set_event_filter(notify::events::filter(
@@ -227,6 +237,10 @@ impl Worker {
                 crate::testing::observe(|it| it.applying(group, entry));
                 group.apply(entry, &mut self.cx.io)
             });
+            if self.feeds.feed.is_on() && (is_applied || group.is_paused_without_scripts()) {
+                let settled = group.without_skipped(entry);
+                (self.feeds.feed).add(committed.group, settled.as_ref().unwrap_or(entry));
+            }
             if !is_applied {
                 continue;
             }

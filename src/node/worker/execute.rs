@@ -4,6 +4,7 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_commands::search::SEARCH_PART;
+use ringfort_commands::transactions::confined::EXEC_CONFINED;
 use ringfort_commands::{streams, Flags, Merge, Pending, Registered, Run, Session};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};
@@ -354,7 +355,9 @@ impl Worker {
             added.inspect(|_| group.mark_snapshot_read())
         } else if !command.is_write {
             group.queue_read(database, args, command, target)
-        } else if command.is_writing_script {
+        } else if command.is_writing_script
+            || command.may_log_scripts && command.command.name == EXEC_CONFINED
+        {
             group.queue_script(id, database, args, command, target)
         } else {
             let hash = key.map(|key| key.hash);

@@ -38,11 +38,16 @@ impl Worker {
         }
         // The command may show or reset the statistics.
         denials::settle(&mut self.cx, self.peers.as_mut());
-        let out = self.run_on_session(session, command, args);
+        let mut out = self.run_on_session(session, command, args);
         session.is_changed = true;
         self.cx.io.client_database = session.database;
-        if is_idle(&out) && speculation::kill_elsewhere(self, call) {
-            return self.cx.io.buffers.give_back(out);
+        if is_idle(&out) {
+            session.pending = speculation::kill_task(&self.cx, &call.invocation);
+            if session.pending.is_some() {
+                out.clear();
+            } else if speculation::kill_elsewhere(self, call) {
+                return self.cx.io.buffers.give_back(out);
+            }
         }
         self.cx.io.count(command, &args, &out, call.conn.key());
         if session.pending.is_some() {

@@ -227,16 +227,23 @@ impl Worker {
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
         // The source of a join may have finished a swap, which must not be applied to its keys again.
         let would_repeat = splitting.entry.source().is_some() && group.has_exclusive_transaction();
+        // Every replica must have a script's verdict before the split, which it waits for in turn.
+        let has_scripts = group.may_need_verdict();
         let may_propose = !(is_void
+            || has_scripts
             || would_repeat
             || has_transactions && waits_for_transactions(&splitting.entry));
         let semantics = group.semantics();
         let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
         let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();
 
+        if has_scripts {
+            // New commands wait behind the closed lock table.
+            steps::track_locks(self, place);
+        }
         let group = &mut self.cx.groups[place];
         if !is_proposed {
-            let is_over = is_void || now >= splitting.until;
+            let is_over = is_void || now >= splitting.until && !has_scripts;
             group.standing.splitting.take_if(|_| is_over);
             group
                 .locks

@@ -22,10 +22,9 @@ use tokio::time::{sleep_until, Instant};
 
 use ringfort_node::auth::users::{apply_permissions, Users};
 use ringfort_node::dispatch::startup_commands::{
-    why_not_yet, EarlyCommands, EarlyOutcome as Outcome, SCRIPT_RUNS,
+    shut_down, why_not_yet, EarlyCommands, EarlyOutcome as Outcome, SCRIPT_RUNS,
 };
 use ringfort_node::handle::starting_node::StartingNode;
-use ringfort_node::os::process;
 use ringfort_node::os::tasks::{abort_all, boxed, runtime};
 use ringfort_node::NodeHandle;
 use ringfort_node::{login_in, steady_clock, Client, Pending, Session, Shared};
@@ -428,7 +427,7 @@ impl EarlyClient {
                 }
             }
             Outcome::Ends => {
-                process::end_in_order();
+                shut_down(&server.shared);
                 return Next::Ends;
             }
             Outcome::LogsIn(args) => {

@@ -9,9 +9,8 @@ use socket2::SockRef;
 use tokio::io::Interest;
 
 use ringfort_node::dispatch::startup_commands::{
-    set_script_hook, EarlyCommands, EarlyOutcome, SCRIPT_RUNS,
+    set_script_hook, shut_down, EarlyCommands, EarlyOutcome, SCRIPT_RUNS,
 };
-use ringfort_node::os::process;
 use ringfort_node::os::socket::is_writable;
 use ringfort_protocol::{Args, Parsed, RequestParser};
 
@@ -106,7 +105,7 @@ impl Connection {
                 }
                 EarlyOutcome::LogsIn(_) => return,
                 EarlyOutcome::Ends => {
-                    process::end_in_order();
+                    shut_down(&self.local.shared);
                     return self.handle.close();
                 }
             }

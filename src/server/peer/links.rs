@@ -195,6 +195,7 @@ pub(crate) fn start(
     let node = Arc::downgrade(&local.shared);
     let report = move || codec::encode(&node.upgrade()?.execution_report()?).ok();
     let _ = (home.execution).set(Box::new(move || report().unwrap_or_default()));
+    let _ = home.scripts.set(local.shared.busy_scripts.clone());
     let links = Rc::new(WorkerLinks::new(home.clone(), number, &incoming));
     let _ = sink.links.set(links.clone());
     links.set_peers(peers);

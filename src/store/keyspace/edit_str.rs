@@ -31,7 +31,7 @@ impl Keyspace {
         edit: impl FnOnce(&mut EditedStr) -> R,
     ) -> Result<R, E> {
         let hash = self.hash(key);
-        self.capture_key(hash);
+        self.copy_key(hash, key);
         let found = self.table.find(hash, key);
         if let Some((_, entry)) = found.filter(|(_, entry)| !is_due(entry, now)) {
             check(entry.string().ok_or(WrongType)?)?;

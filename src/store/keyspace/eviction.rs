@@ -259,7 +259,7 @@ impl Keyspace {
             return false;
         };
         let (is_due, from_main) = (is_due(entry, now), entry.access().count() > 0);
-        self.capture_key(hash);
+        self.copy_key(hash, key);
         if self.begin_change(hash, key, place, is_due).is_none() {
             return false;
         }

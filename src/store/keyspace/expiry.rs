@@ -34,7 +34,7 @@ impl Keyspace {
             });
             for (hash, range) in due {
                 let key = &keys[range];
-                self.capture_key(hash);
+                self.copy_key(hash, key);
                 self.note_change(key);
                 self.note_event(key, KeyspaceEvent::Expired);
                 let (place, _) = self.table.find(hash, key).expect("just listed");

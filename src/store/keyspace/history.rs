@@ -55,6 +55,17 @@ struct Ancestor {
 }
 
 impl KeyHistory {
+    /// Several times as fast as `clone`, which copies a `VecDeque` one element at a time.
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            created: <[&[u32]; 2]>::from(self.created.as_slices())
+                .concat()
+                .into(),
+            ancestors: self.ancestors.clone(),
+            ..*self
+        }
+    }
+
     #[inline]
     pub(super) fn note_creation(&mut self, hash: u32) {
         self.push(self.stored(hash));

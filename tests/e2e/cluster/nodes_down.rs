@@ -187,7 +187,7 @@ fn a_node_that_was_told_to_stop_is_not_ready_while_it_ends_what_it_has_begun() {
     let node = NodeProcess::start(&["--http-port", &port.to_string()]);
     let mut client = node.connect();
     let script =
-        "local n = redis.call('INCR', KEYS[1]) for i = 1, 2e8 do n = n + 1 end return 'done'";
+        "local n = redis.call('INCR', KEYS[1]) for i = 1, 1e8 do n = n + 1 end return 'done'";
     let asked = format!("EVAL \"{script}\" 1 k\r\n");
     client.0.get_mut().write_all(asked.as_bytes()).unwrap();
     std::thread::sleep(Duration::from_millis(100));

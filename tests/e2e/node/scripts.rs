@@ -92,38 +92,56 @@ fn a_node_alone_forgets_it_and_tells_those_who_come() {
 
 // ---- scripts that hold their worker --------------------------------------------------------------------
 
-/// Writes until its bound is reached: some seconds.
+/// Writes until it is killed.
 const WRITES: &str = "while true do redis.call('incr', KEYS[1]) end";
-/// The tests need it to run for a second. An optimized build can reach an eighth of this in 0.4 s.
-const WRITES_BOUND: &str = "800000000";
+/// No script reaches its instruction limit during a test.
+const HELD_FOR_LONG: [(&str, &str); 2] = [
+    ("--busy-reply-threshold", "300"),
+    ("--script-instructions-max", "100000000000"),
+];
 
 const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL...";
 
-/// Has a client run a script that writes, and returns when others hear of it.
-fn begin_to_write(node: &NodeProcess, key: &str) -> TestConnection {
-    let mut writer = node.connect();
-    let asked = write!(writer.0.get_mut(), "EVAL \"{WRITES}\" 1 {key}\r\n");
-    asked.expect("the node listens");
-    until_unkillable(node.port);
-    writer
+fn node_with(flag: &str, value: &str) -> NodeProcess {
+    NodeProcess::start(
+        &[
+            [flag, value],
+            HELD_FOR_LONG[0].into(),
+            HELD_FOR_LONG[1].into(),
+        ]
+        .concat(),
+    )
 }
 
-fn until_unkillable(port: u16) {
-    until("others are told that it writes", || {
+/// Has a client run a script that writes, and returns when others hear of it.
+fn begin_to_write(port: u16, key: &str) -> TestConnection {
+    let mut writer = connect_to(port);
+    let asked = write!(writer.0.get_mut(), "EVAL \"{WRITES}\" 1 {key}\r\n");
+    asked.expect("the node listens");
+    until("others are told that it is busy", || {
         let mut other = connect_to(port);
         // One that has come before the script was known to take long has to wait.
         let stream = other.0.get_mut();
-        let limit = stream.set_read_timeout(Some(Duration::from_millis(300)));
+        let limit = stream.set_read_timeout(Some(Duration::from_millis(500)));
         limit.expect("a time limit");
-        let asked = stream.write_all(b"SCRIPT KILL\r\n");
+        let asked = write!(stream, "EXISTS {key}\r\n");
         let mut reply = String::new();
         let heard = asked.and_then(|()| other.0.read_line(&mut reply));
-        heard.is_ok() && reply.starts_with("-UNKILLABLE ")
+        heard.is_ok() && reply.trim_end() == BUSY
     });
+    writer
 }
 
-/// The end of a script that runs into its bound: a busy machine needs half a minute.
+/// Ends the script of `writer` through a new connection to `port`.
+fn kill(port: u16, writer: &mut TestConnection) {
+    assert_eq!(ask(&mut connect_to(port), &["SCRIPT", "KILL"]), "+OK");
+    let reply = next_line(writer);
+    assert!(reply.starts_with(KILLED), "{reply}");
+}
+
+/// Waits longer than other replies may take.
 fn next_line(client: &mut TestConnection) -> String {
     let timeout_set = client
         .0
@@ -138,17 +156,15 @@ fn next_line(client: &mut TestConnection) -> String {
 
 #[test]
 fn who_comes_while_a_script_holds_the_only_worker_hears_so() {
-    let bound = ["--threads", "1", "--script-instructions-max", WRITES_BOUND];
-    let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
-    let mut writer = begin_to_write(&node, "k");
+    let node = node_with("--threads", "1");
+    let mut writer = begin_to_write(node.port, "k");
     let mut other = connect_to(node.port);
     assert_eq!(ask(&mut other, &["GET", "k"]), BUSY);
     assert_eq!(ask(&mut other, &["PING"]), BUSY);
-    let ended = next_line(&mut writer);
-    assert!(ended.starts_with(&format!("-ERR the script was ended after {WRITES_BOUND}")));
+    kill(node.port, &mut writer);
     // Its connection goes on.
     until("the worker has taken it over", || {
-        ask(&mut other, &["GET", "k"]).parse().unwrap_or(0) > 7_200_000
+        ask(&mut other, &["GET", "k"]) == "$-1"
     });
     assert!(ask(&mut other, &["SCRIPT", "KILL"]).starts_with("-NOTBUSY "));
 }
@@ -156,17 +172,15 @@ fn who_comes_while_a_script_holds_the_only_worker_hears_so() {
 /// Only new connections got BUSY. Those of a pool waited for the end of the script.
 #[test]
 fn open_connections_get_busy_in_order_and_go_on_afterwards() {
-    let bound = ["--threads", "1", "--script-instructions-max", WRITES_BOUND];
-    let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
+    let node = node_with("--threads", "1");
     let (mut pooled, mut blocked) = (node.connect(), node.connect());
     assert_eq!(ask(&mut pooled, &["SET", "kept", "old"]), "+OK");
     write!(blocked.0.get_mut(), "BRPOPLPUSH jobs taken 0\r\nPING\r\n").expect("the node listens");
     until("it is blocked", || {
         pooled.stat("clients", "blocked_clients") == 1
     });
-    let mut writer = begin_to_write(&node, "k");
+    let mut writer = begin_to_write(node.port, "k");
     assert_eq!(ask(&mut pooled, &["SET", "kept", "new"]), BUSY);
-    assert!(ask(&mut pooled, &["SCRIPT", "KILL"]).starts_with("-UNKILLABLE "));
     // The script ends in the middle of a transaction and of a request.
     write!(
         pooled.0.get_mut(),
@@ -174,7 +188,7 @@ fn open_connections_get_busy_in_order_and_go_on_afterwards() {
     )
     .expect("the node listens");
     assert_eq!([(); 2].map(|()| next_line(&mut pooled)), ["+OK", BUSY]);
-    next_line(&mut writer);
+    kill(node.port, &mut writer);
     write!(pooled.0.get_mut(), "pt\r\n").expect("the node listens");
     assert_eq!(next_line(&mut pooled), "+QUEUED");
     assert!(ask(&mut pooled, &["EXEC"]).starts_with("-EXECABORT"));
@@ -186,52 +200,90 @@ fn open_connections_get_busy_in_order_and_go_on_afterwards() {
     );
 }
 
-#[test]
-fn followers_answer_busy_while_a_script_holds_their_leader() {
-    let cluster = TestCluster::start_with(&[
-        ("--threads", "1"),
-        ("--busy-reply-threshold", "300"),
-        ("--script-instructions-max", "100000000000"),
-    ]);
+/// Three nodes on which `k` is 7, and the position of their leader.
+fn cluster_with_leader() -> (TestCluster, usize) {
+    let cluster =
+        TestCluster::start_with(&[("--threads", "1"), HELD_FOR_LONG[0], HELD_FOR_LONG[1]]);
     until("the cluster is whole", || cluster.is_whole());
-    let mut clients = [0, 1, 2].map(|at| connect_to(cluster.members[at].port));
+    assert_eq!(cluster.ask(0, &["SET", "k", "7"]), "+OK");
     let view = cluster.view(0);
     let mut nodes = view["nodes"].as_array().into_iter().flatten();
     let port = &nodes
         .find(|it| it["leads"] == 8)
         .expect("three nodes have one group")["port"];
-    let leader = cluster
-        .members
-        .iter()
-        .position(|it| *port == it.port)
-        .expect("a member");
-    let script = "redis.call('incr', KEYS[1]) while true do end";
-    write!(clients[leader].0.get_mut(), "EVAL \"{script}\" 1 k\r\n").expect("the node listens");
+    let leader = (cluster.members.iter()).position(|it| *port == it.port);
+    (cluster, leader.expect("a member"))
+}
+
+#[test]
+fn followers_answer_busy_while_a_script_holds_their_leader_and_can_kill_it() {
+    let (cluster, leader) = cluster_with_leader();
+    let port = cluster.members[(leader + 1) % 3].port;
     // An open connection is served by the follower's worker, which is therefore not running the script.
-    let follower = &mut clients[(leader + 1) % 3];
+    let follower = &mut connect_to(port);
+    let mut writer = begin_to_write(cluster.members[leader].port, "k");
     // A read that was forwarded before the threshold gets it too.
     until("a read is refused", || ask(follower, &["GET", "k"]) == BUSY);
-    until_unkillable(cluster.members[(leader + 1) % 3].port);
     assert_eq!(ask(follower, &["SET", "k", "v"]), BUSY);
     assert_eq!(ask(follower, &["PING"]), "+PONG");
+    kill(port, &mut writer);
+    for at in 0..3 {
+        until("the writes are undone", || {
+            cluster.ask(at, &["GET", "k"]) == "7"
+        });
+    }
+    cluster.verify();
+}
+
+/// Regression: every node ran the script in turn, and again after each restart.
+#[test]
+fn a_script_ends_for_good_with_its_node() {
+    let (mut cluster, leader) = cluster_with_leader();
+    let _writer = begin_to_write(cluster.members[leader].port, "k");
+    cluster.members[leader].node = None; // SIGKILL
+    let other = (leader + 1) % 3;
+    until("the others serve", || {
+        cluster.ask(other, &["GET", "k"]) == "7"
+    });
+    cluster.members[other].node = None;
+    for at in [leader, other] {
+        cluster.start_node_with(at, &HELD_FOR_LONG);
+    }
+    for at in 0..3 {
+        until("all serve", || cluster.ask(at, &["GET", "k"]) == "7");
+    }
+}
+
+#[test]
+fn a_single_node_shuts_down_during_a_script_and_starts_without_it() {
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
+    let flags = HELD_FOR_LONG.map(<[&str; 2]>::from).concat();
+    let mut node = NodeProcess::start_in(dir.path(), port, &flags);
+    assert_eq!(ask(&mut node.connect(), &["SET", "k", "7"]), "+OK");
+    let (_writer, mut operator) = (begin_to_write(port, "k"), connect_to(port));
+    write!(operator.0.get_mut(), "SHUTDOWN NOSAVE\r\n").expect("the node listens");
+    until("the process has ended", || {
+        node.process.try_wait().is_ok_and(|it| it.is_some())
+    });
+    let node = NodeProcess::start_in(dir.path(), port, &flags);
+    until("it serves", || {
+        ask(&mut node.connect(), &["GET", "k"]) == "7"
+    });
 }
 
 #[test]
 fn other_workers_go_on_and_refuse_what_would_wait_for_long() {
-    let bound = ["--workers", "2", "--script-instructions-max", WRITES_BOUND];
-    let node = NodeProcess::start(&[&bound[..], &["--busy-reply-threshold", "300"]].concat());
-    let mut writer = begin_to_write(&node, "{k}:count");
+    let node = node_with("--workers", "2");
+    let mut writer = begin_to_write(node.port, "{k}:count");
     // Of two workers the other one takes it.
     let mut other = connect_to(node.port);
     assert_eq!(ask(&mut other, &["PING"]), "+PONG");
-    // What is asked earlier waits until the script ends.
-    std::thread::sleep(Duration::from_millis(400));
     assert_eq!(ask(&mut other, &["GET", "{k}:x"]), BUSY);
     let free = (0..100).map(|number| format!("key:{number}"));
     let answered = free.filter(|key| ask(&mut other, &["SET", key, "v"]) == "+OK");
     let answered = answered.count();
     assert!((10..90).contains(&answered), "{answered} keys of 100");
-    next_line(&mut writer);
+    kill(node.port, &mut writer);
     assert_eq!(ask(&mut other, &["GET", "{k}:x"]), "$-1");
 }
 

@@ -1,4 +1,4 @@
-//! Scripts that compute long enough before their first write to be moved to their own thread.
+//! Scripts that compute long enough to be moved to their own thread before their first write, or to need a verdict after it.
 //! Each call appends its mark to one key or two. It must be applied at most once, and to both or neither.
 
 use std::collections::BTreeSet;
@@ -9,10 +9,17 @@ use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
 
-/// Library functions are charged for the length of their arguments, so this counts as more than a million
+/// Exceeds the instruction limit at once.
+const ENDLESS: &str = " string.rep('x', 1e11)";
+/// The start of the errors for a script that has reached that limit, and for one that was lost with its leader.
+const ENDED: &str = "ERR the script was ended ";
+
+/// Library functions are charged for the length of their arguments, so this counts as that many million
 /// instructions and takes almost no real time. The last loop lets the node notice a long script.
-const COMPUTATION: &str = "local text = string.rep('x', 80000) \
-    for i = 1, 110 do string.find(text, 'x') end for i = 1, 3000 do end";
+fn computation(millions: f64) -> String {
+    let calls = (millions * 67.0) as u32;
+    format!(" local text = string.rep('x', 80000) for i = 1, {calls} do string.find(text, 'x') end for i = 1, 3000 do end")
+}
 
 #[derive(Default)]
 pub struct SlowScripts {
@@ -22,6 +29,9 @@ pub struct SlowScripts {
 struct SlowCall {
     keys: Vec<String>,
     is_in_multi: bool,
+    /// It counts only if its leader says that it has finished.
+    needs_verdict: bool,
+    is_endless: bool,
     /// `None` while the outcome is unknown.
     is_applied: Option<bool>,
 }
@@ -32,7 +42,8 @@ impl SlowScripts {
         mark(self.calls.len())
     }
 
-    pub(super) fn next(&mut self, tags: &[String], rng: &mut SimRng) -> Request {
+    /// Without `may_fail`, the script neither is endless nor ends with its leader.
+    pub(super) fn next(&mut self, tags: &[String], may_fail: bool, rng: &mut SimRng) -> Request {
         let (number, first) = (self.calls.len(), rng.index(tags.len()));
         let count = if rng.one_in(3) { tags.len().min(2) } else { 1 };
         let key = |at| format!("slow{{{}}}", tags[(first + at) % tags.len()]);
@@ -42,7 +53,13 @@ impl SlowScripts {
             true => ("ARGV", 0),
             false => ("KEYS", count),
         };
-        let mut text = COMPUTATION.to_string();
+        // No verdict; one that cannot undo it; one that decides.
+        let later_millions = [0.0, 0.0, 2.5, 6.0, 6.0][rng.index(if may_fail { 5 } else { 3 })];
+        let (needs_verdict, is_endless) = (later_millions > 5.0, rng.one_in(8) && may_fail);
+        let mut text = match later_millions == 0.0 || rng.one_in(3) {
+            true => computation(1.1),
+            false => String::new(),
+        };
         if rng.one_in(2) {
             // It then borrows the data of its group.
             text += &format!(" redis.call('STRLEN', {table}[1])");
@@ -51,12 +68,18 @@ impl SlowScripts {
         for at in 1..=count {
             text += &format!(" redis.call('APPEND', {table}[{at}], ARGV[{last}])");
         }
+        text += &computation(later_millions);
+        if is_endless {
+            text += ENDLESS;
+        }
         let mut eval = vec!["EVAL".into(), text + " return 1", declared.to_string()];
         eval.extend(keys.iter().cloned().chain([mark(number)]));
         let is_in_multi = rng.one_in(4);
         self.calls.push(SlowCall {
             keys,
             is_in_multi,
+            needs_verdict: needs_verdict || is_endless,
+            is_endless,
             is_applied: None,
         });
         Request {
@@ -80,7 +103,13 @@ impl SlowScripts {
             false => Reply::Int(1),
         };
         match outcome {
-            Outcome::Answered(reply) if *reply == expected => {
+            Outcome::Answered(Reply::Error(text))
+                if call.needs_verdict && text.starts_with(ENDED) =>
+            {
+                call.is_applied = Some(false);
+                context.count("slow scripts ended", 1);
+            }
+            Outcome::Answered(reply) if *reply == expected && !call.is_endless => {
                 call.is_applied = Some(true);
                 context.count("slow scripts in MULTI", call.is_in_multi.into());
                 context.count("slow scripts on two shards", (call.keys.len() > 1).into());
@@ -105,7 +134,9 @@ impl SlowScripts {
         }
         for (number, call) in self.calls.iter().enumerate() {
             let has = |key| applied.contains(&(key, mark(number)));
-            let expected = call.is_applied.unwrap_or_else(|| has(&call.keys[0]));
+            let expected = call
+                .is_applied
+                .unwrap_or_else(|| !call.is_endless && has(&call.keys[0]));
             if let Some(key) = call.keys.iter().find(|it| has(it) != expected) {
                 let problem = if expected { "missing" } else { "unexpected" };
                 return Err(format!("slow script {number} is {problem} in {key}"));

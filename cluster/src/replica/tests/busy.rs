@@ -17,6 +17,18 @@ fn follower() -> (Replica, Outputs) {
     (replica, outputs)
 }
 
+/// Runs a turn that applies nothing, and returns whether the replica has begun a campaign.
+pub(super) fn asks_for_votes(replica: &mut Replica, outputs: &mut Outputs) -> bool {
+    let mut sent = Vec::new();
+    while replica.ready(outputs) {
+        sent.append(&mut outputs.messages);
+        replica.persisted(outputs);
+        sent.append(&mut outputs.messages);
+        outputs.committed.clear();
+    }
+    (sent.iter()).any(|it| it.msg_type == MessageType::MsgRequestPreVote)
+}
+
 /// How many ticks pass until a follower that hears nothing asks others for their votes. `is_there`: whether its leader's process is, at a tick.
 fn stands_after(is_there: impl Fn(u64) -> bool) -> u64 {
     let (mut replica, mut outputs) = follower();
@@ -25,16 +37,7 @@ fn stands_after(is_there: impl Fn(u64) -> bool) -> u64 {
             replica.note_busy(ReplicaId(2), ticks(passed));
         }
         replica.tick(ticks(passed));
-        let mut sent = Vec::new();
-        while replica.ready(&mut outputs) {
-            sent.append(&mut outputs.messages);
-            replica.persisted(&mut outputs);
-            sent.append(&mut outputs.messages);
-        }
-        if sent
-            .iter()
-            .any(|it| it.msg_type == MessageType::MsgRequestPreVote)
-        {
+        if asks_for_votes(&mut replica, &mut outputs) {
             return passed;
         }
     }

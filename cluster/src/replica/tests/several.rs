@@ -1,5 +1,6 @@
 //! Leases, ticks, changes of the membership, and messages that cannot be, on one replica of several.
 
+use super::busy::asks_for_votes;
 use super::*;
 use crate::codec;
 use crate::types::Epoch;
@@ -452,4 +453,26 @@ fn several_votes_change_at_once_or_none_of_them() {
     ] {
         assert_eq!(check(promote, demote), Err(why), "{promote:?} {demote:?}");
     }
+}
+
+/// The driver applies the change only after an entry of a later leader, and Raft would wait for the change before any election.
+#[test]
+fn a_stalled_replica_campaigns_although_a_change_is_due() {
+    let mut state = restored(11..=12, 12, 10);
+    state.membership = voters(&[1, 2, 3]).membership;
+    state.entries[1] = LogEntry {
+        index: Index(12),
+        term: Term(2),
+        ..with_a_change_due().1
+    };
+    let mut replica = Replica::new(&config(1), state).unwrap();
+    let mut outputs = Outputs::default();
+    let mut campaigns = |from: u64, is_stalled: bool| {
+        (from..from + 50).any(|passed| {
+            replica.set_stalled(is_stalled);
+            replica.tick(ticks(passed));
+            asks_for_votes(&mut replica, &mut outputs)
+        })
+    };
+    assert_eq!([campaigns(1, false), campaigns(51, true)], [false, true]);
 }

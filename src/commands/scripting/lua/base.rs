@@ -6,7 +6,7 @@ use std::ffi::c_int;
 use quanta::Instant;
 use ringfort_store::Rng;
 
-use super::limits::excess;
+use super::limits::{count_work, excess};
 use super::running::{running, text_buffer, with_running};
 use super::sealed;
 use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
@@ -154,8 +154,6 @@ fn load(stack: Stack) -> LuaResult {
 
 // ---- tables ----------------------------------------------------------------------------------------------
 
-/// The next field of a table. Lua hashes tables, functions and similar keys by address, which differs between replicas,
-/// and one such key can also change the order of the others.
 fn next(stack: Stack) -> LuaResult {
     stack.check_table(1);
     stack.set_len(2);
@@ -171,10 +169,16 @@ fn next(stack: Stack) -> LuaResult {
     }
 }
 
-/// Raises an error if the iteration order of argument 1 could differ between replicas.
+/// The first semantics version in which all replicas hash objects alike (`determinism.h`).
+const OBJECT_KEYS_SINCE: u16 = 11;
+
+/// In an older entry, raises an error if argument 1 has keys that older nodes hash by address.
 fn check_order(stack: Stack) -> Result<(), Raise> {
     /// The number of fields checked per instruction charged.
     const FIELDS: usize = 4;
+    if with_running(|script| script.call.semantics) >= OBJECT_KEYS_SINCE {
+        return Ok(());
+    }
     let mut seen = 0;
     stack.push_nil();
     while stack.next(1) {
@@ -294,6 +298,7 @@ fn unpack(stack: Stack) -> LuaResult {
     let Some(count) = count.filter(|count| stack.has_room(*count)) else {
         return Err(Raise::placed("too many results to unpack"));
     };
+    count_work(count.into());
     for index in from..=to {
         stack.push_number(index as f64);
         stack.raw_get(1);

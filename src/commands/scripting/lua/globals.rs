@@ -176,6 +176,10 @@ fn put_tables(stack: Stack) {
     guard(stack, "insert", pay_for_moving);
     guard(stack, "remove", pay_for_removing);
     guard(stack, "sort", count_comparisons);
+    guard(stack, "maxn", |stack| {
+        super::limits::count_work(stack.raw_len(1) as i64);
+        Ok(())
+    });
     guard(stack, "setn", |stack| sealed::check_open(stack, 1));
     guard(stack, "concat", |stack| {
         super::limits::spend(stack.raw_len(1) as i64)

@@ -15,7 +15,7 @@ use super::running::{with_budget, with_running, RunningScript};
 use super::stack::{ffi, LuaType, Raise, Stack};
 
 /// A deferrable script is deferred after this many instructions without a write: about 5 to 10 ms.
-const INSTRUCTIONS_FIRST: i64 = 1_000_000;
+pub const INSTRUCTIONS_FIRST: i64 = 1_000_000;
 
 /// The number of instructions between two garbage collection cycles.
 const INSTRUCTIONS_A_ROUND: i64 = 10_000_000;
@@ -47,6 +47,8 @@ pub enum Excess {
     Wants,
     /// By SCRIPT KILL or FUNCTION KILL.
     Killed,
+    /// This replica may go on only after a verdict.
+    Undecided,
 }
 
 /// A script's instruction budget.
@@ -88,11 +90,6 @@ impl Budget {
         self.given - self.left
     }
 
-    /// Whether it has run longer than scripts usually do.
-    pub fn is_long(&self) -> bool {
-        self.run() > INSTRUCTIONS_FIRST
-    }
-
     pub fn may_be_put_off(&self) -> bool {
         self.later > 0
     }
@@ -108,6 +105,7 @@ impl Budget {
 /// The text of the error with which a script ends.
 pub fn text_of(excess: Excess, running: &RunningScript) -> String {
     let written = match running.has_written {
+        true if running.is_undone => "its writes were undone",
         true => "what it has written before stays",
         false => "it has written nothing",
     };
@@ -124,8 +122,24 @@ pub fn text_of(excess: Excess, running: &RunningScript) -> String {
     }
 }
 
+/// What `determinism.h` keeps for each thread.
+#[repr(C)]
+struct Counters {
+    /// The running or last script, as in a block's [`Header`]; 0 before the first.
+    script: u64,
+    /// How many of its objects have serial numbers.
+    serials: u64,
+    /// See [`ScriptMemory::processed_bytes`].
+    bytes: u64,
+}
+
+extern "C" {
+    fn ringfort_lua_counters() -> *mut Counters;
+}
+
 /// Counts the memory of one state.
 pub struct ScriptMemory {
+    counters: *mut Counters,
     used: usize,
     /// Allocations beyond this limit fail.
     limit: usize,
@@ -133,43 +147,58 @@ pub struct ScriptMemory {
     refused: bool,
     /// `used` when the running script began.
     at_start: usize,
-    /// The sequence number of the current script. Each block is tagged with that of the script that allocated it.
+    /// The current script, as in a [`Header`].
     script: u64,
     /// The bytes allocated by the running script.
     own: usize,
+    /// Allocations also fail once the script has processed more bytes than this.
+    processed_max: u64,
     /// Whether the limit applies to `own`. Under older semantics it applies to the growth of `used`.
     limits_own: bool,
 }
 
 impl ScriptMemory {
-    pub const fn new() -> Self {
+    /// For a state that stays on this thread.
+    pub fn new() -> Self {
+        // SAFETY: it returns the address of a thread-local variable.
+        let counters = unsafe { ringfort_lua_counters() };
+        // SAFETY: as in `processed_bytes`.
+        unsafe { (*counters).script = 0 };
         Self {
+            counters,
             used: 0,
             limit: usize::MAX,
             refused: false,
             at_start: 0,
             script: 0,
             own: 0,
+            processed_max: u64::MAX,
             limits_own: false,
         }
     }
 
     /// Starts the accounting for a script.
-    pub fn begin(&mut self, limits_own: bool) {
+    pub fn begin(&mut self, limits_own: bool, processed_max: u64) {
         self.refused = false;
         self.at_start = self.used;
-        self.script += 1;
-        self.own = 0;
-        self.limits_own = limits_own;
+        self.script = (self.script.wrapping_add(1 << SERIAL_BITS)).max(1 << SERIAL_BITS);
+        (self.own, self.limits_own, self.processed_max) = (0, limits_own, processed_max);
         self.limit = match limits_own {
             true => BYTES_REFUSED,
             false => self.used + BYTES_REFUSED,
         };
+        let counters = Counters {
+            script: self.script,
+            serials: 0,
+            bytes: 0,
+        };
+        // SAFETY: as in `processed_bytes`.
+        unsafe { self.counters.write(counters) };
     }
 
     /// Ends the accounting for a script. Returns the bytes that it left allocated.
     pub fn end(&mut self) -> usize {
-        self.limit = usize::MAX;
+        (self.limit, self.processed_max) = (usize::MAX, u64::MAX);
         self.used.saturating_sub(self.at_start)
     }
 
@@ -177,9 +206,16 @@ impl ScriptMemory {
         self.used
     }
 
+    /// The bytes of the strings and tables that the script has built, compared or parsed. It is the same on all replicas.
+    #[inline]
+    pub fn processed_bytes(&self) -> u64 {
+        // SAFETY: the counters belong to this thread, and no reference to them exists.
+        unsafe { (*self.counters).bytes }
+    }
+
     fn may_have(&self, more: usize) -> bool {
         let has = if self.limits_own { self.own } else { self.used };
-        has.saturating_add(more) <= self.limit
+        has.saturating_add(more) <= self.limit && self.processed_bytes() <= self.processed_max
     }
 
     fn is_too_much(&self) -> bool {
@@ -198,9 +234,11 @@ impl ScriptMemory {
     }
 }
 
-/// The header of each block: the number of the script that allocated it. Its alignment is sufficient for all Lua data.
-type Owner = u64;
-const OWNER_BYTES: usize = size_of::<Owner>();
+/// The header of each block: the number of the script that allocated it, above the serial number that `determinism.h` gives an
+/// object. Its alignment is sufficient for all Lua data.
+type Header = u64;
+const HEADER_BYTES: usize = size_of::<Header>();
+const SERIAL_BITS: u32 = 20;
 
 /// Lua's allocator.
 ///
@@ -217,7 +255,7 @@ pub unsafe extern "C" fn allocate(
     unsafe {
         let memory = &mut *memory.cast::<ScriptMemory>();
         let layout =
-            |bytes| Layout::from_size_align_unchecked(bytes + OWNER_BYTES, align_of::<Owner>());
+            |bytes| Layout::from_size_align_unchecked(bytes + HEADER_BYTES, align_of::<Header>());
         if new > old && !memory.may_have(new - old) {
             memory.refused = true;
             return std::ptr::null_mut();
@@ -225,7 +263,7 @@ pub unsafe extern "C" fn allocate(
         let given = match (block.is_null(), new) {
             (true, 0) => return std::ptr::null_mut(),
             (true, _) => {
-                let given = alloc(layout(new)).cast::<Owner>();
+                let given = alloc(layout(new)).cast::<Header>();
                 if !given.is_null() {
                     given.write(memory.script);
                     memory.note(memory.script, 0, new);
@@ -233,14 +271,14 @@ pub unsafe extern "C" fn allocate(
                 given
             }
             (false, _) => {
-                let start = block.cast::<Owner>().sub(1);
-                let script = start.read();
+                let start = block.cast::<Header>().sub(1);
+                let script = start.read() >> SERIAL_BITS << SERIAL_BITS;
                 if new == 0 {
                     dealloc(start.cast(), layout(old));
                     memory.note(script, old, 0);
                     return std::ptr::null_mut();
                 }
-                let given = realloc(start.cast(), layout(old), new + OWNER_BYTES).cast::<Owner>();
+                let given = realloc(start.cast(), layout(old), new + HEADER_BYTES).cast::<Header>();
                 if !given.is_null() {
                     memory.note(script, old, new);
                 }
@@ -320,13 +358,34 @@ fn own_bytes(script: &RunningScript) -> usize {
 
 /// Deducts instructions from the script's budget. Returns the reason if the script must stop.
 pub fn charge(instructions: i64) -> Option<Excess> {
-    with_budget(|budget, excess| {
+    with_budget(|budget, excess, watch, memory| {
         budget.left -= instructions;
         if budget.left < 0 {
             excess.get_or_insert(budget.excess());
+        } else if excess.is_none() && watch.is_due(budget, memory) {
+            *excess = watch.check(budget, memory);
         }
         *excess
     })
+}
+
+/// [`charge`] for a function that builds a string outside Lua's memory, and has `len` bytes so far.
+pub fn charge_for_text(instructions: i64, len: usize) -> Option<Excess> {
+    if len > BYTES_REFUSED {
+        with_budget(|_, excess, _, _| _ = excess.get_or_insert(Excess::Memory));
+    }
+    charge(instructions)
+}
+
+/// [`charge_for_text`] for library functions.
+pub fn spend_on_text(instructions: i64, len: usize) -> Result<(), Raise> {
+    charge_for_text(instructions, len)
+        .map_or(Ok(()), |_| Err(Raise::placed("the script was ended")))
+}
+
+/// Counts work that is not charged as instructions, because logged scripts must keep their results.
+pub fn count_work(instructions: i64) {
+    with_budget(|_, _, watch, _| watch.count(instructions));
 }
 
 /// The cost of processing this many bytes, in instructions.
@@ -356,10 +415,7 @@ pub fn spend_on_arguments(stack: Stack) -> Result<(), Raise> {
 
 /// [`charge`] for library functions.
 pub fn spend(instructions: i64) -> Result<(), Raise> {
-    match charge(instructions) {
-        Some(_) => Err(Raise::placed("the script was ended")),
-        None => Ok(()),
-    }
+    spend_on_text(instructions, 0)
 }
 
 /// A new coroutine restarts the hook's counter, so its first instructions are charged when it is created.

@@ -6,7 +6,7 @@ use std::io;
 use rmp::decode::{self, NumValueReadError};
 use rmp::{encode, Marker};
 
-use super::limits::{charge, cost_of_top, spend};
+use super::limits::{charge_for_text, cost_of_top, spend};
 use super::running::text_buffer;
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack};
 
@@ -56,7 +56,7 @@ fn pack(stack: Stack) -> LuaResult {
 
 /// Appends the value on top of the stack, without popping it.
 fn pack_value(stack: Stack, out: &mut Vec<u8>, depth: u32) -> io::Result<()> {
-    if charge(cost_of_top(stack)).is_some() {
+    if charge_for_text(cost_of_top(stack), out.len()).is_some() {
         return Ok(());
     }
     match stack.kind(-1) {

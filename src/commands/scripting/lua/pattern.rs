@@ -3,6 +3,7 @@
 
 /// As in Lua.
 const CAPTURES_MAX: usize = 32;
+const STEPS_PER_CHECK: u32 = 100_000;
 
 /// The recursion limit. Each repeatable item adds a level, and no legitimate pattern has this many.
 const DEPTH_MAX: u32 = 200;
@@ -39,6 +40,9 @@ pub struct Matcher<'s> {
     depth: u32,
     /// The remaining step budget.
     pub steps: i64,
+    /// Called with that at intervals. If it returns false, the match ends as if the budget were used up.
+    pub may_go_on: fn(i64) -> bool,
+    steps_to_check: u32,
 }
 
 impl<'s> Matcher<'s> {
@@ -56,6 +60,8 @@ impl<'s> Matcher<'s> {
             level: 0,
             depth: 0,
             steps,
+            may_go_on: |_| true,
+            steps_to_check: STEPS_PER_CHECK,
         }
     }
 
@@ -76,7 +82,11 @@ impl<'s> Matcher<'s> {
 
     fn step(&mut self) -> Result<(), PatternFault> {
         self.steps -= 1;
-        match self.steps < 0 {
+        self.steps_to_check = self
+            .steps_to_check
+            .checked_sub(1)
+            .unwrap_or(STEPS_PER_CHECK);
+        match self.steps < 0 || self.steps_to_check == 0 && !(self.may_go_on)(self.steps) {
             true => Err(EXHAUSTED),
             false => Ok(()),
         }

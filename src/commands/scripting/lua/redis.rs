@@ -150,6 +150,9 @@ fn run_command(stack: Stack) -> Result<(), Raise> {
     Ok(())
 }
 
+/// Spans have 32 bits. The rest is for numbers.
+const ARGUMENT_BYTES_MAX: usize = u32::MAX as usize - (1 << 20);
+
 /// Copies the arguments from the stack. Numbers keep all their digits.
 fn take_arguments(stack: Stack, running: &mut RunningScript) -> Result<(), CommandError> {
     let buffers = &mut running.buffers;
@@ -166,6 +169,11 @@ fn take_arguments(stack: Stack, running: &mut RunningScript) -> Result<(), Comma
         match stack.kind(at) {
             LuaType::String => {
                 let bytes = stack.bytes(at).unwrap_or_default();
+                if buffers.arguments.len() + bytes.len() > ARGUMENT_BYTES_MAX {
+                    return Err(CommandError::new(
+                        "ERR the arguments of the command are too large",
+                    ));
+                }
                 buffers.arguments.extend_from_slice(bytes);
             }
             LuaType::Number => push_number(stack.number(at).unwrap_or(0.0), &mut buffers.arguments),
@@ -279,8 +287,12 @@ fn run_found(
     }
     let names = running.names.as_deref();
     tally::called_by_script(command, call.database, &call.args, names);
+    if let Data::Write(databases) = &running.data {
+        (running.watch).count_sizes(command.command, call, databases.keyspace(call.database));
+    }
     let started = tally::start();
     let result = run_allowed(running, command, call, reply);
+    (running.watch).count_command(&call.args, command.is_write, reply.work());
     let error = match &result {
         Ok(()) => reply.since(0).strip_prefix(b"-"),
         Err(error) => Some(error.text().as_bytes()),

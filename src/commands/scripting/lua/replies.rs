@@ -3,7 +3,7 @@
 use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
 
-use super::limits::{charge, cost_of_top};
+use super::limits::{charge, cost_of_top, count_work};
 use super::stack::{LuaType, Stack};
 
 // ---- a reply as a value ----------------------------------------------------------------------------------
@@ -136,8 +136,9 @@ fn truncated(value: f64) -> i64 {
 fn write_table(stack: Stack, reply: &mut Reply, level: Level) {
     let field = |name, kind| {
         let is_there = stack.get_field(-1, name) == kind;
-        if !is_there {
-            stack.pop(1);
+        match is_there {
+            true => count_work(cost_of_top(stack)),
+            false => stack.pop(1),
         }
         is_there
     };
@@ -217,6 +218,7 @@ fn write_fields(stack: Stack, reply: &mut Reply, level: Level, with_values: bool
 fn write_verbatim(stack: Stack, reply: &mut Reply) {
     let format_kind = stack.get_field(-1, "format");
     let text_kind = stack.get_field(-2, "string");
+    count_work(cost_of_top(stack));
     match (format_kind, text_kind) {
         (LuaType::String, LuaType::String) => {
             let format = String::from_utf8_lossy(stack.bytes(-2).unwrap_or_default());

@@ -10,7 +10,7 @@ use crate::{Call, CommandError, CommandNames, Registered, Topic};
 use ringfort_protocol::{Proto, Span};
 use ringfort_store::{Databases, Rng};
 
-use super::super::busy::{self, Entered};
+use super::super::busy;
 use super::super::finding;
 use super::super::terms::{Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
@@ -19,6 +19,7 @@ use super::library::Loading;
 use super::limits::{Budget, Excess, ScriptMemory};
 use super::loan::Borrower;
 use super::redis::not_allowed;
+use super::watch::Watch;
 
 /// The databases that a script runs on.
 pub enum Data<'a> {
@@ -53,6 +54,16 @@ thread_local! {
 /// one delivers them.
 pub fn take_published() -> Vec<Said> {
     SAID.take()
+}
+
+/// The number of messages that [`take_published`] would take.
+pub fn published_count() -> usize {
+    SAID.with_borrow(Vec::len)
+}
+
+/// Like [`take_published`], but leaves the first `count` messages.
+pub fn take_published_after(count: usize) -> Vec<Said> {
+    SAID.with_borrow_mut(|all| all.split_off(count))
 }
 
 /// Stores the messages of a finished script.
@@ -109,6 +120,8 @@ pub struct RunningScript<'a> {
     pub budget: Budget,
     /// Whether it works on copies, so that its writes are invisible until it ends.
     on_copies: bool,
+    /// It was prepared for copies, but runs on all replicas of a group.
+    is_confined: bool,
     /// The number of its keys that the caller did not declare; `None` if it may use only declared keys.
     pub found_keys: Option<u32>,
     /// The additional keys that it has tried to access.
@@ -125,8 +138,9 @@ pub struct RunningScript<'a> {
     pub live_bytes: usize,
     /// See [`Terms::caller`].
     pub caller: Option<Box<[u8]>>,
-    /// Its registration as a busy script, once it has run for long.
-    busy: Option<Entered>,
+    pub watch: Watch<'a>,
+    /// It has been stopped, and its writes will not stand.
+    pub is_undone: bool,
     /// The source location at which it was killed.
     pub ended_at: String,
     pub excess: Option<Excess>,
@@ -148,6 +162,8 @@ pub struct RunningScript<'a> {
 impl<'a> RunningScript<'a> {
     pub fn new(data: Data<'a>, call: &'a Call<'a>, terms: Terms) -> Self {
         Self {
+            watch: Watch::new(call.args, matches!(data, Data::Write(_))),
+            is_undone: false,
             data,
             call,
             database: call.database,
@@ -160,6 +176,7 @@ impl<'a> RunningScript<'a> {
             names: terms.names.map(names::of_script),
             budget: Budget::new(terms.instructions_max, terms.may_be_put_off),
             on_copies: terms.on_copies,
+            is_confined: finding::is_confined(),
             found_keys: terms.found_keys.or(finding::is_on().then_some(0)),
             wanted: WantedKeys::default(),
             needs_values: false,
@@ -168,7 +185,6 @@ impl<'a> RunningScript<'a> {
             collects: terms.collects,
             live_bytes: 0,
             caller: terms.caller.map(Box::from),
-            busy: None,
             ended_at: String::new(),
             excess: None,
             loading: None,
@@ -198,15 +214,14 @@ impl RunningScript<'_> {
                 return Some(Excess::Lost);
             }
         }
-        if self.budget.is_long() && self.busy.is_none() && !busy::is_speculating() {
-            // A script in the log must run to completion on every replica.
-            let is_bound = matches!(self.data, Data::Write(_));
-            self.busy = Some(Entered::here(&self.call.args, is_bound));
-        }
-        let busy = self.busy.as_ref()?;
-        busy.set_recorded(super::super::effects::is_recording());
-        busy.call_hook();
-        busy.is_killed().then_some(Excess::Killed)
+        // SAFETY: it lives as long as the Lua state. Only the allocator writes to it, and none is running.
+        self.watch.check(&self.budget, unsafe { &*self.memory })
+    }
+
+    /// Its [work](Watch::work). The script must have begun.
+    pub fn work(&self) -> i64 {
+        // SAFETY: as in `check_interrupt`.
+        self.watch.work(&self.budget, unsafe { &*self.memory })
     }
 
     /// Records that the script accesses keys that it does not have. It continues as if they did not exist. The run will
@@ -219,7 +234,8 @@ impl RunningScript<'_> {
             true => self.wanted.with_values.extend(keys),
             false => self.wanted.without_values.extend(keys),
         }
-        if self.wanted.len() <= FOUND_KEYS_MAX as usize {
+        let keys_max = if self.is_confined { 0 } else { FOUND_KEYS_MAX };
+        if self.wanted.len() <= keys_max as usize {
             return Ok(());
         }
         self.excess = Some(Excess::Wants);
@@ -246,7 +262,7 @@ impl RunningScript<'_> {
 
     /// Whether its writes are invisible until it ends.
     pub fn works_on_copies(&self) -> bool {
-        self.on_copies || self.found_keys.is_some()
+        (self.on_copies || self.found_keys.is_some()) && !self.is_confined
     }
 
     /// Records that it calls a command that may change data.
@@ -299,14 +315,19 @@ pub fn with_running<R>(f: impl FnOnce(&mut RunningScript) -> R) -> R {
     result
 }
 
-/// As [`with_running`] for the instruction budget and the limit that was exceeded, if any. It
-/// borrows only those two fields, so it may be called while [`text_buffer`] is in use.
+/// As [`with_running`] for what decides whether the script must stop. It borrows only those fields,
+/// so it may be called while [`text_buffer`] is in use.
 #[inline]
-pub fn with_budget<R>(f: impl FnOnce(&mut Budget, &mut Option<Excess>) -> R) -> R {
+pub fn with_budget<R>(
+    f: impl FnOnce(&mut Budget, &mut Option<Excess>, &mut Watch, &ScriptMemory) -> R,
+) -> R {
     let script = running_ptr();
     RUNNING.set(null_mut());
-    // SAFETY: as in `with_running`. The text buffer is another field.
-    let result = unsafe { f(&mut (*script).budget, &mut (*script).excess) };
+    // SAFETY: as in `with_running`. The text buffer is another field, and `f` does not call Lua's allocator.
+    let result = unsafe {
+        let (budget, excess) = (&mut (*script).budget, &mut (*script).excess);
+        f(budget, excess, &mut (*script).watch, &*(*script).memory)
+    };
     RUNNING.set(script.cast());
     result
 }

@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
 
-use super::limits::spend;
+use super::limits::{charge, spend};
 use super::pattern::{Extent, Matcher, PatternCapture, EXHAUSTED};
 use super::running::with_budget;
 use super::stack::{enter, ffi, functions, LuaResult, LuaType, Raise, Stack};
@@ -21,9 +21,10 @@ pub fn put(stack: Stack) {
 
 /// Matches at `at`, charging each step to the script's instruction budget.
 fn match_at(matcher: &mut Matcher, at: usize) -> Result<Option<usize>, Raise> {
-    matcher.steps = with_budget(|budget, _| budget.left);
+    matcher.steps = with_budget(|budget, _, _, _| budget.left);
+    matcher.may_go_on = may_go_on;
     let matched = matcher.match_at(at);
-    with_budget(|budget, _| budget.left = matcher.steps);
+    with_budget(|budget, _, _, _| budget.left = matcher.steps);
     match matched {
         Ok(end) => Ok(end),
         Err(EXHAUSTED) => {
@@ -32,6 +33,12 @@ fn match_at(matcher: &mut Matcher, at: usize) -> Result<Option<usize>, Raise> {
         }
         Err(fault) => Err(Raise::placed(fault)),
     }
+}
+
+/// Lets a script be stopped in the middle of a match.
+fn may_go_on(steps_left: i64) -> bool {
+    with_budget(|budget, _, _, _| budget.left = steps_left);
+    charge(0).is_none()
 }
 
 /// The first match from `from` on.

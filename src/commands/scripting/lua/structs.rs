@@ -3,6 +3,7 @@
 
 use std::ffi::c_int;
 
+use super::limits::spend_on_text;
 use super::running::text_buffer;
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack};
 
@@ -138,6 +139,7 @@ fn pack(stack: Stack) -> LuaResult {
     out.clear();
     let mut argument: c_int = 1;
     while let Some(item) = format.next(out.len())? {
+        spend_on_text(0, out.len())?;
         out.resize(out.len() + item.padding, 0);
         if item.option == b'x' {
             out.push(0);

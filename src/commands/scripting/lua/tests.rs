@@ -281,8 +281,28 @@ fn replicas_that_run_the_same_scripts_have_the_same_data() {
     };
     let [one, other] = [0, 300].map(replica).map(|thread| thread.join().unwrap());
     assert_eq!(one, other);
-    assert!(one.0[6].contains("cannot walk over a table"), "{:?}", one.0);
+    assert_eq!(one.0[6], "$-1");
     assert!(one.0[9].contains("was ended after"), "{:?}", one.0);
+}
+
+#[test]
+fn the_order_of_keys_that_are_objects_is_part_of_the_semantics() {
+    let script = "local t, order = {[type] = 'a', [string] = 'b', [cjson.null] = 'c'}, {}
+        for i = 1, 9 do t[i % 2 == 0 and {} or function() return i end] = i end
+        for _, value in pairs(t) do order[#order + 1] = value end
+        return table.concat(order)";
+    let run = |semantics| {
+        run_under(
+            semantics,
+            &mut TestGroup::new(),
+            Terms::of(semantics),
+            script,
+        )
+    };
+    for _ in 0..2 {
+        assert_eq!(run(11), "$12\r\nc123456789ba\r\n");
+    }
+    assert!(run(10).contains("cannot walk over a table"));
 }
 
 /// Where a replica keeps its keys, how much room it has left around them and how a string came to be is in no snapshot. What a script writes must

@@ -66,6 +66,23 @@ fn locks_of_a_running_local_command_do_not_expire() {
     assert_eq!(locks.take_ready(later).len(), 1);
 }
 
+/// Regression: a script of 8 s on keys of two other nodes lost its locks after 5 s, and was run again and again.
+#[test]
+fn locks_of_a_remote_coordinator_last_while_it_renews_them() {
+    let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
+    let mut locks = Locks::default();
+    assert!(lock(&mut locks, id) && !lock(&mut locks, other));
+    locks.holds.get_mut(&id).unwrap().may_be_abandoned = true;
+    let at = |second: u64| NOW.plus_us(second * 1_000_000);
+    for second in (2..60).step_by(2) {
+        locks.expire(at(second), 5_000_000, |_, _| true);
+        locks.renew(id, true, at(second));
+        assert!(locks.holds(id) && locks.take_overdue(at(second), 10_000_000).is_empty());
+    }
+    locks.expire(at(64), 5_000_000, |_, _| true);
+    assert!(!locks.holds(id));
+}
+
 /// Regression: an EXEC of 300 MB was prepared for a second, so a participant queried its
 /// outcome and aborted it.
 #[test]

@@ -1,6 +1,8 @@
 //! A command on gathered keys must give the same reply and the same final state as on a single
 //! group, however its values are shared and its effects encoded.
 
+use ringfort_commands::internal::recording::RecordedWrites;
+
 use super::*;
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::sessions::Receipts;
@@ -55,7 +57,7 @@ fn gather(group: &mut TestGroup, words: &[&str], gives: bool) -> (String, Vec<Ke
         error.write(&mut Reply::new(&mut reply, Proto::Resp2));
         return (String::from_utf8(reply).expect("text"), Vec::new());
     }
-    let outcome = table.outcome(writes, now, group.semantics, reply, |_| GroupId(0));
+    let outcome = table.outcome(ended(writes, reply), now, group.semantics, |_| GroupId(0));
     for (_, value) in outcome.values.into_iter().filter(|_| gives) {
         let keyspace = group.databases.keyspace_mut(0);
         keyspace.give(value.key, value.held);
@@ -170,7 +172,9 @@ fn a_small_change_has_small_effects() {
         });
         result.expect("it fits");
         let effects = table
-            .outcome(writes, group.now, group.semantics, reply, |_| GroupId(0))
+            .outcome(ended(writes, reply), group.now, group.semantics, |_| {
+                GroupId(0)
+            })
             .effects;
         let bytes = effects
             .iter()
@@ -218,4 +222,12 @@ fn batched_scripts_behave_as_if_run_one_by_one() {
     assert_eq!(reply, format!("*4\r\n{}", replies.concat()));
     let digests = [&one_by_one, &together].map(|group| group.databases.digest());
     assert!(digests[0] == digests[1]);
+}
+
+fn ended(writes: RecordedWrites, reply: Vec<u8>) -> EndedRun {
+    EndedRun {
+        reply,
+        writes,
+        messages: Vec::new(),
+    }
 }

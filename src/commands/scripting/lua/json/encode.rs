@@ -1,6 +1,6 @@
 //! `cjson.encode`.
 
-use super::super::limits::{cost_of_top, spend};
+use super::super::limits::{cost, cost_of_top, count_work, spend_on_text};
 use super::super::running::{text_buffer, with_running};
 use super::super::stack::{LuaResult, LuaType, Raise, Stack};
 use super::super::text::push_float;
@@ -34,7 +34,7 @@ impl Encoder<'_, '_> {
     /// Appends the value on top of the stack, without popping it.
     fn value(&mut self, depth: u32) -> Result<(), Raise> {
         let stack = self.stack;
-        spend(cost_of_top(stack))?;
+        spend_on_text(cost_of_top(stack), self.out.len())?;
         match stack.kind(-1) {
             LuaType::String => self.string(stack.bytes(-1).unwrap_or_default()),
             LuaType::Number => self.number(stack.number(-1).unwrap_or(0.0))?,
@@ -126,7 +126,10 @@ impl Encoder<'_, '_> {
             }
             is_first = false;
             match stack.kind(-2) {
-                LuaType::String => self.string(stack.bytes(-2).unwrap_or_default()),
+                LuaType::String => {
+                    count_work(cost(stack.raw_len(-2)));
+                    self.string(stack.bytes(-2).unwrap_or_default());
+                }
                 LuaType::Number => {
                     self.out.push(b'"');
                     self.number(stack.number(-2).unwrap_or(0.0))?;

@@ -1,0 +1,99 @@
+/* Changes to Lua 5.1, which includes this file as LUA_USER_H. Each of its source files defines its own name first.
+ *
+ * - Tables hash objects by serial numbers instead of addresses, so iteration order is the same on all replicas.
+ * - Lua counts the bytes that it processes, in a way that does not depend on what earlier scripts have left behind.
+ */
+
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* `Counters` in limits.rs. */
+struct ringfort_counters {
+  uint64_t script;
+  uint64_t serials;
+  uint64_t bytes;
+};
+
+#if defined(lapi_c)
+
+__thread struct ringfort_counters ringfort_counters;
+
+struct ringfort_counters *ringfort_lua_counters(void) { return &ringfort_counters; }
+
+#else
+
+extern __thread struct ringfort_counters ringfort_counters;
+
+#endif
+
+#if defined(ltable_c)
+
+#include "llimits.h"
+
+/* The low bits of a block's header; `SERIAL_BITS` in limits.rs. The others name the script that allocated it. */
+#define RINGFORT_SERIAL_MASK ((UINT64_C(1) << 20) - 1)
+
+/* An object gets its number when it is first hashed. The few that outlive scripts, such as the libraries, all keep 0. The only
+ * light userdata that can be a key is NULL. */
+static unsigned int ringfort_serial(const void *object) {
+  uint64_t *header;
+  if (object == NULL) return 0;
+  header = (uint64_t *)object - 1;
+  if (*header == ringfort_counters.script && *header != 0)
+    *header |= 1 + ringfort_counters.serials++ % RINGFORT_SERIAL_MASK;
+  return (unsigned int)(*header & RINGFORT_SERIAL_MASK);
+}
+
+#undef IntPoint
+#define IntPoint(p) ringfort_serial(p)
+
+/* A table, or a new size of it. */
+void *luaM_realloc_(lua_State *state, void *block, size_t old_size, size_t size);
+
+static void *ringfort_table_realloc(lua_State *state, void *block, size_t old_size, size_t size) {
+  ringfort_counters.bytes += size;
+  return luaM_realloc_(state, block, old_size, size);
+}
+
+#define luaM_realloc_ ringfort_table_realloc
+
+#endif
+
+#if defined(lapi_c) || defined(lvm_c)
+
+/* A string counts even if it exists already. */
+union TString *luaS_newlstr(lua_State *state, const char *bytes, size_t len);
+
+static union TString *ringfort_string(lua_State *state, const char *bytes, size_t len) {
+  ringfort_counters.bytes += len;
+  return luaS_newlstr(state, bytes, len);
+}
+
+#define luaS_newlstr ringfort_string
+
+#endif
+
+#if defined(lvm_c)
+
+static int ringfort_compare(const char *left, const char *right) {
+  ringfort_counters.bytes += strlen(left) / 8;
+  return strcoll(left, right);
+}
+
+#define strcoll ringfort_compare
+
+#endif
+
+#if defined(lobject_c)
+
+static double ringfort_number(const char *text, char **end) {
+  double number = strtod(text, end);
+  ringfort_counters.bytes += (uint64_t)(*end - text);
+  return number;
+}
+
+#undef lua_str2number
+#define lua_str2number(text, end) ringfort_number(text, end)
+
+#endif

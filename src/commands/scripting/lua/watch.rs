@@ -1,0 +1,136 @@
+//! Watches a running script: estimates its work, registers it as busy, and stops it when it is killed or has to wait for a verdict.
+
+use ringfort_protocol::Args;
+use ringfort_store::{Keyspace, ValueRef};
+
+use super::super::busy::{self, Entered};
+use super::super::effects;
+use super::super::supervised::{Runner, Supervised, CERTAIN_WORK_MAX};
+use super::limits::{Budget, Excess, ScriptMemory, INSTRUCTIONS_FIRST};
+use crate::framework::spec::Command;
+use crate::{for_each_key, Call, Flags};
+
+/// A library function or command that does this much work is followed by a check, like [`INSTRUCTIONS_PER_CHECK`](super::limits) instructions.
+const WORK_PER_CHECK: i64 = 200_000;
+/// The work of an element that a command visits. A write may also allocate it.
+const READ_ELEMENT_WORK: i64 = 2;
+const WRITTEN_ELEMENT_WORK: i64 = 16;
+/// This many [processed bytes](ScriptMemory::processed_bytes) count like an instruction.
+const LUA_BYTES_PER_WORK: u64 = 8;
+/// The same for the arguments of a write.
+const WRITTEN_BYTES_PER_WORK: usize = 4;
+
+/// Not every command reports what it visits. So after this many calls, each that may be slow also counts a share of its values' sizes.
+const UNSIZED_CALLS_MAX: u32 = 32;
+const ELEMENTS_PER_WORK: usize = 16;
+const STRING_BYTES_PER_WORK: usize = 256;
+
+pub struct Watch<'a> {
+    args: Args<'a>,
+    pub supervised: Option<Supervised>,
+    /// Its writes cannot be taken back, unless it is supervised.
+    may_write: bool,
+    /// What its commands and library functions have cost beyond their instructions.
+    extra_work: i64,
+    calls: u32,
+    checked_at: i64,
+    /// Its registration as a busy script, once it has run for long.
+    busy: Option<Entered>,
+}
+
+impl<'a> Watch<'a> {
+    pub fn new(args: Args<'a>, may_write: bool) -> Self {
+        Self {
+            args,
+            supervised: None,
+            may_write,
+            extra_work: 0,
+            calls: 0,
+            checked_at: 0,
+            busy: None,
+        }
+    }
+
+    /// Counts a command. `elements` is its [`Reply::work`](ringfort_protocol::Reply::work).
+    pub fn count_command(&mut self, args: &Args, is_write: bool, elements: usize) {
+        let elements = elements.min(u32::MAX as usize) as i64;
+        self.extra_work += match is_write {
+            true => {
+                let bytes = args.payload_bytes() / WRITTEN_BYTES_PER_WORK;
+                elements * WRITTEN_ELEMENT_WORK + bytes as i64
+            }
+            false => elements * READ_ELEMENT_WORK,
+        };
+    }
+
+    /// Called before a command runs on `keyspace`.
+    #[inline]
+    pub fn count_sizes(&mut self, command: &Command, call: &Call, keyspace: &Keyspace) {
+        self.calls = self.calls.saturating_add(1);
+        let is_logged = (self.supervised).is_some_and(|it| it.runner != Runner::Coordinator);
+        if self.calls > UNSIZED_CALLS_MAX && is_logged && !command.flags.has(Flags::FAST) {
+            for_each_key(command, &call.args, |at, _| {
+                self.extra_work += match keyspace.peek(call.arg(at), call.now) {
+                    Some(ValueRef::Str(string)) => string.len() / STRING_BYTES_PER_WORK,
+                    value => value.map_or(0, |it| it.elements() / ELEMENTS_PER_WORK),
+                } as i64;
+            });
+        }
+    }
+
+    pub fn count(&mut self, work: i64) {
+        self.extra_work += work;
+    }
+
+    /// The work so far.
+    #[inline]
+    pub fn work(&self, budget: &Budget, memory: &ScriptMemory) -> i64 {
+        let of_bytes = (memory.processed_bytes() / LUA_BYTES_PER_WORK) as i64;
+        budget.run().saturating_add(self.extra_work + of_bytes)
+    }
+
+    /// The processed bytes beyond which the script would have to wait for a verdict anyway.
+    pub fn processed_max(&self) -> u64 {
+        match self.supervised.map(|it| it.runner) {
+            Some(Runner::Replica) => (CERTAIN_WORK_MAX as u64 + 1) * LUA_BYTES_PER_WORK,
+            _ => u64::MAX,
+        }
+    }
+
+    /// Whether the script's command is so long after this much work that no replica applies it without a verdict.
+    pub fn needs_verdict(&self, work: i64) -> bool {
+        (self.supervised).is_some_and(|it| it.earlier_work.saturating_add(work) > CERTAIN_WORK_MAX)
+    }
+
+    #[inline]
+    pub fn is_due(&self, budget: &Budget, memory: &ScriptMemory) -> bool {
+        self.work(budget, memory) - self.checked_at > WORK_PER_CHECK
+    }
+
+    /// Returns the reason if the script must stop.
+    pub fn check(&mut self, budget: &Budget, memory: &ScriptMemory) -> Option<Excess> {
+        let work = self.work(budget, memory);
+        self.checked_at = work;
+        if busy::is_speculating() {
+            return busy::is_killed_here().then_some(Excess::Killed);
+        }
+        let runner = self.supervised.map(|it| it.runner);
+        let needs_verdict = self.needs_verdict(work);
+        match runner {
+            _ if self.supervised.is_some_and(|it| it.is_in_vain) => return Some(Excess::Killed),
+            Some(Runner::Replica) => return needs_verdict.then_some(Excess::Undecided),
+            // No replica repeats this run, so it may be deferred by an estimate.
+            Some(Runner::Coordinator) if work > INSTRUCTIONS_FIRST && budget.may_be_put_off() => {
+                return Some(Excess::PutOff)
+            }
+            _ if work <= INSTRUCTIONS_FIRST && !needs_verdict => return None,
+            _ => {}
+        }
+        let is_bound = self.may_write && runner.is_none();
+        let busy = (self.busy).get_or_insert_with(|| Entered::here(&self.args, is_bound));
+        busy.set_awaited(effects::is_recording() || runner == Some(Runner::Proposer));
+        busy.call_hook();
+        let may_stop = needs_verdict || runner != Some(Runner::Proposer);
+        (may_stop && busy.is_killed()).then_some(Excess::Killed)
+    }
+}

@@ -1,0 +1,259 @@
+//! Long scripts on a leader, and on replicas that get its log or a part of it.
+
+use ringfort_cluster::entry::SEMANTICS_VERSION;
+use ringfort_cluster::Term;
+use ringfort_store::{Databases, Digest, Limits, Rng, Timestamp};
+
+use super::super::tests::Lone;
+use super::*;
+
+/// Counts as this many million instructions, and takes almost no time.
+fn work(millions: usize) -> String {
+    let calls = millions * 67;
+    format!(
+        " local text = string.rep('x', 80000) for i = 1, {calls} do string.find(text, 'x') end "
+    )
+}
+
+/// Exceeds the instruction limit at once.
+const ENDLESS: &str = " for i = 1, 2 do string.rep('x', 1e11) end ";
+
+fn replica() -> Lone {
+    let mut lone = Lone::new();
+    lone.group.databases = Databases::new(3, (1, 2), Limits::default());
+    lone.group.use_semantics(SEMANTICS_VERSION);
+    lone
+}
+
+/// Applies these commands as one entry, and logs the verdicts that it needs. Returns their number.
+fn lead(leader: &mut Lone, commands: &[&[&str]]) -> usize {
+    commands.iter().for_each(|words| leader.ask(words));
+    leader.end_turn();
+    leader.persist();
+    let mut verdicts = 0;
+    while let Some(verdict) = leader.group.unproposed_verdict() {
+        leader.group.replica.propose(verdict(1)).unwrap();
+        leader.group.note_verdict_proposed();
+        leader.persist();
+        verdicts += 1;
+    }
+    verdicts
+}
+
+fn follower_of(entries: &[LogEntry]) -> Lone {
+    let mut follower = replica();
+    let mut due = entries[1..].to_vec();
+    while !due.is_empty() {
+        due.iter()
+            .for_each(|it| _ = follower.group.apply(it, &mut follower.recorded));
+        due = follower.group.take_decided().unwrap_or_default();
+    }
+    follower
+}
+
+fn digest(lone: &Lone) -> Digest {
+    lone.group.databases.digest()
+}
+
+fn has(lone: &Lone, key: &str) -> bool {
+    (lone.group.databases.keyspace(0)).contains(key.as_bytes(), Timestamp(1))
+}
+
+/// The entries of a leader that was lost before it had logged anything after `entries`.
+fn interrupted(entries: &[LogEntry]) -> Vec<LogEntry> {
+    let last = entries.last().unwrap();
+    let first_of_next_leader = LogEntry {
+        index: last.index.next(),
+        term: Term(last.term.0 + 1),
+        ..entries[0].clone()
+    };
+    [entries, &[first_of_next_leader]].concat()
+}
+
+#[test]
+fn a_long_script_is_answered_and_seen_only_after_its_verdict() {
+    let (mut leader, script) = (
+        replica(),
+        format!("redis.call('set', 'k', 1) {} return 7", work(6)),
+    );
+    leader.ask(&["SET", "before", "1"]);
+    leader.ask(&["EVAL", &script, "0"]);
+    leader.ask(&["INCR", "k"]);
+    leader.end_turn();
+    leader.persist();
+    assert_eq!(leader.recorded.0, ["+OK\r\n"]);
+    assert!(has(&leader, "before") && !has(&leader, "k"));
+    assert_eq!(lead(&mut leader, &[&["GET", "k"]]), 1);
+    assert_eq!(leader.recorded.0[1..4], [":7\r\n", ":2\r\n", "$1\r\n2\r\n"]);
+    assert!(digest(&follower_of(&leader.entries)) == digest(&leader));
+
+    let waiting = follower_of(&leader.entries[..2]);
+    assert!(waiting.group.awaits_verdict() && !has(&waiting, "k"));
+}
+
+#[test]
+fn a_script_without_a_verdict_counts_if_it_may_have_been_acknowledged() {
+    for (millions, verdicts, counts) in [(2, 0, true), (4, 1, true), (6, 1, false)] {
+        let (mut leader, script) = (
+            replica(),
+            format!("redis.call('set', 'k', 1) {}", work(millions)),
+        );
+        let commands: [&[&str]; 2] = [&["EVAL", &script, "0"], &["SET", "later", "1"]];
+        assert_eq!(lead(&mut leader, &commands), verdicts, "{millions}");
+        let follower = follower_of(&interrupted(&leader.entries[..2]));
+        assert_eq!(
+            (has(&follower, "k"), has(&follower, "later")),
+            (counts, true)
+        );
+    }
+}
+
+/// Regression: every call counted as 100 instructions, so a loop over LPOS kept all replicas busy for a day.
+#[test]
+fn a_replica_stops_early_whatever_a_script_spends_its_time_or_memory_on() {
+    for body in [
+        "redis.call('lpos', 'list', 'missing')",
+        "redis.call('linsert', 'list', 'before', 'element', 'x')",
+        "redis.call('rpush', 'queue', 'job')",
+        "redis.call('setrange', 'k' .. math.random(1e9), 1e6, 'x')",
+        "redis.call('copy', 'large', 'k' .. math.random(1e9))",
+        "text = text .. text",
+    ] {
+        let mut leader = replica();
+        let elements = Vec::from_iter(
+            ["RPUSH", "list"]
+                .into_iter()
+                .chain(std::iter::repeat_n("element", 50_000)),
+        );
+        lead(
+            &mut leader,
+            &[&elements, &["SETRANGE", "large", "1000000", "x"]],
+        );
+        let before = digest(&leader);
+        let script = format!("local text = 'x' redis.call('incr', 'n') while true do {body} end");
+        leader.ask(&["EVAL", &script, "0"]);
+        leader.end_turn();
+        let endless = leader.take_unapplied();
+        let follower = follower_of(&interrupted(&[&leader.entries[..], &endless].concat()));
+        assert!(
+            !follower.group.is_paused() && digest(&follower) == before,
+            "{body}"
+        );
+    }
+}
+
+#[test]
+fn a_stopped_script_takes_its_transaction_with_it_and_stays_out_of_backups() {
+    let (mut leader, script) = (replica(), format!("redis.call('set', 'k', 1) {ENDLESS}"));
+    let exec = [
+        "RF.EXEC", "0", "3", "SET", "first", "1", "0", "3", "EVAL", &script, "0",
+    ];
+    let commands: [&[&str]; 3] = [&exec, &["SADD", "later", "a"], &["EVAL", &script, "0"]];
+    assert_eq!(lead(&mut leader, &commands), 2);
+    let error =
+        "ERR the script was ended after 5000000000 instructions; its writes were undone\r\n";
+    let aborted = format!("-EXECABORT Transaction discarded because of: {error}");
+    assert_eq!(
+        leader.recorded.0,
+        [aborted, ":1\r\n".into(), format!("-{error}")]
+    );
+    assert_eq!(leader.group.databases.keyspace(0).len(), 1);
+    assert!(digest(&follower_of(&leader.entries)) == digest(&leader));
+
+    let mut restored = replica();
+    restored.group.expect_settled_entries();
+    let settled = leader.group.without_skipped(&leader.entries[1]).unwrap();
+    assert!(restored.group.apply(&settled, &mut restored.recorded));
+    assert!(digest(&restored) == digest(&leader));
+}
+
+#[test]
+fn a_script_of_an_older_entry_needs_no_verdict() {
+    let mut leader = Lone::new();
+    leader.group.use_semantics(VERDICTS_SINCE - 1);
+    let script = format!("redis.call('set', 'k', 1) {ENDLESS}");
+    assert_eq!(lead(&mut leader, &[&["EVAL", &script, "0"]]), 0);
+    assert!(leader.recorded.0[0].ends_with("what it has written before stays\r\n"));
+    assert!(has(&follower_of(&leader.entries), "k"));
+}
+
+/// `K` and `L` stand for keys, and `N` for a number.
+const WRITES: &[&str] = &[
+    "set K N",
+    "set K vN px 9000",
+    "incr K",
+    "append K N",
+    "setrange K 20000 N",
+    "setrange K 2N0 abc",
+    "setbit K 2000N 1",
+    "bitfield K incrby u8 N 3 set u16 30000N 7",
+    "pexpire K 10N",
+    "persist K",
+    "del K",
+    "getdel K",
+    "rename K L",
+    "copy K L replace",
+    "copy K L db 1",
+    "move K 2",
+    "rpush K N a b",
+    "lpop K",
+    "lmove K L left right",
+    "hset K fN N",
+    "hdel K fN",
+    "hpexpire K 50N fields 1 fN",
+    "sadd K N aN",
+    "spop K",
+    "sunionstore K L",
+    "zadd K N mN",
+    "zpopmin K",
+    "xadd K * f N",
+    "xtrim K maxlen 2",
+    "pfadd K N",
+    "bf.add K N",
+    "json.set K $ [N]",
+    "json.arrappend K $ N",
+    "select 1",
+    "select 0",
+    "select 0",
+];
+const RARE_WRITES: &[&str] = &["flushdb", "flushall", "swapdb 0 1", "swapdb 1 2"];
+const LARGE_VALUES: &str = "for i = 1, 1500 do redis.call('rpush', 'k0', string.rep('e', 30) .. i) redis.call('hset', 'k1', 'f' .. i, i) \
+    redis.call('sadd', 'k2', 'a' .. i) redis.call('zadd', 'k3', i, 'm' .. i) redis.call('xadd', 'k4', '*', 'f', i) end \
+    redis.call('setrange', 'k5', 30000, 'x') redis.call('setrange', 'k6', 20000, 'x') redis.call('set', 'k7', 1, 'px', 1)";
+
+fn random_writes(rng: &mut Rng) -> String {
+    let mut pick = |count: usize| rng.next_u64() as usize % count;
+    let calls = (0..60).map(|_| {
+        let writes = if pick(50) == 0 { RARE_WRITES } else { WRITES };
+        let line = (writes[pick(writes.len())].replace('K', &format!("k{}", pick(10))))
+            .replace('L', &format!("k{}", pick(10)))
+            .replace('N', &(10 + pick(30)).to_string());
+        format!("redis.pcall('{}') ", line.replace(' ', "', '"))
+    });
+    calls.collect()
+}
+
+#[test]
+fn undoing_and_redoing_any_writes_is_exact() {
+    for seed in 0..25 {
+        let (mut leader, mut rng) = (replica(), Rng::new(seed));
+        lead(&mut leader, &[&["EVAL", LARGE_VALUES, "0"]]);
+        for _ in 0..3 {
+            let before = digest(&leader);
+            let stopped = random_writes(&mut rng) + ENDLESS;
+            assert_eq!(lead(&mut leader, &[&["EVAL", &stopped, "0"]]), 1);
+            assert!(digest(&leader) == before, "seed {seed}: {stopped}");
+            let long = random_writes(&mut rng) + &work(3);
+            assert_eq!(lead(&mut leader, &[&["EVAL", &long, "0"]]), 1);
+        }
+        // It applies the long scripts directly.
+        let follower = follower_of(&leader.entries);
+        assert!(digest(&follower) == digest(&leader), "seed {seed}");
+        let bytes = |it: &Lone| it.group.databases.bytes();
+        leader.group.databases.clear();
+        assert!(
+            bytes(&leader) < bytes(&replica()) + (16 << 10),
+            "seed {seed}: memory accounting"
+        );
+    }
+}

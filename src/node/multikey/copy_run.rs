@@ -1,0 +1,84 @@
+//! Runs a command on copies of its keys, on any thread, and says how it has ended.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use ringfort_commands::internal::recording::{record, RecordedWrites};
+use ringfort_commands::scripting::busy::Entered;
+use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner};
+use ringfort_commands::scripting::{self, Said, WantedKeys, PUT_OFF};
+use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError};
+use ringfort_protocol::Reply;
+use ringfort_store::{Databases, KeyScope};
+
+use crate::request::invocation::Invocation;
+
+pub(crate) enum CopyRun {
+    Ended(EndedRun),
+    /// Its writes must be discarded.
+    Failed(CommandError),
+    /// A script has to run again with these keys.
+    Wants(WantedKeys),
+    /// A script has to run again on its own thread.
+    Slow,
+}
+
+pub(crate) struct EndedRun {
+    pub reply: Vec<u8>,
+    pub writes: RecordedWrites,
+    pub messages: Vec<Said>,
+}
+
+/// Runs `invocation` as `call`. A script on its own thread passes `busy`, through which SCRIPT KILL can stop it. The thread's
+/// tally must be empty, and keeps the counts unless the run has to be repeated.
+pub(crate) fn run(
+    copies: &mut Databases,
+    invocation: &Invocation,
+    call: &Call,
+    busy: Option<Entered>,
+) -> CopyRun {
+    let (command, mut reply) = (invocation.command, Vec::new());
+    if command.command.is_scripting() || command.command.keys_within.is_some() {
+        copies.set_scope(Some(scope_of(invocation)));
+    }
+    let run = |call: &Call| {
+        run_on(
+            copies,
+            command,
+            call,
+            &mut Reply::new(&mut reply, call.proto),
+        )
+    };
+    let supervised = || supervise(Runner::Coordinator, || record(call, run));
+    let ((result, writes), ending) = match busy {
+        Some(busy) => scripting::busy::while_speculating(busy, supervised),
+        None => supervised(),
+    };
+    let messages = scripting::take_published();
+    let repeat = |run| {
+        tally::go_back_to(Default::default());
+        run
+    };
+    match (ending, result, WantedKeys::read(&reply)) {
+        (Ending::Stopped(error), ..) => {
+            CopyRun::Failed(CommandError::new(error_for(command, &error)))
+        }
+        (_, Err(error), _) => CopyRun::Failed(error),
+        (.., Some(wanted)) => repeat(CopyRun::Wants(wanted)),
+        _ if reply == PUT_OFF => repeat(CopyRun::Slow),
+        _ => CopyRun::Ended(EndedRun {
+            reply,
+            writes,
+            messages,
+        }),
+    }
+}
+
+/// The keys that were gathered. A script must not mistake any other key for missing.
+fn scope_of(invocation: &Invocation) -> KeyScope {
+    let mut keys: HashSet<Box<[u8]>> = HashSet::new();
+    for_each_key(invocation.command.command, &invocation.args, |at, _| {
+        keys.insert(invocation.args.at(at).into());
+    });
+    Arc::new(move |key| keys.contains(key))
+}
