@@ -40,8 +40,10 @@ impl Simulation {
         if !self.context.plan.is_cache() {
             return;
         }
-        // Its voters have been without a leader for so long that they restart the meta group as soon as one is lost.
-        if self.elections.last() == Some(&0) && self.context.now() >= META_OVERDUE_US {
+        // Its voters have been without a leader, or out of reach, for so long that they restart the meta group as soon as one is lost.
+        let was_never_led =
+            self.elections.last() == Some(&0) && self.context.now() >= META_OVERDUE_US;
+        if was_never_led || self.resets.outage_us >= META_OVERDUE_US {
             self.context.probe.state().oracle.may_restart_meta = true;
         }
         if self.has_outage() {
