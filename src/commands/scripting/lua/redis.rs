@@ -483,6 +483,9 @@ fn check_keys(
         Spread::Cursor | Spread::Draw => !super::own::is_walk(databases, command, call),
         Spread::Together | Spread::ByKey(_) | Spread::EachStream => false,
     };
+    if is_scattered && running.is_confined {
+        return Err(running.want_all_groups());
+    }
     if is_scattered && covers_databases(command.command) && running.found_keys.is_some() {
         if databases.has_key_totals() {
             return Ok(());

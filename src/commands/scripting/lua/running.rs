@@ -121,7 +121,7 @@ pub struct RunningScript<'a> {
     /// Whether it works on copies, so that its writes are invisible until it ends.
     on_copies: bool,
     /// It was prepared for copies, but runs on all replicas of a group.
-    is_confined: bool,
+    pub is_confined: bool,
     /// The number of its keys that the caller did not declare; `None` if it may use only declared keys.
     pub found_keys: Option<u32>,
     /// The additional keys that it has tried to access.

@@ -93,3 +93,28 @@ fn a_batch_with_keys_of_another_group_runs_on_copies() {
     );
     assert_eq!(ask(worker, &mut client, &["GET", &foreign]), "$1 2 ");
 }
+
+/// Regression: these saw only the keys of the script's group.
+#[test]
+fn a_script_that_lists_keys_sees_all_groups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = start_upgraded(dir.path());
+    let worker = &mut alone.worker;
+    let [own, foreign] = [0, 1].map(|it| key_in(worker, GroupId(it)));
+    let mut client = FakeClient::of(worker);
+    ask(worker, &mut client, &["MSET", &own, "1", &foreign, "2"]);
+    for count in [
+        "redis.call('dbsize')",
+        "#redis.call('keys', '*')",
+        "#redis.call('scan', 0, 'count', 100)[2]",
+    ] {
+        for key in [&own, &foreign] {
+            let script = format!("return {count} -- {key}");
+            assert_eq!(
+                ask(worker, &mut client, &["EVAL", &script, "1", key]),
+                ":2 ",
+                "{script}"
+            );
+        }
+    }
+}
