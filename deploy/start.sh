@@ -8,6 +8,7 @@
 #   --dir DIRECTORY    where everything is kept, for the next start too (default: ./ringfort-data/start)
 #
 # Needs Debian's packages haproxy and prometheus. RINGFORT_BIN names the program; without it a release build is made.
+# RINGFORT_LOG_FORMAT and RINGFORT_LOG_LEVEL apply to the nodes. Other RINGFORT_ variables are ignored.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../scripts/lib/common.sh"
 # Debian keeps haproxy there, and not everybody looks there.
@@ -34,8 +35,7 @@ main() {
     [ -n "${RINGFORT_BIN:-}" ] || echo "Building the program, unless it is up to date: the first time that takes some minutes."
     use_ringfort
     PROGRAM="$(realpath "$(command -v "$RINGFORT_BIN")")"
-    # The nodes would take them for settings.
-    unset "${!RINGFORT_@}"
+    unset_settings
     began=$SECONDS
     prepare
 
@@ -63,6 +63,17 @@ read_flags() {
         die "--port must be from 1024 to 50000"
     fi
     [ -n "$DIR" ] || die "--dir must name a directory"
+}
+
+# The nodes read RINGFORT_ variables as settings, which would override the ports, directories and secrets chosen here.
+unset_settings() {
+    local name
+    for name in "${!RINGFORT_@}"; do
+        case "$name" in
+        RINGFORT_LOG_FORMAT | RINGFORT_LOG_LEVEL) ;;
+        *) unset "$name" ;;
+        esac
+    done
 }
 
 # port_of WHAT [NODE]: the ports are those of docs/settings.md, moved as proxies/for-this-machine.sh moves them.
@@ -169,6 +180,16 @@ give_up() {
     die "$1 has ended"
 }
 
+# Debian builds Prometheus without the current web interface, and serves the classic one under another path.
+alerts_path() {
+    local status=
+    {
+        printf 'GET /alerts HTTP/1.0\r\n\r\n' >&3
+        read -r -t 10 _ status _ <&3
+    } 3<>"/dev/tcp/127.0.0.1/$(port_of prometheus)" || true
+    if [ "$status" = 404 ]; then echo /classic/alerts; else echo /alerts; fi
+}
+
 announce() {
     local node
     cat <<END
@@ -177,7 +198,7 @@ Ready after $((SECONDS - began)) s. Everything is in $DIR
 Redis clients           127.0.0.1:$(port_of redis), by TLS :$(port_of tls)
 HTTP                    http://127.0.0.1:$(port_of http)
 what HAProxy sees       http://127.0.0.1:$(port_of haproxy)
-Prometheus, its alerts  http://127.0.0.1:$(port_of prometheus)/alerts
+Prometheus, its alerts  http://127.0.0.1:$(port_of prometheus)$(alerts_path)
 END
     for node in 1 2 3; do
         echo "node $node by itself        127.0.0.1:$(port_of redis $node), HTTP :$(port_of http $node), process ${PIDS[node$node]}"
