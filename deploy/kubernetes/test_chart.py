@@ -18,6 +18,7 @@ from control_plane import ADMIN, TENANT, ControlPlane
 HERE = Path(__file__).parent
 CHART = str(HERE / "ringfort")
 RELEASED_CHART = str(HERE / "testdata" / "chart-25a4cfa5.tgz")
+ALERTS = HERE.parent / "monitoring" / "alerts.yml"
 REMOVES_NODES = "would remove nodes"
 
 
@@ -375,6 +376,37 @@ def invalid_values(release):
         release.chart("template", values=values, refused=reason)
 
 
+def target_labels(rendered):
+    """The labels that the Prometheus operator gives to the targets of the rendered ServiceMonitor."""
+    objects = [document for document in yaml.safe_load_all(rendered) if document]
+    (monitor,) = (it["spec"] for it in objects if it["kind"] == "ServiceMonitor")
+    (endpoint,) = monitor["endpoints"]
+    assert "jobLabel" not in monitor and "relabelings" not in endpoint, "this test does not model relabeling"
+    wanted = monitor["selector"]["matchLabels"].items()
+    (service,) = (it for it in objects if it["kind"] == "Service" and wanted <= it["metadata"]["labels"].items())
+    (port,) = (it["targetPort"] for it in service["spec"]["ports"] if it["name"] == endpoint["port"])
+    (pod,) = (it["spec"]["template"]["spec"] for it in objects if it["kind"] == "StatefulSet")
+    (container,) = (it["name"] for it in pod["containers"] if port in [each["name"] for each in it["ports"]])
+    return {"job": service["metadata"]["name"], "endpoint": endpoint["port"], "container": container}
+
+
+def selects(selector, labels):
+    """Evaluates the `=` and `=~` matchers of a PromQL selector."""
+    matchers = re.findall(r'(\w+)=(~?)"([^"]*)"', selector)
+    return all(re.fullmatch(value if is_regex else re.escape(value), labels.get(name, "")) for name, is_regex, value in matchers)
+
+
+def node_down_alert_selects_the_pods(release):
+    """The alert selected the job `ringfort`, which no release creates."""
+    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
+    (rule,) = (it for it in group["rules"] if it["alert"] == "RingfortNodeDown")
+    selectors = re.findall(r"\bup\{([^}]*)\}", rule["expr"])
+    # Helm allows 53 characters.
+    for name in ("ringfort", "cache", "ringfort-eu", "x" * 53):
+        labels = target_labels(release.helm("template", name, CHART, "--set", "monitoring.serviceMonitor=true"))
+        assert any(selects(selector, labels) for selector in selectors), f"none of {selectors} selects {labels}"
+
+
 BOTH = (3, 4)
 # A test, the versions of Helm in the full run, and those in the short one.
 TESTS = [
@@ -385,6 +417,7 @@ TESTS = [
     (credentials_for_backups, BOTH, (4,)),
     (invalid_values, BOTH, (3,)),
     (values_of_the_released_chart, BOTH, (3,)),
+    (node_down_alert_selects_the_pods, (4,), (4,)),
     (plain_manifests, (4,), ()),
     (existing_service_account, BOTH, ()),
     (scaling_after_kubectl, BOTH, ()),

@@ -4,13 +4,19 @@
 groups:
   - name: ringfort
     rules:
+      # The Prometheus operator names the job after the chart's headless Service. A long release name cuts "ringfort" out
+      # of that name, so the container is matched too. A pod without an address is no target and has no `up`: only its
+      # peers can report it.
       - alert: RingfortNodeDown
-        expr: up{job="ringfort"} == 0
+        expr: |-
+          up{job=~"ringfort|.*ringfort.*-nodes"} == 0
+          or up{container="ringfort", endpoint="http"} == 0
+          or on (job, namespace) max by (job, namespace) (ringfort_nodes_down) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is unreachable"
+          summary: '{{ or $labels.instance (print "A node of " $labels.job) }} is unreachable'
           description: >-
             A three-node cluster keeps serving, but cannot tolerate another failure. Check the node's log and restart it
             with its existing data directory. If the machine is permanently lost, start a new node with an empty
@@ -117,18 +123,24 @@ groups:
             Writes are refused when the disk is full. A node needs space for twice its data. Free up space, enlarge the
             disk, or add a node to take over some of the data.
 
+      # A healthy cache is always full, so only the databases that never evict count. The second half is for older nodes,
+      # which export only maxmemory-policy: their evictions show that a database has a policy of its own.
       - alert: RingfortMemoryNearLimit
         expr: |-
-          instance:ringfort_memory_used:ratio > 0.9
-          and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+          ringfort_memory_noeviction_bytes / (redis_memory_max_bytes > 0) > 0.9
+          or (
+            instance:ringfort_memory_used:ratio > 0.9
+            and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+            unless on (job, instance) (ringfort_memory_noeviction_bytes or increase(redis_evicted_keys_total[1h]) > 0)
+          )
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
           description: >-
-            At the limit, writes fail with OOM because maxmemory-policy is noeviction. Raise maxmemory, add a node, or
-            choose an eviction policy if this is a cache.
+            At the limit, writes fail with OOM because this data has the policy noeviction. Raise maxmemory, add a node,
+            or choose an eviction policy if this is a cache. INFO databases shows each database's size and policy.
 
       - alert: RingfortHitRatioDropped
         expr: |-
@@ -177,16 +189,18 @@ groups:
           description: >-
             Check the slow commands and hot keys on the dashboard, and the CPU, disk and network of the node.
 
+      # Older nodes export only the machine's memory.
       - alert: RingfortMachineOutOfMemory
-        expr: redis_memory_used_rss_bytes / redis_total_system_memory_bytes > 0.85
+        expr: |-
+          redis_memory_used_rss_bytes / (ringfort_memory_limit_bytes > 0 or redis_total_system_memory_bytes > 0) > 0.85
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its machine's memory"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory of its machine or container"
           description: >-
-            The kernel kills the process when memory runs out. Set maxmemory to about two thirds of the machine's
-            memory, or add a node.
+            The kernel kills the process when memory runs out. Set maxmemory to about 60 % of that memory, raise the
+            container's limit, or add a node.
 
       - alert: RingfortCertificateEnds
         expr: |-

@@ -246,3 +246,150 @@ tests:
       - eval_time: 41m
         alertname: RingfortShardsReset
         exp_alerts: []
+
+  - name: a node that is down fires one alert under any release name, and other targets fire none
+    interval: 1m
+    input_series:
+      - series: up{job="ringfort-nodes", namespace="a", instance="default:8379", container="ringfort", endpoint="http"}
+        values: 0x6
+      - series: ringfort_nodes_down{job="ringfort-nodes", namespace="a", instance="peer:8379", container="ringfort", endpoint="http"}
+        values: 1x6
+      # A scrape configuration that sets only the job.
+      - series: up{job="cache-ringfort-nodes", instance="cache:8379"}
+        values: 0x6
+      - series: up{job="a-release-name-of-forty-characters-or-so-nodes", namespace="a", instance="long:8379", container="ringfort", endpoint="http"}
+        values: 0x6
+      - series: up{job="kubernetes-nodes", instance="kubelet:10250"}
+        values: 0x6
+      - series: up{job="ringfort-haproxy", instance="p:8404"}
+        values: 0x6
+      - series: up{job="expenses", namespace="a", instance="web:8000", container="web", endpoint="http"}
+        values: 0x6
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfortNodeDown", instance="default:8379"}', value: 1 }
+          - { labels: '{alertname="RingfortNodeDown", instance="cache:8379"}', value: 1 }
+          - { labels: '{alertname="RingfortNodeDown", instance="long:8379"}', value: 1 }
+
+  - name: a pod that is no longer a target is reported by its peers
+    interval: 1m
+    input_series:
+      - series: up{job="ringfort-nodes", namespace="a", instance="gone:8379", container="ringfort", endpoint="http"}
+        values: 1 stale
+      - series: ringfort_nodes_down{job="ringfort-nodes", namespace="a", instance="b:8379", container="ringfort", endpoint="http"}
+        values: 0 1x5
+      - series: ringfort_nodes_down{job="ringfort-nodes", namespace="a", instance="c:8379", container="ringfort", endpoint="http"}
+        values: 0 1x5
+      # A release of the same name, whose pod returns within a minute.
+      - series: ringfort_nodes_down{job="ringfort-nodes", namespace="b", instance="d:8379", container="ringfort", endpoint="http"}
+        values: 0 0 1 0
+    alert_rule_test:
+      - eval_time: 2m45s
+        alertname: RingfortNodeDown
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: ringfort-nodes
+              namespace: a
+            exp_annotations:
+              summary: A node of ringfort-nodes is unreachable
+              description: >-
+                A three-node cluster keeps serving, but cannot tolerate another failure. Check the node's log and
+                restart it with its existing data directory. If the machine is permanently lost, start a new node with
+                an empty directory, then run `ringfort node remove` for the old one.
+
+  - name: only data that is never evicted counts as near maxmemory
+    interval: 1m
+    input_series:
+      # A full cache under database-maxmemory-policy, beside a small queue. It is idle, so it evicts nothing.
+      - series: redis_memory_used_bytes{job="ringfort", instance="cache:8379"}
+        values: 103x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="cache:8379"}
+        values: 100x6
+      - series: redis_instance_info{job="ringfort", instance="cache:8379", maxmemory_policy="noeviction"}
+        values: 1x6
+      - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="cache:8379"}
+        values: 10x6
+      # A queue that has displaced nearly all of the cache.
+      - series: redis_memory_used_bytes{job="ringfort", instance="queue:8379"}
+        values: 103x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="queue:8379"}
+        values: 100x6
+      - series: redis_instance_info{job="ringfort", instance="queue:8379", maxmemory_policy="noeviction"}
+        values: 1x6
+      - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="queue:8379"}
+        values: 95x6
+      - series: redis_evicted_keys_total{job="ringfort", instance="queue:8379"}
+        values: 0+50x6
+      # The same, where the queue's database has the policy of its own.
+      - series: redis_memory_used_bytes{job="ringfort", instance="own-policy:8379"}
+        values: 103x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="own-policy:8379"}
+        values: 100x6
+      - series: redis_instance_info{job="ringfort", instance="own-policy:8379", maxmemory_policy="allkeys-lru"}
+        values: 1x6
+      - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="own-policy:8379"}
+        values: 95x6
+      # No maxmemory.
+      - series: redis_memory_used_bytes{job="ringfort", instance="unlimited:8379"}
+        values: 103x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="unlimited:8379"}
+        values: 0x6
+      - series: redis_instance_info{job="ringfort", instance="unlimited:8379", maxmemory_policy="noeviction"}
+        values: 1x6
+      - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="unlimited:8379"}
+        values: 95x6
+      # Older nodes.
+      - series: redis_memory_used_bytes{job="ringfort", instance="old-cache:8379"}
+        values: 103x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="old-cache:8379"}
+        values: 100x6
+      - series: redis_instance_info{job="ringfort", instance="old-cache:8379", maxmemory_policy="noeviction"}
+        values: 1x6
+      - series: redis_evicted_keys_total{job="ringfort", instance="old-cache:8379"}
+        values: 0+50x6
+      - series: redis_memory_used_bytes{job="ringfort", instance="old-store:8379"}
+        values: 95x6
+      - series: redis_memory_max_bytes{job="ringfort", instance="old-store:8379"}
+        values: 100x6
+      - series: redis_instance_info{job="ringfort", instance="old-store:8379", maxmemory_policy="noeviction"}
+        values: 1x6
+      - series: redis_evicted_keys_total{job="ringfort", instance="old-store:8379"}
+        values: 0x6
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfortMemoryNearLimit", instance="queue:8379"}', value: 1 }
+          - { labels: '{alertname="RingfortMemoryNearLimit", instance="own-policy:8379"}', value: 1 }
+          - { labels: '{alertname="RingfortMemoryNearLimit", instance="old-store:8379"}', value: 1 }
+
+  - name: a container runs out of memory at its own limit
+    interval: 1m
+    input_series:
+      - series: redis_memory_used_rss_bytes{job="ringfort", instance="full:8379"}
+        values: 90x6
+      - series: ringfort_memory_limit_bytes{job="ringfort", instance="full:8379"}
+        values: 100x6
+      - series: redis_total_system_memory_bytes{job="ringfort", instance="full:8379"}
+        values: 1000x6
+      - series: redis_memory_used_rss_bytes{job="ringfort", instance="roomy:8379"}
+        values: 70x6
+      - series: ringfort_memory_limit_bytes{job="ringfort", instance="roomy:8379"}
+        values: 100x6
+      - series: redis_total_system_memory_bytes{job="ringfort", instance="roomy:8379"}
+        values: 1000x6
+      # The limit is unknown.
+      - series: redis_memory_used_rss_bytes{job="ringfort", instance="unknown:8379"}
+        values: 70x6
+      - series: ringfort_memory_limit_bytes{job="ringfort", instance="unknown:8379"}
+        values: 0x6
+      - series: redis_total_system_memory_bytes{job="ringfort", instance="unknown:8379"}
+        values: 1000x6
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfortMachineOutOfMemory", instance="full:8379"}', value: 1 }

@@ -9,6 +9,7 @@ import argparse
 import contextlib
 import json
 import math
+import os
 import re
 import signal
 import socket
@@ -21,7 +22,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from started import Failed, Started, wait_until
+from started import Failed, Started, answers, wait_until
 
 HERE = Path(__file__).resolve().parent
 # Prometheus asks every 5 s here; a rate needs two answers.
@@ -31,6 +32,8 @@ DATA_SECONDS_MAX = 60.0
 # An alert for a node that is down waits for a minute.
 ALERT_SECONDS_MAX = 120.0
 METRIC = re.compile(r"\b(?:(?:redis|ringfort|haproxy)_|(?:instance|job|job_db):)[a-z0-9_:]+")
+# A metric with label matchers.
+SELECTOR = re.compile(METRIC.pattern + r"\{[^}]*\}")
 
 
 class Prometheus:
@@ -106,11 +109,24 @@ def check_queries(prometheus: Prometheus) -> None:
     wait_until(all_give_data, DATA_SECONDS_MAX, lambda: "no data:\n  " + "\n  ".join(f"{title}: {query}" for title, query in missing))
     # Alerts find nothing while all is well, so what they ask about is looked for.
     names = {name for _, query in rules for name in METRIC.findall(query)}
-    unknown = [name for name in sorted(names) if not prometheus.values(f"count({name})")]
+    selectors = {selector for _, query in rules for selector in SELECTOR.findall(query)}
+    unknown = [name for name in sorted(names | selectors) if not prometheus.values(f"count({name})")]
     if unknown:
-        raise Failed(f"rules ask for metrics that do not exist: {unknown}")
+        raise Failed(f"rules ask for metrics or labels that do not exist: {unknown}")
     print(f"ok: {len(shown)} queries of the dashboard and {len(recorded)} recording rules give data; "
           f"the {len(names)} metrics of all rules exist", flush=True)
+
+
+def check_start_script(cluster: Started) -> None:
+    """start.sh printed a link that is a 404 in Debian's Prometheus, and did not pass RINGFORT_LOG_FORMAT on."""
+    link = re.search(r"its alerts +(\S+)", cluster.said)
+    if not link or not answers(link[1]):
+        raise Failed(f"start.sh prints no working link to the alerts:\n{cluster.said}")
+    for node in (1, 2, 3):
+        line = (cluster.directory / f"node{node}" / "log").read_text().partition("\n")[0]
+        if not line.startswith("{"):
+            raise Failed(f"node {node} does not log as JSON: {line}")
+    print("ok: start.sh links to the alerts, and passes the log format to the nodes", flush=True)
 
 
 def check_alert(cluster: Started, prometheus: Prometheus) -> None:
@@ -145,6 +161,7 @@ def check(cluster: Started, prometheus: Prometheus, short: bool) -> None:
     down = [target["scrapeUrl"] for target in prometheus.get("targets")["activeTargets"] if target["health"] != "up"]
     if down:
         raise Failed(f"Prometheus cannot scrape {down}")
+    check_start_script(cluster)
     check_queries(prometheus)
     firing = prometheus.get("query", query='ALERTS{alertstate="firing"}')["result"]
     if firing:
@@ -157,6 +174,8 @@ def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--short", action="store_true")
     short = parser.parse_args().short
+    # start.sh must pass on the first and drop the second, with which no node would start.
+    os.environ.update(RINGFORT_LOG_FORMAT="json", RINGFORT_PORT="invalid")
     with tempfile.TemporaryDirectory(prefix="ringfort-monitoring-") as directory:
         try:
             with Started(Path(directory)) as cluster:
