@@ -15,7 +15,7 @@ use ringfort_node::health::kind;
 use ringfort_node::metrics::report::{
     CommandUse, DatabaseReport, NodeReport, REDIS_VERSION, RINGFORT_VERSION,
 };
-use ringfort_settings::{Live, Settings};
+use ringfort_settings::{available_memory_bytes, Live, MaxmemoryPolicy, Settings};
 
 /// Renders the metrics page.
 pub fn page(
@@ -95,6 +95,7 @@ impl Collector for Page {
         }
         self.encode_info(&mut page)?;
         self.encode_problems(&mut page)?;
+        self.encode_memory_limits(&mut page)?;
         self.encode_budgets(&mut page)?;
         self.encode_commands(&mut page)?;
         self.encode_databases(&mut page)?;
@@ -150,6 +151,28 @@ impl Page {
         let help =
             "Whether the node has a health problem of this kind; ringfort status gives the cause";
         page.family("ringfort_problem", MetricKind::Gauge, help, values)
+    }
+
+    fn encode_memory_limits(&self, page: &mut Writer) -> fmt::Result {
+        // Read at each scrape, because a container can be resized while it runs.
+        page.single(
+            "ringfort_memory_limit_bytes",
+            MetricKind::Gauge,
+            "Memory limit of the container, or else the machine's memory; 0 if unknown",
+            available_memory_bytes() as f64,
+        )?;
+        let databases = self.report.database_reports(&self.live);
+        let noeviction_bytes: u64 = databases
+            .iter()
+            .filter(|it| it.policy == MaxmemoryPolicy::Noeviction)
+            .map(|it| it.bytes)
+            .sum();
+        page.single(
+            "ringfort_memory_noeviction_bytes",
+            MetricKind::Gauge,
+            "Data on this node in databases with the policy noeviction",
+            noeviction_bytes as f64,
+        )
     }
 
     fn encode_budgets(&self, page: &mut Writer) -> fmt::Result {

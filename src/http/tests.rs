@@ -187,6 +187,8 @@ fn metrics_have_the_names_of_redis_exporter() {
         "ringfort_ready 1",
         "ringfort_problem{kind=\"maxmemory\"} 1",
         "ringfort_problem{kind=\"disk\"} 0",
+        "# TYPE ringfort_memory_limit_bytes gauge",
+        "ringfort_memory_noeviction_bytes ",
         "ringfort_shards_led 3",
         "ringfort_worker_shards_learning{worker=\"1\"} 2",
         "ringfort_worker_commands_processed_total{worker=\"1\"} 9",
