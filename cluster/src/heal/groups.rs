@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const UP_US: u64 = 3_000_000;
 /// A group whose remaining replicas might elect a leader gets this long to do it.
 const ELECTION_US: u64 = 3_000_000;
+/// The same for the rest of a pair that the topology shows to be current, so that it needs only an exclusion to take over.
+const TAKEOVER_US: u64 = 30_000_000;
 /// The Raft lease of a leader is over this long after it has lost its quorum.
 const RAFT_LEASE_OVER_US: u64 = 1_000_000;
 /// The same commands are not proposed again within this long.
@@ -42,6 +44,8 @@ pub struct GroupResets {
     /// When this leader took over. Earlier leaders granted all their leases before that.
     since: Monotonic,
     check_ins: BTreeMap<NodeId, (CheckIn, Monotonic)>,
+    /// Since when each node has checked in without a break.
+    up_since: BTreeMap<NodeId, Monotonic>,
     /// Since when groups have been without a leader.
     leaderless: BTreeMap<GroupId, Monotonic>,
     abandoned: BTreeMap<GroupId, Abandoned>,
@@ -50,6 +54,8 @@ pub struct GroupResets {
     intact_at: Option<Epoch>,
     /// The nodes whose peer ports refuse connections. The caller keeps this current.
     pub refusing: BTreeSet<NodeId>,
+    /// The same for the nodes with a working Raft link. They run, so they keep their replicas even if their check-ins fail.
+    pub connected: BTreeSet<NodeId>,
 }
 
 /// A group that waits for its reset.
@@ -77,24 +83,30 @@ impl GroupResets {
             clock,
             since: now,
             check_ins: BTreeMap::new(),
+            up_since: BTreeMap::new(),
             leaderless: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             intact_at: None,
             refusing: BTreeSet::new(),
+            connected: BTreeSet::new(),
             proposed: (Vec::new(), now),
         }
     }
 
     /// Records a member node's check-in. Call it before granting a lease for that check-in.
     pub fn heard(&mut self, node: NodeId, check_in: CheckIn, now: Monotonic) {
-        self.check_ins
-            .insert(node, (check_in, self.clock.read(now)));
+        let now = self.clock.read(now);
+        if self.up(node, now).is_none() {
+            self.up_since.insert(node, now);
+        }
+        self.check_ins.insert(node, (check_in, now));
     }
 
-    /// A node is alive but too busy to check in, so its silence starts over.
+    /// A node is alive but too busy to check in, so its silence starts over. It cannot take part in an election either.
     pub fn excuse(&mut self, node: NodeId, now: Monotonic) {
         if let Some((_, at)) = self.check_ins.get_mut(&node) {
             *at = self.clock.read(now);
+            self.up_since.insert(node, *at);
         }
     }
 
@@ -114,6 +126,8 @@ impl GroupResets {
             return Vec::new();
         }
         self.check_ins
+            .retain(|node, _| topology.nodes.contains_key(node));
+        self.up_since
             .retain(|node, _| topology.nodes.contains_key(node));
         let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
         let is_intact = self.intact_at.replace(topology.epoch) == Some(topology.epoch);
@@ -144,7 +158,7 @@ impl GroupResets {
                 continue;
             }
             let leaderless_us = now.since_us(*self.leaderless.entry(group).or_insert(now));
-            if self.is_lost(now, topology, place, policy, leaderless_us) {
+            if self.is_lost(now, topology, (group, place), policy, leaderless_us) {
                 abandon.push((group, place.next_replica));
             }
         }
@@ -198,12 +212,13 @@ impl GroupResets {
             && topology.has_confirmed_leases(node)
     }
 
-    /// Whether a group without a leader is to be abandoned.
+    /// Whether a group without a leader is to be abandoned. Invariant 16: replicas that might still elect one get the time for
+    /// it, counted from when the last of their nodes returned.
     fn is_lost(
         &self,
         now: Monotonic,
         topology: &Topology,
-        place: &GroupPlacement,
+        (group, place): (GroupId, &GroupPlacement),
         policy: ResetPolicy,
         leaderless_us: u64,
     ) -> bool {
@@ -223,28 +238,45 @@ impl GroupResets {
             let is_over = |us| grace_us.is_some_and(|grace_us| us >= grace_us);
             let is_gone = match replica.lost {
                 true => is_diskless || is_over(leaderless_us),
-                false => is_over(self.silent_us(node, now)) && topology.has_confirmed_leases(node),
+                false => {
+                    is_over(self.silent_us(node, now))
+                        && topology.has_confirmed_leases(node)
+                        && !self.connected.contains(&node)
+                }
             };
             !is_gone
         };
+        let electing_us = |ids: &[ReplicaId]| {
+            let left = ids
+                .iter()
+                .filter(|id| is_left(id))
+                .filter_map(|id| place.node_of(*id));
+            left.map(|node| self.up_us(node, now))
+                .fold(leaderless_us, u64::min)
+        };
+        let (voters, all) = (&place.members.voters, Vec::from_iter(place.members.all()));
         if !is_majority(&place.members, is_left) {
             // The rest of a pair takes over, unless it is the excluded one.
-            if place.members.voters.len() == 2 && place.members.voters.iter().any(is_left) {
-                let left = place.members.voters.iter().filter(|id| is_left(id));
-                let mut nodes = left.filter_map(|id| place.node_of(*id));
-                return leaderless_us >= 2 * ELECTION_US
-                    && nodes.all(|it| self.up(it, now).is_some());
+            if let Some(rest) = voters.iter().find(|id| voters.len() == 2 && is_left(id)) {
+                let exclusion = topology.exclusions().remove(&group);
+                let is_excluded =
+                    exclusion.is_some_and(|it| it.binds(place.changed) && it.replica == *rest);
+                return electing_us(voters)
+                    >= if is_excluded {
+                        2 * ELECTION_US
+                    } else {
+                        TAKEOVER_US
+                    };
             }
-            return leaderless_us >= ELECTION_US || !may_be_quorum(place, is_left);
+            return !may_be_quorum(place, is_left) || electing_us(&all) >= ELECTION_US;
         }
         // The recorded voters are a quorum, but a learner that is gone may have been promoted.
-        if leaderless_us < 2 * ELECTION_US || place.members.learners.iter().all(is_left) {
+        if electing_us(&all) < 2 * ELECTION_US || place.members.learners.iter().all(is_left) {
             return false;
         }
-        let (left, gone): (Vec<_>, Vec<_>) = place.members.all().into_iter().partition(is_left);
-        let gone: BTreeSet<NodeId> = gone.iter().filter_map(|id| place.node_of(*id)).collect();
-        let mut left = left.iter().filter_map(|id| place.node_of(*id));
-        2 * gone.len() >= fewest_voters(place) && left.all(|node| self.up(node, now).is_some())
+        let gone = all.iter().filter(|id| !is_left(id));
+        let gone: BTreeSet<NodeId> = gone.filter_map(|id| place.node_of(*id)).collect();
+        2 * gone.len() >= fewest_voters(place)
     }
 
     /// Whether no old replica of an abandoned group can answer a read or acknowledge a write any more.
@@ -327,6 +359,12 @@ impl GroupResets {
     fn up(&self, node: NodeId, now: Monotonic) -> Option<&CheckIn> {
         let (check_in, at) = self.check_ins.get(&node)?;
         (now.since_us(*at) <= UP_US).then_some(check_in)
+    }
+
+    /// For how long a node has been up; 0 if it is not.
+    fn up_us(&self, node: NodeId, now: Monotonic) -> u64 {
+        let since = self.up(node, now).and(self.up_since.get(&node));
+        since.map_or(0, |it| now.since_us(*it))
     }
 
     /// How long ago a node may have been granted its last lease.

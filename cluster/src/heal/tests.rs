@@ -181,7 +181,34 @@ fn a_silent_node_that_may_be_part_of_a_quorum_is_waited_for() {
     leader.lose(&[1, 2]);
     assert_eq!(leader.run(60_000), None);
     leader.up.push(4);
-    assert!(leader.run(60_000).is_some());
+    assert_eq!(leader.run(60_000), None);
+    leader.up.push(3);
+    assert_eq!(leader.run(60_000), Some(3_200));
+}
+
+/// The time for the election had run out while the node was away, so its copy was dropped with its first check-in.
+#[test]
+fn the_rest_of_a_pair_gets_time_to_take_over_when_it_returns() {
+    let mut leader = Leader::new(place(&[1, 2], &[]), DISKLESS);
+    leader.silence(&[2]);
+    leader.lose(&[1]);
+    assert_eq!(leader.run(60_000), None);
+    leader.up.push(2);
+    assert_eq!(leader.run(20_000), None);
+    assert_eq!(leader.holders(), ids(&[2]));
+    assert_eq!(leader.run(60_000), Some(10_200), "it never took over");
+}
+
+#[test]
+fn a_connected_node_keeps_its_shard_although_its_check_ins_fail() {
+    let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
+    leader.run(1_000);
+    leader.silence(&[4]);
+    leader.resets.connected.insert(NodeId(4));
+    assert_eq!(leader.run(60_000), None);
+    assert_eq!(leader.holders(), ids(&[4]));
+    leader.resets.connected.clear();
+    assert_eq!(leader.run(60_000), Some(200));
 }
 
 #[test]
