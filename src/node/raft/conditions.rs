@@ -165,7 +165,7 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     if parts.raft.conditions.links.is_idle() && parts.raft.conditions.unsteady.is_empty() {
         return;
     }
-    let (peers, mut loaded) = (peers_of(parts.cx), liveness::loaded_nodes(parts));
+    let (peers, mut loaded) = (checked_peers(parts.cx), liveness::loaded_nodes(parts));
     loaded.extend(parts.cx.shared.executions.others(now));
     let (links, known) = (
         &mut parts.raft.conditions.links,
@@ -205,7 +205,10 @@ fn suspect_unlinked(parts: &mut RaftParts, now: Monotonic) {
     if now.since_us(state.unlinked.1) < UNLINKED_US {
         return;
     }
-    let peers = needs_relays(cx).then(|| peers_of(cx)).into_iter().flatten();
+    let peers = needs_relays(cx)
+        .then(|| checked_peers(cx))
+        .into_iter()
+        .flatten();
     let unlinked = BTreeSet::from_iter(peers.filter(|it| !cx.shared.links.has(*it)));
     (unlinked.intersection(&state.unlinked.0)).for_each(|it| state.links.suspect(*it));
     state.unlinked = (unlinked, now);
@@ -267,6 +270,21 @@ fn send(parts: &mut RaftParts, kind: ReportKind, nodes: &[NodeId]) {
             .for_each(|node| transport.send_condition(*node, &bytes));
         parts.cx.flush_wanted = true;
     }
+}
+
+/// The peers whose links matter. Those of a drained node close one by one as the nodes learn of its removal, which looks like a
+/// bad link.
+fn checked_peers(cx: &Context) -> Vec<NodeId> {
+    let topology = cx.shared.topology.current();
+    let stays = |id: &NodeId| {
+        topology
+            .nodes
+            .get(id)
+            .is_some_and(|it| !it.draining || topology.holds_data(*id))
+    };
+    let mut peers = peers_of(cx);
+    peers.retain(|it| stays(it) && stays(&cx.shared.node_id()));
+    peers
 }
 
 /// The other nodes, starting after this one, so that nodes choose different witnesses.
