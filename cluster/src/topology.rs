@@ -11,6 +11,7 @@ mod place;
 mod receipts;
 mod shard_parts;
 mod sharing;
+mod survival;
 
 pub use check::TopologyError;
 pub(crate) use check::{metadata_fits, takes_reserve};
@@ -25,6 +26,7 @@ pub use place::{
 pub use receipts::{ChangeId, ChangeState, Receipt, Receipts, RECEIPTS_SINCE};
 pub use shard_parts::ShardPart;
 pub use sharing::{PendingRegroup, Sharing, FORGETTING_SINCE, SHARING_SINCE};
+pub use survival::Survival;
 
 use crate::codec::{self, CodecError};
 use crate::group_map::MapBase;

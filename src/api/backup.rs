@@ -1,4 +1,4 @@
-//! The starting point of a backup: the state of a node's change feeds.
+//! The starting point of a backup: the state of a node's change feeds, and the positions that a current copy must reach.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -63,4 +63,24 @@ pub struct ReachedView {
     pub shard: u32,
     /// Its last log index. Any snapshot at or after this index can be combined with the feed.
     pub index: u64,
+}
+
+/// Log positions that cover every write that was acknowledged before the request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct PositionsView {
+    /// Grows with every forced recovery and reset. Log indexes of different histories cannot be compared.
+    pub history: u64,
+    /// The groups whose leaders hold a lease. For any other, no copy is known to be current. Null while some nodes run a release
+    /// before 0.6.0.
+    pub groups: Option<Vec<GroupPosition>>,
+}
+
+/// The last entry that a group's leader has applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GroupPosition {
+    /// 65535 is the meta group.
+    pub group: u32,
+    pub index: u64,
+    pub term: u64,
 }

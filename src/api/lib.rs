@@ -18,7 +18,7 @@ mod request;
 mod splits;
 mod views;
 
-pub use backup::{BackupStart, FeedView, ReachedView};
+pub use backup::{BackupStart, FeedView, GroupPosition, PositionsView, ReachedView};
 pub use cache::{CacheFigures, CacheView, DatabaseFigures, Latency, HISTORY_INTERVAL_S};
 pub use config::{ConfigView, NodeName, NodeSetting, SettingSource, SettingView, ValueInUse};
 pub use dashboard::{BusyKey, BusyKeyView, DashboardView, NodeActivity, ShardBrief, SlowCommand};
@@ -33,5 +33,5 @@ pub use splits::{CauseKind, SampledKey, SkewCause, SkewKind, SkewedShard, SplitV
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,
     PlanView, PlannedMove, ReplicaState, ReplicaView, ResetView, Role, ShardView, ShareView,
-    VerifiedReplica, VerifiedShard, VerifyView,
+    SurvivalView, VerifiedReplica, VerifiedShard, VerifyView,
 };

@@ -65,30 +65,45 @@ impl AdminQueue {
 
     /// Submits a request. The future always resolves, even if the node shuts down.
     pub fn ask(&self, request: OperatorRequest) -> AnswerFuture {
-        let lost = match request.changes() {
-            true => Refusal::Unknown,
-            false => Refusal::Unavailable,
-        };
+        let lost = shutting_down(request.changes());
+        match self.submit(request) {
+            Ok(answer) => Box::pin(async { answer.await.unwrap_or(lost.into()) }),
+            Err(error) => Box::pin(std::future::ready(error.into())),
+        }
+    }
+
+    /// The same for a thread without a runtime.
+    pub fn ask_blocking(&self, request: OperatorRequest) -> OperatorAnswer {
+        let lost = shutting_down(request.changes());
+        let answer = (self.submit(request)).and_then(|it| it.blocking_recv().map_err(|_| lost));
+        answer.unwrap_or_else(OperatorAnswer::Refused)
+    }
+
+    fn submit(
+        &self,
+        request: OperatorRequest,
+    ) -> Result<oneshot::Receiver<OperatorAnswer>, OperatorError> {
         let (answer, answered) = oneshot::channel();
         match self
             .requests
             .try_send(PendingAdminRequest { request, answer })
         {
-            Ok(()) => Box::pin(async move {
-                answered.await.unwrap_or_else(|_| {
-                    OperatorError::new(lost, "this node is shutting down; use another node").into()
-                })
-            }),
-            Err(mpsc::error::TrySendError::Full(_)) => refused(
+            Ok(()) => Ok(answered),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(OperatorError::new(
                 Refusal::Unavailable,
                 "too many admin requests are pending on this node; retry later",
-            ),
-            Err(mpsc::error::TrySendError::Closed(_)) => refused(
-                Refusal::Unavailable,
-                "this node is shutting down; use another node",
-            ),
+            )),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(shutting_down(false)),
         }
     }
+}
+
+fn shutting_down(may_have_changed: bool) -> OperatorError {
+    let kind = match may_have_changed {
+        true => Refusal::Unknown,
+        false => Refusal::Unavailable,
+    };
+    OperatorError::new(kind, "this node is shutting down; use another node")
 }
 
 /// An immediate error response.

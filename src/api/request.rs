@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use ringfort_settings::Named;
 
+use super::backup::PositionsView;
 use super::cache::CacheView;
 use super::config::{ConfigView, NodeSetting};
 use super::dashboard::{DashboardView, NodeActivity};
@@ -54,6 +55,10 @@ pub enum OperatorRequest {
     Keys,
     /// The same for the receiving node alone.
     NodeKeys,
+    /// The positions that the leaders of all groups confirm. The receiving node answers with [`OperatorAnswer::Positions`].
+    Positions,
+    /// The same for the groups that the receiving node leads. Needs semantics version 11.
+    NodePositions,
     /// Moves all replicas off the node. Unless `force` is set, this is refused if too few nodes
     /// would remain for the replication factor.
     Drain {
@@ -214,6 +219,8 @@ impl OperatorRequest {
             | Self::NodeCache { .. }
             | Self::Keys
             | Self::NodeKeys
+            | Self::Positions
+            | Self::NodePositions
             | Self::Config { .. }
             | Self::SampleBytes { .. }
             | Self::SampleRequests { .. }
@@ -237,6 +244,7 @@ pub enum OperatorAnswer {
     Activity(NodeActivity),
     Cache(Box<CacheView>),
     Keys(KeySurveyView),
+    Positions(PositionsView),
     Config(ConfigView),
     NodeSettings(Vec<NodeSetting>),
     /// Each node's RESP2 reply, or the reason why there is none.

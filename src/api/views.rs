@@ -34,6 +34,9 @@ pub struct ClusterView {
     pub shards_short: u32,
     /// Shards that need a replica for which no node has the memory or the disk space.
     pub shards_without_room: u32,
+    /// Which further failure the cluster survives. Omitted while a group has no quorum, and by older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub survival: Option<SurvivalView>,
     pub moves: MovesView,
     /// The split in progress. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,6 +66,16 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_log: Option<BackupLogView>,
     pub nodes: Vec<NodeView>,
+}
+
+/// The nodes and zones whose loss would leave a shard or the meta group without a quorum.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct SurvivalView {
+    /// Node IDs. Empty if the cluster survives the loss of any one node.
+    pub critical_nodes: Vec<String>,
+    /// Empty if it survives the loss of any one zone. Null if no node has a zone.
+    pub critical_zones: Option<Vec<String>>,
 }
 
 /// Shards that lost all their keys together, by self-healing or by a forced recovery.
@@ -142,6 +155,8 @@ pub struct NodeView {
     pub weight: u16,
     pub version: String,
     pub state: NodeState,
+    /// It runs, but its cluster secret or certificate does not fit that of the node that was asked. Only in the view of the cluster.
+    pub is_rejected: bool,
     /// Time since the node was last seen; null if it never was.
     pub silent_ms: Option<u64>,
     /// Number of shards that it leads.
@@ -269,7 +284,7 @@ pub struct PlanView {
     pub refused: Option<String>,
     /// Shards that would need a replica for which no node has room.
     pub shards_without_room: u32,
-    /// What they would lack, and what to add. Null if the change would be refused.
+    /// What they would lack and what to add, or which failures the cluster would no longer survive. Null if the change would be refused.
     pub warning: Option<String>,
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use ringfort_api::BackupStart;
+use ringfort_api::{BackupStart, OperatorAnswer, OperatorRequest, PositionsView};
 use ringfort_cluster::NodeId;
 use ringfort_node::changefeed::feed::{FeedLost, FeedPosition};
 use ringfort_node::changefeed::feed_rpc::{FeedKind, FeedRequest, FeedResponse};
@@ -197,6 +197,20 @@ impl Nodes for ClusterNodes {
             self.node.backups.want_all();
         }
         Ok(starts)
+    }
+
+    fn confirm(&self) -> Result<PositionsView, BackupError> {
+        match self
+            .node
+            .admin_queue
+            .ask_blocking(OperatorRequest::Positions)
+        {
+            OperatorAnswer::Positions(positions) => Ok(positions),
+            OperatorAnswer::Refused(error) => Err(BackupError::Nodes(error.reason)),
+            _ => Err(BackupError::Nodes(
+                "unexpected response from this node".into(),
+            )),
+        }
     }
 
     fn log(&self, node: &str, worker: u16, run: u64, from: u64) -> Result<LogRead, BackupError> {

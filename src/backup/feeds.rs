@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use ringfort_api::{BackupStart, FeedView};
+use ringfort_api::{BackupStart, FeedView, PositionsView};
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{GroupId, SLOTS};
 use ringfort_node::changefeed::feed_rpc::numbered_group;
@@ -35,6 +35,12 @@ pub trait Nodes: Sync {
     /// # Errors
     /// When none answers, or one refuses.
     fn begin(&self) -> Result<Vec<BackupStart>, BackupError>;
+
+    /// The positions that the groups' leaders confirm now.
+    ///
+    /// # Errors
+    /// When no node answers.
+    fn confirm(&self) -> Result<PositionsView, BackupError>;
 
     /// The entries of a feed from a number on. Waits a little where there are none.
     ///

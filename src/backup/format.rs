@@ -68,6 +68,9 @@ pub struct Manifest {
     /// The founding groups that had joined others and were retired when it began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) retired: Vec<u32>,
+    /// The groups whose copies no leader has confirmed (`--allow-stale`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) stale: Vec<u32>,
 }
 
 /// A shard without a snapshot: its keys are in that of the shard from which it split off.
@@ -108,6 +111,8 @@ pub struct BackupView {
     pub moment_ms: u64,
     pub keys: u64,
     pub bytes: u64,
+    /// It may lack writes that were acknowledged before its moment.
+    pub stale: bool,
 }
 
 impl GroupBackup {
@@ -151,6 +156,7 @@ impl Manifest {
             groups: Vec::new(),
             replayed: Vec::new(),
             retired: Vec::new(),
+            stale: Vec::new(),
         }
     }
 
@@ -206,6 +212,7 @@ impl Manifest {
             moment_ms: self.moment_ms,
             keys: self.groups.iter().map(|group| group.keys).sum(),
             bytes: self.groups.iter().map(|group| group.bytes).sum(),
+            stale: !self.stale.is_empty(),
         }
     }
 

@@ -3,7 +3,8 @@
 //!
 //! The change feeds start before the snapshots, so there is no gap between them. At the end, every
 //! node is queried twice for its position. The log up to the second answer contains everything that
-//! the state at the first answer can depend on (`cut.rs`).
+//! the state at the first answer can depend on (`cut.rs`). An answer counts only if every group's leader has
+//! confirmed its position (`freshness.rs`).
 //!
 //! A shard that splits off meanwhile needs a snapshot only if its parent's was taken after the split.
 //! Otherwise a restore gets it by replaying the parent's log.
@@ -26,6 +27,7 @@ use super::feeds::{
     RetiredGroups, SeenEntries,
 };
 use super::format::{claim, GroupBackup, Manifest, ReplayedGroup};
+use super::freshness::{Freshness, Verdict};
 use super::lease::{Activity, StoreLease};
 use super::log_writer::LogWriter;
 use super::prune::{self, PruneOrder};
@@ -60,6 +62,8 @@ pub struct BackupOptions {
     pub follow: Option<Follow>,
     /// Where snapshots lie while they are looked through; none: where the system has such files.
     pub scratch: Option<PathBuf>,
+    /// Takes copies that no leader confirms, and marks the backup as stale.
+    pub allows_stale: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub struct BackupReport {
     pub bytes: u64,
     /// In the store, beyond what was there.
     pub written_bytes: u64,
+    /// See [`BackupOptions::allows_stale`].
+    pub is_stale: bool,
 }
 
 /// What there is to tell meanwhile.
@@ -102,7 +108,8 @@ pub fn back_up(
     stop: &AtomicBool,
     tell: &mut dyn FnMut(&BackupEvent),
 ) -> Result<(), BackupError> {
-    let starts = nodes.begin()?;
+    let mut freshness = Freshness::new(options.allows_stale);
+    let starts = begin_confirmed(nodes, &mut freshness, stop)?;
     let first = starts.first();
     let first = first.ok_or_else(|| BackupError::Nodes("no node is reachable".into()))?;
     claim(store, &first.cluster, first.shards)?;
@@ -157,6 +164,8 @@ pub fn back_up(
             databases: first.databases,
             version: first.version.clone(),
             sources: Sources::default(),
+            freshness,
+            warning: None,
             log: LogWriter::new(store, &first.cluster),
             clock: ClusterClock::showing(first.clock_ms),
             prune_orders,
@@ -179,6 +188,30 @@ pub fn back_up(
         drop(heard);
         done
     })
+}
+
+/// Starts the feeds, and waits until all groups have leaders. Otherwise the snapshots would be fetched in vain.
+fn begin_confirmed(
+    nodes: &dyn Nodes,
+    freshness: &mut Freshness,
+    stop: &AtomicBool,
+) -> Result<Vec<BackupStart>, BackupError> {
+    loop {
+        let (confirmed, starts) = (nodes.confirm()?, nodes.begin()?);
+        // Nothing has been taken from an earlier history yet.
+        freshness.history = None;
+        let groups = shards_in(&starts).into_iter().chain([META_GROUP]);
+        match freshness.judge(&confirmed, groups.collect())? {
+            Verdict::Accepted => return Ok(starts),
+            Verdict::Overdue(why) => return Err(BackupError::Unconfirmed(why)),
+            Verdict::AskAgain if stop.load(Relaxed) => return Err(stopped_early()),
+            Verdict::AskAgain => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+fn stopped_early() -> BackupError {
+    BackupError::Nodes("stopped before the first backup completed".into())
 }
 
 /// How far all nodes were when they were asked.
@@ -215,6 +248,9 @@ struct Gathering<'a> {
     databases: u32,
     version: String,
     sources: Sources,
+    freshness: Freshness,
+    /// Why a continuous backup makes no progress.
+    warning: Option<String>,
     log: LogWriter<'a>,
     clock: ClusterClock,
     prune_orders: Sender<PruneOrder>,
@@ -254,6 +290,7 @@ impl Gathering<'_> {
         if self.resumed.is_none() {
             self.begin_backup(tell)?;
         }
+        let mut warned = None;
         loop {
             match heard.recv_timeout(POLL_INTERVAL) {
                 Ok(Heard::Entries(reader, pieces)) => {
@@ -265,6 +302,8 @@ impl Gathering<'_> {
                 Ok(Heard::Snapshot(wanted, _)) if wanted.set != self.set => {}
                 Ok(Heard::Snapshot(wanted, Err(error))) => self.start_over(&wanted, error, read)?,
                 Ok(Heard::Snapshot(_, Ok((group, written)))) => {
+                    // Its node may not answer the next question, and the log must show the splits that it includes.
+                    self.sources.note_applied(GroupId(group.group), group.from);
                     if let Some(running) = &mut self.running {
                         running.missing.remove(&GroupId(group.group));
                         running.groups.retain(|it| it.group != group.group);
@@ -297,6 +336,14 @@ impl Gathering<'_> {
                 self.check_sources(read)?;
             }
             let reached = self.span.map(|span| span.until_ms);
+            if let Some(text) = self
+                .warning
+                .as_ref()
+                .filter(|it| Some(*it) != warned.as_ref())
+            {
+                tell(&BackupEvent::Warning(text.clone()));
+            }
+            warned.clone_from(&self.warning);
             if let Some(report) = self.check_round(read)? {
                 tell(&BackupEvent::Done(report));
                 if self.follow.is_none() {
@@ -308,9 +355,7 @@ impl Gathering<'_> {
             }
             if stop.load(Relaxed) {
                 return match self.span.is_none() {
-                    true => Err(BackupError::Nodes(
-                        "stopped before the first backup completed".into(),
-                    )),
+                    true => Err(stopped_early()),
                     false => self.log.close_all(),
                 };
             }
@@ -326,7 +371,9 @@ impl Gathering<'_> {
             return Ok(());
         };
         let now_ms = self.clock.now_ms();
-        let Some((record, backup_ms)) = resumable(self.store, starts, now_ms)? else {
+        let Some((record, backup_ms)) =
+            resumable(self.store, starts, self.freshness.history, now_ms)?
+        else {
             return Ok(());
         };
         let age = Duration::from_millis(now_ms.saturating_sub(backup_ms));
@@ -334,6 +381,11 @@ impl Gathering<'_> {
         self.span = Some(record.span);
         let reached = record.reached.iter();
         self.sources.last = reached.map(|(id, index)| (GroupId(*id), *index)).collect();
+        self.sources.terms = record
+            .terms
+            .iter()
+            .map(|(id, term)| (GroupId(*id), *term))
+            .collect();
         self.log.continue_after(record.last_file.as_deref());
         self.resumed = Some((record, Instant::now() + GOES_ON_WITHIN));
         // The other writer may have been interrupted at it.
@@ -547,10 +599,18 @@ impl Gathering<'_> {
         // No entry is taken while an unreachable node is awaited.
         self.next_check = Instant::now() + CHECK_EVERY.max(2 * asked_at.elapsed());
         self.follow_replicas(&starts, read)?;
-        let stalled = self.sources.stalled(&starts);
+        self.replace_stalled(&starts, read)
+    }
+
+    fn replace_stalled(
+        &mut self,
+        starts: &[BackupStart],
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
+        let stalled = self.sources.stalled(starts);
         if !stalled.is_empty() {
             self.log.close_all()?;
-            self.sources.try_other_feeds(&starts, stalled, read)?;
+            self.sources.try_other_feeds(starts, stalled, read)?;
         }
         Ok(())
     }
@@ -562,8 +622,25 @@ impl Gathering<'_> {
         ends_backup: bool,
         read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
-        let starts = self.nodes.begin()?;
+        let (confirmed, starts) = (self.nodes.confirm()?, self.nodes.begin()?);
         self.follow_replicas(&starts, read)?;
+        let verdict = self
+            .freshness
+            .judge(&confirmed, self.sources.changing_groups())?;
+        self.sources
+            .note_confirmed(confirmed.groups.iter().flatten())?;
+        match verdict {
+            Verdict::Accepted => self.warning = None,
+            Verdict::Overdue(why) if self.follow.is_none() => {
+                return Err(BackupError::Unconfirmed(why))
+            }
+            // The log can go on without a gap once the groups have leaders again.
+            Verdict::Overdue(why) => {
+                self.warning = Some(why);
+                return self.ask_later(&starts, read);
+            }
+            Verdict::AskAgain => return self.ask_later(&starts, read),
+        }
         let clock_ms = starts
             .iter()
             .map(|start| start.clock_ms)
@@ -579,6 +656,16 @@ impl Gathering<'_> {
             ends_backup,
         });
         Ok(())
+    }
+
+    /// Gives up the round. The other groups' logs go on meanwhile.
+    fn ask_later(
+        &mut self,
+        starts: &[BackupStart],
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
+        self.next_round = Instant::now() + CHECK_EVERY;
+        self.replace_stalled(starts, read)
     }
 
     /// Whether the log has all that the nodes had when they were asked. Behind the second question a backup is done.
@@ -634,7 +721,15 @@ impl Gathering<'_> {
         };
         if let Some(span) = &mut self.span {
             span.until_ms = moment_ms;
-            SpanRecord::new(span.from_ms, checkpoint).write(self.store)?;
+            let mut record = SpanRecord::new(span.from_ms, checkpoint);
+            record.history = self.freshness.history;
+            record.terms = self
+                .sources
+                .terms
+                .iter()
+                .map(|(id, term)| (id.0, *term))
+                .collect();
+            record.write(self.store)?;
         }
         if let Some(follow) = self.follow.filter(|_| done.is_some()) {
             self.order_pruning(follow, moment_ms);
@@ -686,6 +781,7 @@ impl Gathering<'_> {
         manifest.replayed = replayed.collect();
         let retired = running.retired.iter().map(|it| it.0);
         manifest.retired = retired.filter(|it| *it < self.founding).collect();
+        manifest.stale = self.freshness.stale.iter().map(|it| it.0).collect();
         manifest.choose_format(self.founding, self.sources.shares_groups);
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;
@@ -703,6 +799,7 @@ impl Gathering<'_> {
             moment_ms,
             keys: view.keys,
             bytes: view.bytes,
+            is_stale: view.stale,
             written_bytes: running.written_bytes + self.log.written_bytes() - running.log_bytes,
         })
     }

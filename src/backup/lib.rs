@@ -12,6 +12,7 @@ mod cut;
 mod feeds;
 mod flushes;
 mod format;
+mod freshness;
 mod gather;
 mod joins;
 mod large_file;
@@ -66,6 +67,9 @@ pub enum BackupError {
     /// A node, or all of them.
     #[error("{0}")]
     Nodes(String),
+    /// No copy of some groups is known to be current.
+    #[error("{0}")]
+    Unconfirmed(String),
     #[error("cannot write: {0}")]
     Output(std::io::Error),
     /// What is asked for cannot be had from these backups.

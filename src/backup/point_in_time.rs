@@ -38,6 +38,8 @@ use super::{BackupError, BackupStore};
 /// Of snapshots whose shards are in memory together, twice: some are shown while the next ones are read, or two threads read.
 const TOGETHER_BYTES: u64 = 128 << 20;
 
+const STALE: &str = "this backup is stale: it was taken with --allow-stale while shards had no leader, and may lack acknowledged writes";
+
 /// All data of a moment. Some shards at a time are in memory while it is read.
 pub struct PointInTime<'v> {
     store: &'v dyn BackupStore,
@@ -55,7 +57,7 @@ pub struct PointInTime<'v> {
     pub latest_ms: u64,
     /// When the last FLUSHALL, FLUSHDB or SWAPDB between the backup and the moment began.
     pub flushed_ms: Option<u64>,
-    /// Why the log cannot be proven complete, although nothing is known to be missing.
+    /// Why the data cannot be proven complete, although nothing is known to be missing.
     pub unproven: Option<String>,
     cluster: String,
     /// The cluster's seed for hashing keys. The guards of logged transactions depend on it.
@@ -123,7 +125,7 @@ pub fn restore<'v>(
         },
     )?;
     let unproven = match proof.verdict {
-        Verdict::Complete => None,
+        Verdict::Complete => backup.view().stale.then(|| STALE.into()),
         Verdict::Unproven(why) => Some(why),
         Verdict::Incomplete(error) => return Err(error),
     };

@@ -15,6 +15,7 @@ const RESUMES_WITHIN_MS: u64 = 14_000;
 pub(super) fn resumable(
     store: &dyn BackupStore,
     starts: &[BackupStart],
+    history: Option<u64>,
     now_ms: u64,
 ) -> Result<Option<(SpanRecord, u64)>, BackupError> {
     let newest = (Manifest::timestamps(store)?.pop()).zip(LogSpan::starts(store)?.pop());
@@ -43,6 +44,10 @@ pub(super) fn resumable(
     let is_resumable = !record.reached.is_empty()
         && now_ms.saturating_sub(record.span.until_ms) <= RESUMES_WITHIN_MS
         && record.span.contains(backup_ms)
+        && record
+            .history
+            .zip(history)
+            .is_none_or(|(then, now)| then == now)
         && (record.reached.iter()).all(|it| retired.contains(&GroupId(*it.0)) || continues(it));
     Ok(is_resumable.then_some((record, backup_ms)))
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
-use ringfort_api::{BackupStart, FeedView};
+use ringfort_api::{BackupStart, FeedView, GroupPosition};
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::{ByGroup, GroupId, SLOTS};
@@ -60,6 +60,8 @@ pub(super) struct Sources {
     searches: BTreeMap<GroupId, Search>,
     /// The last entry of each group that is in the log, or was there before it began.
     pub last: BTreeMap<GroupId, u64>,
+    /// No entry up to `last` has a higher term. Missing for a group of which nothing is known yet.
+    pub terms: BTreeMap<GroupId, u64>,
     /// The last entry of each group that any node is known to have applied.
     pub applied: BTreeMap<GroupId, u64>,
     /// The splits that the feeds have announced, by child.
@@ -89,9 +91,7 @@ impl Sources {
     /// Takes note of how far the nodes are.
     pub fn observe(&mut self, starts: &[BackupStart]) {
         for (group, index) in feeds_of(starts).flat_map(|(start, feed)| positions(start, feed)) {
-            if !self.retired.contains(&group) {
-                self.note_applied(group, index);
-            }
+            self.note_applied(group, index);
         }
         self.shares_groups |= starts.iter().any(|start| start.retired.is_some());
         self.reported_retired = retired_in(starts);
@@ -111,14 +111,66 @@ impl Sources {
                 self.groups.remove(&group);
                 self.applied.remove(&group);
                 self.searches.remove(&group);
+                self.terms.remove(&group);
                 self.retired.insert(group);
             }
         }
     }
 
-    fn note_applied(&mut self, group: GroupId, index: u64) {
-        let applied = self.applied.entry(group).or_default();
-        *applied = index.max(*applied);
+    pub fn note_applied(&mut self, group: GroupId, index: u64) {
+        if !self.retired.contains(&group) {
+            let applied = self.applied.entry(group).or_default();
+            *applied = index.max(*applied);
+        }
+    }
+
+    /// Takes note of the positions of the leaders, whose feeds may be out of reach.
+    ///
+    /// # Errors
+    /// One of them contradicts the log.
+    pub fn note_confirmed<'a>(
+        &mut self,
+        confirmed: impl Iterator<Item = &'a GroupPosition>,
+    ) -> Result<(), BackupError> {
+        for &GroupPosition { group, index, term } in confirmed {
+            let group = GroupId(group);
+            if self.reported_retired.contains(&group) {
+                continue;
+            }
+            self.note_applied(group, index);
+            if let Some(&last) = self.last.get(&group) {
+                self.check_term(group, (index, term), last)?;
+                if index >= last {
+                    self.terms.entry(group).or_insert(term);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An entry that the log should have already, with a term that none of those has, is from another history.
+    fn check_term(
+        &self,
+        group: GroupId,
+        (index, term): (u64, u64),
+        last: u64,
+    ) -> Result<(), BackupError> {
+        match index <= last && self.terms.get(&group).is_some_and(|it| term > *it) {
+            true => Err(BackupError::Nodes(format!(
+                "{} has lost entries that the backup has, and continues with others",
+                group.name()
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// The groups that are followed, except those that have frozen for a join.
+    pub fn changing_groups(&self) -> BTreeSet<GroupId> {
+        self.groups
+            .keys()
+            .copied()
+            .filter(|it| !self.joins.has_frozen(*it))
+            .collect()
     }
 
     pub fn is_followed(&self, group: GroupId) -> bool {
@@ -368,7 +420,10 @@ impl Sources {
         let mut reached = ByGroup::of_pairs(groups.into_iter().map(|it| (it, self.last[&it])));
         for head in &seen.heads {
             match reached.of_mut(head.group) {
-                Some(last) if !is_new(head, *last)? => continue,
+                Some(last) if !is_new(head, *last)? => {
+                    self.check_term(head.group, (head.index.0, head.term.0), *last)?;
+                    continue;
+                }
                 Some(last) if head.index.0 > *last + 1 => {
                     new.gaps.insert(head.group);
                     continue;
@@ -384,6 +439,7 @@ impl Sources {
                     new.has_split = true;
                 }
             }
+            self.terms.insert(head.group, head.term.0);
             if let Some(entry) = RegroupEntry::of(head.data(&seen.bytes)) {
                 self.joins.note(head.group, head.index.0, &entry);
                 new.has_split = true;

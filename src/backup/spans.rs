@@ -53,6 +53,11 @@ pub(super) struct SpanRecord {
     ended: BTreeMap<u32, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_file: Option<String>,
+    /// The cluster's history, and the terms of the entries in `reached`. Older versions omit both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub terms: BTreeMap<u32, u64>,
 }
 
 impl SpanRecord {
@@ -65,6 +70,8 @@ impl SpanRecord {
             reached: end.reached,
             ended: BTreeMap::new(),
             last_file: end.last_file,
+            history: None,
+            terms: BTreeMap::new(),
         }
     }
 

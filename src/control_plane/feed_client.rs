@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringfort_cluster::NodeId;
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
-use ringfort_node::peer::{ask, DialTarget};
+use ringfort_node::peer::{ask_repeatable, DialTarget};
 use ringfort_node::Shared;
 
 use crate::wire::{ControlRequest, Response};
@@ -46,7 +46,7 @@ fn send(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let (_, bytes) = runtime.block_on(ask(local, target, &request, TIMEOUT))?;
+    let (_, bytes) = runtime.block_on(ask_repeatable(local, target, &request, TIMEOUT))?;
     match Response::decode(&bytes)? {
         Response::Feed(response) => Ok(response),
         Response::Refused(reason) => Ok(FeedResponse::Busy(reason)),

@@ -10,6 +10,7 @@ mod clocks;
 mod discovery;
 mod dismissal;
 mod handlers;
+mod join_check;
 mod leader;
 mod observe;
 mod quorum_loss;
@@ -32,7 +33,7 @@ use ringfort_cluster::{GroupId, NodeId};
 use ringfort_controller::bootstrap::{About, Setup};
 use ringfort_controller::{NodeUsage, Traffic};
 use ringfort_node::os::tasks::spawn_local;
-use ringfort_node::peer::{ControlHandler, KeptConnection, LocalNode, WorkerLinks};
+use ringfort_node::peer::{ControlHandler, LocalNode, WorkerLinks};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::ReplicaReports;
 use ringfort_node::state::lifecycle::Failure;
@@ -140,8 +141,6 @@ struct ControlPlane {
     leaders: RefCell<Leaders>,
     /// Changes with them. It starts at the time, so that no other process has the same.
     leaders_version: Cell<u64>,
-    /// For reports and clock readings.
-    to_leader: KeptConnection,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
     /// When the slot map is replaced, if it is outdated.
@@ -177,7 +176,6 @@ impl ControlPlane {
             usage: RefCell::default(),
             leaders: RefCell::default(),
             leaders_version: Cell::new(ringfort_node::wall_clock_us()),
-            to_leader: KeptConnection::default(),
             down: RefCell::default(),
             slot_map_changes_at: Cell::default(),
             reported_at: Cell::new(Instant::now()),
@@ -202,6 +200,7 @@ impl ControlPlane {
         spawn_local(plane.clone().exclusion_loop());
         spawn_local(plane.clone().meta_restart_loop());
         spawn_local(plane.clone().discovery_loop());
+        spawn_local(plane.clone().join_check_loop());
         spawn_local(plane.clone().activity_loop());
         spawn_local(plane.clone().sentinel_master_loop());
         spawn_local(plane.clone().dismissal_loop());

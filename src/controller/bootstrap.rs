@@ -59,9 +59,6 @@ const HELLO_EVERY_US: u64 = 300_000;
 /// How long an initiator gives the listed addresses to report an existing cluster.
 const SETTLE_US: u64 = 1_000_000;
 
-/// How long a member searches for its own cluster before it reports that `--join` leads to another one.
-const STRANGERS_US: u64 = 5_000_000;
-
 /// After this long without a verdict, `waiting` returns a message for the operator.
 const WAITING_US: u64 = 10_000_000;
 
@@ -214,7 +211,7 @@ impl Bootstrap {
             // A node that has gone silent must not become a voter.
             self.pledged.retain(|id, _| self.peers.has_heard(*id));
             self.finder.forget(now);
-            self.check_clusters(now, started);
+            self.check_clusters();
             self.maybe_initiate(now, started);
             self.maybe_form();
             self.ask(now, &mut out);
@@ -445,18 +442,11 @@ impl Bootstrap {
         }
     }
 
-    /// Fails if `--join` leads to two clusters, or only to one that is not this node's.
-    fn check_clusters(&mut self, now: Monotonic, started: Monotonic) {
-        let found: Vec<ClusterId> = self.finder.clusters().into_iter().collect();
-        match (self.stored.cluster_id, &found[..]) {
-            (None, [one, another, ..]) => self.fail(BootstrapError::TwoClusters(*one, *another)),
-            (Some(ours), [theirs, ..])
-                if !found.contains(&ours) && now.since_us(started) >= STRANGERS_US =>
-            {
-                let theirs = *theirs;
-                self.fail(BootstrapError::OwnData { ours, theirs });
-            }
-            _ => {}
+    /// Fails if `--join` leads a new node to two clusters. A member hears only from its own: the handshake rejects others.
+    fn check_clusters(&mut self) {
+        let found = Vec::from_iter(self.finder.clusters());
+        if let (None, [one, another, ..]) = (self.stored.cluster_id, &found[..]) {
+            self.fail(BootstrapError::TwoClusters(*one, *another));
         }
     }
 

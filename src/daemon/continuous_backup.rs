@@ -83,6 +83,7 @@ fn back_up_while_leader(shared: &Arc<Shared>, settings: &BackupLogSettings) -> R
     let options = BackupOptions {
         follow: Some(Follow { every, keep }),
         scratch: Some(scratch),
+        allows_stale: false,
     };
     let (stop, has_ended) = (Arc::new(AtomicBool::new(false)), AtomicBool::new(false));
     let nodes = ClusterNodes::new(shared.clone(), send_feed_request, Some(stop.clone()));
@@ -101,7 +102,7 @@ fn back_up_while_leader(shared: &Arc<Shared>, settings: &BackupLogSettings) -> R
                 settings.place,
                 report.written_bytes
             ),
-            BackupEvent::Warning(text) => tracing::warn!("{text}"),
+            BackupEvent::Warning(text) => tracing::warn!("continuous backup: {text}"),
             BackupEvent::Reached(time_ms) => update_state(shared, |state| {
                 (state.reached_ms, state.trouble) = (Some(*time_ms), None);
             }),

@@ -4,6 +4,7 @@
 //! The node asks the others while its own replicas are stopped. Of two nodes that change at the same
 //! time, one therefore does not count on the other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::heal::restart::groups_that_depend_on;
@@ -34,7 +35,7 @@ pub fn is_forced(startup: &Startup) -> bool {
 /// Returns the cluster's current topology if the change is safe, and otherwise the steps that are.
 pub async fn check(
     announcing: Announcing,
-    home: &LocalNode,
+    home: &Arc<LocalNode>,
     me: NodeId,
     startup: &Startup,
 ) -> Result<Topology, AnyError> {

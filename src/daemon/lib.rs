@@ -10,6 +10,7 @@ pub mod preflight;
 mod replicaof;
 mod service_manager;
 mod signals;
+mod standalone;
 mod start;
 
 pub use signals::StopSignals;

@@ -241,7 +241,10 @@ pub fn addresses_of(listener: Option<&Listener>) -> Vec<SocketAddr> {
 pub fn security(cluster: &ClusterSettings, listening: &[IpAddr]) -> Result<PeerSecurity, AnyError> {
     let secret = match cluster.secret.as_str() {
         "" => None,
-        text => Some(Secret::new(text)?),
+        text => Some(match cluster.secret_file.as_str() {
+            "" => Secret::new(text)?,
+            file => Secret::new(text)?.following(Path::new(file)),
+        }),
     };
     let files = [
         &cluster.peer_tls_cert_file,
@@ -251,7 +254,7 @@ pub fn security(cluster: &ClusterSettings, listening: &[IpAddr]) -> Result<PeerS
     let tls = match files.map(|file| Path::new(file.as_str())) {
         [cert, key, ca] if files.iter().all(|file| !file.is_empty()) => {
             let password = &cluster.peer_tls_key_password;
-Some(Arc::new(PeerTls::load(cert, key, password, ca)?))
+            Some(Arc::new(PeerTls::load(cert, key, password, ca)?))
         }
         _ if files.iter().all(|file| file.is_empty()) => None,
         _ => {

@@ -22,7 +22,7 @@ use ringfort_node::membership::own_address::{announced_host, is_kept, Announced}
 use ringfort_node::metrics::report::{Identity, ServingState};
 use ringfort_node::os::socket::listen;
 use ringfort_node::os::{open_files, process};
-use ringfort_node::peer::{accept_loop, LocalNode, PeerTiming};
+use ringfort_node::peer::{accept_loop, follow_credentials, LocalNode, PeerTiming};
 use ringfort_node::tls::ClientCertificates;
 use ringfort_node::{described_node, peers_of, recovery, removal, steady_clock};
 use ringfort_node::{LoadedNode, Shared, Shutdown};
@@ -36,12 +36,12 @@ use crate::first_load::FirstLoad;
 use crate::founder::Founder;
 use crate::ports::{addresses_of, security, ReservedPorts};
 use crate::service_manager::{self, ExtendedTimeout, STARTED, STOPS};
-use crate::{continuous_backup, durability_change, replicaof, AnyError, StopSignals};
+use crate::{continuous_backup, durability_change, replicaof, standalone, AnyError, StopSignals};
 
 /// The cluster rejects this node, and a restart will not change that.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Rejected(String);
+pub struct Rejected(pub(crate) String);
 
 /// How long a script may run on a node that is stopping.
 const SCRIPT_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
@@ -92,7 +92,7 @@ pub fn serve(
         addresses_of(ports.clients.as_ref()),
         cluster_addresses.clone(),
     )?;
-    let directory = Arc::new(recovery::open_directory(&startup)?);
+    let mut directory = recovery::open_directory(&startup)?;
     // After the data directory, which may contain it.
     let unix = crate::ports::unix_socket(&startup)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -122,6 +122,15 @@ pub fn serve(
         // Before bootstrap: a script that starts nodes one by one would otherwise hang at the first.
         service_manager::notify(STARTED);
     }
+    if let Some(alone) =
+        standalone::alone_with_join(&directory, &startup)?.filter(|_| !ports.peers.is_empty())
+    {
+        let security = security(&startup.cluster, &ports.peer_addresses()?)?;
+        directory = runtime.block_on(standalone::prepare_to_join(
+            directory, &alone, &startup, security,
+        ))?;
+    }
+    let directory = Arc::new(directory);
     let found = signals.unless_caught(FirstLoad::find_in_background(&directory, &startup));
     let Some(first_load) = runtime.block_on(found).transpose()? else {
         return Ok(());
@@ -162,6 +171,10 @@ pub fn serve(
     let mut node = LoadedNode::load(shared.clone(), directory, &membership.topology)?;
     let home = membership.home;
     let _ = shared.home.set(home.clone());
+    runtime.spawn(follow_credentials(
+        home.clone(),
+        membership.setup.node.peer_address(),
+    ));
     let meta_service = MetaService::new(home.clone(), membership.setup, membership.announcing);
     let peer_setup = PeerSetup {
         home: home.clone(),

@@ -71,6 +71,7 @@ pub(super) const INDEX: &str = "/v1/cluster                 cluster health, node
 /v1/verify                  POST: check that replicas are identical
 /v1/recover                 POST: recover from a permanent loss of quorum
 /v1/backup                  POST: start a backup of this node (used by `ringfort backup`)
+/v1/backup/positions        the log positions that a current backup must reach
 /v1/backup/log/{worker}     log entries for a backup; /v1/backup/snapshots/{shard} for snapshots
 /v1/keys                    list keys by pattern and type; DELETE /v1/keys/{key} deletes one
 /v1/keys/{key}              a key and a preview of its value
@@ -109,6 +110,7 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(shards::rebalance))
         .routes(routes!(shards::verify))
         .routes(routes!(backup::begin))
+        .routes(routes!(backup::positions))
         .routes(routes!(backup::log))
         .routes(routes!(backup::snapshot))
         .routes(routes!(keys::key, values::remove_key))

@@ -62,6 +62,8 @@ pub struct EffectFeeds {
     /// The topology's at the start, and at the last review.
     first_epoch: Epoch,
     epoch: Epoch,
+    /// The topology's at the start.
+    history: u64,
     next_review: Instant,
     unsettled_until: Instant,
     /// Since when each group that lags has been at its entry.
@@ -71,7 +73,8 @@ pub struct EffectFeeds {
 impl EffectFeeds {
     /// Also returns the entry after which each group continues: the last one that any node has applied.
     pub fn begin(nodes: &ClusterNodes) -> Result<(Self, BTreeMap<GroupId, u64>), String> {
-        let epoch = nodes.node.topology.epoch();
+        let topology = nodes.node.topology.current();
+        let (epoch, history) = (topology.epoch, topology.history());
         let starts = nodes.start_all(FeedKind::Effects)?;
         let (groups, mut reached) = (shards_in(&starts), BTreeMap::new());
         for (group, index) in feeds_of(&starts).flat_map(|(start, feed)| positions(start, feed)) {
@@ -93,6 +96,7 @@ impl EffectFeeds {
             messages,
             first_epoch: epoch,
             epoch,
+            history,
             next_review: now,
             unsettled_until: now,
             stalls: BTreeMap::new(),
@@ -161,6 +165,9 @@ impl EffectFeeds {
                 .any(|it| *it > self.first_epoch)
         {
             return Err("a group has restarted empty".into());
+        }
+        if has_changed && topology.history() != self.history {
+            return Err("the cluster was recovered from older copies".into());
         }
         let since = |it| (it, self.stalls.get(&it).copied().unwrap_or(now));
         self.stalls = self.merge.lagging().map(since).collect();

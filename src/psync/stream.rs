@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use ringfort_backup::ClusterNodes;
+use ringfort_backup::{ClusterNodes, Nodes};
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{Epoch, GroupId};
 use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::feed::FedEntry;
@@ -30,6 +31,9 @@ pub fn run(
     traits: &ReplconfOptions,
     stream: &ReplicationStream,
 ) -> Result<(), StreamError> {
+    if traits.leaves_keys {
+        check_functions_are_current(nodes)?;
+    }
     let known = codes_in(&nodes.node.topology.current());
     if traits.takes_data_alone {
         let copy = match traits.leaves_keys {
@@ -56,6 +60,17 @@ pub fn run(
     };
     stream.put_copy(copy);
     writer.stream_changes(&mut feeds)
+}
+
+/// They come from this node's topology. A copy with keys confirms its own position.
+fn check_functions_are_current(nodes: &ClusterNodes) -> Result<(), StreamError> {
+    let confirmed = nodes.confirm()?.groups;
+    match confirmed.is_none_or(|all| all.iter().any(|it| it.group == META_GROUP.0)) {
+        true => Ok(()),
+        false => Err(StreamError::Feed(
+            "this node does not reach the leader of the meta group".into(),
+        )),
+    }
 }
 
 struct StreamWriter<'a> {

@@ -25,6 +25,8 @@ pub struct ClusterSettings {
     pub bootstrap_expect: u16,
     /// Empty: none.
     pub secret: String,
+    /// The file that it may come from; empty: none.
+    pub secret_file: String,
     /// Files in PEM; empty: none.
     pub peer_tls_cert_file: String,
     pub peer_tls_key_file: String,
@@ -56,6 +58,7 @@ impl ClusterSettings {
             join: parse_host_ports(values.string(Id::Join)).unwrap_or_default(),
             bootstrap_expect: port(Id::BootstrapExpect),
             secret: text(Id::ClusterSecret),
+            secret_file: text(Id::ClusterSecretFile),
             peer_tls_cert_file: text(Id::PeerTlsCertFile),
             peer_tls_key_file: text(Id::PeerTlsKeyFile),
             peer_tls_key_password: text(Id::PeerTlsKeyFilePass),

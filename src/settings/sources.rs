@@ -291,6 +291,11 @@ impl Builder {
     }
 }
 
+/// The secret in a `cluster-secret-file`, or why it cannot be read.
+pub fn read_cluster_secret(path: &Path) -> Result<String, String> {
+    secret_in(path, Id::ClusterSecret)
+}
+
 /// The value of the setting `id` from a file.
 fn secret_in(path: &Path, id: Id) -> Result<String, String> {
     let line = SecretLine::read(path).map_err(|error| error.to_string())?;

@@ -219,7 +219,7 @@ settings! {
     Join: "join", SettingKind::HostPorts, "", Startup, Cluster, "Peer addresses of nodes in the cluster to join. All nodes can use the same list.";
     BootstrapExpect: "bootstrap-expect", int(0, 1024), "0", Startup, Cluster, "Number of nodes in join, including this one, that bootstrap a new cluster together; 0: bootstrap only if join is empty.";
     ClusterSecret: "cluster-secret", SettingKind::Secret, "", Startup, Cluster, "Secret shared by all nodes; none: the peer port must use TLS or listen only on loopback.";
-    ClusterSecretFile: "cluster-secret-file", SettingKind::Text, "", Startup, Cluster, "File whose first line is cluster-secret. Read at start-up.";
+    ClusterSecretFile: "cluster-secret-file", SettingKind::Text, "", Startup, Cluster, "File whose first line is cluster-secret. A new secret in it takes effect once all nodes have it.";
     PeerTlsCertFile: "peer-tls-cert-file", SettingKind::Text, "", Startup, Cluster, "Certificate (PEM) that this node presents to other nodes.";
     PeerTlsKeyFile: "peer-tls-key-file", SettingKind::Text, "", Startup, Cluster, "Private key (PEM) of that certificate.";
     PeerTlsKeyFilePass: "peer-tls-key-file-pass", SettingKind::Secret, "", Startup, Cluster, "Passphrase of that key; empty: unencrypted.";

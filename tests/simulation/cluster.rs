@@ -42,6 +42,18 @@ pub fn host_of(machine: usize) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 100 + machine as u8)
 }
 
+pub fn machine_named(name: &str) -> Option<usize> {
+    name.strip_prefix("machine-")?.parse().ok()
+}
+
+/// The host that a machine announces.
+pub fn announced_host(plan: &Plan, machine: usize) -> String {
+    match plan.has_host_names {
+        true => format!("machine-{machine}"),
+        false => host_of(machine).to_string(),
+    }
+}
+
 /// `None` for the clients' host.
 pub fn machine_at(host: Ipv4Addr) -> Option<usize> {
     (host != CLIENT_HOST).then(|| usize::from(host.octets()[3]) - 100)
@@ -130,6 +142,11 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
             "database-maxmemory-policy",
             format!("{CACHE_DATABASE}={policy}"),
         ));
+    }
+    if plan.has_host_names {
+        let join = (0..plan.founders).map(|it| format!("{}:{PEER_PORT}", announced_host(plan, it)));
+        flags.push(("join", Vec::from_iter(join).join(",")));
+        flags.push(("announce-host", announced_host(plan, machine)));
     }
     if plan.has_zones {
         flags.push(("zone", ["a", "b", "c"][machine % 3].into()));

@@ -12,7 +12,7 @@ use ringfort_controller::GroupReport;
 
 use crate::clients::{contents, Reply};
 use crate::cluster::{
-    cache_limit_bytes, host_of, CACHE_DATABASE, HTTP_PORT, PLAIN_PORT, SENTINEL_PORT,
+    announced_host, cache_limit_bytes, CACHE_DATABASE, HTTP_PORT, PLAIN_PORT, SENTINEL_PORT,
 };
 use crate::context::Event;
 use crate::plan::{MILLISECOND, SECOND, TICK_US, VOTERS};
@@ -155,7 +155,10 @@ impl Simulation {
             self.context.count("sentinels asked", 1);
         }
         let is_named = |it: &Process| {
-            let address = [host_of(it.machine).to_string(), PLAIN_PORT.to_string()];
+            let address = [
+                announced_host(&self.context.plan, it.machine),
+                PLAIN_PORT.to_string(),
+            ];
             masters
                 .iter()
                 .eq([&Some(Reply::Array(address.map(Reply::Text).into()))])

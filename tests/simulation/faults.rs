@@ -10,7 +10,8 @@ use ringfort_controller::{Order, Task};
 use crate::bugs::Bug;
 use crate::cluster::machine_of;
 use crate::context::{Context, Event};
-use crate::kernel;
+use crate::kernel::{self, NameService};
+use crate::network::Firewall;
 use crate::node::SimNode;
 use crate::plan::{Fault, MILLISECOND, SECOND};
 use crate::process::Process;
@@ -18,6 +19,9 @@ use crate::simulation::Simulation;
 
 /// With [`Plan::has_false_alarms`](crate::plan::Plan), a worker gets one about each peer this rarely.
 const TICKS_PER_FALSE_ALARM: u64 = 25;
+
+/// Longer than a cache waits before it resets shards.
+const ACCIDENT_US_MAX: Micros = 20 * SECOND;
 
 /// Most sends are heartbeats, so half of the ambushes wait for one with a write.
 const AMBUSH_WORDS: [&str; 2] = ["", "SET"];
@@ -136,6 +140,8 @@ impl Simulation {
             Fault::Partition | Fault::FlappingPartition => self.partition(fault),
             Fault::LeaderCutOff => self.cut_off_leader(machine),
             Fault::BadNetwork => self.bad_network(),
+            Fault::NameOutage => self.name_outage(machine),
+            Fault::Firewall => self.firewall(machine),
             Fault::ClockJump => self.clock_jump(machine),
             Fault::Pause => self.pause(machine),
             Fault::PauseOfAll => self.pause_all(),
@@ -405,6 +411,28 @@ impl Simulation {
         true
     }
 
+    fn name_outage(&mut self, machine: usize) -> bool {
+        let kinds = [
+            NameService::Fails,
+            NameService::Slow,
+            NameService::Wrong(machine),
+        ];
+        let kind = kinds[self.context.rng.index(kinds.len())];
+        kernel::with(|it| it.name_service = kind);
+        self.relieve_within(ACCIDENT_US_MAX, Fault::NameOutage, machine);
+        true
+    }
+
+    fn firewall(&mut self, machine: usize) -> bool {
+        let context = &mut self.context;
+        context.traffic.firewall = Some(Firewall {
+            machine: context.rng.one_in(2).then_some(machine),
+            refuses: context.plan.refuses_when_cut,
+        });
+        self.relieve_within(ACCIDENT_US_MAX, Fault::Firewall, machine);
+        true
+    }
+
     fn clock_jump(&mut self, machine: usize) -> bool {
         let rng = &mut self.context.rng;
         let longest = 1 << rng.between(10, 32);
@@ -507,6 +535,8 @@ impl Simulation {
                 context.network.settings = context.plan.network;
                 context.probe.state().intercepts_raft = false;
             }
+            Fault::NameOutage => kernel::with(|it| it.name_service = NameService::Works),
+            Fault::Firewall => context.traffic.firewall = None,
             Fault::FullDisk => node.disk.set_capacity(u64::MAX),
             _ => node.end_disk_delays(),
         }
@@ -518,8 +548,14 @@ impl Simulation {
         self.context.calm_since = Some(now);
         (self.rolling, self.ambush) = (None, None);
         self.context.probe.state().long_commands = Default::default();
-        self.relieve(Fault::Partition, 0);
-        self.relieve(Fault::BadNetwork, 0);
+        for fault in [
+            Fault::Partition,
+            Fault::BadNetwork,
+            Fault::NameOutage,
+            Fault::Firewall,
+        ] {
+            self.relieve(fault, 0);
+        }
         for node in &mut self.nodes {
             node.disk.set_capacity(u64::MAX);
             node.end_disk_delays();

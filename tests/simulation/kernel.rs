@@ -8,6 +8,7 @@
 mod calls;
 mod fibers;
 mod files;
+mod names;
 mod sockets;
 mod threads;
 
@@ -19,6 +20,7 @@ use std::sync::OnceLock;
 use ringfort::node::os::simulated::Machine;
 use ringfort_cluster::sim::{Clock, Micros, SimRng};
 
+pub use names::NameService;
 pub use sockets::{Segment, SocketId, WriteLimit};
 pub use threads::{exit, leave, resume, sleep, spawn, Wakeup};
 
@@ -79,6 +81,7 @@ pub struct Kernel {
     threads: threads::Threads,
     files: files::Files,
     sockets: sockets::Sockets,
+    pub name_service: NameService,
     output: Vec<Output>,
 }
 
@@ -108,6 +111,7 @@ pub fn boot(seed: u64, settings: KernelSettings) {
         settings,
         rng: SimRng::new(seed ^ 0x05),
         now: 0,
+        name_service: NameService::Works,
         processes: Vec::new(),
         current: None,
         threads: Default::default(),

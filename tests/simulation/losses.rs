@@ -87,6 +87,42 @@ impl Losses {
         })
     }
 
+    /// The groups whose voters on the `present` machines have all that they acknowledged, and can elect a leader.
+    pub fn groups_with_quorum(
+        &self,
+        topology: &Topology,
+        present: impl Fn(usize) -> bool,
+    ) -> BTreeSet<GroupId> {
+        let exclusions = topology.exclusions();
+        let has_quorum = |(&group, membership): &(&GroupId, &Membership)| {
+            let excluded = exclusions
+                .get(&group)
+                .filter(|it| it.binds(membership.epoch));
+            let counts = |id: &&ReplicaId| {
+                self.machines
+                    .get(&(group, **id))
+                    .is_some_and(|it| present(*it))
+                    && !self.unsound.contains(&(group, **id))
+                    && excluded.is_none_or(|it| it.replica != **id)
+            };
+            let holds = |half: &[ReplicaId]| {
+                let needed = if half.len() == 2 {
+                    1
+                } else {
+                    half.len() / 2 + 1
+                };
+                half.iter().filter(counts).count() >= needed
+            };
+            holds(&membership.voters)
+                && (membership.outgoing.is_empty() || holds(&membership.outgoing))
+        };
+        self.memberships
+            .iter()
+            .filter(has_quorum)
+            .map(|it| *it.0)
+            .collect()
+    }
+
     /// Whether a machine may lose all its data: every group keeps a quorum of sound voters, even if
     /// a learner takes a sound voter's place just now.
     pub fn may_lose(&self, machine: usize) -> bool {

@@ -142,6 +142,8 @@ const MUST_HAPPEN: &[&str] = &[
     "runs without leftovers",
     "scripts on their own thread",
     "faults at slow scripts",
+    "NameOutage",
+    "Firewall",
     "slow scripts checked",
     "slow scripts in MULTI",
     "slow scripts on two shards",

@@ -57,8 +57,18 @@ pub enum Received {
     },
 }
 
+/// Blocks new connections between nodes.
+#[derive(Clone, Copy)]
+pub struct Firewall {
+    /// `None`: of all machines.
+    pub machine: Option<usize>,
+    /// Otherwise it drops their packets.
+    pub refuses: bool,
+}
+
 #[derive(Default)]
 pub struct Traffic {
+    pub firewall: Option<Firewall>,
     /// The segments of each sender, with their arrival times.
     in_flight: BTreeMap<SocketId, VecDeque<(Micros, Segment)>>,
     owners: BTreeMap<SocketId, Owner>,
@@ -162,16 +172,24 @@ impl Context {
     pub fn deliver(&mut self, from: SocketId) {
         let mut queue = self.traffic.in_flight.remove(&from).unwrap_or_default();
         let mut next_at = self.now();
-        if machines_of(from).is_none_or(|(here, there)| self.carries(here, there)) {
+        let is_dialing = queue.front().is_some_and(|it| it.1 == Segment::Syn);
+        let blocks = |it: &Firewall| {
+            let ends = machines_of(from).filter(|(here, there)| is_dialing && here != there);
+            ends.is_some_and(|(here, there)| it.machine.is_none_or(|it| it == here || it == there))
+        };
+        let firewall = self.traffic.firewall.filter(blocks);
+        if firewall.is_none()
+            && machines_of(from).is_none_or(|(here, there)| self.carries(here, there))
+        {
             let count = queue.iter().take_while(|it| it.0 <= next_at).count();
             for (_, segment) in queue.drain(..count) {
                 kernel::with(|it| it.deliver(from.peer(), segment));
             }
         } else {
             next_at += RETRANSMIT_US;
-            let is_dialing = queue.front().is_some_and(|it| it.1 == Segment::Syn);
+            let refuses = firewall.map_or(self.plan.refuses_when_cut, |it| it.refuses);
             let is_closed = kernel::with(|it| it.is_closed(from));
-            if is_dialing && (is_closed || self.plan.refuses_when_cut) {
+            if is_dialing && (is_closed || refuses) {
                 return kernel::with(|it| it.deliver(from, Segment::Reset));
             }
             // The data of a closed socket is retransmitted for a while, and may arrive very late.

@@ -80,6 +80,10 @@ pub enum Fault {
     DurabilityChange,
     /// A machine is suspended, and all others restart before it resumes. See [`Plan::loses_quorums`].
     Absence,
+    /// Host names do not resolve, slowly, or to the wrong machine. See [`Plan::has_host_names`].
+    NameOutage,
+    /// New connections between nodes are dropped or refused, and the existing ones go on.
+    Firewall,
     /// A spare machine joins the cluster.
     Join,
     /// A node is drained and removed.
@@ -143,6 +147,8 @@ pub struct Plan {
     pub changes_replicas: bool,
     /// The machines are in three zones.
     pub has_zones: bool,
+    /// The nodes know each other by name.
+    pub has_host_names: bool,
     pub splits_automatically: bool,
     /// Each process draws its number of workers, up to this.
     pub workers_max: usize,
@@ -344,6 +350,7 @@ impl Plan {
             replicas: VOTERS,
             changes_replicas: false,
             has_zones: false,
+            has_host_names: false,
             splits_automatically: false,
             has_subscribers: false,
             loses_quorums: false,
@@ -374,6 +381,7 @@ impl Plan {
         if bug.is_none() {
             plan.draw_age(&mut SimRng::new(seed ^ 0xA6ED));
             plan.draw_replicas(&mut SimRng::new(seed ^ 0x9A12));
+            plan.draw_accidents();
             plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
                 || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
         }
@@ -382,6 +390,23 @@ impl Plan {
             plan.draw_slow_scripts(&mut SimRng::new(seed ^ 0x510E));
         }
         plan
+    }
+
+    /// By the seed's remainder, so that a short run has both.
+    fn draw_accidents(&mut self) {
+        self.has_host_names = self.seed.is_multiple_of(3);
+        self.faults.extend(
+            self.has_host_names
+                .then_some([Fault::NameOutage; 2])
+                .into_iter()
+                .flatten(),
+        );
+        self.faults.extend(
+            (self.seed % 5 == 1)
+                .then_some([Fault::Firewall; 2])
+                .into_iter()
+                .flatten(),
+        );
     }
 
     fn draw_mishaps(&mut self, rng: &mut SimRng) {
@@ -633,6 +658,7 @@ impl Plan {
     pub fn scripted(seed: u64, sharing: Sharing) -> Self {
         Self {
             is_scripted: true,
+            has_host_names: false,
             replicas: VOTERS,
             changes_replicas: false,
             ages_groups: false,

@@ -1,9 +1,14 @@
 //! Decides when a cache may restart a shard empty: after faults have taken a quorum's data, or have
 //! kept nodes apart for long. Any other reset has lost data without a need.
 
+use std::collections::BTreeMap;
+
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::sim::{Micros, Shape};
 
+use ringfort_cluster::GroupId;
+
+use crate::kernel::{self, NameService};
 use crate::plan::{SECOND, TICK_US};
 use crate::simulation::Simulation;
 use crate::single_failures::has_lagging_voter;
@@ -11,6 +16,10 @@ use crate::single_failures::has_lagging_voter;
 /// `reset-lost-shards-after` is 10 s. Reconnecting and an election add to an outage.
 const OUTAGE_US_MIN: Micros = 6 * SECOND;
 const META_OVERDUE_US: Micros = 5 * SECOND;
+/// A node that has been reachable for this long has checked in again.
+const RETURN_US: Micros = 4 * SECOND;
+/// A decision to abandon a group reaches the topology within this time.
+const DECISION_US: Micros = SECOND;
 
 #[derive(Default)]
 pub struct Resets {
@@ -18,6 +27,10 @@ pub struct Resets {
     outage_us: Micros,
     are_allowed: bool,
     has_lost_copy: bool,
+    /// By machine: for how long it has been out of reach since it last returned, and when that last was.
+    absences: BTreeMap<usize, (Micros, Micros)>,
+    /// Since when each group has had a quorum of intact voters that the cluster must wait for.
+    intact_since: BTreeMap<GroupId, Micros>,
 }
 
 impl Simulation {
@@ -57,7 +70,49 @@ impl Simulation {
                 "a shard has restarted empty although it had a quorum".into()
             ));
         }
+        self.check_last_resort();
         self.has_ended |= self.is_ended_by_reset();
+    }
+
+    /// Invariant 16: no group is abandoned while it has a quorum of intact voters, unless those have been out of reach for long.
+    fn check_last_resort(&mut self) {
+        let (now, is_impaired) = (self.context.now(), self.is_network_impaired());
+        let Some(topology) = self.newest_topology() else {
+            return;
+        };
+        for node in &self.nodes {
+            let (away_us, last) = self.resets.absences.entry(node.machine).or_default();
+            if is_impaired || node.shared().is_none() {
+                (*away_us, *last) = (*away_us + TICK_US, now);
+            } else if node.is_stalled(now) {
+                // A node that resumes need not reconnect.
+                (*away_us, *last) = (*away_us + TICK_US * 3 / 4, now);
+            } else if now - *last > RETURN_US {
+                *away_us = 0;
+            }
+        }
+        // With short leases, a refused connection is taken for the end of a process.
+        let is_exempt = topology.has_short_leases() && self.context.plan.refuses_when_cut;
+        for (group, since) in &self.resets.intact_since {
+            let place = topology.place(*group).filter(|it| !it.is_retired());
+            if !is_exempt && now - since > DECISION_US && place.is_some_and(|it| it.is_abandoned())
+            {
+                let text = format!("invariant 16: group {group} was abandoned although running nodes could serve it");
+                self.context.check(Err(text));
+            }
+        }
+        let is_present = |machine| self.resets.absences[&machine].0 < OUTAGE_US_MIN;
+        let intact = self
+            .context
+            .losses
+            .groups_with_quorum(&topology, is_present);
+        let since = |group| {
+            (
+                group,
+                self.resets.intact_since.get(&group).copied().unwrap_or(now),
+            )
+        };
+        self.resets.intact_since = intact.into_iter().map(since).collect();
     }
 
     /// A pair survives the loss of either voter only if no earlier fault has made it depend on that one.
@@ -94,11 +149,41 @@ impl Simulation {
             .map_or(0, |it| it.resets().shards_total)
     }
 
-    fn has_outage(&self) -> bool {
-        let (now, network) = (self.context.now(), &self.context.network);
-        let mut nodes = self.nodes.iter().filter(|it| it.life > 0);
-        let is_impaired = network.links.shape() != Shape::Whole
+    fn is_network_impaired(&self) -> bool {
+        let network = &self.context.network;
+        network.links.shape() != Shape::Whole
             || network.settings.delay_us != self.context.plan.network.delay_us
+            || self.cannot_reconnect()
+    }
+
+    /// A firewall or a name outage matters only once another fault has broken a link.
+    fn cannot_reconnect(&self) -> bool {
+        let has_accident = self.context.traffic.firewall.is_some()
+            || kernel::with(|it| it.name_service) != NameService::Works;
+        let running = || {
+            self.nodes
+                .iter()
+                .filter_map(|it| Some((it.id(), it.shared()?)))
+        };
+        has_accident
+            && running().any(|(id, shared)| {
+                let links = shared.links.all();
+                let count = |other| {
+                    links
+                        .iter()
+                        .filter(|it| it.0.node == other && it.0.is_outgoing)
+                        .count()
+                };
+                running().any(|(other, _)| {
+                    other != id && count(other) < 2 * usize::from(shared.workers())
+                })
+            })
+    }
+
+    fn has_outage(&self) -> bool {
+        let now = self.context.now();
+        let mut nodes = self.nodes.iter().filter(|it| it.life > 0);
+        let is_impaired = self.is_network_impaired()
             || nodes
                 .clone()
                 .any(|it| it.shared().is_none() || it.is_stalled(now));

@@ -30,6 +30,12 @@ pub struct Recovery {
 }
 
 impl Topology {
+    /// Grows with every forced recovery and every reset, after which a log index may name another entry than before.
+    #[must_use]
+    pub fn history(&self) -> u64 {
+        (self.epoch.0 / EPOCHS_PASSED_OVER).saturating_add(self.resets().shards_total)
+    }
+
     pub(super) fn recover(&mut self, recovery: &Recovery) -> ApplyResult {
         let mut next = self.newer_of(recovery.newest.as_deref())?;
         let mut changed = next.epoch > self.epoch;

@@ -3,7 +3,7 @@
 use std::io::{Cursor, Read};
 
 use bytes::Bytes;
-use ringfort_api::{FeedView, ReachedView};
+use ringfort_api::{FeedView, PositionsView, ReachedView};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Index, LogEntry, Membership, Term};
 use ringfort_durability::snapshot::SnapshotMeta;
@@ -33,9 +33,15 @@ struct SplittingNodes {
     snapshot_index: u64,
     /// The child moves from node `b` to node `a` before its entry.
     child_moves: bool,
+    /// The positions are those of a replica that has not applied the split, and the feed is late.
+    lags_until: Option<Instant>,
 }
 
 impl SplittingNodes {
+    fn shows_split(&self) -> bool {
+        self.has_split.load(Relaxed) && self.lags_until.is_none_or(|it| it < Instant::now())
+    }
+
     fn start(&self, node: &str, run: u64, groups: &[(u32, u64)]) -> BackupStart {
         let reached = groups.iter().map(|&(group, index)| ReachedView {
             shard: group,
@@ -59,7 +65,7 @@ impl SplittingNodes {
 
 impl Nodes for SplittingNodes {
     fn begin(&self) -> Result<Vec<BackupStart>, BackupError> {
-        Ok(match (self.has_split.load(Relaxed), self.child_moves) {
+        Ok(match (self.shows_split(), self.child_moves) {
             (false, _) => vec![self.start("b", 7, &[(0, 5), (META, 0)])],
             (true, false) => vec![self.start("b", 7, &[(0, 6), (CHILD, 7), (META, 0)])],
             (true, true) => vec![
@@ -67,6 +73,10 @@ impl Nodes for SplittingNodes {
                 self.start("b", 7, &[(0, 6), (META, 0)]),
             ],
         })
+    }
+
+    fn confirm(&self) -> Result<PositionsView, BackupError> {
+        Ok(PositionsView::default())
     }
 
     fn log(&self, node: &str, _: u16, _: u64, from: u64) -> Result<LogRead, BackupError> {
@@ -77,7 +87,7 @@ impl Nodes for SplittingNodes {
             data: Bytes::new(),
         };
         let all = [(0, empty(6)), (1, SPLIT.to_entry()), (1, empty(7))];
-        let entries = match (self.has_split.load(Relaxed), node) {
+        let entries = match (self.shows_split(), node) {
             (false, _) => &all[..0],
             (true, "a") => &all[2..],
             (true, _) => &all[..3 - usize::from(self.child_moves)],
@@ -141,6 +151,17 @@ fn a_child_has_a_snapshot_only_if_that_of_its_parent_lacks_its_keys() {
     }
 }
 
+/// The backup ended before its log showed a split that the parent's snapshot included, and lacked the child's slots.
+#[test]
+fn a_backup_waits_for_the_log_up_to_its_snapshots() {
+    let manifest = manifest_of(&SplittingNodes {
+        snapshot_index: 6,
+        lags_until: Some(Instant::now() + Duration::from_secs(1)),
+        ..SplittingNodes::default()
+    });
+    assert!(manifest.snapshot_of(SPLIT.child).is_some());
+}
+
 /// Group 0 leaves node `b` when its snapshot is requested there.
 #[derive(Default)]
 struct LeavingNodes {
@@ -163,6 +184,10 @@ impl Nodes for LeavingNodes {
             (true, true) => vec![start("b", 7, &others, Some(vec![0]))],
             (true, false) => vec![start("a", 8, &[(0, 5)], None), start("b", 7, &others, None)],
         })
+    }
+
+    fn confirm(&self) -> Result<PositionsView, BackupError> {
+        Ok(PositionsView::default())
     }
 
     fn log(&self, _: &str, _: u16, _: u64, _: u64) -> Result<LogRead, BackupError> {

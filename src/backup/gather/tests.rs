@@ -4,7 +4,7 @@ use std::io::{self, Cursor, Read};
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use ringfort_api::{FeedView, ReachedView};
+use ringfort_api::{FeedView, GroupPosition, PositionsView, ReachedView};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Index, LogEntry, Membership, Term};
 use ringfort_durability::snapshot::SnapshotMeta;
@@ -32,6 +32,16 @@ struct FakeNode {
     read_from: AtomicU64,
     /// Its entries are those of a group that has restarted empty.
     has_restarted: AtomicBool,
+    is_leaderless: AtomicBool,
+    history: AtomicU64,
+    /// Added to the term of all entries.
+    elections: AtomicU64,
+}
+
+impl FakeNode {
+    fn term(&self) -> u64 {
+        (1 << (20 * u64::from(self.has_restarted.load(Relaxed)))) + self.elections.load(Relaxed)
+    }
 }
 
 impl Nodes for FakeNode {
@@ -61,13 +71,31 @@ impl Nodes for FakeNode {
         }])
     }
 
+    fn confirm(&self) -> Result<PositionsView, BackupError> {
+        let position = |group, index| GroupPosition {
+            group,
+            index,
+            term: self.term(),
+        };
+        let shard =
+            (!self.is_leaderless.load(Relaxed)).then(|| position(0, self.applied.load(Relaxed)));
+        let meta = GroupPosition {
+            term: 1,
+            ..position(META_GROUP.0, 0)
+        };
+        Ok(PositionsView {
+            history: self.history.load(Relaxed),
+            groups: Some(shard.into_iter().chain([meta]).collect()),
+        })
+    }
+
     fn log(&self, _: &str, _: u16, _: u64, from: u64) -> Result<LogRead, BackupError> {
         self.read_from.store(from, Relaxed);
         let mut bytes = Vec::new();
         for number in from..self.given.load(Relaxed) {
             let entry = LogEntry {
                 index: Index(number + 1),
-                term: Term(1 << (20 * u64::from(self.has_restarted.load(Relaxed)))),
+                term: Term(self.term()),
                 kind: EntryKind::Empty,
                 data: Bytes::new(),
             };
@@ -103,7 +131,7 @@ fn follow(every: Duration) -> BackupOptions {
     let keep = Duration::from_secs(3600);
     BackupOptions {
         follow: Some(Follow { every, keep }),
-        scratch: None,
+        ..BackupOptions::default()
     }
 }
 
@@ -193,6 +221,80 @@ fn whoever_comes_next_goes_on_where_the_last_one_has_stopped_unless_something_is
     node.given.store(2, Relaxed);
     run(1).unwrap();
     assert_eq!(node.snapshots.load(Relaxed), 8);
+}
+
+#[test]
+fn a_copy_that_no_leader_confirms_is_taken_only_on_request_and_is_marked() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = DirectoryStore::new(dir.path().into());
+    let (node, stop) = (FakeNode::default(), AtomicBool::new(false));
+    let is_stale = |allows_stale| {
+        let options = BackupOptions {
+            allows_stale,
+            ..BackupOptions::default()
+        };
+        back_up(&node, &store, &options, &stop, &mut |_| ())?;
+        let newest = Manifest::timestamps(&store)?.pop().unwrap();
+        Ok::<_, BackupError>(Manifest::read(&store, newest)?.view().stale)
+    };
+    assert!(!is_stale(true).unwrap());
+    node.is_leaderless.store(true, Relaxed);
+    assert!(matches!(is_stale(false), Err(BackupError::Unconfirmed(_))));
+    assert!(is_stale(true).unwrap());
+}
+
+/// Follows a node that has applied three entries, and calls `change` with each event.
+fn follow_while(
+    mut change: impl FnMut(&FakeNode, &BackupEvent) -> bool,
+) -> Result<(), BackupError> {
+    let dir = tempfile::tempdir().unwrap();
+    let store = DirectoryStore::new(dir.path().into());
+    let (node, stop) = (FakeNode::default(), AtomicBool::new(false));
+    node.applied.store(3, Relaxed);
+    node.given.store(3, Relaxed);
+    let options = follow(Duration::from_secs(3600));
+    back_up(&node, &store, &options, &stop, &mut |event| {
+        stop.store(!change(&node, event), Relaxed)
+    })
+}
+
+#[test]
+fn a_continuous_backup_claims_no_progress_while_a_group_has_no_leader() {
+    let mut events = Vec::new();
+    let done = follow_while(|node, event| {
+        let is_warning = matches!(event, BackupEvent::Warning(_));
+        node.is_leaderless.store(!is_warning, Relaxed);
+        events.push(is_warning);
+        events.len() < 4
+    });
+    done.unwrap();
+    assert_eq!(
+        events,
+        [false, false, true, false],
+        "done, reached, warning, reached"
+    );
+}
+
+/// After a forced recovery, new entries with old indexes were taken for repetitions.
+#[test]
+fn a_continuous_backup_ends_when_the_log_is_replaced() {
+    for is_recorded in [true, false] {
+        let mut rounds = 0;
+        let done = follow_while(|node, _| {
+            let changed = if is_recorded {
+                &node.history
+            } else {
+                &node.elections
+            };
+            changed.store(1, Relaxed);
+            rounds += 1;
+            rounds < 4
+        });
+        assert!(
+            matches!(done, Err(BackupError::Nodes(_))) && rounds == 2,
+            "{done:?}"
+        );
+    }
 }
 
 /// A store whose bulk deletes hang, or whose listings hide the manifests.
@@ -285,7 +387,7 @@ fn while_pruning_hangs_the_log_goes_on_and_the_next_backup_waits() {
     };
     let options = BackupOptions {
         follow: Some(follow),
-        scratch: None,
+        ..BackupOptions::default()
     };
     let (mut rounds, mut began_during_pruning) = (0, false);
     let done = back_up(&node, &store, &options, &stop, &mut |event| {

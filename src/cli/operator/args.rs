@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 
-use ringfort_backup::{Follow, RestorePoint};
+use ringfort_backup::{BackupOptions, Follow, RestorePoint};
 
 use super::backup::{parse_restore_point, BackupOrder, AT_HELP};
 use super::failure::EXIT_CODES;
@@ -387,6 +387,13 @@ fn backup() -> Command {
             .help("Also back up every later change, for point-in-time recovery, until Ctrl-C or SIGTERM"),
     )
     .arg(
+        Arg::new("allow-stale")
+            .long("allow-stale")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("follow")
+            .help("If shards have no leader, save the copies that can be reached, and mark the backup as stale"),
+    )
+    .arg(
         Arg::new("every")
             .long("every")
             .value_name("DURATION")
@@ -631,10 +638,14 @@ fn backup_order(names: (&str, &str), matches: &ArgMatches) -> Option<BackupOrder
         },
         _ => BackupOrder::Make {
             place,
-            follow: matches.get_flag("follow").then_some(Follow {
-                every: *matches.get_one("every")?,
-                keep: *matches.get_one("keep")?,
-            }),
+            options: BackupOptions {
+                follow: matches.get_flag("follow").then_some(Follow {
+                    every: *matches.get_one("every")?,
+                    keep: *matches.get_one("keep")?,
+                }),
+                scratch: None,
+                allows_stale: matches.get_flag("allow-stale"),
+            },
         },
     })
 }

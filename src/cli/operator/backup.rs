@@ -13,9 +13,9 @@ use time::OffsetDateTime;
 
 use ringfort_backup::{
     back_up, restore, step_back, survey, timestamp_text, BackupError, BackupEvent, BackupOptions,
-    BackupStore, Follow, LogRead, Nodes, PointInTime, RestorePoint, Survey,
+    BackupStore, LogRead, Nodes, PointInTime, RestorePoint, Survey,
 };
-use ringfort_http::api::{BackupStart, NodeView, Refusal};
+use ringfort_http::api::{BackupStart, NodeView, PositionsView, Refusal};
 
 use super::client::OperatorClient;
 use super::failure::{CommandFailure, Completion};
@@ -43,7 +43,7 @@ pub(crate) const AT_HELP: &str =
 pub(super) enum BackupOrder {
     Make {
         place: PathBuf,
-        follow: Option<Follow>,
+        options: BackupOptions,
     },
     List {
         place: PathBuf,
@@ -59,6 +59,9 @@ impl From<BackupError> for CommandFailure {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Nodes(reason) => Self::Unreachable(reason),
+            BackupError::Unconfirmed(reason) => Self::Unreachable(format!(
+                "{reason}. Start the nodes that are down, or save what is there with --allow-stale"
+            )),
             error => Self::Refused {
                 kind: Refusal::Conflict,
                 reason: error.to_string(),
@@ -141,7 +144,7 @@ pub(super) fn carry_out(
     order: &BackupOrder,
 ) -> Result<Completion, CommandFailure> {
     match order {
-        BackupOrder::Make { place, follow } => make(session, terminal, place, *follow),
+        BackupOrder::Make { place, options } => make(session, terminal, place, options),
         BackupOrder::List { place, is_checked } => list(session, terminal, place, *is_checked),
         BackupOrder::Verify { place, point } => verify(terminal, place, *point),
     }
@@ -204,9 +207,10 @@ fn make(
     session: &Session,
     terminal: &mut Terminal,
     place: &Path,
-    follow: Option<Follow>,
+    options: &BackupOptions,
 ) -> Result<Completion, CommandFailure> {
     step_back();
+    let follow = options.follow;
     let nodes = HttpNodes {
         client: &session.client,
         addresses: Mutex::default(),
@@ -215,11 +219,7 @@ fn make(
     let store = open_store(place)?;
     loop {
         let mut told = Ok(());
-        let options = BackupOptions {
-            follow,
-            scratch: None,
-        };
-        let done = back_up(&nodes, &*store, &options, stop.flag(), &mut |event| {
+        let done = back_up(&nodes, &*store, options, stop.flag(), &mut |event| {
             let report = match event {
                 BackupEvent::Done(report) => report,
                 BackupEvent::Warning(text) => {
@@ -228,11 +228,16 @@ fn make(
                 BackupEvent::Reached(_) => return,
             };
             let text = format!(
-                "{}: {}, {}; {} written\n",
+                "{}: {}, {}; {} written{}\n",
                 timestamp_text(report.moment_ms),
                 counted(report.keys, "key", "keys"),
                 bytes(report.bytes),
                 bytes(report.written_bytes),
+                if report.is_stale {
+                    "; stale: it may lack acknowledged writes"
+                } else {
+                    ""
+                },
             );
             told = terminal.print(&text);
         });
@@ -243,7 +248,9 @@ fn make(
             }
             Ok(()) => return Ok(Completion::Done),
             Err(_) if stop.is_requested() => return Ok(Completion::Interrupted),
-            Err(error @ BackupError::Nodes(_)) if follow.is_some() => {
+            Err(error @ (BackupError::Nodes(_) | BackupError::Unconfirmed(_)))
+                if follow.is_some() =>
+            {
                 terminal.note(&format!(
                     "ringfort: {error}. Restarting the log with a new full backup."
                 ))?;
@@ -279,7 +286,7 @@ fn list(
     ]);
     for view in &found.backups {
         table.row(vec![
-            timestamp_text(view.moment_ms).into(),
+            (timestamp_text(view.moment_ms) + if view.stale { " (stale)" } else { "" }).into(),
             view.keys.to_string().into(),
             bytes(view.bytes).into(),
         ]);
@@ -363,6 +370,18 @@ impl Nodes for HttpNodes<'_> {
         match refused {
             Some(failure) if starts.is_empty() => Err(failed(failure)),
             _ => Ok(starts),
+        }
+    }
+
+    fn confirm(&self) -> Result<PositionsView, BackupError> {
+        match self.client.get("/v1/backup/positions") {
+            Ok(answer) => Ok(answer.value),
+            // A release before 0.6.0.
+            Err(CommandFailure::Refused {
+                kind: Refusal::NotFound,
+                ..
+            }) => Ok(PositionsView::default()),
+            Err(failure) => Err(failed(failure)),
         }
     }
 

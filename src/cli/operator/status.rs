@@ -139,6 +139,7 @@ fn render(cluster: &ClusterView, cache: Option<CacheFigures>, paint: Paint) -> S
     );
     text.extend(cache.as_ref().map(cache_line));
     text.push_str(&shards_line(cluster, paint));
+    text.extend(survival_line(cluster, name));
     text.push_str(&format!("{}\n", moves_line(cluster)));
     text.extend(split_line(cluster).map(|line| line + "\n"));
     text.extend(groups_line(cluster));
@@ -226,6 +227,36 @@ fn shards_line(cluster: &ClusterView, paint: Paint) -> String {
         ),
         false => format!("{}\n", parts.join(", ")),
     }
+}
+
+/// Says which further failure the cluster survives. `None` for a single node.
+fn survival_line(cluster: &ClusterView, name: impl Fn(&str) -> String) -> Option<String> {
+    const NAMED_MAX: usize = 4;
+    let survival = cluster
+        .survival
+        .as_ref()
+        .filter(|_| cluster.nodes.len() > 1)?;
+    let list = |names: Vec<String>| match names.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(" or "),
+        more => format!("{} or {more} more", names[..NAMED_MAX].join(", ")),
+    };
+    let nodes = match &survival.critical_nodes[..] {
+        [] => "survives the loss of any one node".into(),
+        all if all.len() == cluster.nodes.len() => "cannot lose any node".into(),
+        ids => format!(
+            "cannot lose node {}",
+            list(ids.iter().map(|id| name(id)).collect())
+        ),
+    };
+    let zones = match survival.critical_zones.as_deref() {
+        Some([]) if survival.critical_nodes.is_empty() => ", and of any one zone".into(),
+        None | Some([]) => String::new(),
+        Some(zones) => format!(
+            "; it cannot lose zone {}",
+            list(zones.iter().map(|it| clean(it)).collect())
+        ),
+    };
+    Some(format!("The cluster {nodes}{zones}.\n"))
 }
 
 /// Describes the replica moves in progress.
@@ -317,6 +348,9 @@ pub(super) fn sorted(nodes: &[NodeView]) -> Vec<&NodeView> {
 }
 
 pub(super) fn state(node: &NodeView) -> Cell {
+    if node.is_rejected {
+        return Cell::new("rejected", Mood::Bad);
+    }
     let (word, mood) = match node.state {
         NodeState::Up => ("up", Mood::Good),
         NodeState::Down => ("down", Mood::Bad),

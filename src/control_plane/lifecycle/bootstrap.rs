@@ -26,7 +26,7 @@ use tokio::task::LocalSet;
 
 use crate::wire::{ControlRequest, Response};
 use ringfort_node::os::socket::listen;
-use ringfort_node::os::tasks::spawn_local;
+use ringfort_node::os::tasks::{join_all, spawn_local};
 
 /// How often [`Bootstrap::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
@@ -112,6 +112,29 @@ pub fn setup(node: Node, settings: &ClusterSettings, peers: Vec<String>) -> std:
     })
 }
 
+/// The first address in `--join` that belongs to another cluster than `home`, and that cluster.
+pub async fn find_other_cluster(
+    home: &Arc<LocalNode>,
+    join: &[HostPort],
+) -> Option<(String, ClusterId)> {
+    let check = async |address: String| {
+        let target = DialTarget {
+            address: &address,
+            node: NodeId::ZERO,
+            worker: 0,
+        };
+        // Only the handshake matters.
+        let request = ControlRequest::Fitness.encode().ok()?;
+        let error = ask(home, target, &request, HELLO_TIMEOUT).await.err()?;
+        Some((address, error.other_cluster()?))
+    };
+    join_all(join.iter().map(address_of).map(check))
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+}
+
 fn address_of(place: &HostPort) -> String {
     match place.host.contains(':') {
         true => format!("[{}]:{}", place.host, place.port),
@@ -159,7 +182,7 @@ impl Announcing {
     /// Must run in a `LocalSet`.
     ///
     /// # Errors
-    /// The node belongs to another cluster than the one it contacts, or has been removed.
+    /// The node has been removed, or another process runs with its identity.
     pub async fn announce(self) -> Result<Option<Box<Topology>>, FormationError> {
         if !self.has_addresses {
             return Ok(None);

@@ -2,6 +2,7 @@
 //! a replica only after its node has restarted and reported it, and this node's copy may be stale.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::heal::restart::with_losses;
@@ -23,7 +24,12 @@ pub struct Survey(BTreeMap<NodeId, Replicas>);
 
 impl Survey {
     /// Asks all nodes but `me`, with `limit` for each request. Nodes of every release can answer.
-    pub async fn take(home: &LocalNode, topology: &Topology, me: NodeId, limit: Duration) -> Self {
+    pub async fn take(
+        home: &Arc<LocalNode>,
+        topology: &Topology,
+        me: NodeId,
+        limit: Duration,
+    ) -> Self {
         let survey = async |(node, address): (NodeId, String)| {
             let hosted = (topology.places()).filter(|(_, it)| it.replica_on(node).is_some());
             let hosted: Vec<GroupId> = hosted.map(|(group, _)| group).collect();
@@ -66,7 +72,7 @@ impl Survey {
 }
 
 async fn intact_on(
-    home: &LocalNode,
+    home: &Arc<LocalNode>,
     target: DialTarget<'_>,
     groups: &[GroupId],
     limit: Duration,

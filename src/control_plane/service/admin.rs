@@ -7,6 +7,7 @@ pub(super) mod names;
 mod operate;
 mod orders;
 mod plans;
+mod positions;
 pub(super) mod split;
 mod to_leader;
 mod verify;

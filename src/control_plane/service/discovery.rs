@@ -45,6 +45,7 @@ impl ControlPlane {
             sleep_period(CHECK_INTERVAL).await;
             let others = self.other_nodes(&self.topology()).into_iter();
             let (linked, missing): (Vec<_>, Vec<_>) = others.partition(|id| self.has_link(*id));
+            self.stay_connected(&linked);
             failed_checks = if missing.is_empty() {
                 0
             } else {
@@ -61,7 +62,7 @@ impl ControlPlane {
             rotation = rotation.wrapping_add(1);
             for address in peer.into_iter().chain(seed) {
                 match self.hello(&address).await {
-                    Ok(found) => found.into_iter().for_each(|address| {
+                    Ok((_, found)) => found.into_iter().for_each(|address| {
                         // The handshake alone records which node is at that address.
                         let plane = self.clone();
                         spawn_local(async move { drop(plane.hello(&address).await) });
@@ -72,16 +73,16 @@ impl ControlPlane {
         }
     }
 
-    /// Asks the node at `address` for the addresses of nodes that have moved.
-    async fn hello(&self, address: &str) -> Result<Vec<String>, CallError> {
+    /// Asks the node at `address` for its id, and for the addresses of nodes that have moved.
+    pub(super) async fn hello(&self, address: &str) -> Result<(NodeId, Vec<String>), CallError> {
         let about = self.about();
         let request = encode(&ControlRequest::Bootstrap(BootstrapMessage::Hello {
             about,
         }))?;
         let response = self.call_at(NodeId::ZERO, address, &request, HELLO_TIMEOUT);
         if let Response::Bootstrap(answer) = response.await? {
-            if let BootstrapMessage::HelloAnswer { others, .. } = *answer {
-                return Ok(others);
+            if let BootstrapMessage::HelloAnswer { about, others, .. } = *answer {
+                return Ok((about.node.id, others));
             }
         }
         Err(CallError::Unexpected)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use ringfort_cluster::heal::HealRequest;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::NodeId;
-use ringfort_controller::DELTAS_SINCE;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::os::tasks::join_bounded;
-use ringfort_node::peer::{ask, Channel, DialTarget, RpcError};
+use ringfort_node::peer::{ask, ask_repeatable, stay_connected, Channel, DialTarget, RpcError};
 
 use super::ControlPlane;
 use crate::wire::{ControlError, ControlRequest, Response};
@@ -54,7 +54,13 @@ impl ControlPlane {
         limit: Duration,
     ) -> Result<Response, CallError> {
         let address = self.address_of(node).ok_or(CallError::NotAMember)?;
-        self.call_at(node, &address, &encode(request)?, limit).await
+        let bytes = encode(request)?;
+        match request {
+            ControlRequest::Heal(HealRequest::CheckIn(_)) | ControlRequest::Fitness => {
+                self.call_periodically(node, &address, &bytes, limit).await
+            }
+            _ => self.call_at(node, &address, &bytes, limit).await,
+        }
     }
 
     /// Sends an encoded request to an address. `NodeId::ZERO` accepts any node there.
@@ -77,16 +83,18 @@ impl ControlPlane {
         request: &[u8],
         limit: Duration,
     ) -> Result<Response, CallError> {
-        if self.topology().semantics < DELTAS_SINCE || self.leader() != Some(node) {
-            return self.call_at(node, address, request, limit).await;
-        }
         let target = self.target(node, address);
-        decode(
-            &self
-                .to_leader
-                .ask(&self.home, target, request, limit)
-                .await?,
-        )
+        decode(&ask_repeatable(&self.home, target, request, limit).await?.1)
+    }
+
+    /// Keeps a connection open to each linked node, so that a change of the meta leader needs no new ones.
+    pub(super) fn stay_connected(&self, nodes: &[NodeId]) {
+        for (node, address) in nodes
+            .iter()
+            .filter_map(|id| Some((*id, self.address_of(*id)?)))
+        {
+            stay_connected(&self.home, self.target(node, &address));
+        }
     }
 
     fn target<'a>(&self, node: NodeId, address: &'a str) -> DialTarget<'a> {

@@ -247,7 +247,6 @@ impl Survey {
     fn add_problems(&self, view: &mut ClusterView) {
         view.advice.resize(view.problems.len(), String::new());
         let mut of_leader: Vec<_> = view.problems.drain(..).zip(view.advice.drain(..)).collect();
-        let mut drop_line = |prefix: String| of_leader.retain(|(it, _)| !it.starts_with(&prefix));
         let mut of_nodes = Vec::new();
         for (node, probe) in &self.nodes {
             let (id, name) = (node.id.to_string(), display_name(node));
@@ -255,6 +254,8 @@ impl Survey {
             let Some(state) = view.nodes.iter().find(|it| it.id == id).map(|it| it.state) else {
                 continue;
             };
+            let mut drop_line =
+                |prefix: String| of_leader.retain(|(it, _)| !it.starts_with(&prefix));
             match probe {
                 HealthProbe::Report(report) => {
                     for problem in &report.problems {
@@ -279,6 +280,22 @@ impl Survey {
                         format!("{}: its machine accepts connections, but the process does not respond", down_prefix(&name)),
                         "It is paused (SIGSTOP, a frozen container), swapping or still loading its data. Resume it, or check its machine and its log.".into(),
                     ));
+                }
+                HealthProbe::Failed(ProbeError::Unauthorized(why)) => {
+                    drop_line(down_prefix(&name));
+                    view.nodes
+                        .iter_mut()
+                        .filter(|it| it.id == id)
+                        .for_each(|it| it.is_rejected = true);
+                    of_nodes.push((
+                        format!("node {name} runs, but it and the node that was asked reject each other: {why}"),
+                        "Give all nodes the same cluster secret, and peer certificates that their CA file accepts.".into(),
+                    ));
+                }
+                HealthProbe::Failed(ProbeError::Unreachable(why)) if state == NodeState::Down => {
+                    let prefix = down_prefix(&name);
+                    let lines = of_leader.iter_mut().filter(|it| it.0.starts_with(&prefix));
+                    lines.for_each(|it| it.0 += &format!(" (peer port: {why})"));
                 }
                 HealthProbe::Failed(ProbeError::Unreachable(why)) if state == NodeState::Up => {
                     of_nodes.push((

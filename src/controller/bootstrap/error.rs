@@ -11,10 +11,6 @@ pub enum BootstrapError {
     #[error("--join leads to two clusters, {0} and {1}; list nodes of one cluster only")]
     TwoClusters(ClusterId, ClusterId),
     #[error(
-        "this node holds data of cluster {ours}, and --join leads to cluster {theirs}: two clusters never merge. To discard this node's data, start it with an empty --dir"
-    )]
-    OwnData { ours: ClusterId, theirs: ClusterId },
-    #[error(
         "another process runs with the identity of this node, {0}: its --dir was copied. Start this node with an empty --dir"
     )]
     Twin(NodeId),

@@ -442,20 +442,6 @@ fn a_member_never_pledges_and_never_forms() {
     }
 }
 
-#[test]
-fn data_of_its_own_keeps_a_node_out_of_another_cluster() {
-    let mut bootstrap = Bootstrap::new(setup(2, &[3], None), of_cluster(8));
-    for ms in (0..5_000).step_by(100) {
-        assert!(!matches!(
-            bootstrap.tick(at(ms)).verdict,
-            Some(BootstrapVerdict::Refused(_))
-        ));
-        bootstrap.answer(&address(3), &member(3, 9), at(ms));
-    }
-    let error = refused(bootstrap.tick(at(5_000)));
-    assert!(error.contains("empty --dir"), "{error}");
-}
-
 fn standing(topology: &Topology, leads: bool) -> MemberView<'_> {
     let leader = Some(NodeId(1));
     MemberView {

@@ -7,7 +7,7 @@ use super::{
     Usage,
 };
 use ringfort_cluster::meta::{MetaCommand, MetaError};
-use ringfort_cluster::topology::{Node, NodePorts, Topology};
+use ringfort_cluster::topology::{Node, NodePorts, Survival, Topology};
 use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,6 +88,8 @@ pub struct Forecast {
     /// For the nodes that have a limit. New nodes are assumed to have as much memory per unit of weight as the others.
     pub memory_before: BTreeMap<NodeId, MemoryForecast>,
     pub memory_after: BTreeMap<NodeId, MemoryForecast>,
+    pub survival_before: Survival,
+    pub survival_after: Survival,
     /// The replicas for which there would be no room.
     pub shortage: Shortage,
     /// Why the change would be refused. Unless the reason is a lack of room, the other fields describe the unchanged
@@ -154,6 +156,8 @@ pub fn forecast(
         holds_after: holds(&after.topology, size),
         memory_before: before.memory(),
         memory_after: after.memory(),
+        survival_before: before.topology.desired_survival(),
+        survival_after: after.topology.desired_survival(),
         shortage: after.shortage,
         new_nodes: after.new_nodes,
         refused,

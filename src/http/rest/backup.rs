@@ -18,7 +18,9 @@ use http_body::{Frame, SizeHint};
 use tokio::task::{spawn_blocking, JoinHandle};
 use tokio::time::{sleep, Instant};
 
-use ringfort_node::api::{BackupStart, OperatorError, Refusal};
+use ringfort_node::api::{
+    BackupStart, OperatorAnswer, OperatorError, OperatorRequest, PositionsView, Refusal,
+};
 use ringfort_node::changefeed::backups::GroupNumber;
 use ringfort_node::changefeed::feed::FeedPosition;
 use ringfort_node::changefeed::feed_rpc::FeedKind;
@@ -69,6 +71,21 @@ pub(super) async fn begin(
             ));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the log positions that the groups' leaders confirm. A copy that has reached them has every
+/// acknowledged write.
+#[utoipa::path(get, path = "/v1/backup/positions", tag = "backup",
+    responses((status = 200, description = "The confirmed positions", body = PositionsView), HttpRefusal))]
+pub(super) async fn positions(
+    context: RequestContext,
+    query: Query,
+) -> Result<Json<PositionsView>, HttpRefusal> {
+    query.only(&[])?;
+    match context.ask(OperatorRequest::Positions).await? {
+        OperatorAnswer::Positions(positions) => Ok(Json(positions)),
+        _ => Err(HttpRefusal::internal("unexpected response from the node")),
     }
 }
 

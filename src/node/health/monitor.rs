@@ -13,6 +13,7 @@ use super::sample::HealthSample;
 use crate::api::{NodeProblem, Severity};
 use crate::membership::impairment::Impairment;
 use crate::metrics::worker_health::{ErrorCounts, ServerError};
+use crate::peer::PeerWarning;
 use crate::state::NodeState;
 
 /// The kinds of problem: the values of the label of `ringfort_problem`.
@@ -34,6 +35,8 @@ pub mod kind {
     pub const IMPAIRED: &str = "impaired";
     /// The same: a third node carries the traffic.
     pub const RELAYED: &str = "relayed_link";
+    /// The same: the node goes on with the credentials and the cluster that it has.
+    pub const PEER_SETTINGS: &str = "peer_settings";
     /// Only in the report for `status`, because clients are not affected. Not a label either.
     pub const REFILLING: &str = "refilling";
 
@@ -183,6 +186,7 @@ impl HealthMonitor {
         problems.extend(of_memory_setting(sample));
         problems.extend(sample.yields_for.map(of_impairment));
         problems.extend(of_relays(&sample.relayed_peers));
+        problems.extend(sample.peer_warnings.iter().map(of_peer_warning));
         problems
     }
 
@@ -369,6 +373,32 @@ fn of_impairment(impairment: Impairment) -> NodeProblem {
     );
     let advice = "Its log has the details. It takes them back after 10 s without a symptom.";
     problem(kind::IMPAIRED, Severity::Warning, cause, advice)
+}
+
+fn of_peer_warning((warning, why): (&PeerWarning, &String)) -> NodeProblem {
+    let (what, advice) = match warning {
+        PeerWarning::Certificate => (
+            "keeps its previous peer certificate or CA, because the changed files would cut it off",
+            "Put the previous files back, or give the other nodes matching ones. Do not restart it until then.",
+        ),
+        PeerWarning::Secret => (
+            "keeps its previous cluster secret, because the one in its file would cut it off",
+            "Put the previous secret back, or give the new one to all nodes. Do not restart it until then.",
+        ),
+        PeerWarning::OtherCluster => (
+            "has an address of another cluster in --join",
+            "Correct --join. To move this node there, remove it from its cluster and start it with an empty --dir.",
+        ),
+    };
+    NodeProblem {
+        subject: format!("{warning:?}"),
+        ..problem(
+            kind::PEER_SETTINGS,
+            Severity::Warning,
+            format!("{what} ({why})"),
+            advice,
+        )
+    }
 }
 
 fn of_relays(peers: &[String]) -> Option<NodeProblem> {

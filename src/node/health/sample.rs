@@ -1,6 +1,7 @@
 //! What the health monitor reads: the figures that workers publish for it, and one reading of the
 //! whole node.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::membership::impairment::Impairment;
 use crate::metrics::report::DiskReport;
 use crate::metrics::worker_health::ErrorCounts;
 use crate::os::process;
+use crate::peer::PeerWarning;
 use crate::state::NodeState;
 
 /// A script is reported once it has run this long.
@@ -48,6 +50,7 @@ pub(super) struct HealthSample {
     pub nodes_down: Vec<String>,
     /// The ids of the peers that are reached through a relay.
     pub relayed_peers: Vec<String>,
+    pub peer_warnings: BTreeMap<PeerWarning, String>,
 }
 
 impl HealthSample {
@@ -95,6 +98,11 @@ impl HealthSample {
                 .keys()
                 .map(|it| format!("{:.8}", it.to_string()))
                 .collect(),
+            peer_warnings: shared
+                .home
+                .get()
+                .map(|it| it.warnings())
+                .unwrap_or_default(),
             nodes_down: down
                 .map(|node| format!("{:.8} ({}:{})", node.id, node.host, node.plain_port))
                 .collect(),

@@ -15,8 +15,8 @@ const OTHERS_MIN: u64 = 2;
 const OF_WORKER: u64 = 16;
 /// Files that a worker needs for each other node: a connection of each kind, and its replacement.
 const OF_LINKS: u64 = 4;
-/// The meta leader also keeps a connection for the reports of each other node.
-const OF_REPORTS: u64 = 1;
+/// The standing connections with each other node: for RPCs and for probes, in both directions.
+const OF_POOL: u64 = 4;
 
 /// The reason given to an HTTP client when clients have used up their files.
 pub const NO_FILES_LEFT: &str =
@@ -55,7 +55,7 @@ pub fn keep_back(threads: usize, others: usize) {
     let threads = threads as u64;
     let of_workers = threads * OF_WORKER / 2;
     KEPT.store(
-        of_workers + (threads * OF_LINKS + OF_REPORTS) * others as u64,
+        of_workers + (threads * OF_LINKS + OF_POOL) * others as u64,
         Relaxed,
     );
 }

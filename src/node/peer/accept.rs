@@ -72,6 +72,13 @@ where
                 {
                     health::answer(accepted, &home).await;
                 }
+                Ok(accepted) if accepted.dialer.purpose == Purpose::Probes => {
+                    drop(permit);
+                    if let Err(error) = health::answer_probes(accepted, &home).await {
+                        tracing::debug!(%address, %error, "a peer's connection for probes has ended");
+                    }
+                    return;
+                }
                 Ok(accepted) if accepted.dialer.purpose == Purpose::Relay => {
                     drop(permit);
                     if let Err(error) = relay::carry(accepted, &home).await {

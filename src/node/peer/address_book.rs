@@ -4,7 +4,7 @@
 //! address.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, OnceLock};
 
 use ringfort_cluster::topology::NODES_MAX;
@@ -48,6 +48,20 @@ struct Known {
     addresses: VecDeque<String>,
     /// The source address of its last connection.
     source_ip: Option<IpAddr>,
+    /// The address of the last successful dial, and the IP address that it led to.
+    resolved: Option<(String, IpAddr)>,
+    /// The last handshake at that IP address has failed.
+    is_doubtful: bool,
+    /// See [`AddressBook::has_pool`].
+    has_pool: bool,
+}
+
+/// Where a node may be, without a lookup of its name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Remembered {
+    Verified(SocketAddr),
+    /// A handshake has failed there, or it is only the source of the node's connections.
+    Doubtful(SocketAddr),
 }
 
 #[derive(Default)]
@@ -70,8 +84,40 @@ impl AddressBook {
             known.addresses.retain(|other| other != address);
             known.addresses.push_front(address.to_owned());
             known.addresses.truncate(ADDRESSES_MAX);
+            if let Some(ends) = ends.filter(|_| address.parse::<SocketAddr>().is_err()) {
+                (known.resolved, known.is_doubtful) =
+                    (Some((address.to_owned(), ends.there)), false);
+            }
         });
         self.note_own(ends);
+    }
+
+    /// Records a failed handshake. The next dial prefers the name if this one used the remembered IP address, and that otherwise.
+    pub(super) fn failed_at(&self, node: NodeId, ends: Option<Ends>) {
+        if let Some(known) = self.nodes.locked().get_mut(&node) {
+            let remembered = known.resolved.as_ref().map(|it| it.1);
+            known.is_doubtful = ends.is_none_or(|it| Some(it.there) == remembered);
+        }
+    }
+
+    pub(super) fn remembered(&self, node: NodeId, address: &str) -> Option<Remembered> {
+        let nodes = self.nodes.locked();
+        let (known, port) = (nodes.get(&node)?, address.rsplit_once(':')?.1.parse().ok()?);
+        Some(match known.resolved.as_ref().filter(|it| it.0 == address) {
+            Some((_, ip)) if !known.is_doubtful => Remembered::Verified((*ip, port).into()),
+            resolved => {
+                Remembered::Doubtful((resolved.map(|it| it.1).or(known.source_ip)?, port).into())
+            }
+        })
+    }
+
+    /// Whether the node said in its last handshake that it serves standing connections.
+    pub(super) fn has_pool(&self, node: NodeId) -> bool {
+        self.nodes.locked().get(&node).is_some_and(|it| it.has_pool)
+    }
+
+    pub(super) fn set_has_pool(&self, node: NodeId, has_pool: bool) {
+        self.with(node, |known| known.has_pool = has_pool);
     }
 
     /// Records an authenticated incoming connection.
@@ -206,6 +252,30 @@ mod tests {
         all.forget(NODE, "b:2");
         assert_eq!(all.candidates(NODE, "a:2"), ["a:2", "said:2", "10.0.0.9:2"]);
         assert_eq!(all.candidates(NodeId(8), "c:1"), ["c:1"]);
+    }
+
+    #[test]
+    fn the_last_ip_address_comes_before_the_name_until_a_handshake_fails_there() {
+        let (all, at) = (AddressBook::default(), |ip: &str| {
+            format!("{ip}:1").parse().unwrap()
+        });
+        assert_eq!(all.remembered(NODE, "a:1"), None);
+        all.accepted_from(NODE, ends("10.0.0.1", "10.0.0.8"));
+        assert_eq!(
+            all.remembered(NODE, "a:1"),
+            Some(Remembered::Doubtful(at("10.0.0.8")))
+        );
+        all.dialed_at(NODE, "a:1", ends("10.0.0.1", "10.0.0.9"));
+        let verified = Some(Remembered::Verified(at("10.0.0.9")));
+        assert_eq!(all.remembered(NODE, "a:1"), verified);
+        all.failed_at(NODE, ends("10.0.0.1", "10.0.0.9"));
+        assert_eq!(
+            all.remembered(NODE, "a:1"),
+            Some(Remembered::Doubtful(at("10.0.0.9")))
+        );
+        // The name has led to something else.
+        all.failed_at(NODE, ends("10.0.0.1", "10.0.0.66"));
+        assert_eq!(all.remembered(NODE, "a:1"), verified);
     }
 
     #[test]

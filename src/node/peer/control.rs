@@ -1,26 +1,29 @@
-//! RPCs between nodes: one request and one response, on their own connection. Periodic ones reuse
-//! a connection, because a handshake costs more than they do.
+//! RPCs between nodes: one request and one response. They use the standing connections of `pool.rs`, or their own one to a node
+//! that serves none.
 
-use std::cell::Cell;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ringfort_cluster::topology::ClusterId;
 use ringfort_cluster::NodeId;
 use tokio::time::{timeout, timeout_at, Instant};
 
 use super::dial::{dial, DialError, DialTarget};
 use super::frame::{send_frame, FrameError, FrameReader};
+use super::handshake::HandshakeError;
+use super::pool::{Connections, Repeat, Service, IDLE_MAX};
 use super::serve::ControlHandler;
 use super::stream::PeerStream;
 use super::{LocalNode, PeerWorker, Purpose};
 
 /// The largest request and the largest response.
 pub const CONTROL_BYTES_MAX: usize = 8 << 20;
-/// Concurrent requests per worker; further ones are rejected as busy.
+/// Concurrent requests per worker on connections of their own; further ones are rejected as busy.
 pub const CONTROL_INFLIGHT_MAX: usize = 64;
 
-/// Kept connections per worker: two for each node of the largest cluster.
-pub(super) const KEPT_CONNECTIONS_MAX: usize = 2 * ringfort_cluster::topology::NODES_MAX;
+/// The standing connections that a worker or the accepting thread serves.
+pub(super) const STANDING_MAX: usize = IDLE_MAX * ringfort_cluster::topology::NODES_MAX;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
@@ -41,95 +44,95 @@ impl RpcError {
     pub fn is_certainly_unseen(&self) -> bool {
         matches!(self, Self::NotAsked(_) | Self::TooLarge { .. })
     }
-}
 
-/// Sends a request, with `limit` for the whole exchange. Returns the responder and its response.
-pub async fn ask(
-    home: &LocalNode,
-    target: DialTarget<'_>,
-    request: &[u8],
-    limit: Duration,
-) -> Result<(NodeId, Vec<u8>), RpcError> {
-    let deadline = deadline_of(request, limit)?;
-    let (mut stream, found) = dial_by(deadline, home, target, Purpose::Control).await?;
-    Ok((found, exchange(&mut stream, request, deadline).await?))
-}
-
-/// A connection for periodic requests. Concurrent ones open another, and one of the two is kept.
-#[derive(Default)]
-pub struct KeptConnection(Cell<Option<(NodeId, PeerStream)>>);
-
-impl KeptConnection {
-    /// Like [`ask`], for a node with semantics version 8. The request must be safe to repeat: it is
-    /// sent again if the kept connection turns out to be closed.
-    pub async fn ask(
-        &self,
-        home: &LocalNode,
-        target: DialTarget<'_>,
-        request: &[u8],
-        limit: Duration,
-    ) -> Result<Vec<u8>, RpcError> {
-        let deadline = deadline_of(request, limit)?;
-        let mut kept = self.0.take().filter(|(node, _)| *node == target.node);
-        loop {
-            let is_reused = kept.is_some();
-            let (mut stream, node) = match kept.take() {
-                Some((node, stream)) => (stream, node),
-                None => dial_by(deadline, home, target, Purpose::Reports).await?,
-            };
-            match exchange(&mut stream, request, deadline).await {
-                Ok(response) => {
-                    self.0.set(Some((node, stream)));
-                    return Ok(response);
-                }
-                Err(RpcError::NoResponse(_)) if is_reused => {}
-                Err(error) => return Err(error),
-            }
+    /// The cluster of the other node, if that is not this node's.
+    pub fn other_cluster(&self) -> Option<ClusterId> {
+        match self {
+            Self::NotAsked(DialError::Handshake(HandshakeError::OtherCluster {
+                theirs, ..
+            })) => Some(*theirs),
+            _ => None,
         }
     }
 }
 
-fn deadline_of(request: &[u8], limit: Duration) -> Result<Instant, RpcError> {
-    match request.len() {
-        bytes if bytes > CONTROL_BYTES_MAX => Err(RpcError::TooLarge { bytes }),
-        _ => Ok(Instant::now() + limit),
-    }
-}
-
-async fn dial_by(
-    deadline: Instant,
-    home: &LocalNode,
+/// Sends a request at most once, with `limit` for the whole exchange. Returns the responder and its response.
+pub async fn ask(
+    home: &Arc<LocalNode>,
     target: DialTarget<'_>,
-    purpose: Purpose,
-) -> Result<(PeerStream, NodeId), DialError> {
-    let dialed = timeout_at(deadline, dial(home, target, purpose)).await;
-    dialed.unwrap_or(Err(DialError::TooSlow))
+    request: &[u8],
+    limit: Duration,
+) -> Result<(NodeId, Vec<u8>), RpcError> {
+    send(home, target, request, Repeat::Never, limit).await
 }
 
-async fn exchange(
+/// Like [`ask`], but one round trip shorter, for a request that may arrive twice or late.
+pub async fn ask_repeatable(
+    home: &Arc<LocalNode>,
+    target: DialTarget<'_>,
+    request: &[u8],
+    limit: Duration,
+) -> Result<(NodeId, Vec<u8>), RpcError> {
+    send(home, target, request, Repeat::Allowed, limit).await
+}
+
+/// Opens the connections for RPCs and probes before they are needed. Call it periodically for each node that has a link.
+pub fn stay_connected(home: &Arc<LocalNode>, target: DialTarget<'_>) {
+    let services = [
+        Service::Requests {
+            worker: target.worker,
+        },
+        Service::Probes,
+    ];
+    let all = services
+        .into_iter()
+        .filter_map(|it| Connections::to(home, target, it));
+    all.for_each(|it| it.keep_open());
+}
+
+async fn send(
+    home: &Arc<LocalNode>,
+    target: DialTarget<'_>,
+    request: &[u8],
+    repeat: Repeat,
+    limit: Duration,
+) -> Result<(NodeId, Vec<u8>), RpcError> {
+    let (deadline, bytes, worker) = (Instant::now() + limit, request.len(), target.worker);
+    if bytes > CONTROL_BYTES_MAX {
+        return Err(RpcError::TooLarge { bytes });
+    }
+    if let Some(standing) = Connections::to(home, target, Service::Requests { worker }) {
+        return Ok((target.node, standing.ask(request, repeat, deadline).await?));
+    }
+    let dialed = timeout_at(deadline, dial(home, target, Purpose::Control)).await;
+    let (mut stream, found) = dialed.unwrap_or(Err(DialError::TooSlow))?;
+    let response = timeout_at(deadline, round_trip(&mut stream, request)).await;
+    Ok((found, response.map_err(|_| RpcError::TooSlow)??))
+}
+
+pub(super) async fn round_trip(
     stream: &mut PeerStream,
     request: &[u8],
-    deadline: Instant,
-) -> Result<Vec<u8>, RpcError> {
-    let exchange = async {
-        send_frame(stream, request).await?;
-        FrameReader::new(CONTROL_BYTES_MAX).read(stream).await
-    };
-    let response = timeout_at(deadline, exchange).await;
-    Ok(response.map_err(|_| RpcError::TooSlow)??.to_vec())
+) -> Result<Vec<u8>, FrameError> {
+    send_frame(stream, request).await?;
+    next_frame(stream).await
+}
+
+/// Waits for the only frame in flight, with a small buffer.
+pub(super) async fn next_frame(stream: &mut PeerStream) -> Result<Vec<u8>, FrameError> {
+    let mut reader = FrameReader::new(CONTROL_BYTES_MAX);
+    reader.shrink();
+    Ok(reader.read(stream).await?.to_vec())
 }
 
 /// The server side of [`ask`]. The handler runs to completion even if the caller has gone.
 pub(super) async fn answer(
     stream: &mut PeerStream,
-    from: PeerWorker,
+    (from, request): (PeerWorker, Vec<u8>),
     handler: &ControlHandler,
     step: Duration,
 ) -> Result<(), FrameError> {
-    let mut reader = FrameReader::new(CONTROL_BYTES_MAX);
-    let request = timeout(step, reader.read(stream)).await;
-    let request = request.map_err(io::Error::from)??;
-    let response = handler(from.node, request.to_vec()).await;
+    let response = handler(from.node, request).await;
     let bytes = response.len();
     if bytes > CONTROL_BYTES_MAX {
         let bytes_max = CONTROL_BYTES_MAX;

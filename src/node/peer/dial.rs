@@ -5,11 +5,14 @@ use std::io;
 use ringfort_cluster::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
+use tokio::time::{timeout_at, Instant};
+use tokio_rustls::TlsConnector;
 
 use super::address_book::Ends;
 use super::handshake::{self, HandshakeError};
+use super::security::Credentials;
 use super::stream::{set_options, PeerStream, Socket};
-use super::{relay, LocalNode, Purpose};
+use super::{locate, relay, LocalNode, Purpose};
 
 #[derive(Debug, Clone, Copy)]
 pub struct DialTarget<'a> {
@@ -44,6 +47,17 @@ impl DialError {
             || matches!(self, Self::Handshake(error) if !matches!(error, Io(_) | Busy))
     }
 
+    /// Whether a running node and this one do not accept each other's secret or certificate.
+    pub fn is_unauthorized(&self) -> bool {
+        match self {
+            // In TLS 1.3, a dialer learns that its certificate was rejected only when it reads.
+            Self::Tls(error) | Self::Handshake(HandshakeError::Io(error)) => {
+                error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
+            }
+            error => matches!(error, Self::Handshake(HandshakeError::Secret)),
+        }
+    }
+
     pub(super) fn is_wrong_node(&self) -> bool {
         matches!(self, Self::Handshake(HandshakeError::WrongNode { .. }))
     }
@@ -59,56 +73,109 @@ pub(super) async fn dial(
     target: DialTarget<'_>,
     purpose: Purpose,
 ) -> Result<(PeerStream, NodeId), DialError> {
-    let attempt = async {
-        let relay = home.routes.relay_of(target.node);
-        let (mut stream, ends) = connect(home, target.node, target.address, relay).await?;
-        let found =
-            handshake::introduce(&mut stream, home, target.node, purpose, target.worker).await?;
-        if relay.is_none() {
-            home.address_book.dialed_at(found, target.address, ends);
+    let mut credentials = home.security.credentials();
+    loop {
+        match dial_with(home, &credentials, target, purpose).await {
+            // During a rotation, the other node may know only the new secret.
+            Err(error @ DialError::Handshake(HandshakeError::Secret)) => {
+                let next = home.security.next_secret();
+                credentials.secret = next.filter(|it| *it != credentials.secret).ok_or(error)?;
+            }
+            dialed => return dialed,
         }
-        Ok((stream, found))
-    };
-    tokio::time::timeout(home.timing.handshake, attempt)
-        .await
-        .unwrap_or(Err(DialError::TooSlow))
+    }
 }
 
+pub(super) async fn dial_with(
+    home: &LocalNode,
+    credentials: &Credentials,
+    target: DialTarget<'_>,
+    purpose: Purpose,
+) -> Result<(PeerStream, NodeId), DialError> {
+    let (deadline, relay) = (
+        Instant::now() + home.timing.handshake,
+        home.routes.relay_of(target.node),
+    );
+    let socket = timeout_at(deadline, open(home, target.node, target.address, relay)).await;
+    let socket = socket.unwrap_or(Err(DialError::TooSlow))?;
+    let ends = Ends::of(&socket);
+    let greeted = timeout_at(deadline, greet(home, credentials, socket, target, purpose)).await;
+    let greeted = greeted.unwrap_or(Err(DialError::TooSlow));
+    match &greeted {
+        _ if relay.is_some() => {}
+        Ok((_, found)) => home.address_book.dialed_at(*found, target.address, ends),
+        Err(_) => home.address_book.failed_at(target.node, ends),
+    }
+    greeted
+}
+
+/// A socket that leads to a node's peer port.
+pub(super) async fn open(
+    home: &LocalNode,
+    node: NodeId,
+    address: &str,
+    relay: Option<NodeId>,
+) -> Result<TcpStream, DialError> {
+    // Boxed, so that they do not enlarge the future of every request.
+    match relay {
+        Some(relay) => Box::pin(relay::open(home, relay, node)).await,
+        None => {
+            (Box::pin(locate::connect(home, node, address)).await).map_err(DialError::Unreachable)
+        }
+    }
+}
+
+/// TLS and the handshake, on a connected socket.
+pub(super) async fn greet(
+    home: &LocalNode,
+    credentials: &Credentials,
+    socket: TcpStream,
+    target: DialTarget<'_>,
+    purpose: Purpose,
+) -> Result<(PeerStream, NodeId), DialError> {
+    let mut stream = secure(home, credentials.tls.as_ref(), target.address, socket).await?;
+    let (secret, DialTarget { node, worker, .. }) = (&credentials.secret, target);
+    let found = handshake::introduce(&mut stream, home, secret, node, purpose, worker).await?;
+    Ok((stream, found))
+}
+
+/// A connection before its handshake.
 pub(super) async fn connect(
     home: &LocalNode,
     node: NodeId,
     address: &str,
     relay: Option<NodeId>,
-) -> Result<(PeerStream, Option<Ends>), DialError> {
-    let socket = match relay {
-        // Boxed, so that the rare path does not enlarge the future of every dial.
-        Some(relay) => Box::pin(relay::open(home, relay, node)).await?,
-        None => TcpStream::connect(address)
-            .await
-            .map_err(DialError::Unreachable)?,
-    };
-    secure(home, address, socket).await
+) -> Result<PeerStream, DialError> {
+    let socket = open(home, node, address, relay).await?;
+    secure(
+        home,
+        home.security.credentials().tls.as_ref(),
+        address,
+        socket,
+    )
+    .await
 }
 
 /// Sets the socket's options, and starts TLS if it is configured.
-pub(super) async fn secure(
+async fn secure(
     home: &LocalNode,
+    tls: Option<&TlsConnector>,
     address: &str,
     stream: TcpStream,
-) -> Result<(PeerStream, Option<Ends>), DialError> {
+) -> Result<PeerStream, DialError> {
     set_options(&stream, &home.timing).map_err(DialError::Unreachable)?;
-    let ends = Ends::of(&stream);
-    let Some(tls) = &home.security.tls else {
-        return Ok((PeerStream::Plain(Socket::Here(stream)), ends));
+    let Some(tls) = tls else {
+        return Ok(PeerStream::Plain(Socket::Here(stream)));
     };
     let name = server_name(address).map_err(DialError::Tls)?;
-    let tls = tls.sides().1.connect(name, Socket::Here(stream)).await;
-    let tls = tls.map_err(DialError::Tls)?;
-    Ok((PeerStream::Tls(Box::new(tls.into())), ends))
+    let tls = tls.connect(name, Socket::Here(stream)).await;
+    Ok(PeerStream::Tls(Box::new(
+        tls.map_err(DialError::Tls)?.into(),
+    )))
 }
 
 /// The host of `host:port`, as a certificate names it.
-fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+pub(super) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(|error| {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::os::process::fill_random;
 
-use super::security::PROOF_BYTES;
+use super::security::{is_proof, prove, PROOF_BYTES};
 use super::{Channel, LocalNode, PeerWorker, Purpose};
 
 const MAGIC: &[u8; 8] = b"ringfort";
@@ -23,6 +23,8 @@ const HELLO_BYTES: usize = 96;
 const CHALLENGE_BYTES: usize = 80;
 /// The byte of a Challenge that is 1 while the acceptor has an execution report.
 const IS_EXECUTING_AT: usize = 10;
+/// The byte of a Challenge that is 1 if the acceptor serves the standing connections of `pool.rs`.
+const HAS_POOL_AT: usize = 11;
 /// The byte of a Hello that is 1 while the dialer reaches the acceptor through a relay.
 const IS_RELAYED_AT: usize = 11;
 const NONCE_BYTES: usize = 32;
@@ -68,32 +70,34 @@ const VERDICTS: [Verdict; 5] = {
 };
 
 impl Purpose {
-    fn to_byte(self) -> u8 {
+    pub(super) fn to_byte(self) -> u8 {
         match self {
             Self::Link(Channel::Raft) => 1,
             Self::Link(Channel::Forward) => 2,
             Self::Control => 3,
             Self::Snapshot => 4,
             Self::Health => 5,
-            Self::Reports => 6,
+            Self::Requests => 6,
             Self::Execution => 7,
             Self::Relay => 8,
             Self::Kill { functions } => 9 + u8::from(functions),
+            Self::Probes => 11,
         }
     }
 
-    fn from_byte(byte: u8) -> Option<Self> {
+    pub(super) fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Link(Channel::Raft),
             2 => Self::Link(Channel::Forward),
             3 => Self::Control,
             4 => Self::Snapshot,
             5 => Self::Health,
-            6 => Self::Reports,
+            6 => Self::Requests,
             7 => Self::Execution,
             8 => Self::Relay,
             9 => Self::Kill { functions: false },
             10 => Self::Kill { functions: true },
+            11 => Self::Probes,
             _ => return None,
         })
     }
@@ -105,7 +109,8 @@ pub(super) struct AuthenticatedDialer {
     /// The number of its node's workers; 0 if it is not stated.
     pub workers: u16,
     pub purpose: Purpose,
-    home: Arc<LocalNode>,
+    /// The one with which it has proven itself.
+    secret: Arc<str>,
     hello: [u8; HELLO_BYTES],
     challenge: [u8; CHALLENGE_BYTES],
 }
@@ -128,7 +133,7 @@ impl AuthenticatedDialer {
         let parts: [&[u8]; 4] = [ACCEPTOR, &self.hello, &self.challenge, &verdict];
         let mut bytes = [0; VERDICT_BYTES];
         bytes[0] = verdict[0];
-        bytes[1..].copy_from_slice(&self.home.security.prove(&parts));
+        bytes[1..].copy_from_slice(&prove(&self.secret, &parts));
         bytes
     }
 }
@@ -137,6 +142,7 @@ impl AuthenticatedDialer {
 pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     home: &LocalNode,
+    secret: &str,
     expected: NodeId,
     purpose: Purpose,
     worker: u16,
@@ -144,7 +150,7 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     let hello = hello(home, expected, purpose, worker)?;
     send(stream, &hello).await?;
     let challenge: [u8; CHALLENGE_BYTES] = read_versioned(stream).await?;
-    let proof = home.security.prove(&[DIALER, &hello, &challenge]);
+    let proof = prove(secret, &[DIALER, &hello, &challenge]);
     send(stream, &proof).await?;
 
     let mut answer = [0; VERDICT_BYTES];
@@ -154,12 +160,16 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
         .ok_or(HandshakeError::NotANode)?;
     let [_, theirs @ ..] = answer;
     let parts: [&[u8]; 4] = [ACCEPTOR, &hello, &challenge, &answer[..1]];
-    if verdict == Verdict::Secret || !home.security.is_proof(&parts, &theirs) {
+    if verdict == Verdict::Secret || !is_proof(secret, &parts, &theirs) {
         return Err(HandshakeError::Secret);
     }
     let found = NodeId(number(&challenge, 16));
     match verdict {
-        Verdict::Welcome => Ok(found),
+        Verdict::Welcome => {
+            home.address_book
+                .set_has_pool(found, challenge[HAS_POOL_AT] == 1);
+            Ok(found)
+        }
         Verdict::WrongNode => Err(HandshakeError::WrongNode { expected, found }),
         Verdict::OtherCluster => Err(HandshakeError::OtherCluster {
             ours: home.cluster(),
@@ -200,10 +210,20 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let purpose = Purpose::from_byte(hello[10]).ok_or(HandshakeError::NotANode)?;
     challenge[IS_EXECUTING_AT] = u8::from(!home.report(Purpose::Execution).is_empty());
+    challenge[HAS_POOL_AT] = 1;
     send(stream, &challenge).await?;
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
 
+    let Some(secret) = home
+        .security
+        .secret_of(&[DIALER, &hello, &challenge], &proof)
+    else {
+        let mut refusal = [0; VERDICT_BYTES];
+        refusal[0] = Verdict::Secret as u8;
+        send(stream, &refusal).await?;
+        return Err(HandshakeError::Secret);
+    };
     let dialer = AuthenticatedDialer {
         from: PeerWorker {
             node: NodeId(number(&hello, 16)),
@@ -211,17 +231,10 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
         },
         workers: u16::from_le_bytes([hello[14], hello[15]]),
         purpose,
-        home: home.clone(),
+        secret,
         hello,
         challenge,
     };
-    let parts: [&[u8]; 3] = [DIALER, &hello, &challenge];
-    if !home.security.is_proof(&parts, &proof) {
-        let mut refusal = [0; VERDICT_BYTES];
-        refusal[0] = Verdict::Secret as u8;
-        send(stream, &refusal).await?;
-        return Err(HandshakeError::Secret);
-    }
     if let Some((verdict, error)) = rejection(&dialer) {
         send(stream, &dialer.verdict(verdict)).await?;
         return Err(error);

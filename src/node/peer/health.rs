@@ -1,24 +1,28 @@
 //! Probes another node, and fetches its reports. The thread that accepts peer connections answers, so a
 //! blocked worker delays nothing.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::NodeId;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::time::{timeout, Instant};
 
 use super::accept::AcceptedPeer;
-use super::dial::{connect, dial, secure, DialTarget};
+use super::control::next_frame;
+use super::dial::{connect, dial, greet, open, DialError, DialTarget};
 use super::frame::{send_frame, FrameError, FrameReader};
-use super::{handshake, relay, LocalNode, Purpose};
+use super::pool::{Connections, Repeat, Service};
+use super::{handshake, LocalNode, Purpose};
 
 const REPORT_BYTES_MAX: usize = 1 << 20;
 /// The kernel accepts connections for a frozen process too, so connecting measures the network
 /// alone. The process then gets this long, and this many round trips for the handshakes.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 const ROUND_TRIPS: u32 = 8;
+/// If a standing connection brings no health report within this time, a new one is dialed to find out why.
+const DIAGNOSIS_AFTER: Duration = Duration::from_millis(100);
 
 pub type ReportSource = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
@@ -27,16 +31,53 @@ pub enum ProbeError {
     Unreachable(String),
     /// The host accepts the connection, but the process does not answer.
     Unresponsive,
+    /// The process answers, but its cluster secret or certificate does not fit this node's.
+    Unauthorized(String),
+}
+
+impl From<DialError> for ProbeError {
+    fn from(error: DialError) -> Self {
+        match error {
+            DialError::Unreachable(error) => Self::Unreachable(error.to_string()),
+            error if error.is_unauthorized() => Self::Unauthorized(error.to_string()),
+            error => Self::Unreachable(error.to_string()),
+        }
+    }
 }
 
 /// Returns the report, which is empty from a node that is still starting. The node must have
 /// semantics version 8 or later.
 pub async fn fetch_health(
-    home: &LocalNode,
+    home: &Arc<LocalNode>,
     target: DialTarget<'_>,
     connect_limit: Duration,
 ) -> Result<Vec<u8>, ProbeError> {
-    fetch(home, target, Purpose::Health, connect_limit).await
+    let mut standing = pin!(async {
+        let connections = Connections::to(home, target, Service::Probes)?;
+        ask_report(home, &connections, Purpose::Health).await
+    });
+    let dialed = fetch(home, target, Purpose::Health, connect_limit);
+    match timeout(DIAGNOSIS_AFTER, &mut standing).await {
+        Ok(Some(report)) => Ok(report),
+        Ok(None) => dialed.await,
+        Err(_) => tokio::select! {
+            biased;
+            Some(report) = standing => Ok(report),
+            result = dialed => result,
+        },
+    }
+}
+
+async fn ask_report(
+    home: &LocalNode,
+    connections: &Connections<'_>,
+    kind: Purpose,
+) -> Option<Vec<u8>> {
+    let deadline = Instant::now() + home.timing.handshake;
+    connections
+        .ask(&[kind.to_byte()], Repeat::Allowed, deadline)
+        .await
+        .ok()
 }
 
 /// Kills the node's scripts or functions. Returns the text of its error, or nothing if it has killed any.
@@ -55,30 +96,21 @@ async fn fetch(
     purpose: Purpose,
     connect_limit: Duration,
 ) -> Result<Vec<u8>, ProbeError> {
-    fn unreachable(error: impl ToString) -> ProbeError {
-        ProbeError::Unreachable(error.to_string())
-    }
-    let began = Instant::now();
-    let connected = async {
-        match home.routes.relay_of(target.node) {
-            Some(relay) => relay::open(home, relay, target.node)
-                .await
-                .map_err(unreachable),
-            None => TcpStream::connect(target.address)
-                .await
-                .map_err(unreachable),
-        }
-    };
-    let stream = timeout(connect_limit, connected).await;
-    let stream = stream.map_err(|_| unreachable("the connection timed out"))??;
+    let (began, relay) = (Instant::now(), home.routes.relay_of(target.node));
+    let socket = timeout(
+        connect_limit,
+        open(home, target.node, target.address, relay),
+    )
+    .await;
+    let socket =
+        socket.map_err(|_| ProbeError::Unreachable("the connection timed out".into()))??;
     let limit = (ANSWER_WAIT + began.elapsed() * ROUND_TRIPS).min(home.timing.handshake);
     let exchange = async {
-        let secured = secure(home, target.address, stream).await;
-        let (mut stream, _) = secured.map_err(unreachable)?;
-        let introduced = handshake::introduce(&mut stream, home, target.node, purpose, 0);
-        introduced.await.map_err(unreachable)?;
+        let credentials = home.security.credentials();
+        let (mut stream, _) = greet(home, &credentials, socket, target, purpose).await?;
         let report = FrameReader::new(REPORT_BYTES_MAX).read(&mut stream).await;
-        Ok(report.map_err(unreachable)?.to_vec())
+        let report = report.map_err(|error| ProbeError::Unreachable(error.to_string()))?;
+        Ok(report.to_vec())
     };
     let report = timeout(limit, exchange).await;
     report.unwrap_or(Err(ProbeError::Unresponsive))
@@ -89,8 +121,17 @@ async fn fetch(
 pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Option<Vec<u8>> {
     let (listening, home) = (home.listening.get()?, home.clone());
     let asked = async move {
+        let (address, worker) = (&address, 0);
+        let target = DialTarget {
+            address,
+            node,
+            worker,
+        };
+        if let Some(connections) = Connections::to(&home, target, Service::Probes) {
+            return ask_report(&home, &connections, Purpose::Execution).await;
+        }
         let identified = async {
-            let (mut stream, _) = connect(&home, node, &address, home.routes.relay_of(node))
+            let mut stream = connect(&home, node, address, home.routes.relay_of(node))
                 .await
                 .ok()?;
             handshake::identify(&mut stream, &home).await.ok()
@@ -101,12 +142,6 @@ pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Opti
             return (found == node).then(Vec::new);
         }
         // The report commits entries, so it must be authenticated.
-        let (address, worker) = (&address, 0);
-        let target = DialTarget {
-            address,
-            node,
-            worker,
-        };
         let (mut stream, _) = dial(&home, target, Purpose::Execution).await.ok()?;
         let mut reader = FrameReader::new(REPORT_BYTES_MAX);
         let report = timeout(limit, reader.read(&mut stream)).await;
@@ -115,7 +150,31 @@ pub async fn probe(home: &Arc<LocalNode>, node: NodeId, address: String) -> Opti
     listening.spawn(asked).await.ok()?
 }
 
-/// The server side of [`fetch_health`], [`kill_scripts`] and [`probe`].
+/// The server side of [`fetch_health`] and [`probe`] on a standing connection.
+pub(super) async fn answer_probes(
+    accepted: AcceptedPeer,
+    home: &LocalNode,
+) -> Result<(), FrameError> {
+    let mut stream = accepted.parked.resume()?;
+    let Ok(_permit) = home.probers.try_acquire() else {
+        return Ok(handshake::send(&mut stream, &accepted.dialer.busy()).await?);
+    };
+    handshake::send(&mut stream, &accepted.dialer.welcome()).await?;
+    loop {
+        let request = next_frame(&mut stream).await?;
+        let report = match request.first().copied().and_then(Purpose::from_byte) {
+            Some(kind @ (Purpose::Health | Purpose::Execution)) => home.report(kind),
+            _ => {
+                return Err(FrameError::Unreadable {
+                    bytes: request.len(),
+                })
+            }
+        };
+        send_frame(&mut stream, &report).await?;
+    }
+}
+
+/// The same, and that of [`kill_scripts`], on a connection for one request.
 pub(super) async fn answer(accepted: AcceptedPeer, home: &LocalNode) {
     let report = home.report(accepted.dialer.purpose);
     let limit = home.timing.handshake;

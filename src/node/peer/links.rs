@@ -78,6 +78,7 @@ impl WorkerLinks {
         }
         let others = wanted.iter().filter(|(node, _)| *node != self.home.node());
         self.home.routes.set_peers(others.clone().cloned());
+        (self.home.pool).retain(|node| wanted.iter().any(|it| it.0 == node));
         for (node, address) in others {
             let place = match peers.binary_search_by_key(node, |peer| peer.node) {
                 Ok(place) => place,

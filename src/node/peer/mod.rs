@@ -3,8 +3,8 @@
 //!
 //! Each worker has [`WorkerLinks`]: one link per other node and [`Channel`]. An accepted connection
 //! goes to the worker with the dialer's number modulo the number of workers ([`accept_loop`],
-//! [`PeerServer`]). RPCs ([`ask`]) and bulk streams ([`open_stream`]) each use their own
-//! connection, so that they never delay a link.
+//! [`PeerServer`]). RPCs ([`ask`]) and probes use standing connections (`pool.rs`), and each bulk
+//! stream ([`open_stream`]) its own, so that they never delay a link.
 //!
 //! On a Forward connection only the dialer sends. A Raft connection between two workers with the
 //! same number is used in both directions, so that TCP acknowledgements ride on replies instead of
@@ -18,7 +18,7 @@
 //!
 //! dialer    Hello      "ringfort" | version u16 | purpose u8 | is relayed u8 | worker u16 | workers u16 |
 //!                      node u128 | cluster u128 | expected node u128 | nonce 32 bytes  (96 bytes)
-//! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | 0 5 bytes |
+//! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | has pool u8 | 0 4 bytes |
 //!                      node u128 | cluster u128 | nonce 32 bytes                       (80 bytes)
 //! dialer    proof      HMAC-SHA256(secret, "ringfort peer dialer" | Hello | Challenge) (32 bytes)
 //! acceptor  verdict    u8 |
@@ -30,10 +30,12 @@
 //!                        acceptor sends data only after that. See also `fragments.rs`
 //! Forward link dialer    frames; an empty one is a ping
 //! control      dialer    one frame, the request      acceptor  one frame, the response
-//! reports      the same, repeatedly
+//! requests     the same, repeatedly. An empty frame is a ping, and is sent back
 //! health       acceptor  one frame, the report
 //! kill         acceptor  one frame: the text of the error, or nothing
 //! execution    the same. Asked only of a node whose Challenge has said that it is executing
+//! probes       dialer    one frame: the purpose `health` or `execution`, u8
+//!              acceptor  one frame, the report; repeatedly
 //! relay        dialer    a node's id u128            acceptor  1 u8, once it has connected to that node
 //!                        Both leave TLS, and a new connection with that node begins on the same socket
 //! snapshot     dialer    one frame, the header; one frame per chunk; an empty frame as the end
@@ -53,6 +55,7 @@
 mod accept;
 mod address_book;
 mod backoff;
+mod certificates;
 mod connection;
 mod control;
 mod dial;
@@ -64,7 +67,10 @@ mod inbound;
 mod link;
 mod links;
 pub mod links_table;
+mod locate;
+mod pool;
 mod relay;
+mod rotation;
 mod routes;
 mod security;
 mod send_queue;
@@ -77,6 +83,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -92,13 +99,17 @@ use tokio::sync::Semaphore;
 
 pub use crate::tls::SecurityError;
 pub use accept::{accept_loop, AcceptedPeer};
-pub use control::{ask, KeptConnection, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX};
+pub use certificates::PeerTls;
+pub use control::{
+    ask, ask_repeatable, stay_connected, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX,
+};
 pub use dial::{DialError, DialTarget};
 pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use handshake::HandshakeError;
 pub use health::{fetch_health, kill_scripts, probe, ProbeError, ReportSource};
 pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
-pub use security::{PeerSecurity, PeerTls, Secret};
+pub use rotation::follow_credentials;
+pub use security::{PeerSecurity, Secret};
 pub use serve::{ControlHandler, PeerServer, SnapshotHandler};
 pub use transfer::{
     open_stream, StreamError, StreamReceiver, StreamSender, STREAMS_INFLIGHT_MAX,
@@ -106,6 +117,8 @@ pub use transfer::{
 };
 
 use address_book::AddressBook;
+use locate::Lookups;
+use pool::Pool;
 use routes::Routes;
 
 use crate::os::lock::Lock;
@@ -133,11 +146,13 @@ impl Channel {
 enum Purpose {
     Link(Channel),
     Control,
-    /// Like `Control`, for any number of requests in turn. Requires semantics version 8.
-    Reports,
+    /// Like `Control`, for any number of requests in turn.
+    Requests,
     Snapshot,
     Health,
     Execution,
+    /// Any number of those two. Only for a node whose Challenge has said that it serves them.
+    Probes,
     /// Requires semantics version 10.
     Relay,
     /// SCRIPT KILL or FUNCTION KILL. Requires semantics version 11.
@@ -246,6 +261,17 @@ pub enum Announced {
     Local(&'static str),
 }
 
+/// A condition that does no harm yet, but needs an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerWarning {
+    /// The files of the peer certificate or the CA have changed, and are not in use.
+    Certificate,
+    /// The same for the cluster secret.
+    Secret,
+    /// An address in `--join` belongs to another cluster.
+    OtherCluster,
+}
+
 /// This node's identity and credentials as a peer, shared by all threads.
 pub struct LocalNode {
     node: NodeId,
@@ -256,7 +282,13 @@ pub struct LocalNode {
     security: PeerSecurity,
     timing: PeerTiming,
     pub address_book: AddressBook,
+    lookups: Lookups,
     routes: Routes,
+    pool: Pool,
+    /// Limits the standing connections on which other nodes probe this one.
+    probers: Semaphore,
+    /// Each with its cause.
+    warnings: Mutex<BTreeMap<PeerWarning, String>>,
     /// Limits the connections that this node relays for others.
     tunnels: Semaphore,
     announced: OnceLock<Announced>,
@@ -279,7 +311,11 @@ impl LocalNode {
             security,
             timing,
             address_book: AddressBook::default(),
+            lookups: Lookups::default(),
             routes: Routes::default(),
+            pool: Pool::default(),
+            probers: Semaphore::new(control::STANDING_MAX),
+            warnings: Mutex::default(),
             tunnels: Semaphore::new(relay::TUNNELS_MAX),
             announced: OnceLock::new(),
             listening: OnceLock::new(),
@@ -300,6 +336,17 @@ impl LocalNode {
             _ => &self.health,
         };
         source.get().map(|it| it()).unwrap_or_default()
+    }
+
+    /// `None` ends the warning.
+    pub fn set_warning(&self, warning: PeerWarning, cause: Option<String>) {
+        let mut warnings = self.warnings.locked();
+        warnings.remove(&warning);
+        warnings.extend(cause.map(|it| (warning, it)));
+    }
+
+    pub fn warnings(&self) -> BTreeMap<PeerWarning, String> {
+        self.warnings.locked().clone()
     }
 
     pub fn certificate(&self) -> Option<&Arc<PeerTls>> {

@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::accept::AcceptedPeer;
-use super::dial::{secure, DialError};
-use super::handshake::{introduce, send};
+use super::dial::{greet, DialError, DialTarget};
+use super::handshake::send;
 use super::stream::set_options;
-use super::{LocalNode, Purpose};
+use super::{locate, LocalNode, Purpose};
 
 /// The tunnels that a node carries at a time, and the buffer of each direction.
 pub(super) const TUNNELS_MAX: usize = 256;
@@ -27,12 +27,15 @@ pub(super) async fn open(
 ) -> Result<TcpStream, DialError> {
     let attempt = async {
         let address = home.routes.address(relay)?;
-        let socket = TcpStream::connect(&address).await?;
-        let (mut stream, _) = secure(home, &address, socket)
-            .await
-            .map_err(io::Error::other)?;
-        let introduced = introduce(&mut stream, home, relay, Purpose::Relay, 0).await;
-        introduced.map_err(io::Error::other)?;
+        let socket = locate::connect(home, relay, &address).await?;
+        let target = DialTarget {
+            address: &address,
+            node: relay,
+            worker: 0,
+        };
+        let credentials = home.security.credentials();
+        let greeted = greet(home, &credentials, socket, target, Purpose::Relay).await;
+        let (mut stream, _) = greeted.map_err(io::Error::other)?;
         send(&mut stream, &to.0.to_le_bytes()).await?;
         match stream.read_u8().await? {
             CONNECTED => stream.into_socket(),
@@ -55,7 +58,7 @@ pub(super) async fn carry(accepted: AcceptedPeer, home: &LocalNode) -> io::Resul
         }
         send(&mut stream, &accepted.dialer.welcome()).await?;
         let to = NodeId(stream.read_u128_le().await?);
-        let onward = TcpStream::connect(home.routes.address(to)?).await?;
+        let onward = locate::connect(home, to, &home.routes.address(to)?).await?;
         set_options(&onward, &home.timing)?;
         send(&mut stream, &[CONNECTED]).await?;
         Ok((stream.into_socket()?, onward))

@@ -42,6 +42,11 @@ impl Routes {
         self.0.locked().addresses = peers.collect();
     }
 
+    /// The other members, with their addresses in the topology.
+    pub fn peers(&self) -> BTreeMap<NodeId, String> {
+        self.0.locked().addresses.clone()
+    }
+
     pub fn address(&self, node: NodeId) -> io::Result<String> {
         let address = self.0.locked().addresses.get(&node).cloned();
         address.ok_or_else(|| io::Error::other(format!("node {node} is not a peer")))
@@ -152,7 +157,7 @@ async fn until_in_a_row<F: Future<Output = bool>>(
 async fn answers(home: &LocalNode, to: NodeId, relay: Option<NodeId>, limit: Duration) -> bool {
     let found = async {
         let address = home.routes.address(to).ok()?;
-        let (mut stream, _) = connect(home, to, &address, relay).await.ok()?;
+        let mut stream = connect(home, to, &address, relay).await.ok()?;
         Some(handshake::identify(&mut stream, home).await.ok()?.0)
     };
     timeout(limit, found).await == Ok(Some(to))

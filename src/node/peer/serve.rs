@@ -9,8 +9,8 @@ use ringfort_cluster::NodeId;
 
 use super::accept::AcceptedPeer;
 use super::connection::{CloseReason, Direction, PeerConnection};
-use super::control::{answer, CONTROL_INFLIGHT_MAX, KEPT_CONNECTIONS_MAX};
-use super::frame::FrameError;
+use super::control::{answer, next_frame, CONTROL_INFLIGHT_MAX, STANDING_MAX};
+use super::frame::{send_frame, FrameError};
 use super::handshake::{send, AuthenticatedDialer, VERDICT_BYTES};
 use super::inbound::{hand_over, Inbound};
 use super::links::WorkerLinks;
@@ -32,7 +32,7 @@ pub struct PeerServer {
     /// The links that borrow two-way connections. Weak, so that connections do not keep them alive.
     links: Weak<WorkerLinks>,
     requests: Rc<Cell<usize>>,
-    kept: Rc<Cell<usize>>,
+    standing: Rc<Cell<usize>>,
     streams: Rc<Cell<usize>>,
 }
 
@@ -71,7 +71,7 @@ impl PeerServer {
             inbound: Rc::default(),
             links: Weak::new(),
             requests: Rc::default(),
-            kept: Rc::default(),
+            standing: Rc::default(),
             streams: Rc::default(),
         })
     }
@@ -103,9 +103,9 @@ impl PeerServer {
                         tracing::info!(%node, %error, "could not answer a peer request");
                     }
                 }
-                Purpose::Reports => {
+                Purpose::Requests => {
                     if let Err(error) = serving.repeated_requests(parked, &dialer).await {
-                        tracing::debug!(%node, %error, "a peer's connection for reports has ended");
+                        tracing::debug!(%node, %error, "a peer's standing connection has ended");
                     }
                 }
                 Purpose::Snapshot => {
@@ -113,7 +113,12 @@ impl PeerServer {
                         tracing::info!(%node, %error, "incoming snapshot stream failed");
                     }
                 }
-                Purpose::Health | Purpose::Execution | Purpose::Relay | Purpose::Kill { .. } => {} // Answered where it was accepted.
+                // Answered where they were accepted.
+                Purpose::Health
+                | Purpose::Execution
+                | Purpose::Probes
+                | Purpose::Relay
+                | Purpose::Kill { .. } => {}
             }
         });
     }
@@ -172,30 +177,30 @@ impl PeerServer {
         let admitted = self.admit(parked, dialer, &self.requests, CONTROL_INFLIGHT_MAX);
         if let Some((mut stream, _permit)) = admitted.await? {
             let step = self.home.timing.step;
-            answer(&mut stream, dialer.from, &self.control, step).await?;
+            let request = tokio::time::timeout(step, next_frame(&mut stream)).await;
+            let request = request.map_err(io::Error::from)??;
+            answer(&mut stream, (dialer.from, request), &self.control, step).await?;
             stream.close_gracefully(step).await;
         }
         Ok(())
     }
 
-    /// Answers until the connection is closed, or has been unused for a step's timeout.
+    /// Answers until the connection is closed. TCP keepalives end it if the other machine is gone.
     async fn repeated_requests(
         &self,
         parked: Parked,
         dialer: &AuthenticatedDialer,
     ) -> Result<(), FrameError> {
-        let admitted = self.admit(parked, dialer, &self.kept, KEPT_CONNECTIONS_MAX);
+        let admitted = self.admit(parked, dialer, &self.standing, STANDING_MAX);
         let Some((mut stream, _permit)) = admitted.await? else {
             return Ok(());
         };
+        let step = self.home.timing.step;
         loop {
-            answer(
-                &mut stream,
-                dialer.from,
-                &self.control,
-                self.home.timing.step,
-            )
-            .await?;
+            match next_frame(&mut stream).await? {
+                ping if ping.is_empty() => send_frame(&mut stream, &ping).await?,
+                request => answer(&mut stream, (dialer.from, request), &self.control, step).await?,
+            }
         }
     }
 

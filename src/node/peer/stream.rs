@@ -66,6 +66,14 @@ impl PeerStream {
         matches!(self.socket(), Socket::Here(stream) if is_host_silent(stream, limit))
     }
 
+    /// Whether the other end has closed a connection on which it has nothing to send.
+    pub fn has_ended(&mut self) -> bool {
+        let is_quiet = |it: &TcpStream| {
+            (it.try_read(&mut [0])).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
+        };
+        !matches!(self.socket(), Socket::Here(stream) if is_quiet(stream))
+    }
+
     fn socket(&mut self) -> &mut Socket {
         match self {
             Self::Plain(socket) => socket,

@@ -142,11 +142,41 @@ impl Directory {
             // First, so that a start after a crash loads none of the remaining files.
             state.in_memory = true;
             self.save_state(&state)?;
-            retirement.run()?;
+            let moved_to = retirement.run()?;
+            tracing::warn!(
+                moved_to = %moved_to.display(),
+                "the data of an earlier run is not loaded, because a run with durability none makes it \
+                 outdated; its files were moved. Delete them if you do not need them"
+            );
         }
         self.last = None;
         state.in_memory = is_diskless;
         self.save_state(&state)
+    }
+
+    /// Makes a cluster of one a new node, which can join any cluster. Its files are moved aside.
+    ///
+    /// # Errors
+    /// The disk is full or failing.
+    pub fn leave_cluster(&mut self) -> Result<(), StartError> {
+        let state = self.state.state();
+        let in_memory = state.in_memory;
+        if let Some(retirement) = Retirement::plan(&self.disk, &self.dir)? {
+            retirement.keep_state(self.node_id, state.clone())?;
+            // First, so that a start after a crash loads none of the remaining files.
+            self.save_state(&PersistentNodeState {
+                in_memory: true,
+                ..state
+            })?;
+            let moved_to = retirement.run()?;
+            tracing::info!(moved_to = %moved_to.display(), "moved the files of the standalone node aside");
+        }
+        tracing::warn!("this node has run alone and has no keys; it follows --join as a new node, without its users, functions and stored settings");
+        self.last = None;
+        self.save_state(&PersistentNodeState {
+            in_memory,
+            ..PersistentNodeState::default()
+        })
     }
 
     /// The newest stored topology; `None` before the node has founded or joined a cluster.

@@ -145,6 +145,25 @@ pub fn load(
     Ok(loaded)
 }
 
+/// Whether a node that is a cluster of one has keys, or may have some in entries that it has not applied. Loads all data to find out,
+/// and releases the directory.
+///
+/// # Errors
+/// See [`load`].
+pub fn has_keys(
+    directory: Directory,
+    startup: &Startup,
+    topology: &Topology,
+) -> Result<bool, StartError> {
+    let read = || {
+        let (loaded, _) = recover(directory, startup, topology, Limits::default())?;
+        let is_behind =
+            |it: &GroupReplica| it.meta.is_none() && it.replica.last_index() > it.applied().0;
+        Ok(loaded.keys > 0 || loaded.groups.iter().any(is_behind))
+    };
+    on_a_thread(read).map_err(StartError::from)?
+}
+
 fn recover(
     mut directory: Directory,
     startup: &Startup,

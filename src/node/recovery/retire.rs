@@ -1,4 +1,4 @@
-//! Moves the files of an earlier run aside when a diskless run makes them outdated, so that they
+//! Moves the files of an earlier run aside when a diskless run or another cluster makes them outdated, so that they
 //! are neither served again nor deleted.
 
 use std::io;
@@ -57,8 +57,8 @@ impl<'a> Retirement<'a> {
         keeper.change(|it| *it = state).map_err(StartError::from)
     }
 
-    /// Moves the files, durably.
-    pub fn run(self) -> Result<(), StartError> {
+    /// Moves the files, durably. Returns their folder.
+    pub fn run(self) -> Result<PathBuf, StartError> {
         for name in &self.names {
             let from = self.dir.join(name);
             let moved = self.disk.rename(&from, &self.to.join(name));
@@ -67,12 +67,7 @@ impl<'a> Retirement<'a> {
         for dir in [&self.to, self.dir] {
             (self.disk.sync_dir(dir)).map_err(StartError::cannot("sync", dir))?;
         }
-        tracing::warn!(
-            moved_to = %self.to.display(),
-            "the data of an earlier run is not loaded, because a run with durability none makes it \
-             outdated; its files were moved. Delete them if you do not need them"
-        );
-        Ok(())
+        Ok(self.to)
     }
 }
 

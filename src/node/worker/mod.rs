@@ -23,6 +23,7 @@ mod multikey;
 mod node_commands;
 mod offload;
 mod places;
+mod positions;
 mod raft;
 mod requests;
 mod sampling;

@@ -15,7 +15,7 @@ use libc::{clockid_t, epoll_event, iovec, pthread_t, sockaddr_in, socklen_t, tim
 
 use super::files::{self, File};
 use super::threads::{self, is_node_thread};
-use super::{with, Errno, Exit, SocketId};
+use super::{names, with, Errno, Exit, SocketId};
 
 /// The only file of the real machine that a node finds. Its data is on the simulated disk.
 const MEMINFO: (&CStr, &str) = (c"/proc/meminfo", "MemTotal: 4194304 kB\n");
@@ -232,8 +232,16 @@ replace! {
         Some(0)
     }
 
-    fn getaddrinfo(host: *const c_char, service: *const c_char, hints: *const c_void, out: *mut c_void) -> c_int {
-        Some(libc::EAI_NONAME)
+    fn getaddrinfo(host: *const c_char, service: *const c_char, hints: *const c_void, out: *mut *mut libc::addrinfo) -> c_int {
+        let Some(found) = names::resolve(&CStr::from_ptr(host).to_string_lossy()) else {
+            return Some(libc::EAI_NONAME);
+        };
+        // One allocation, as `freeaddrinfo` expects.
+        let entry = libc::calloc(1, size_of::<libc::addrinfo>() + size_of::<sockaddr_in>()).cast::<libc::addrinfo>();
+        (*entry).ai_addr = entry.add(1).cast();
+        write_host(SocketAddrV4::new(found, 0), (*entry).ai_addr.cast(), &raw mut (*entry).ai_addrlen);
+        out.write(entry);
+        Some(0)
     }
 
     fn setsockopt(descriptor: c_int, level: c_int, name: c_int, value: *const c_void, length: socklen_t) -> c_int {
@@ -430,7 +438,10 @@ fn read_address(address: &sockaddr_in) -> SocketAddrV4 {
 }
 
 unsafe fn write_address(socket: SocketId, out: *mut sockaddr_in, length: *mut socklen_t) {
-    let address = with(|kernel| kernel.address_of(socket));
+    write_host(with(|kernel| kernel.address_of(socket)), out, length);
+}
+
+unsafe fn write_host(address: SocketAddrV4, out: *mut sockaddr_in, length: *mut socklen_t) {
     let s_addr = address.ip().to_bits().to_be();
     out.write(sockaddr_in {
         sin_family: libc::AF_INET as _,

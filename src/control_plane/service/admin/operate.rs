@@ -64,6 +64,7 @@ impl ControlPlane {
             Request::Dashboard => Ok(self.dashboard().await),
             Request::Cache { database, since } => Ok(self.cache(*database, *since).await),
             Request::Keys => Ok(self.key_survey().await),
+            Request::Positions => Ok(OperatorAnswer::Positions(self.positions().await)),
             Request::Verify { shard } => self.verify(*shard).await,
             Request::Split { shard, at } => self.split(*shard, *at).await,
             Request::Config { pattern } => self.config(pattern).await,
@@ -110,6 +111,7 @@ impl ControlPlane {
                 Ok(OperatorAnswer::Cache(Box::new(view)))
             }
             Request::NodeKeys => Ok(OperatorAnswer::Keys(self.own_key_survey().await)),
+            Request::NodePositions => Ok(OperatorAnswer::Positions(self.own_positions().await)),
             Request::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
             Request::NodeClients { command } => self.run_for_other_node(command),
             Request::SampleBytes { shard } => {
@@ -150,6 +152,7 @@ impl ControlPlane {
             Request::Shards
             | Request::Cache { .. }
             | Request::Keys
+            | Request::Positions
             | Request::Config { .. }
             | Request::Clients { .. }
             | Request::Verify { .. }

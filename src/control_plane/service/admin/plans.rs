@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::topology::{Node, NodePorts, Topology};
+use ringfort_cluster::topology::{Node, NodePorts, Survival, Topology};
 use ringfort_cluster::{GroupId, MetaCommand, NodeId, Split};
 use ringfort_controller::placement::{
     assume_split, copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits,
@@ -109,6 +109,8 @@ impl ControlPlane {
         };
         let lack =
             room::explain(&topology, &forecast.shortage).filter(|_| forecast.refused.is_none());
+        let lack = lack.map(|(problem, advice)| format!("{problem}. {advice}"));
+        let warnings = lack.into_iter().chain(lowered_survival(&forecast));
         Ok(OperatorAnswer::Plan(PlanView {
             splits: splits.map(split_view).collect(),
             too_few_shards,
@@ -121,7 +123,7 @@ impl ControlPlane {
                     PlannedChange::Remove { .. } => false,
                 },
             refused: refusal(&topology, &change, &forecast),
-            warning: lack.map(|(problem, advice)| format!("{problem}. {advice}")),
+            warning: warnings.reduce(|first, second| format!("{first} In addition, {second}")),
             ..view(&forecast, &leaders, bytes_per_sec)
         }))
     }
@@ -176,6 +178,20 @@ impl ControlPlane {
         });
         (plan.await).map_err(|_| unavailable("the plan could not be computed"))
     }
+}
+
+/// The failures that the cluster survives now, and would no longer.
+fn lowered_survival(forecast: &Forecast) -> Option<String> {
+    let (before, after) = (&forecast.survival_before, &forecast.survival_after);
+    let survives_zones = |it: &Survival| it.critical_zones.as_ref().map(BTreeSet::is_empty);
+    let what = match (survives_zones(before), survives_zones(after)) {
+        _ if before.critical_nodes.is_empty() && !after.critical_nodes.is_empty() => "node",
+        (Some(true), Some(false)) => "zone",
+        _ => return None,
+    };
+    Some(format!(
+        "the cluster would no longer survive the loss of any one {what}."
+    ))
 }
 
 /// Why the change would be refused, with the remedy if that is a lack of room.
@@ -267,6 +283,25 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plan_warns_if_fewer_failures_would_be_survived() {
+        let survival = |nodes: &[u128], zones: &[&str]| Survival {
+            critical_nodes: nodes.iter().copied().map(NodeId).collect(),
+            critical_zones: Some(zones.iter().map(ToString::to_string).collect()),
+        };
+        let warning = |survival_before, survival_after| {
+            let forecast = Forecast {
+                survival_before,
+                survival_after,
+                ..Forecast::default()
+            };
+            lowered_survival(&forecast).unwrap_or_default()
+        };
+        assert!(warning(survival(&[], &[]), survival(&[1], &["a"])).ends_with("any one node."));
+        assert!(warning(survival(&[], &[]), survival(&[], &["a"])).ends_with("any one zone."));
+        assert_eq!(warning(survival(&[1], &["a"]), survival(&[], &["b"])), "");
+    }
 
     #[test]
     fn a_plan_numbers_new_nodes_and_estimates_its_duration() {

@@ -177,6 +177,8 @@ impl ControlPlane {
             }
             let is_led = |group| state.controller.is_led(group);
             state.resets.refusing = self.shared.links.refusing();
+            let peers = topology.nodes.keys().copied();
+            state.resets.connected = peers.filter(|it| self.has_raft_link(*it)).collect();
             state.resets.tick(now, topology, policy, is_led)
         });
         let date = (topology.resets().shards_undated > 0).then(|| HealCommand::DateResets {

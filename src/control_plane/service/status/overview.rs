@@ -14,7 +14,7 @@ use ringfort_controller::{
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, ResetView, Role, ShardView,
-    SkewedShard,
+    SkewedShard, SurvivalView,
 };
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::wall_clock;
@@ -237,6 +237,13 @@ impl<'a> Overview<'a> {
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
             shards_without_room: self.shortage.shards.len() as u32,
+            survival: self
+                .topology
+                .survival(|it| !self.is_up(it))
+                .map(|it| SurvivalView {
+                    critical_nodes: it.critical_nodes.iter().map(NodeId::to_string).collect(),
+                    critical_zones: it.critical_zones.map(Vec::from_iter),
+                }),
             moves: self.moves(),
             splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
             skewed_shards: self.skewed_shards.clone(),
@@ -309,6 +316,7 @@ impl<'a> Overview<'a> {
                 () if node.draining => NodeState::Draining,
                 () => NodeState::Up,
             },
+            is_rejected: false,
             silent_ms: self.silent_ms(node.id),
             leads: tally.leads,
             holds: tally.holds,

@@ -39,9 +39,12 @@ pub(super) fn find(all: &Overview, tallies: &Tallies, degraded: &DegradedShards)
             "Start the nodes that are down. If a majority is permanently lost, run `ringfort recover` to continue without it.",
         );
     }
+    // A cache replaces the lost replicas by itself, as long as its meta group works.
+    let heals = all.topology.leases_since().is_some() && all.meta_leader.is_some();
+    let missed = all.topology.missed_nodes(|it| !heals && !all.is_up(it));
     for node in all.topology.nodes.values() {
         let is_needed = tallies.get(&node.id).is_some_and(|it| it.needed_by > 0);
-        problems.check_node(all, node, is_needed);
+        problems.check_node(all, node, is_needed, missed.contains(&node.id));
     }
     if let Some((problem, advice)) = room::explain(all.topology, &all.shortage) {
         problems.add(problem, &advice);
@@ -109,11 +112,16 @@ impl Problems {
         self.advice.push(advice.into());
     }
 
-    /// `is_needed`: the node is a member of at least one group.
-    fn check_node(&mut self, all: &Overview, node: &Node, is_needed: bool) {
+    /// `is_needed`: the node is a member of at least one group. `is_missed`: one of them has no quorum without it.
+    fn check_node(&mut self, all: &Overview, node: &Node, is_needed: bool, is_missed: bool) {
         let (name, topology) = (display_name(node), all.topology);
         if node.suspect {
-            self.add(format!("a different node answers at the address of node {name}: if the original is permanently lost, run `ringfort node remove` with its id"), "");
+            let command = if is_missed {
+                "recover --lost"
+            } else {
+                "node remove"
+            };
+            self.add(format!("a different node answers at the address of node {name}: if the original is permanently lost, run `ringfort {command}` with its id"), "");
         } else if !all.is_up(node.id) && (is_needed || !node.draining) {
             let down = down_prefix(&name);
             let line = match all.silent_ms(node.id) {
@@ -123,7 +131,10 @@ impl Problems {
                 }
                 None => format!("{down}: no heartbeat since the current leader was elected"),
             };
-            self.add(line, "Restart it with the same --dir. If it is permanently lost, start a new node and run `ringfort node remove` with the id of the old one.");
+            self.add(line, match is_missed {
+                true => "Restart it with the same --dir. If it is permanently lost, only `ringfort recover --lost` with its id helps: its groups have no quorum, so a removal cannot finish.",
+                false => "Restart it with the same --dir. If it is permanently lost, start a new node and run `ringfort node remove` with the id of the old one.",
+            });
             if topology.leases_since().is_some() && !topology.has_confirmed_leases(node.id) {
                 self.add(
                     format!("node {name} has been down since before reset-lost-shards-after was set: it may still serve, so its shards are not reset"),
@@ -233,6 +244,11 @@ impl Problems {
             self.add(
                 format!("the {replicas} replicas of each shard are in only {zones} zones: replicas in the same zone may fail together"),
                 "Start nodes in another zone, with --zone.",
+            );
+        } else if (replicas, zones) == (2, 2) && all.topology.staying().count() > 2 {
+            self.add(
+                "the nodes are in only 2 zones: one of them has most voters of the meta group, and no shard fails over when it is lost",
+                "Start a node in a third zone, with --zone.",
             );
         }
     }

@@ -44,6 +44,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/v1/shards/{shard}/split"),
     ("post", "/v1/verify"),
     ("post", "/v1/backup"),
+    ("get", "/v1/backup/positions"),
     ("get", "/v1/backup/log/{worker}"),
     ("get", "/v1/backup/snapshots/{shard}"),
     ("get", "/v1/openapi.json"),

@@ -31,13 +31,17 @@ fn meet(dialer: Arc<LocalNode>, acceptor: Arc<LocalNode>, expected: NodeId) -> M
         .build()
         .unwrap();
     let (mut near, mut far) = duplex(1024);
+    let own = dialer.security.credentials().secret;
     runtime.block_on(async {
         let accept = async {
             let dialer = authenticate(&mut far, &acceptor).await?;
             far.write_all(&dialer.welcome()).await?;
             Ok((dialer.from, dialer.purpose))
         };
-        tokio::join!(introduce(&mut near, &dialer, expected, RAFT, 7), accept)
+        tokio::join!(
+            introduce(&mut near, &dialer, &own, expected, RAFT, 7),
+            accept
+        )
     })
 }
 
@@ -52,7 +56,12 @@ fn the_acceptor_learns_the_number_of_the_dialers_workers() {
         far.write_all(&dialer.welcome()).await.unwrap();
         dialer.workers
     };
-    let both = async { tokio::join!(introduce(&mut near, &dialer, REMOTE, RAFT, 7), accept) };
+    let both = async {
+        tokio::join!(
+            introduce(&mut near, &dialer, "the secret", REMOTE, RAFT, 7),
+            accept
+        )
+    };
     assert_eq!(runtime.unwrap().block_on(both).1, 300);
 }
 
@@ -105,7 +114,11 @@ fn an_acceptor_without_the_secret_is_rejected() {
             verdict[1..].copy_from_slice(&proof); // The dialer's own proof, sent back.
             far.write_all(&verdict).await.unwrap();
         };
-        tokio::join!(introduce(&mut near, &dialer, REMOTE, RAFT, 0), impostor).0
+        tokio::join!(
+            introduce(&mut near, &dialer, "the secret", REMOTE, RAFT, 0),
+            impostor
+        )
+        .0
     });
     assert!(matches!(found, Err(HandshakeError::Secret)));
 }

@@ -414,6 +414,36 @@ fn too_few_zones_are_reported() {
 }
 
 #[test]
+fn the_view_names_the_nodes_and_zones_that_the_cluster_cannot_lose() {
+    let critical = |topology: &Topology, down: &[u128]| {
+        let survival = cluster_view(topology, &reports(topology, &[]), down).survival?;
+        Some((survival.critical_nodes.len(), survival.critical_zones))
+    };
+    let zones = |names: &[&str]| Some(names.iter().map(ToString::to_string).collect());
+    assert_eq!(critical(&whole(&["", "", ""]), &[]), Some((0, None)));
+    assert_eq!(
+        critical(&whole(&["a", "b", "a"]), &[]),
+        Some((0, zones(&["a"])))
+    );
+    let topology = whole(&["a", "b", "c"]);
+    assert_eq!(critical(&topology, &[]), Some((0, zones(&[]))));
+    assert_eq!(critical(&topology, &[3]), Some((2, zones(&["a", "b"]))));
+    assert_eq!(critical(&topology, &[2, 3]), None);
+}
+
+#[test]
+fn a_removal_is_advised_only_if_it_can_finish() {
+    let topology = whole(&["", "", ""]);
+    let advice = |down: &[u128]| {
+        cluster_view(&topology, &reports(&topology, &[]), down)
+            .advice
+            .join("\n")
+    };
+    assert!(advice(&[3]).contains("node remove") && !advice(&[3]).contains("recover"));
+    assert!(advice(&[2, 3]).contains("recover --lost") && !advice(&[2, 3]).contains("node remove"));
+}
+
+#[test]
 fn failing_disks_and_suspect_replicas_are_reported() {
     let topology = whole(&["", "", ""]);
     let mut reports = reports(&topology, &[]);
