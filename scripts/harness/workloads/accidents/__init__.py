@@ -1,0 +1,1 @@
+"""The deployment, clients, accidents and trials of `scripts/run accidents`."""
