@@ -201,6 +201,7 @@ impl ControlPlane {
         spawn_local(plane.clone().meta_restart_loop());
         spawn_local(plane.clone().discovery_loop());
         spawn_local(plane.clone().join_check_loop());
+        spawn_local(plane.clone().announced_address_check_loop());
         spawn_local(plane.clone().activity_loop());
         spawn_local(plane.clone().sentinel_master_loop());
         spawn_local(plane.clone().dismissal_loop());

@@ -8,14 +8,14 @@ use ringfort_cli::banner::{banner, memory_notice, ListenAddresses};
 use ringfort_cli::logging::LogControl;
 use ringfort_cluster::topology::{Node as Described, Topology};
 use ringfort_control_plane::lifecycle::bootstrap::{
-    form, setup, Announcing, Formation, FormationError, Formed,
+    form, node_at, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort_control_plane::{
     announce, await_links, await_safe_stop, catch_up, configured_users, hand_over,
     load_initial_users, report_lost_replicas, serve_status, sync_with_leader, watch_health,
     MetaService,
 };
-use ringfort_controller::bootstrap::{Setup, Stored};
+use ringfort_controller::bootstrap::{BootstrapError, Setup, Stored};
 use ringfort_node::auth::users::StoredUsers;
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::membership::own_address::{announced_host, is_kept, Announced};
@@ -372,6 +372,21 @@ async fn join_cluster(
             setup,
             announcing: None,
         });
+    }
+    // Before this process acts as a member, or becomes one.
+    if let Some(member) = before {
+        if node_at(&home, &member.peer_address())
+            .await
+            .is_ok_and(|it| it == member.id)
+        {
+            return Err(Rejected(BootstrapError::Twin(member.id).to_string()).into());
+        }
+    } else if known.is_none() && !startup.cluster.join.is_empty() && announced == Announced::Settled
+    {
+        let address = described.peer_address();
+        if let Ok(other) = node_at(&home, &address).await {
+            return Err(format!("node {other} already runs at {address}, which this node would announce: correct --announce-host").into());
+        }
     }
     let mut stored = match &directory.state.state().bootstrap[..] {
         [] => Stored::default(),

@@ -17,8 +17,8 @@ use ringfort_controller::bootstrap::{
 };
 use ringfort_node::monotonic_clock;
 use ringfort_node::peer::{
-    accept_loop, ask, Channel, ControlHandler, DialTarget, LocalNode, PeerHandler, PeerServer,
-    PeerWorker,
+    accept_loop, ask, Channel, ControlHandler, DialError, DialTarget, LocalNode, PeerHandler,
+    PeerServer, PeerWorker, RpcError,
 };
 use ringfort_settings::{ClusterSettings, HostPort};
 use tokio::sync::{mpsc, Notify};
@@ -31,6 +31,8 @@ use ringfort_node::os::tasks::{join_all, spawn_local};
 /// How often [`Bootstrap::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often an address that times out is asked for its cluster.
+const SLOW_ATTEMPTS_MAX: usize = 5;
 /// A join has to be committed by the meta group.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the log says what the node is waiting for.
@@ -118,21 +120,32 @@ pub async fn find_other_cluster(
     join: &[HostPort],
 ) -> Option<(String, ClusterId)> {
     let check = async |address: String| {
-        let target = DialTarget {
-            address: &address,
-            node: NodeId::ZERO,
-            worker: 0,
-        };
-        // Only the handshake matters.
-        let request = ControlRequest::Fitness.encode().ok()?;
-        let error = ask(home, target, &request, HELLO_TIMEOUT).await.err()?;
-        Some((address, error.other_cluster()?))
+        // A slow answer must not pass for none: this node would serve another keyspace.
+        for _ in 0..SLOW_ATTEMPTS_MAX {
+            match node_at(home, &address).await.err()? {
+                RpcError::TooSlow | RpcError::NotAsked(DialError::TooSlow) => {}
+                error => return Some((address, error.other_cluster()?)),
+            }
+        }
+        None
     };
-    join_all(join.iter().map(address_of).map(check))
-        .await
-        .into_iter()
-        .flatten()
-        .next()
+    let found = join_all(join.iter().map(address_of).map(check)).await;
+    found.into_iter().flatten().next()
+}
+
+/// The node that answers at a peer address.
+///
+/// # Errors
+/// None does, or it rejects this one.
+pub async fn node_at(home: &Arc<LocalNode>, address: &str) -> Result<NodeId, RpcError> {
+    let target = DialTarget {
+        address,
+        node: NodeId::ZERO,
+        worker: 0,
+    };
+    // Only the handshake matters.
+    let request = ControlRequest::Fitness.encode().unwrap_or_default();
+    Ok(ask(home, target, &request, HELLO_TIMEOUT).await?.0)
 }
 
 fn address_of(place: &HostPort) -> String {

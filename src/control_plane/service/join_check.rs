@@ -1,4 +1,5 @@
-//! Finds out whether `--join` leads to another cluster that was out of reach when this node started.
+//! Checks the addresses in this node's settings once it runs: `--join` may lead to another cluster that was out of reach at the start,
+//! and the announced address to another node.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,10 +12,40 @@ use tokio::time::sleep;
 
 use super::rpc::CallError;
 use super::ControlPlane;
+use crate::lifecycle::bootstrap::node_at;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Behind NAT, a node may never reach its own announced address.
+const SILENT_ATTEMPTS_MAX: usize = 10;
 
 impl ControlPlane {
+    /// The peers find this node anyway, but cluster clients are sent to the wrong one.
+    pub(super) async fn announced_address_check_loop(self: Rc<Self>) {
+        let mut silent_attempts = 0;
+        while silent_attempts < SILENT_ATTEMPTS_MAX {
+            let topology = self.topology();
+            let Some(own) = topology
+                .nodes
+                .get(&self.me())
+                .filter(|_| topology.nodes.len() > 1)
+            else {
+                return;
+            };
+            let address = self.about().node.peer_address();
+            let found = node_at(&self.home, &address).await.ok();
+            let other = found
+                .filter(|it| *it != own.id)
+                .map(|it| format!("node {it} answers at {address}"));
+            self.home.set_warning(PeerWarning::AnnouncedAddress, other);
+            match found {
+                Some(node) if node == own.id => return,
+                Some(_) => {}
+                None => silent_attempts += 1,
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
     /// A cluster of one stops, because its clients would get another keyspace than those of the listed nodes. Its next start joins
     /// them or says why it cannot. A larger cluster only warns: one wrong flag must not stop it.
     pub(super) async fn join_check_loop(self: Rc<Self>) {

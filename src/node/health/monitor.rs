@@ -185,6 +185,7 @@ impl HealthMonitor {
         problems.extend(of_noeviction(sample));
         problems.extend(of_memory_setting(sample));
         problems.extend(sample.yields_for.map(of_impairment));
+        problems.extend(sample.snapshot_error.as_deref().map(of_snapshot_error));
         problems.extend(of_relays(&sample.relayed_peers));
         problems.extend(sample.peer_warnings.iter().map(of_peer_warning));
         problems
@@ -366,6 +367,20 @@ impl HealthMonitor {
     }
 }
 
+fn of_snapshot_error(error: &str) -> NodeProblem {
+    let advice =
+        "Check that its --dir exists and is writable. Its log grows until a snapshot succeeds.";
+    NodeProblem {
+        subject: "snapshot".into(),
+        ..problem(
+            kind::DISK,
+            Severity::Warning,
+            format!("cannot write a snapshot: {error}"),
+            advice,
+        )
+    }
+}
+
 fn of_impairment(impairment: Impairment) -> NodeProblem {
     let cause = format!(
         "leaves its leaderships to other nodes because {}",
@@ -388,6 +403,14 @@ fn of_peer_warning((warning, why): (&PeerWarning, &String)) -> NodeProblem {
         PeerWarning::OtherCluster => (
             "has an address of another cluster in --join",
             "Correct --join. To move this node there, remove it from its cluster and start it with an empty --dir.",
+        ),
+        PeerWarning::AnnouncedAddress => (
+            "announces an address that leads to another node",
+            "Correct --announce-host and the announced ports, and restart it. Until then cluster clients are redirected wrongly.",
+        ),
+        PeerWarning::PeerMoved => (
+            "sees a peer at a new address",
+            "This is normal after a restart on another machine. If the peer kept running, its links recover within seconds.",
         ),
     };
     NodeProblem {

@@ -40,6 +40,7 @@ pub(super) struct HealthSample {
     pub resets_lost_shards: bool,
     /// Why the log takes no writes.
     pub write_error: Option<String>,
+    pub snapshot_error: Option<String>,
     pub is_replication_paused: bool,
     /// Why the node leaves its leaderships to others.
     pub yields_for: Option<Impairment>,
@@ -87,6 +88,7 @@ impl HealthSample {
             is_diskless: startup.durability == Durability::None,
             resets_lost_shards: live.reset_lost_shards_after_seconds > 0 && view.nodes().len() > 1,
             write_error: shared.lifecycle.write_error(),
+            snapshot_error: shared.snapshots.recent_error(),
             is_replication_paused: shared.stats.max(|it| &it.health.replication_paused) > 0,
             yields_for: shared.yields_for(),
             disk: process::disk(&startup.dir),

@@ -6,16 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use ringfort_cluster::topology::NODES_MAX;
 use ringfort_cluster::NodeId;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use crate::os::lock::Lock;
 use crate::os::loopback::is_loopback;
 
 /// Per node; the newest are kept.
 const ADDRESSES_MAX: usize = 4;
+/// The links to a node's old IP address have timed out by then.
+const MOVE_REPORTED: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
@@ -68,6 +72,8 @@ pub(super) enum Remembered {
 pub struct AddressBook {
     nodes: Mutex<BTreeMap<NodeId, Known>>,
     own: OnceLock<IpAddr>,
+    /// When a node last came from another IP address than before, and which.
+    last_move: Mutex<Option<(Instant, String)>>,
 }
 
 impl AddressBook {
@@ -123,9 +129,19 @@ impl AddressBook {
     /// Records an authenticated incoming connection.
     pub(super) fn accepted_from(&self, node: NodeId, ends: Option<Ends>) {
         self.with(node, |known| {
-            known.source_ip = ends.map(|ends| ends.there);
+            let before = std::mem::replace(&mut known.source_ip, ends.map(|ends| ends.there));
+            if let Some((old, new)) = before.zip(known.source_ip).filter(|it| it.0 != it.1) {
+                let cause = format!("node {node} was at {old}, and is at {new}");
+                *self.last_move.locked() = Some((Instant::now(), cause));
+            }
         });
         self.note_own(ends);
+    }
+
+    pub(super) fn recent_move(&self) -> Option<String> {
+        let last = self.last_move.locked().clone();
+        last.filter(|it| it.0.elapsed() < MOVE_REPORTED)
+            .map(|it| it.1)
     }
 
     /// Records the address that an authenticated node claims. It ranks after the verified ones.

@@ -270,6 +270,10 @@ pub enum PeerWarning {
     Secret,
     /// An address in `--join` belongs to another cluster.
     OtherCluster,
+    /// Another node answers at the address that this one announces.
+    AnnouncedAddress,
+    /// A peer has just moved to another IP address.
+    PeerMoved,
 }
 
 /// This node's identity and credentials as a peer, shared by all threads.
@@ -346,7 +350,13 @@ impl LocalNode {
     }
 
     pub fn warnings(&self) -> BTreeMap<PeerWarning, String> {
-        self.warnings.locked().clone()
+        let mut warnings = self.warnings.locked().clone();
+        warnings.extend(
+            self.address_book
+                .recent_move()
+                .map(|it| (PeerWarning::PeerMoved, it)),
+        );
+        warnings
     }
 
     pub fn certificate(&self) -> Option<&Arc<PeerTls>> {

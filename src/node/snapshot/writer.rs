@@ -409,6 +409,7 @@ impl WorkerSnapshots {
                 let group = local.replica.group().name();
                 tracing::error!(%group, %error, "snapshot failed; the log grows until one succeeds");
                 cx.io.stats.snapshots_failed.add(1);
+                cx.shared.snapshots.failed(error.to_string());
                 (cx.shared.snapshots.running).fetch_sub(self.queue.len(), AcqRel);
                 self.queue.clear();
                 self.retry_at = Some(Instant::now() + RETRY_AFTER);

@@ -3,13 +3,18 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ringfort_cluster::{GroupId, GroupNumber, Index};
 use ringfort_store::Timestamp;
+use tokio::time::Instant;
 
 use crate::membership::group_numbers::GroupTable;
 use crate::metrics::stats::NodeStats;
 use crate::os::lock::Lock;
+
+/// A snapshot that is still needed has been tried again by then.
+const FAILURE_REPORTED: Duration = Duration::from_secs(20);
 
 /// The size of a group's newest snapshot; zero before the first one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,6 +84,8 @@ pub struct SnapshotStatus {
     last_ms: AtomicU64,
     /// The node's change count when the last snapshot ended.
     changes_saved: AtomicU64,
+    /// When and why the last snapshot failed, if it did.
+    failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl SnapshotStatus {
@@ -108,11 +115,23 @@ impl SnapshotStatus {
     /// Records a snapshot that this node has written.
     pub fn written(&self, group: GroupId, size: SnapshotSize, now: Timestamp, stats: &NodeStats) {
         self.set_size(group, size);
+        *self.failure.locked() = None;
         self.last_ms.store(now.0, Relaxed);
         if self.running.load(Relaxed) == 0 {
             let changes = stats.sum(|worker| &worker.changes);
             self.changes_saved.store(changes, Relaxed);
         }
+    }
+
+    pub fn failed(&self, error: String) {
+        *self.failure.locked() = Some((Instant::now(), error));
+    }
+
+    pub fn recent_error(&self) -> Option<String> {
+        let failure = self.failure.locked().clone();
+        failure
+            .filter(|it| it.0.elapsed() < FAILURE_REPORTED)
+            .map(|it| it.1)
     }
 
     /// When the last snapshot ended, and the node's change count when all had.

@@ -57,7 +57,8 @@ impl<T> Reloadable<T> {
     /// `verifiers` names the parties that reject an expired certificate.
     pub fn warn_of_expiry(&mut self, now: i64, verifiers: &str) {
         let (left, file) = (self.expires_at - now, self.files[0].display());
-        if left > WARN_SECONDS || now - self.warned_at < DAY_SECONDS {
+        let has_just_expired = (self.warned_at + 1..=now).contains(&self.expires_at);
+        if left > WARN_SECONDS || now - self.warned_at < DAY_SECONDS && !has_just_expired {
             return;
         }
         self.warned_at = now;
