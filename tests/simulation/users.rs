@@ -10,7 +10,7 @@ use crate::clients::{encode, Outcome, Reply};
 use crate::cluster::{machine_of, PLAIN_PORT};
 use crate::context::{Context, Event};
 use crate::kernel::SocketId;
-use crate::network::{Owner, Received};
+use crate::network::{Firewall, Owner, Received};
 use crate::plan::{MILLISECOND, SECOND, TICK_US};
 use crate::simulation::Simulation;
 
@@ -407,12 +407,16 @@ impl Simulation {
         }
     }
 
-    /// Whether a machine can talk to the process of another. A flapping partition counts as lasting.
+    /// Whether a machine can talk to the process of another. A flapping partition counts as lasting, and a firewall as a
+    /// partition, because a link may have broken.
     fn reaches(&self, from: usize, to: usize) -> bool {
         let mut links = self.context.network.links.clone();
         links.set(links.shape(), 0);
         let process = self.nodes[to].process.as_ref();
+        let separates =
+            |it: Firewall| from != to && it.machine.is_none_or(|it| it == from || it == to);
         process.is_some_and(|it| it.is_serving())
+            && !self.context.traffic.firewall.is_some_and(separates)
             && !self.nodes[to].is_stalled(self.context.now())
             && links.carries(0, from, to)
             && links.carries(0, to, from)
