@@ -14,6 +14,7 @@ pub use slot_stats::SlotStatsQuery;
 pub use table::COMMANDS;
 pub use view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};
 
+use crate::framework::session::KnownSlotMap;
 use ringfort_protocol::Reply;
 
 use super::{Call, CommandError, CommandResult, Host, Pending, Session};
@@ -41,7 +42,7 @@ fn check_port(session: &Session, host: &dyn Host) -> CommandResult {
 /// The view for a client that asks for the slot map.
 fn shown_view(session: &mut Session, host: &dyn Host) -> std::sync::Arc<RedisClusterView> {
     let view = host.cluster_view();
-    session.slot_map_generation = view.generation;
+    session.slot_map = KnownSlotMap::Shown(view.history.generation);
     view
 }
 

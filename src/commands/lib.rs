@@ -61,7 +61,7 @@ pub use framework::names::CommandNames;
 pub use framework::registry::{for_each_key, registry, wrong_arity, Registered, Registry};
 pub use framework::run_on::run_on;
 pub use framework::session::{
-    ClientReach, ReplyMode, Session, Subscribed, Topic, CLIENT_COUNTER_BITS,
+    ClientReach, Coverage, KnownSlotMap, ReplyMode, Session, Subscribed, Topic, CLIENT_COUNTER_BITS,
 };
 pub use framework::session_checks::{SessionCheck, SessionChecks};
 pub use framework::spec::{

@@ -38,6 +38,8 @@ pub struct InfoReport {
     pub errors: Vec<(String, u64)>,
     /// Databases that hold keys.
     pub databases: Vec<DatabaseSize>,
+    /// The same for the slots of which this node is the master.
+    pub own_databases: Vec<DatabaseSize>,
     /// Databases that were read or had keys evicted, ascending.
     pub database_counts: Vec<(u16, DatabaseCounts)>,
     pub workers: Vec<WorkerReport>,

@@ -91,7 +91,7 @@ impl NewClient {
         let own = self.stream.local_addr()?;
         let mut session = default_session(shared, self.address.to_string(), own.to_string());
         session.is_cluster = self.port == Port::Cluster;
-        session.slot_map_generation = shared.view.current().generation;
+        shared.note_connection(&mut session);
         session.is_items = self.port == Port::Memcached;
         session.is_tls = self.tls.is_some();
         Ok(session)

@@ -34,7 +34,7 @@ use super::container::Container;
 use super::entry::{KeyEntry, KeyEntryContent, KeyMarks, INLINE_MAX};
 use super::freeing::free_table;
 use super::sip::{hash_key, HashSeed};
-use super::table::{KeyTable, Side, TablePosition};
+use super::table::{KeyCounts, KeyTable, Side, SlotOf, TablePosition};
 use super::value::{canonical_int, StrRef, Value, ValueRef};
 use super::{Limits, Timestamp, WrongType};
 use crate::shared_lookups::{known_hash, KnownHash};
@@ -289,6 +289,11 @@ impl Keyspace {
     /// The number of keys with an expiry time.
     pub fn len_with_deadline(&self) -> usize {
         self.table.with_deadline()
+    }
+
+    /// The keys in these inclusive ranges of slots. `None` while a large keyspace is being counted, which each call advances.
+    pub fn count_in(&self, slots: &[(u16, u16)], slot_of: SlotOf) -> Option<KeyCounts> {
+        self.table.count_in(slots, slot_of, self.seed)
     }
 
     /// The mean TTL of the keys that have one, in milliseconds, estimated from a sample.

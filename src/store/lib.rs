@@ -90,7 +90,7 @@ pub use stream::{
     ConsumerGroup, IdempotencyWindow, PendingEntry, Producer, Producers, Stream, StreamBound,
     StreamConsumer, StreamEntry, StreamId, StreamLog, StreamPair,
 };
-pub use table::DueScan;
+pub use table::{DueScan, KeyCounts, SlotOf};
 pub use transactions::{PreparedRecord, TransactionId, TxnRecord};
 pub use types::{Rng, Timestamp, WrongType};
 pub use value::{canonical_int, StrRef, Value, ValueRef};

@@ -16,6 +16,7 @@
 //!
 //! After Fagin, Nievergelt, Pippenger, Strong: "Extendible hashing" (1979).
 
+mod census;
 mod defrag;
 mod segment;
 mod sides;
@@ -29,6 +30,8 @@ use super::memory::allocation_bytes;
 use super::prefetch::prefetch;
 use super::word::same_bytes;
 use super::{Rng, Timestamp};
+use census::Census;
+pub use census::{KeyCounts, SlotOf};
 pub use segment::TableSegment;
 use segment::{fingerprint, ones, PLACES};
 pub use sides::Side;
@@ -64,6 +67,7 @@ pub struct KeyTable {
     segments: usize,
     /// Present while the table has two sides.
     sorting: Option<Box<Sorting>>,
+    census: Census,
 }
 
 /// A pointer to a segment that the table owns. Not a `Box`, because several slots may hold it.
@@ -117,6 +121,7 @@ impl KeyTable {
             born_in: 0,
             likely: AtomicU8::new(NOWHERE),
             sorting: None,
+            census: Census::default(),
         }
     }
 
@@ -323,6 +328,9 @@ impl KeyTable {
     ) {
         self.with_deadline += deadline.is_some() as usize;
         self.with_deadline -= had as usize;
+        if had != deadline.is_some() && self.census.is_active() {
+            self.count_deadline_change(place, if had { -1 } else { 1 });
+        }
         if let Some(child) = self.child_counts(place.slot) {
             child.with_deadline += deadline.is_some() as usize;
             child.with_deadline -= had as usize;
@@ -355,6 +363,7 @@ impl KeyTable {
         let has_deadline = entry.deadline().is_some() as usize;
         self.len += 1;
         self.with_deadline += has_deadline;
+        self.census.note(entry.key(), [1, has_deadline as i32]);
         if let Some(child) = self.child_counts(self.slot_on(side, hash)) {
             child.len += 1;
             child.with_deadline += has_deadline;
@@ -442,6 +451,7 @@ impl KeyTable {
         let had_deadline = entry.deadline().is_some() as usize;
         self.len -= 1;
         self.with_deadline -= had_deadline;
+        self.census.note(entry.key(), [-1, -(had_deadline as i32)]);
         if let Some(child) = self.child_counts(place.slot) {
             child.len -= 1;
             child.with_deadline -= had_deadline;

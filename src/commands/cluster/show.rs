@@ -1,5 +1,5 @@
 //! Formats the cluster view as Redis Cluster's SLOTS, SHARDS, NODES and INFO replies. They are the same on every node,
-//! except for `myself`.
+//! except for `myself` and `cluster_my_epoch`.
 
 use std::fmt::Write;
 
@@ -128,7 +128,7 @@ pub fn info(view: &RedisClusterView) -> String {
         ("known_nodes", stats.nodes),
         ("size", stats.leaders),
         ("current_epoch", stats.epoch),
-        ("my_epoch", stats.epoch),
+        ("my_epoch", view.own_epoch()),
         ("stats_messages_sent", 0),
         ("stats_messages_received", 0),
     ];

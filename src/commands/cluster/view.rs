@@ -63,8 +63,20 @@ pub struct RedisClusterView {
     own_place: u16,
     /// Slots that the local node is about to get. It serves them already, because other nodes may redirect to it.
     pub incoming: Vec<SlotRange>,
+    pub history: MapHistory,
+}
+
+/// What the local node remembers of earlier maps, which clients may still hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MapHistory {
     /// How often the map has changed so that a client with an earlier one could miss keys at this node.
     pub generation: u64,
+    /// When that last happened, on the monotonic clock.
+    pub changed_at_us: Option<u64>,
+    /// The slots that the node has had in earlier maps.
+    pub former_slots: Vec<SlotRange>,
+    /// How often it has gained slots.
+    pub gains: u64,
 }
 
 /// The counters of CLUSTER INFO.
@@ -131,7 +143,7 @@ impl RedisClusterView {
             runs,
             own_place,
             incoming: Vec::new(),
-            generation: 0,
+            history: MapHistory::default(),
         }
     }
 
@@ -197,24 +209,47 @@ impl RedisClusterView {
             .eq(other.ranges().map(|it| (it.0, &it.1.id)))
     }
 
-    /// Whether the local node has lost a slot since `old`, or another node has become a master.
+    /// Whether the local node has all slots, or shows them all as a replica.
     #[must_use]
-    pub fn outdates(&self, old: &Self) -> bool {
+    pub fn covers_all(&self) -> bool {
+        matches!(self.covered(), [SlotRange { first: 0, last }] if *last == SLOTS - 1)
+    }
+
+    /// Whether another node has become a master since `old`.
+    #[must_use]
+    pub fn has_new_master(&self, old: &Self) -> bool {
         let is_new = |node: &ViewNode| {
             old.node(node.id.as_bytes())
                 .is_none_or(|it| it.ranges.is_empty())
         };
-        let mut owned = old
-            .own()
-            .into_iter()
-            .flat_map(|it| &it.ranges)
-            .flat_map(|it| it.first..=it.last);
         !old.runs.is_empty()
-            && !self.has_masters_of(old)
-            && (owned.any(|it| !self.owns(it))
-                || self
-                    .ranges()
-                    .any(|it| it.1.id != self.own_id && is_new(it.1)))
+            && self
+                .ranges()
+                .any(|it| it.1.id != self.own_id && is_new(it.1))
+    }
+
+    /// Adds to the history how this view differs from `old`, which it replaces.
+    pub fn note_changes(&mut self, old: &Self, now_us: u64) {
+        if self.incoming == old.incoming && self.has_masters_of(old) {
+            return;
+        }
+        let has_lost = (0..SLOTS).any(|it| old.owns(it) && !self.owns(it));
+        self.history.gains += u64::from((0..SLOTS).any(|it| self.serves(it) && !old.serves(it)));
+        if has_lost || self.has_new_master(old) {
+            let history = &mut self.history;
+            (history.generation, history.changed_at_us) = (history.generation + 1, Some(now_us));
+            let mut owners = vec![NOBODY; SLOTS.into()];
+            for range in history.former_slots.iter().chain(old.covered()) {
+                owners[range.first.into()..=range.last.into()].fill(0);
+            }
+            history.former_slots = runs_of(&owners).into_iter().map(|it| it.0).collect();
+        }
+    }
+
+    /// It changes whenever the local node gains slots. Clients compare it before and after they scan the node.
+    #[must_use]
+    pub fn own_epoch(&self) -> u64 {
+        self.epoch + self.history.gains
     }
 
     /// The master of a slot below [`SLOTS`].

@@ -44,8 +44,9 @@ pub struct Session {
     pub no_touch: bool,
     /// The connection came in by the cluster port.
     pub is_cluster: bool,
-    /// The generation of the slot map when it connected, or last learned of the map.
-    pub slot_map_generation: u64,
+    pub slot_map: KnownSlotMap,
+    /// What its last command on all keys had to cover on the cluster port.
+    pub coverage: Coverage,
     /// The connection came in by a Sentinel port.
     pub is_sentinel: bool,
     /// The client uses the memcached protocol. Its requests are translated into dedicated commands.
@@ -116,6 +117,27 @@ impl Topic {
 pub enum ClientReach {
     Cluster,
     Node,
+}
+
+/// What the node knows of the slot map that a cluster client holds, by the generations of its own maps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KnownSlotMap {
+    /// It connected in this generation, and may have an earlier map.
+    Connected(u64),
+    /// It was sent the map of this generation.
+    Shown(u64),
+    /// It was told that its map is outdated.
+    Outdated,
+}
+
+/// The slots that a command on all keys covers on the cluster port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Coverage {
+    #[default]
+    Own,
+    /// Also those that the node had in earlier maps.
+    Former,
+    All,
 }
 
 /// Counts subscriptions.
@@ -196,7 +218,8 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_cluster: false,
-            slot_map_generation: 0,
+            slot_map: KnownSlotMap::Connected(0),
+            coverage: Coverage::Own,
             is_sentinel: false,
             is_items: false,
             is_tls: false,
@@ -302,7 +325,7 @@ impl Session {
             lib_name,
             lib_version,
             is_cluster: self.is_cluster,
-            slot_map_generation: self.slot_map_generation,
+            slot_map: self.slot_map,
             is_tls: self.is_tls,
             users_version: self.users_version,
             ..Session::new(self.id, address, local_address, default.is_open())

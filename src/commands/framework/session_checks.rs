@@ -100,7 +100,8 @@ impl Session {
             is_by_http,
             is_limited,
             is_cluster,
-            slot_map_generation: _,
+            slot_map: _,
+            coverage: _,
             subscribed,
             queue,
             // These are passed along with the call.

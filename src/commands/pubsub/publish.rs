@@ -4,6 +4,7 @@ use ringfort_protocol::Reply;
 
 use super::super::{Call, CommandResult, Host, Session};
 use crate::framework::session::Topic;
+use crate::ClientReach;
 
 pub fn publish(
     session: &mut Session,
@@ -16,14 +17,10 @@ pub fn publish(
     Ok(())
 }
 
-pub fn spublish(
-    session: &mut Session,
-    host: &dyn Host,
-    call: &Call,
-    reply: &mut Reply,
-) -> CommandResult {
+pub fn spublish(_: &mut Session, host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let topic = Topic::ShardChannel;
-    let receivers = host.publish(session.reach(), topic, call.arg(1), call.arg(2));
+    // A plain client may subscribe on any node.
+    let receivers = host.publish(ClientReach::Cluster, topic, call.arg(1), call.arg(2));
     reply.int(receivers as i64);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Publishes the slot map for cluster clients (docs/design.md, "The slot map").
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,6 +9,8 @@ use tokio::time::Instant;
 use ringfort_cluster::topology::MASTERS_SINCE;
 use ringfort_cluster::{NodeId, Topology};
 use ringfort_node::membership::view;
+use ringfort_node::monotonic_clock;
+use ringfort_node::notify::on_slot_map_change;
 
 use super::ControlPlane;
 
@@ -38,7 +41,27 @@ impl ControlPlane {
             next = (*shown).clone();
             next.incoming = incoming.unwrap_or_default();
         }
-        self.shared.view.publish(next);
+        // A node without cluster clients has shown its maps to nobody, unless it has restarted.
+        next.history = shown.history.clone();
+        if self.shared.has_cluster_clients.load(Relaxed) {
+            next.note_changes(&shown, monotonic_clock().0);
+        }
+        if self.shared.health.has_restarted() {
+            next.history
+                .changed_at_us
+                .get_or_insert(monotonic_clock().0);
+        }
+        let (is_outdated, has_new_master) = (
+            next.history.generation > shown.history.generation,
+            next.has_new_master(&shown),
+        );
+        if self.shared.view.publish(next) && is_outdated {
+            for worker in 0..self.shared.workers() {
+                self.shared.task(worker, move |there| {
+                    on_slot_map_change(there, has_new_master)
+                });
+            }
+        }
     }
 
     /// The nodes that are unreachable, impaired or stopping. This node knows that sooner than the meta leader.

@@ -1,14 +1,16 @@
 //! The errors of the cluster port: MOVED, CROSSSLOT, and what Redis Cluster does not allow.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::slot_of;
 
 use ringfort_commands::cluster::{port, view::RedisClusterView};
-use ringfort_commands::{for_each_key, Flags, Registered, Session, Spread};
+use ringfort_commands::{for_each_key, Coverage, Flags, KnownSlotMap, Registered, Session, Spread};
 use ringfort_protocol::Args;
 
 use crate::membership::view::ViewReader;
+use crate::os::clock::monotonic_clock;
 use crate::state::NodeState;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -19,6 +21,9 @@ const MAP_CHANGED: &str =
     "CLUSTERDOWN the slot map has changed; the command was not applied: reload the map and retry";
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
+/// For this long after a change of the map, a client on a new connection may still hold the old one.
+const OLD_MAP_US: u64 = 600_000_000;
+
 /// The hash slots of a command's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slots {
@@ -27,9 +32,26 @@ pub(crate) enum Slots {
     Several,
 }
 
+impl NodeState {
+    #[inline]
+    pub(crate) fn note_cluster_client(&self) {
+        if !self.has_cluster_clients.load(Relaxed) {
+            self.has_cluster_clients.store(true, Relaxed);
+        }
+    }
+
+    /// Records the slot map at the time at which a cluster client connects.
+    pub fn note_connection(&self, session: &mut Session) {
+        if session.is_cluster {
+            self.note_cluster_client();
+            session.slot_map = KnownSlotMap::Connected(self.view.current().history.generation);
+        }
+    }
+}
+
 impl ViewReader {
-    /// The error for a command on all keys, if any. A client sends it to the masters that it knows, so it is told once
-    /// that those have changed.
+    /// Sets the coverage of a command on all keys, or returns its error. A client sends it to the masters of a map that may be
+    /// outdated (docs/design.md, "The slot map").
     pub(crate) fn refusal_for_all_keys(
         &mut self,
         shared: &NodeState,
@@ -45,11 +67,34 @@ impl ViewReader {
             return None;
         }
         let view = self.current(&shared.view);
-        let known = std::mem::replace(&mut session.slot_map_generation, view.generation);
-        match view.own_master() {
-            Some(_) => command.is_write.then_some(READ_ONLY),
-            None => (known != view.generation).then_some(MAP_CHANGED),
+        if view.own_master().is_some() {
+            return command.is_write.then_some(READ_ONLY);
         }
+        let (history, name) = (&view.history, command.command.name);
+        let is_recent = || {
+            history
+                .changed_at_us
+                .is_some_and(|it| monotonic_clock().0 < it + OLD_MAP_US)
+        };
+        let (is_outdated, is_in_doubt) = match session.slot_map {
+            KnownSlotMap::Shown(known) if known == history.generation => (false, false),
+            KnownSlotMap::Connected(known) if known == history.generation => (false, is_recent()),
+            _ => (true, true),
+        };
+        session.coverage = match () {
+            () if !is_in_doubt || matches!(name, "DBSIZE" | "RANDOMKEY") => Coverage::Own,
+            () if command.is_write => Coverage::All,
+            () => Coverage::Former,
+        };
+        // These must not cover too much either.
+        if !is_outdated || !matches!(name, "DBSIZE" | "KEYS") {
+            return None;
+        }
+        // A client that only retries usually reloads its map when it has to reconnect.
+        session.close_after_reply |=
+            std::mem::replace(&mut session.slot_map, KnownSlotMap::Outdated)
+                == KnownSlotMap::Outdated;
+        Some(MAP_CHANGED)
     }
 
     /// The error that a command gets on the cluster port, if any.
@@ -85,7 +130,7 @@ impl ViewReader {
 
 impl Slots {
     /// The slots of a command's shard channels. Publishing and subscribing go to the slot's master.
-    /// A subscription outlives a change of master, so any node can end it.
+    /// Any node can end a subscription, because the client may not know yet that the former master has ended it.
     #[cold]
     fn of_channels(command: &Registered, args: &Args) -> Self {
         let channels = match command.command.name {

@@ -4,9 +4,11 @@
 //! RF.SLOTKEYS slots cursor [pattern]      the slots and the cursor, which is a hash, are in bincode
 //! reply: head name...                     names only for a pattern
 //! ```
+//!
+//! Without a pattern, the keys are not read. The next cursor stays 0 until the keyspace has counted them by slot.
 
 use bincode::{Decode, Encode};
-use ringfort_cluster::{codec, SlotSet};
+use ringfort_cluster::{codec, slot_of, SlotSet};
 use ringfort_commands::internal::SLOT_KEYS;
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Reply};
@@ -51,10 +53,16 @@ impl GroupReplica {
             next_cursor: Some(cursor),
             ..PageHead::default()
         };
-        let (mut names, mut seen) = (Vec::new(), 0);
+        let (mut names, mut seen, is_count) = (Vec::new(), 0, pattern.is_none() && cursor == 0);
+        if let Some(counts) = is_count
+            .then(|| keyspace.count_in(slots.ranges(), |key| slot_of(key).0))
+            .flatten()
+        {
+            (head.count, head.next_cursor) = (counts.keys, None);
+        }
         while let Some(cursor) = head
             .next_cursor
-            .filter(|_| seen < scaled(PAGE_KEYS) && names.len() < PAGE_BYTES)
+            .filter(|_| !is_count && seen < scaled(PAGE_KEYS) && names.len() < PAGE_BYTES)
         {
             head.next_cursor = keyspace.scan(cursor, 1, call.now, |key, _| {
                 seen += 1;

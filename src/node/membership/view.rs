@@ -22,10 +22,9 @@ pub type ViewCell = Versioned<RedisClusterView>;
 pub type ViewReader = VersionedReader<RedisClusterView>;
 
 impl ViewCell {
-    /// Replaces the view and sets its generation, unless it is the same or has an older epoch. Returns whether it did.
-    pub fn publish(&self, mut view: RedisClusterView) -> bool {
+    /// Replaces the view, unless it is the same or has an older epoch. Returns whether it did.
+    pub fn publish(&self, view: RedisClusterView) -> bool {
         self.update(|old| {
-            view.generation = old.generation + u64::from(view.outdates(old));
             (view.epoch >= old.epoch && view != **old).then(|| (Arc::new(view), self.version() + 1))
         })
     }

@@ -6,6 +6,7 @@
 use ringfort_cluster::{codec, GroupId, MapVersion, SlotSet, SLOTS};
 use ringfort_commands::audit::flush_of;
 use ringfort_commands::internal::PURGE;
+use ringfort_commands::Coverage;
 use ringfort_protocol::replies::{integer, strings, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Reply};
 
@@ -57,12 +58,19 @@ struct Visit {
 
 /// The slots that a command on all keys covers for this caller, unless those are all.
 pub(super) fn own_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
-    let view = caller.is_cluster.then(|| cx.shared.view.current())?;
-    let slots: SlotSet = view
-        .covered()
+    let view = (caller.is_cluster && caller.coverage != Coverage::All)
+        .then(|| cx.shared.view.current())?;
+    let former = view
+        .history
+        .former_slots
         .iter()
-        .map(|it| (it.first, it.last))
-        .collect();
+        .filter(|_| caller.coverage == Coverage::Former);
+    let slots = SlotSet::from_iter(
+        view.covered()
+            .iter()
+            .chain(former)
+            .map(|it| (it.first, it.last)),
+    );
     (slots.len() < SLOTS.into()).then_some(slots)
 }
 

@@ -25,7 +25,7 @@ use crate::peer::PeerWorker;
 use crate::reply::io::{ChangedBy, Message, Published};
 use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
-use crate::request::target::ReplyTo;
+use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver, GAPS_SINCE};
 use pubsub::{PubSub, PubsubAction};
 use tracking::{Caches, KeyChanges, TrackingAction};
@@ -55,10 +55,8 @@ impl Notifier {
             Some(shared) => cx.io.push_shared(conn, shared),
             None => cx.io.push(conn, bytes),
         };
-        let outdated = self
-            .pubsub
+        self.pubsub
             .deliver(published, cx.view.current(&cx.shared.view), send);
-        outdated.into_iter().for_each(|conn| cx.io.hang_up(conn));
     }
 }
 
@@ -193,8 +191,29 @@ fn report_gap(worker: &mut impl NotifyHost, to: Receiver) -> bool {
 
 /// Closes the connections of this worker that have missed messages, so that they resubscribe.
 pub(crate) fn disconnect_subscribers(worker: &mut impl NotifyHost, gap: &Gap) {
+    let affected = worker.notifier().0.pubsub.affected_by(gap);
+    disconnect(worker, affected);
+}
+
+/// This node has lost slots. If there is a new master, the cluster clients that wait for keyspace events have not subscribed there.
+pub fn on_slot_map_change(worker: &mut impl NotifyHost, has_new_master: bool) {
+    let (notifier, LinkContext { cx, .. }) = worker.notifier();
+    let view = cx.shared.view.current();
+    notifier
+        .pubsub
+        .end_misplaced(&view, |conn, bytes| cx.io.push(conn, bytes));
+    cx.flush_wanted = true;
+    let misses_events = has_new_master && cx.live.notify_keyspace_events != 0;
+    let affected = if misses_events {
+        notifier.pubsub.event_clients()
+    } else {
+        Vec::new()
+    };
+    disconnect(worker, affected);
+}
+
+fn disconnect(worker: &mut impl NotifyHost, affected: Vec<(u64, ConnKey)>) {
     let (notifier, links) = worker.notifier();
-    let affected = notifier.pubsub.affected_by(gap);
     if !affected.is_empty() {
         let clients = affected.len();
         tracing::warn!(

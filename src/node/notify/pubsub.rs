@@ -23,7 +23,7 @@ use std::sync::Arc;
 use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::{ClientReach, Session, Topic};
-use ringfort_protocol::Proto;
+use ringfort_protocol::{Proto, Reply};
 
 use super::gaps::Gap;
 use super::wire::NotifyRecord;
@@ -163,12 +163,7 @@ impl PubSub {
             let Some(conn) = conn() else {
                 return false;
             };
-            subscribers.add(
-                session.id,
-                conn,
-                session.proto,
-                session.is_cluster.then_some(session.slot_map_generation),
-            );
+            subscribers.add(session.id, conn, session.proto, session.is_cluster);
         }
         let is_new = self.announce(topic, subscribers.subscribe(session.id, topic, name));
         self.has_new_subscriber
@@ -301,13 +296,41 @@ impl PubSub {
         self.subscribers.borrow().affected_by(gap)
     }
 
+    pub fn count_of(&self, client: u64, topic: Topic) -> u32 {
+        self.subscribers.borrow().count_of(client, topic)
+    }
+
+    /// See [`Subscribers::event_clients`].
+    pub(super) fn event_clients(&self) -> Vec<(u64, ConnKey)> {
+        self.subscribers.borrow().event_clients()
+    }
+
+    /// Ends the shard subscriptions of cluster clients in slots that this node has lost, and tells the clients, as Redis does.
+    pub(super) fn end_misplaced(
+        &self,
+        view: &RedisClusterView,
+        mut send: impl FnMut(ConnKey, &[u8]),
+    ) {
+        let misplaced = self.subscribers.borrow().misplaced(view);
+        for (client, conn, proto, name) in misplaced {
+            self.unsubscribe(client, Topic::ShardChannel, &name);
+            let mut bytes = Vec::new();
+            let mut reply = Reply::new(&mut bytes, proto);
+            reply.push(3);
+            reply.bulk(b"sunsubscribe");
+            reply.bulk(&name);
+            reply.int(self.count_of(client, Topic::ShardChannel).into());
+            send(conn, &bytes);
+        }
+    }
+
     /// See [`Subscribers::deliver`].
     pub(super) fn deliver(
         &self,
         published: &Published,
         view: &RedisClusterView,
         send: impl FnMut(ConnKey, &[u8]),
-    ) -> Vec<ConnKey> {
-        self.subscribers.borrow().deliver(published, view, send)
+    ) {
+        self.subscribers.borrow().deliver(published, view, send);
     }
 }

@@ -1,6 +1,6 @@
 //! The client's options that affect how a command runs.
 
-use ringfort_commands::Session;
+use ringfort_commands::{Coverage, Session};
 use ringfort_protocol::Proto;
 
 /// The default is the node itself.
@@ -11,6 +11,7 @@ pub struct Caller {
     pub untouched: bool,
     /// It is on the cluster port, where commands over all keys cover only this node's slots.
     pub is_cluster: bool,
+    pub coverage: Coverage,
     /// The client has sent nothing after this command so far.
     pub is_last: bool,
     /// It only reads, and its connection has no other command in flight until it is answered.
@@ -27,6 +28,7 @@ impl Caller {
             proto: session.proto,
             untouched: session.no_touch,
             is_cluster: session.is_cluster,
+            coverage: session.coverage,
             author: session.author(),
             ..Self::default()
         }

@@ -81,6 +81,8 @@ pub struct NodeState {
     pub topology: TopologyCell,
     pub(crate) joins: joins::JoinBoard,
     pub view: ViewCell,
+    /// Whether a client has ever connected to the cluster port.
+    pub has_cluster_clients: AtomicBool,
     /// The last known leaders, as a hint.
     pub leaders: Versioned<Leaders>,
     cluster_state: OnceLock<Arc<StateKeeper>>,
@@ -135,6 +137,7 @@ impl NodeState {
             topology,
             joins: Default::default(),
             view: ViewCell::default(),
+            has_cluster_clients: false.into(),
             leaders: Versioned::default(),
             cluster_state: OnceLock::new(),
             leadership: Leadership::default(),

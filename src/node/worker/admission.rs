@@ -4,7 +4,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use ringfort_commands::by_http::http_refusal;
 use ringfort_commands::framework::gate;
-use ringfort_commands::{registry, Registered, ReplyMode, Session, SessionCheck, SessionChecks};
+use ringfort_commands::{
+    registry, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
+};
 use ringfort_protocol::Args;
 
 use super::{follower_reads, Worker};
@@ -66,8 +68,20 @@ impl UncheckedCall<'_> {
             (SessionCheck::Gate, Some(it)) => refusal = gate::refusal(it.command, session, host),
             (SessionCheck::Http, Some(it)) => refusal = http_refusal(it, args),
             (SessionCheck::Rights, Some(it)) => refusal = gate::denial(it, args, session, host),
-            (SessionCheck::Subscriber, Some(it)) => refusal = gate::subscriber_refusal(it, session),
+            (SessionCheck::Subscriber, Some(it)) => {
+                // The node ends the shard subscriptions of slots that it loses.
+                if session.is_cluster {
+                    session.subscribed.shard_channels = host
+                        .notifier
+                        .pubsub
+                        .count_of(session.id, Topic::ShardChannel);
+                    session.is_changed = true;
+                }
+                refusal = gate::subscriber_refusal(it, session);
+            }
             (SessionCheck::Slot, Some(command)) => {
+                // It may have connected while the node was starting.
+                cx.shared.note_cluster_client();
                 let is_tls = session.is_tls;
                 if let Some(error) = cx.view.misdirected(&cx.shared, command, args, is_tls) {
                     self.redirect(worker, &error, command);

@@ -131,7 +131,7 @@ impl Worker {
         conn: &OpenConn,
         raw_args: (&[u8], &[Span]),
         prepared: &PreparedCommand,
-        caller: Caller,
+        mut caller: Caller,
     ) {
         let args = || Args::new(raw_args.0, raw_args.1);
         self.cx.io.outbox(conn).sequencing = Sequencing::default();
@@ -161,6 +161,7 @@ impl Worker {
                 return call.reject_unknown(&mut self.cx);
             }
             wanted = call.wanted;
+            caller.coverage = session.coverage;
         }
         if let Some(command) = command {
             session.last_command = command.id;

@@ -162,6 +162,7 @@ impl KeyTable {
             segments: std::mem::take(&mut other.segments),
         };
         self.len += child.len;
+        self.census = Default::default();
         self.with_deadline += child.with_deadline;
         self.segments += child.segments;
         self.born_in = self.born_in.max(other.born_in);
@@ -186,6 +187,7 @@ impl KeyTable {
         (child.len, child.with_deadline) = (counts.len, counts.with_deadline);
         (child.segments, child.born_in) = (counts.segments, self.born_in);
         self.len -= child.len;
+        self.census = Default::default();
         self.with_deadline -= child.with_deadline;
         self.segments -= child.segments;
         child

@@ -87,6 +87,12 @@ fn each_master_covers_exactly_its_slots_wherever_the_leader_is() {
             assert_eq!(master.elements(&header), keys);
             let client = &mut master.client;
             assert_eq!(ask(client, &["DBSIZE"]), format!(":{}", keys.len()));
+            sleep(2 * SECOND);
+            let info = ask(client, &["INFO", "keyspace"]);
+            assert!(
+                info.contains(&format!("db0:keys={},", keys.len())),
+                "{info}"
+            );
             let key = ask(client, &["RANDOMKEY"]);
             assert!(keys.contains(&key), "{key}");
             assert_eq!(ask(client, &["FLUSHALL", "NOW"]), "-ERR syntax error");
@@ -159,17 +165,74 @@ fn each_master_publishes_the_events_of_its_slots() {
 }
 
 #[test]
-fn a_client_that_does_not_know_a_new_master_is_told_so() {
+fn a_client_that_does_not_know_a_new_master_misses_no_key() {
     simulated(|| {
         let cluster = TestCluster::start();
         let mut masters = masters(&cluster);
+        masters.iter_mut().for_each(Master::write_keys);
         cluster.start_node_with(3, &[]);
         sleep(30 * SECOND);
-        for Master { client, .. } in &mut masters {
-            assert!(ask(client, &["FLUSHALL"]).starts_with("-CLUSTERDOWN the slot map has changed"));
-            assert_eq!(own_slots(&ask(client, &["CLUSTER", "NODES"])).len(), 4096);
-            assert_eq!(ask(client, &["FLUSHALL"]), "+OK");
+        let reconnected = |at: usize| Master {
+            client: connect_to(cluster.members[at].cluster_port),
+            slots: masters[at].slots.clone(),
+        };
+        let mut reconnected = [0, 1, 2].map(reconnected);
+        for master in masters.iter_mut().chain(&mut reconnected) {
+            assert!(master.scan().is_superset(&master.keys()));
         }
+        let refuses = |it: &mut Master| {
+            ask(&mut it.client, &["DBSIZE"]).starts_with("-CLUSTERDOWN the slot map has changed")
+        };
+        assert!(
+            masters.iter_mut().all(refuses) && refuses(&mut masters[0]),
+            "a retry does not help"
+        );
+        let master = &mut masters[1];
+        master.slots = own_slots(&ask(&mut master.client, &["CLUSTER", "NODES"]));
+        assert_eq!(
+            ask(&mut master.client, &["DBSIZE"]),
+            format!(":{}", master.keys().len())
+        );
+        assert_eq!(master.scan(), master.keys());
+        reconnected
+            .iter_mut()
+            .for_each(|it| assert_eq!(ask(&mut it.client, &["FLUSHALL"]), "+OK"));
+        assert_eq!(cluster.ask(0, &["DBSIZE"]), ":0");
+    });
+}
+
+#[test]
+fn a_stand_in_has_a_new_epoch_and_ends_its_shard_subscriptions_when_the_master_returns() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        let [mut stand_in, _, failed] = masters(&cluster);
+        let epoch = |it: &mut Master| {
+            let info = ask(&mut it.client, &["CLUSTER", "INFO"]);
+            info.lines()
+                .find(|it| it.starts_with("cluster_my_epoch"))
+                .unwrap()
+                .to_owned()
+        };
+        let before = epoch(&mut stand_in);
+        cluster.kill(2);
+        sleep(SECOND / 2);
+        assert_ne!(epoch(&mut stand_in), before);
+        stand_in.slots = own_slots(&ask(&mut stand_in.client, &["CLUSTER", "NODES"]));
+        let channel = stand_in
+            .keys()
+            .intersection(&failed.keys())
+            .next()
+            .cloned()
+            .unwrap();
+        let header = ask(&mut stand_in.client, &["SSUBSCRIBE", &channel]);
+        stand_in.elements(&header);
+        cluster.start_node_with(2, &[]);
+        masters(&cluster);
+        assert_eq!(
+            [(); 4].map(|()| next_reply(&mut stand_in.client)),
+            ["*3", "sunsubscribe", &channel, ":0"]
+        );
+        assert_eq!(ask(&mut stand_in.client, &["PING"]), "+PONG");
     });
 }
 

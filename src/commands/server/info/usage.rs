@@ -192,7 +192,11 @@ pub fn databases(source: &Source, lines: &mut Lines) {
 }
 
 pub fn keyspace(source: &Source, lines: &mut Lines) {
-    for database in &source.report.databases {
+    let databases = match source.session.is_cluster && !source.host.cluster_view().covers_all() {
+        true => &source.report.own_databases,
+        false => &source.report.databases,
+    };
+    for database in databases {
         lines.put(
             &format!("db{}", database.number),
             format_args!(

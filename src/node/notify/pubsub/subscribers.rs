@@ -22,8 +22,7 @@ struct Subscriber {
     conn: ConnKey,
     proto: Proto,
     /// Clients of the cluster port subscribe on every node, so each node sends only the events of its slots.
-    /// This is the generation of the slot map that such a client knows.
-    slot_map: Option<u64>,
+    is_cluster: bool,
     /// By [`Topic`].
     names: [HashSet<Name>; 4],
 }
@@ -50,7 +49,7 @@ impl Subscribers {
     }
 
     /// Registers a connection before its first subscription.
-    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, slot_map: Option<u64>) {
+    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, is_cluster: bool) {
         let place = conn.place as usize;
         if self.subscribers.len() <= place {
             self.subscribers.resize_with(place + 1, || None);
@@ -59,7 +58,7 @@ impl Subscribers {
         self.subscribers[place] = Some(Box::new(Subscriber {
             conn,
             proto,
-            slot_map,
+            is_cluster,
             names: Default::default(),
         }));
     }
@@ -151,27 +150,73 @@ impl Subscribers {
         affected.collect()
     }
 
-    /// Calls `send` with the encoded message once for each matching subscription, as in Redis. Returns the
-    /// cluster clients that may have missed it because their slot map is outdated.
+    pub fn count_of(&self, client: u64, topic: Topic) -> u32 {
+        let subscriber = self
+            .places
+            .get(&client)
+            .and_then(|it| self.subscribers[*it as usize].as_ref());
+        subscriber.map_or(0, |it| it.names[topic as usize].len() as u32)
+    }
+
+    fn cluster_clients(&self) -> impl Iterator<Item = (u64, &Subscriber)> {
+        let all = self.places.iter().filter_map(|(client, place)| {
+            Some((*client, self.subscribers[*place as usize].as_deref()?))
+        });
+        all.filter(|it| it.1.is_cluster)
+    }
+
+    /// The shard subscriptions of cluster clients in slots that this node does not cover.
+    pub fn misplaced(&self, view: &RedisClusterView) -> Vec<(u64, ConnKey, Proto, Name)> {
+        let of_client = |(client, it): (u64, &Subscriber)| {
+            let names = it.names[Topic::ShardChannel as usize].iter();
+            let names =
+                names.filter(|name| !view.serves(slot_of(name).0) && view.own_master().is_none());
+            Vec::from_iter(names.map(|name| (client, it.conn, it.proto, name.clone())))
+        };
+        let mut all = Vec::from_iter(self.cluster_clients().flat_map(of_client));
+        all.sort_unstable_by(|one, other| (one.0, &one.3).cmp(&(other.0, &other.3)));
+        all
+    }
+
+    /// The cluster clients that may receive keyspace events.
+    pub fn event_clients(&self) -> Vec<(u64, ConnKey)> {
+        const PREFIX: &[u8] = b"__key";
+        let may_match = |pattern: &Name| {
+            let literal = pattern
+                .split(|it| b"*?[\\".contains(it))
+                .next()
+                .unwrap_or_default();
+            literal.starts_with(PREFIX) || PREFIX.starts_with(literal)
+        };
+        let hears = |it: &Subscriber| {
+            it.names[Topic::Channel as usize]
+                .iter()
+                .any(|it| it.starts_with(PREFIX))
+                || it.names[Topic::Pattern as usize].iter().any(may_match)
+        };
+        self.cluster_clients()
+            .filter(|it| hears(it.1))
+            .map(|it| (it.0, it.1.conn))
+            .collect()
+    }
+
+    /// Calls `send` with the encoded message once for each matching subscription, as in Redis.
     pub fn deliver(
         &self,
         published: &Published,
         view: &RedisClusterView,
         mut send: impl FnMut(ConnKey, &[u8]),
-    ) -> Vec<ConnKey> {
-        let mut outdated = Vec::new();
+    ) {
         let is_elsewhere = |key| !view.owns(slot_of(key).0) && view.own_master().is_none();
         let (topic, channel, message) = (published.topic, published.channel(), published.message());
         let mut send_to = |places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
             for subscriber in subscribers {
-                match subscriber.slot_map {
-                    Some(_) if published.is_of_other_node => continue,
-                    Some(known) if published.event_key().is_some_and(is_elsewhere) => {
-                        outdated.extend((known != view.generation).then_some(subscriber.conn));
-                        continue;
-                    }
-                    _ => {}
+                if subscriber.is_cluster
+                    && (published.is_of_other_node
+                        || published.event_key().is_some_and(is_elsewhere))
+                {
+                    continue;
                 }
                 // RESP2 and RESP3 differ only in the first byte. MONITOR lines are equal in both.
                 match subscriber.proto {
@@ -196,7 +241,6 @@ impl Subscribers {
                 send_to(places, encode(&[b"pmessage", pattern, channel, message]));
             }
         }
-        outdated
     }
 }
 
@@ -221,8 +265,8 @@ mod tests {
 
     fn two() -> Subscribers {
         let mut subscribers = Subscribers::default();
-        subscribers.add(11, conn(1), Proto::Resp2, None);
-        subscribers.add(14, conn(4), Proto::Resp3, Some(0));
+        subscribers.add(11, conn(1), Proto::Resp2, false);
+        subscribers.add(14, conn(4), Proto::Resp3, true);
         for (client, topic, name) in [
             (11, Topic::Channel, "a"),
             (14, Topic::Channel, "a"),
@@ -269,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_cluster_port_gets_no_events_of_other_slots_and_learns_of_a_new_map() {
-        let (mut subscribers, mut view, channel) =
+        let (mut subscribers, view, channel) =
             (two(), RedisClusterView::default(), b"__keyspace@0__:a");
         for client in [11, 14] {
             assert!(subscribers
@@ -281,15 +325,14 @@ mod tests {
                 Published::remote(Topic::Channel, channel, b"set"),
                 Vec::new(),
             );
-            let outdated = subscribers.deliver(&message, view, |conn, _| places.push(conn.place));
-            (places, outdated.len())
+            subscribers.deliver(&message, view, |conn, _| places.push(conn.place));
+            places
         };
-        assert_eq!(receivers(channel, &view), (vec![1], 0));
-        view.generation = 1;
-        assert_eq!(receivers(channel, &view), (vec![1], 1));
+        assert_eq!(receivers(channel, &view), [1]);
+        assert_eq!(subscribers.event_clients(), [(14, conn(4))]);
         assert_eq!(
             receivers(b"a", &view),
-            (vec![1, 4, 4], 0),
+            [1, 4, 4],
             "what clients publish reaches all"
         );
     }
