@@ -24,7 +24,7 @@ pub use resets::{Reset, ResetHistory};
 
 use crate::codec::{self, CodecError};
 use crate::group_map::Regroup;
-use crate::topology::{ClusterId, DesiredPlacement, Members, Node};
+use crate::topology::{ClusterId, DesiredPlacement, Layout, Members, Node};
 use crate::types::{Epoch, GroupId, MapVersion, ReplicaId, ShardId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -150,6 +150,8 @@ pub enum MetaCommand {
         number: u64,
         reply: Vec<u8>,
     },
+    /// Replaces the layout. Proposed from [`LAYOUT_SINCE`](crate::topology::LAYOUT_SINCE) on.
+    SetLayout(Layout),
 }
 
 /// The result of an accepted command.

@@ -3,6 +3,7 @@
 
 mod capacity;
 mod check;
+mod layout;
 mod leaders;
 mod masters;
 mod members;
@@ -15,6 +16,7 @@ mod survival;
 
 pub use check::TopologyError;
 pub(crate) use check::{metadata_fits, takes_reserve};
+pub use layout::{Layout, LayoutPart, LayoutReason, ShardPlace, LAYOUT_SINCE};
 pub use leaders::Leaders;
 pub use masters::MASTERS_SINCE;
 pub use node::{
@@ -93,6 +95,8 @@ const SCHEMA_WITH_INDEXES: u16 = 4;
 const SCHEMA_WITH_BASE: u16 = 5;
 /// The [`Receipts`], followed by a topology of one of those schemas, with its version.
 const SCHEMA_WITH_RECEIPTS: u16 = 6;
+/// The [`Layout`], followed by a topology of any earlier schema, with its version.
+const SCHEMA_WITH_LAYOUT: u16 = 7;
 
 /// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -138,6 +142,8 @@ pub struct Topology {
     /// Where the changes of `sharing` begin, once earlier ones are forgotten.
     pub map_base: Option<MapBase>,
     pub receipts: Receipts,
+    /// `None` until placement first moves a shard of a shared group. See [`Topology::layout`].
+    pub layout: Option<Layout>,
 }
 
 impl Topology {
@@ -211,6 +217,10 @@ impl Topology {
             () => SCHEMA,
         };
         let mut bytes = Vec::new();
+        if let Some(layout) = &self.layout {
+            codec::encode_into(&SCHEMA_WITH_LAYOUT, &mut bytes)?;
+            codec::encode_into(layout, &mut bytes)?;
+        }
         if self.receipts != Receipts::default() {
             codec::encode_into(&SCHEMA_WITH_RECEIPTS, &mut bytes)?;
             codec::encode_into(&self.receipts, &mut bytes)?;
@@ -239,16 +249,8 @@ impl Topology {
     /// # Errors
     /// If the input has an unknown schema version, is corrupt, or describes an invalid state.
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
-        let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
-        if schema != SCHEMA_WITH_RECEIPTS {
-            return Self::decode_after(Receipts::default(), bytes);
-        }
-        let (receipts, more) = codec::decode_prefix(&bytes[length..])?;
-        Self::decode_after(receipts, &bytes[length + more..])
-    }
-
-    /// Decodes what follows the receipts.
-    fn decode_after(receipts: Receipts, bytes: &[u8]) -> Result<Self, TopologyError> {
+        let (layout, bytes) = decode_optional(SCHEMA_WITH_LAYOUT, bytes)?;
+        let (receipts, bytes) = decode_optional(SCHEMA_WITH_RECEIPTS, bytes)?;
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         let (mut bytes, mut base) = (&bytes[length..], None);
         if schema == SCHEMA_WITH_BASE {
@@ -302,11 +304,25 @@ impl Topology {
             splitting,
             sharing,
             map_base,
-            receipts,
+            receipts: receipts.unwrap_or_default(),
+            layout,
         };
         topology.check()?;
         Ok(topology)
     }
+}
+
+/// The value after the schema version, if that is `schema`, and the remaining bytes.
+fn decode_optional<T: Decode<()>>(
+    schema: u16,
+    bytes: &[u8],
+) -> Result<(Option<T>, &[u8]), CodecError> {
+    let (found, length) = codec::decode_prefix::<u16>(bytes)?;
+    if found != schema {
+        return Ok((None, bytes));
+    }
+    let (value, more) = codec::decode_prefix(&bytes[length..])?;
+    Ok((Some(value), &bytes[length + more..]))
 }
 
 #[cfg(test)]

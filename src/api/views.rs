@@ -38,6 +38,9 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub survival: Option<SurvivalView>,
     pub moves: MovesView,
+    /// Why replicas move, or groups are divided or joined. Omitted at rest, and by older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout_change: Option<String>,
     /// The split in progress. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub splitting: Option<SplitView>,

@@ -19,6 +19,8 @@ const LIMITS_SETTLE_US: u64 = 5_000_000;
 #[derive(Debug, Default)]
 pub(super) struct CapacityState {
     pub history: History,
+    /// See [`Usage::shard_bytes`].
+    pub shard_bytes: Vec<u64>,
     pub limit_changed_at: Option<Monotonic>,
     measured_at: Option<Monotonic>,
     /// As of the last decision.
@@ -55,6 +57,11 @@ impl Controller {
         }
         let usage = Some(usage);
         Measured { usage, weights }
+    }
+
+    /// Records the size of each shard, as far as samples have shown it.
+    pub fn set_shard_bytes(&mut self, bytes: Vec<u64>) {
+        self.capacity.shard_bytes = bytes;
     }
 
     /// The replicas for which no node has room, as of the last tick.

@@ -3,7 +3,7 @@
 
 use super::capacity::Measured;
 use super::{Controller, ControllerAction, NodeReport, Seen};
-use crate::placement::{counted_on, given_up, LeaderPreference, Observed};
+use crate::placement::{counted_on, given_up, LayoutJob, LeaderPreference, Observed};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic};
 use ringfort_cluster::NodeId;
@@ -22,6 +22,7 @@ pub(super) struct DecisionInputs {
     held: BTreeSet<GroupId>,
     pub followers_only: BTreeSet<NodeId>,
     pub preference: LeaderPreference,
+    pub wants_groups_by_master: bool,
     is_rebalancing: bool,
 }
 
@@ -33,6 +34,7 @@ pub(super) struct Decided {
     pub measured: Measured,
     pub seen: Seen,
     pub actions: Vec<ControllerAction>,
+    pub job: Option<LayoutJob>,
     /// There is nothing more to move.
     pub is_even: bool,
 }
@@ -58,6 +60,7 @@ impl Controller {
             held: self.held.keys().copied().collect(),
             followers_only: self.followers_only(topology, now),
             preference: self.leaders.preference.clone(),
+            wants_groups_by_master: self.leaders.cluster_writes.applies,
             is_rebalancing: self.rebalancing.is_some(),
         }
     }

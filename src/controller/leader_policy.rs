@@ -4,12 +4,12 @@
 use super::cluster_writes::ClusterWrites;
 use super::writer::{ClusterTraffic, Traffic, WriterState, WriterTracker};
 use super::Controller;
-use crate::placement::LeaderPreference;
+use crate::placement::{masters_of_groups, LeaderPreference};
 use ringfort_cluster::topology::MASTERS_SINCE;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::types::Monotonic;
-use ringfort_cluster::NodeId;
-use std::collections::BTreeSet;
+use ringfort_cluster::{Epoch, GroupId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The first semantics version in which nodes report their traffic and a [`LeaderPolicy`] applies.
 pub const LEADER_POLICY_SINCE: u32 = 8;
@@ -40,6 +40,8 @@ pub(super) struct PolicyState {
     impaired: BTreeSet<NodeId>,
     pub tracker: WriterTracker,
     pub cluster_writes: ClusterWrites,
+    /// The master of each group in the topology of this epoch. Empty while groups with different masters may be joined.
+    pub masters: (Epoch, BTreeMap<GroupId, NodeId>),
     /// As of the last tick.
     pub preference: LeaderPreference,
     reasons: LeaderReasons,
@@ -110,16 +112,28 @@ impl Controller {
             && topology.semantics >= MASTERS_SINCE.into()
             && state.tracker.preferred().is_none_or(|it| !it.attracts)
         {
-            true => state.cluster_writes.update(&traffic, topology, now),
+            true => state.cluster_writes.update(&traffic, now),
             false => state.cluster_writes = ClusterWrites::default(),
         }
-        let masters = state.cluster_writes.leaders();
+        let is_by_master = state.cluster_writes.applies
+            || topology.layout().is_some_and(|it| it.has_groups_by_master);
+        if !is_by_master && !state.cluster_writes.is_likely() {
+            state.masters = Default::default();
+        } else if state.masters.0 != topology.epoch {
+            state.masters = (topology.epoch, masters_of_groups(topology));
+        }
+        let writer = state.tracker.preferred();
+        let masters = match state.cluster_writes.applies
+            || is_by_master && zone.is_empty() && writer.is_none()
+        {
+            true => state.masters.1.clone(),
+            false => BTreeMap::new(),
+        };
         state.reasons = LeaderReasons {
-            follows_masters: !masters.is_empty(),
+            follows_masters: state.cluster_writes.applies,
             zone: policy.zone.map(|name| (name, !zone.is_empty())),
             writer: state.tracker.state(),
         };
-        let writer = state.tracker.preferred();
         state.preference = LeaderPreference {
             zone,
             writer,

@@ -15,12 +15,10 @@ pub mod bootstrap;
 mod capacity;
 mod clocks;
 mod cluster_writes;
-mod consolidating;
 mod delta;
 mod disk_room;
 mod inputs;
 mod leader_policy;
-mod load_divisions;
 mod measure;
 mod order;
 pub mod placement;
@@ -52,8 +50,8 @@ pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
 use crate::placement::{
-    continue_plan, given_up, plan_with_reservations, GroupSeen, Observed, PendingMoves,
-    PlacementLimits, PlacementStep,
+    given_up, plan_placement, plan_with_reservations, GroupSeen, LayoutJob, Observed,
+    PlacementLimits, PlacementStep, Planned,
 };
 use capacity::Measured;
 use inputs::{Decided, DecisionInputs};
@@ -88,8 +86,6 @@ pub struct ControllerLimits {
     pub rebalance_us_max: u64,
     /// The group map remembers at least this many divisions and joins, and forgets at least as many at a time.
     pub changes_kept: u32,
-    /// Replica sets are consolidated once no replica has moved for this long, so that nodes which are added in a row cause it only once.
-    pub consolidate_after_us: u64,
 }
 
 impl Default for ControllerLimits {
@@ -104,7 +100,6 @@ impl Default for ControllerLimits {
             hold_leader_us: 600_000_000,
             rebalance_us_max: 3_600_000_000,
             changes_kept: 64,
-            consolidate_after_us: 30_000_000,
         }
     }
 }
@@ -160,8 +155,6 @@ pub struct Controller {
     leaders: leader_policy::PolicyState,
     capacity: capacity::CapacityState,
     regroup: regroup::RegroupState,
-    pending_moves: PendingMoves,
-    consolidation: consolidating::ConsolidationState,
 }
 
 /// Each group's state and term, as reported by its newest leader.
@@ -193,8 +186,6 @@ impl Controller {
             leaders: leader_policy::PolicyState::default(),
             capacity: capacity::CapacityState::default(),
             regroup: regroup::RegroupState::default(),
-            pending_moves: PendingMoves::default(),
-            consolidation: consolidating::ConsolidationState::default(),
         }
     }
 
@@ -283,7 +274,6 @@ impl Controller {
         self.rebalancing
             .take_if(|begun| now.since_us(*begun) >= timeout_us);
         self.update_leader_preference(now, topology);
-        self.consider_consolidation(now, topology);
         let inputs = self.inputs(now, since, topology);
         // Usually nothing has changed. The last decision then still holds, and only its actions that had no effect are
         // repeated.
@@ -330,22 +320,21 @@ impl Controller {
             held_leaders: self.held.keys().copied().collect(),
             followers_only: inputs.followers_only.clone(),
             preference: inputs.preference.clone(),
+            wants_groups_by_master: inputs.wants_groups_by_master,
+            defers_search: true,
             usage: measured.usage,
         };
         let mut limits = self.limits.placement;
         // A new controller places nothing before it knows the limits of the nodes that are up.
         let awaits_limits = observed.silent_ticks.len() < topology.nodes.len()
             && self.reports.values().any(|heard| heard.usage.is_some());
-        let (desired, shortage) = match self.consolidate(topology, &observed) {
-            Some(commands) => (commands, Default::default()),
-            None if awaits_limits => Default::default(),
-            None => continue_plan(
-                &mut self.pending_moves,
-                topology,
-                &observed,
-                &limits,
-                self.rebalancing.is_some(),
-            ),
+        let Planned {
+            commands: desired,
+            shortage,
+            job,
+        } = match awaits_limits {
+            true => Planned::default(),
+            false => plan_placement(topology, &observed, &limits, self.rebalancing.is_some()),
         };
         self.capacity.shortage = shortage;
         if self.rebalancing.is_some() {
@@ -364,7 +353,10 @@ impl Controller {
         let all_heard = topology
             .places()
             .all(|(group, _)| observed.groups.contains_key(&group));
-        let is_placed = desired.is_empty() && topology.pending_child().is_none() && !awaits_limits;
+        let is_placed = desired.is_empty()
+            && job.is_none()
+            && topology.pending_child().is_none()
+            && !awaits_limits;
         let is_even = is_placed && steps.is_empty() && all_heard;
         let is_at_rest = is_placed
             && steps
@@ -398,8 +390,15 @@ impl Controller {
             },
             seen,
             actions,
+            job,
             is_even,
         }
+    }
+
+    /// The search that the last tick needs. The node runs one at a time on another thread, and proposes the result.
+    #[must_use]
+    pub fn layout_job(&self) -> Option<LayoutJob> {
+        self.decided.as_ref()?.job.clone()
     }
 
     /// The nodes that have been silent long enough to be replaced, if other nodes have room.

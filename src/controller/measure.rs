@@ -110,6 +110,9 @@ impl Controller {
         self.capacity
             .history
             .update(&mut usage, &sources, topology, now);
+        if usage.is_skewed {
+            usage.shard_bytes.clone_from(&self.capacity.shard_bytes);
+        }
         usage.nodes = self.capacities(topology, &usage.groups);
         Some(usage)
     }

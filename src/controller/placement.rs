@@ -10,7 +10,6 @@
 //!
 //! [`MetaCommand::Allot`]: ringfort_cluster::meta::MetaCommand::Allot
 
-mod consolidation;
 mod desired;
 mod forecast;
 mod grouping;
@@ -26,14 +25,15 @@ mod shares;
 mod steps;
 mod usage;
 
-pub(crate) use consolidation::Consolidation;
-pub use desired::{continue_plan, plan_desired, plan_desired_with_shortage, rebalance};
+pub use desired::{plan_desired, plan_desired_with_shortage, rebalance, LayoutJob};
+pub(crate) use desired::{plan_placement, Planned};
 pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,
     FORECAST_NODES_MAX,
 };
 pub(crate) use grouping::consolidate;
-pub use grouping::{divide, halve, next_join, PendingMoves};
+pub use grouping::{halve, masters_of_groups, next_join};
+pub use layout::shard_view;
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;
 pub use propose::{propose, Candidate};
@@ -60,6 +60,10 @@ pub struct Observed {
     pub followers_only: BTreeSet<NodeId>,
     /// Nodes that should lead before others.
     pub preference: LeaderPreference,
+    /// Each master is to have groups of its own, whatever the layout says.
+    pub wants_groups_by_master: bool,
+    /// The caller must not be held up by the search for a layout, and runs a [`LayoutJob`] instead.
+    pub defers_search: bool,
     /// `None` if the nodes do not report usage. Replicas and leaders are then balanced by count, without capacity
     /// limits.
     pub usage: Option<Usage>,

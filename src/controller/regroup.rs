@@ -1,15 +1,13 @@
 //! Drives divisions and joins: orders the one that is under way when its replicas are ready, and ends it when one has
 //! applied it. Begins joins while placement is at rest, and retires and forgets their sources.
 
-use super::load_divisions::LoadDivisions;
-use super::writer::{SATURATED_PERCENT, SPARE_PERCENT};
-use super::{Controller, ControllerAction, Order, Seen, Task, Traffic};
-use crate::placement::{divide, halve, next_join};
+use super::{Controller, ControllerAction, Order, Seen, Task};
+use crate::placement::{halve, next_join};
 use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::topology::{Topology, FORGETTING_SINCE, SHARING_SINCE};
+use ringfort_cluster::topology::{DesiredPlacement, Topology, FORGETTING_SINCE, SHARING_SINCE};
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic, ReplicaId};
-use ringfort_cluster::{MapVersion, NodeId};
+use ringfort_cluster::{MapVersion, NodeId, Regroup};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Commands that were planned before a node knew of the split get at least this long to finish.
@@ -81,15 +79,12 @@ pub(super) struct RegroupState {
     pending: Option<Pending>,
     /// Since when no replica has been moving.
     pub at_rest_since: Option<Monotonic>,
-    load: LoadDivisions,
+    /// Why the controller began the change that leads from this version of the group map, unless it was for the layout.
+    reason: Option<(MapVersion, &'static str)>,
+    /// The last result of [`Controller::change_reason`] for the log, and its topology.
+    reported: (Epoch, Option<String>),
     /// The last search for a join that found none: the topology's epoch, and the time.
     searched: Option<(Epoch, Monotonic)>,
-}
-
-impl RegroupState {
-    pub fn shares_groups(&self) -> bool {
-        self.workers.is_some()
-    }
 }
 
 #[derive(Debug)]
@@ -107,6 +102,55 @@ impl Controller {
     /// With `Some`, shards come to share groups. The set has the numbers of workers that the nodes have.
     pub fn set_sharing(&mut self, workers: Option<BTreeSet<u16>>) {
         self.regroup.workers = workers;
+    }
+
+    /// [`Controller::change_reason`], if it differs from that of the last call.
+    pub fn new_change_reason(&mut self, topology: &Topology) -> Option<&str> {
+        if std::mem::replace(&mut self.regroup.reported.0, topology.epoch) == topology.epoch {
+            return None;
+        }
+        let reason = self.change_reason(topology);
+        let is_new =
+            std::mem::replace(&mut self.regroup.reported.1, reason) != self.regroup.reported.1;
+        self.regroup.reported.1.as_deref().filter(|_| is_new)
+    }
+
+    /// Why shards move or groups change, as a sentence. `None` at rest, and while replicas only catch up.
+    #[must_use]
+    pub fn change_reason(&self, topology: &Topology) -> Option<String> {
+        let is_on_its_way = |(group, desired): (GroupId, &DesiredPlacement)| {
+            let replicas = &topology.groups[group].replicas;
+            !desired
+                .nodes()
+                .all(|node| replicas.values().any(|it| it.node == node))
+                || replicas
+                    .values()
+                    .any(|it| !desired.nodes().any(|node| node == it.node))
+        };
+        let shards = || {
+            topology
+                .groups_of_shards()
+                .into_iter()
+                .zip(topology.desired_by_shard())
+        };
+        if let Some(layout) = topology.layout().filter(|_| shards().any(is_on_its_way)) {
+            return Some(format!("Replicas move because {}.", layout.reason));
+        }
+        let own = self
+            .regroup
+            .reason
+            .filter(|it| it.0 == topology.map_version());
+        let reason = own.map(|it| it.1);
+        Some(match topology.pending_regroup()?.change {
+            Regroup::Join { source, target } => format!(
+                "Group {source} joins group {target} because {}.",
+                reason.unwrap_or("they have the same nodes")
+            ),
+            Regroup::Divide { parent, .. } => format!(
+                "Group {parent} is divided because {}.",
+                reason.unwrap_or("its shards belong on different nodes or masters")
+            ),
+        })
     }
 
     /// Records the progress that came with a node's latest report.
@@ -129,19 +173,27 @@ impl Controller {
         topology: &Topology,
         seen: &Seen,
     ) -> Vec<ControllerAction> {
-        let for_load = self.divide_for_load(now, topology, seen);
         let action = if let Some((parent, child)) = topology.pending_child() {
             self.divide(now, topology, seen, parent, child)
         } else if let Some((source, target)) = topology.pending_join() {
             self.join(now, topology, seen, source, target)
         } else {
             self.regroup.pending = None;
-            self.divide_for_transfer(now, topology)
-                .or(for_load)
-                .or_else(|| self.divide_for_masters(now, topology))
-                .or_else(|| self.divide_for_disk(now, topology))
-                .or_else(|| self.begin_join(now, topology, seen))
-                .map(ControllerAction::Propose)
+            let begun = (self
+                .divide_for_transfer(now, topology)
+                .zip(Some("a node catches up on it in pieces")))
+            .or_else(|| {
+                self.divide_for_disk(now, topology)
+                    .zip(Some("it has outgrown a disk"))
+            })
+            .or_else(|| {
+                self.begin_join(now, topology, seen)
+                    .zip(Some("they have the same nodes"))
+            });
+            begun.map(|(command, reason)| {
+                self.regroup.reason = Some((topology.map_version(), reason));
+                ControllerAction::Propose(command)
+            })
         };
         action
             .into_iter()
@@ -231,72 +283,6 @@ impl Controller {
             })
     }
 
-    /// The masters change while replicas move, so this waits as a join does.
-    fn divide_for_masters(&self, now: Monotonic, topology: &Topology) -> Option<MetaCommand> {
-        (now.since_us(self.regroup.at_rest_since?) >= SHORT_REST_US)
-            .then(|| self.leaders.cluster_writes.division(topology))?
-    }
-
-    /// To be called on every tick.
-    fn divide_for_load(
-        &mut self,
-        now: Monotonic,
-        topology: &Topology,
-        seen: &Seen,
-    ) -> Option<MetaCommand> {
-        topology
-            .sharing
-            .as_ref()
-            .zip(self.regroup.workers.as_ref())?;
-        let traffic = self.traffic(now);
-        let saturated = self.saturated_group(now, topology, seen, &traffic.nodes);
-        let (group, parts) =
-            self.regroup
-                .load
-                .update(now, topology, traffic.commands, saturated)?;
-        seen.groups
-            .contains_key(&group)
-            .then(|| divide(topology, group, parts))?
-    }
-
-    /// The busiest group whose leader is out of CPU while another of its voters could lead, and has CPU to spare.
-    fn saturated_group(
-        &self,
-        now: Monotonic,
-        topology: &Topology,
-        seen: &Seen,
-        traffic: &BTreeMap<NodeId, Traffic>,
-    ) -> Option<GroupId> {
-        let busy = |node: &NodeId| traffic.get(node).map(|it| it.busy_percent);
-        traffic
-            .values()
-            .find(|it| it.busy_percent >= SATURATED_PERCENT)?;
-        let (preference, unfit) = (&self.leaders.preference, self.followers_only(topology, now));
-        let may_lead = |node: &NodeId| {
-            !unfit.contains(node) && (preference.zone.is_empty() || preference.zone.contains(node))
-        };
-        let is_saturated = |group: &GroupId| {
-            let (place, seen) = (topology.place(*group)?, seen.groups.get(group)?);
-            let leader = place.node_of(seen.leader)?;
-            // The pieces would stay on a node to which the leaders follow the writes.
-            let is_writer = preference.writer.is_some_and(|it| it.node == leader)
-                || !preference.masters.is_empty();
-            let mut voters = place.desired.voters.iter().filter(|it| may_lead(it));
-            Some(
-                !is_writer
-                    && busy(&leader)? >= SATURATED_PERCENT
-                    && voters.any(|it| busy(it).is_some_and(|it| it < SPARE_PERCENT)),
-            )
-        };
-        let loads = self
-            .group_loads(now)
-            .into_iter()
-            .filter(|it| is_saturated(&it.0) == Some(true));
-        loads
-            .max_by_key(|it| it.1.commands_per_sec())
-            .map(|it| it.0)
-    }
-
     fn begin_join(
         &mut self,
         now: Monotonic,
@@ -324,9 +310,8 @@ impl Controller {
             &seen.groups,
             |node| self.is_up(node, now),
             workers,
-            &self.regroup.load.divided(),
             |source, target| {
-                let master = |it| self.leaders.cluster_writes.master_of(it);
+                let master = |it| self.leaders.masters.1.get(&it);
                 master(source) == master(target) && self.disks_allow_join(source, target)
             },
         );

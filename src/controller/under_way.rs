@@ -15,6 +15,7 @@ enum About {
     Group(GroupId),
     Lost(GroupId, ringfort_cluster::ReplicaId),
     Desired(GroupId),
+    Layout,
     Semantics,
     Split,
     Regroup,
@@ -91,6 +92,7 @@ fn about(command: &MetaCommand) -> Option<About> {
     match command {
         MetaCommand::Update { node } => Some(About::Node(node.id)),
         MetaCommand::SetItem { name, .. } => Some(About::Item(name.clone())),
+        MetaCommand::SetLayout(_) => Some(About::Layout),
         MetaCommand::RaiseSemantics { .. } => Some(About::Semantics),
         MetaCommand::EndSplit { .. } | MetaCommand::EndJoin { .. } | MetaCommand::ShareGroups => {
             Some(About::Split)

@@ -24,9 +24,9 @@ const STAY: WriteThreshold = WriteThreshold {
 };
 const LEAVE_AFTER_US: u64 = 10_000_000;
 /// Below this utilization a node has CPU to spare.
-pub(super) const SPARE_PERCENT: u32 = 75;
+const SPARE_PERCENT: u32 = 75;
 /// The writer is overloaded after `OVERLOAD_AFTER_US` at this utilization.
-pub(super) const SATURATED_PERCENT: u32 = 90;
+const SATURATED_PERCENT: u32 = 90;
 const OVERLOAD_AFTER_US: u64 = 5_000_000;
 /// The time for the leaders to spread after an overload, and for the rates to show it.
 const SPREAD_US: u64 = 5_000_000;

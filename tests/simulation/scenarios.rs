@@ -17,7 +17,6 @@ mod joins;
 mod json;
 mod large_values;
 mod leader_placement;
-mod load_divisions;
 mod long_commands;
 mod one_shard;
 mod restarted_publisher;

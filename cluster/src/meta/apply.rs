@@ -58,6 +58,7 @@ impl Topology {
             MetaCommand::SetDesiredPlacements { placements } => {
                 self.set_desired_placements(placements)?
             }
+            MetaCommand::SetLayout(layout) => self.set_layout(layout)?,
             MetaCommand::Allot {
                 group: group_id,
                 node,

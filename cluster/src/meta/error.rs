@@ -60,6 +60,8 @@ pub enum MetaError {
     DesiredPlacementCount(usize),
     #[error("the desired placement of {} has no voter, too many nodes, or a duplicate node", .0.name())]
     InvalidDesiredPlacement(GroupId),
+    #[error("the layout does not give every slot one valid placement")]
+    InvalidLayout,
     #[error("the desired placement of {} does not include node {}", .0.name(), .1)]
     NotDesired(GroupId, NodeId),
     #[error("node {node} has replica {replica} of {} already", .group.name())]

@@ -3,8 +3,8 @@
 use super::apply::ApplyResult;
 use super::{MetaError, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{
-    DesiredPlacement, GroupPlacement, Members, PlacedReplica, Topology, META_GROUP, NODES_MAX,
-    REPLICAS_MAX, REPLICAS_OF_GROUP_MAX,
+    DesiredPlacement, GroupPlacement, Layout, Members, PlacedReplica, Topology, META_GROUP,
+    NODES_MAX, REPLICAS_MAX, REPLICAS_OF_GROUP_MAX,
 };
 use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
@@ -48,6 +48,13 @@ impl Topology {
             }
         }
         Ok(changed)
+    }
+
+    pub(super) fn set_layout(&mut self, layout: &Layout) -> ApplyResult {
+        if !layout.is_sound() {
+            return Err(MetaError::InvalidLayout);
+        }
+        Ok(self.layout.replace(layout.clone()).as_ref() != Some(layout))
     }
 
     pub(super) fn allot(

@@ -71,6 +71,10 @@ impl Topology {
             ),
             (self.has_sound_maps(), "splits"),
             (
+                self.layout.as_ref().is_none_or(super::Layout::is_sound),
+                "layout",
+            ),
+            (
                 (1..=NODES_MAX).contains(&self.nodes.len()),
                 "number of nodes",
             ),

@@ -1,5 +1,5 @@
-//! The node that cluster clients see as the master of each slot (docs/design.md, "The slot map"). It follows from the placement
-//! alone, so neither an election nor a division or join changes it.
+//! The node that cluster clients see as the master of each slot (docs/design.md, "The slot map"). The layout names it. Without one it
+//! follows from the desired placements, as in semantics version 10. Neither an election nor a division or join changes it.
 
 use super::Topology;
 use crate::slot::{ShardMap, SLOTS};
@@ -31,10 +31,41 @@ struct Load {
 }
 
 impl Topology {
-    /// All slots in ascending ranges, each with its master while all nodes are up and all moves are complete. Every node
-    /// is the master of an equal share of the slots that it votes for, in few pieces.
+    /// All slots in ascending ranges, each with its master while all nodes are up and all moves are complete.
     #[must_use]
     pub fn masters(&self) -> Vec<(SlotBounds, NodeId)> {
+        let ranges = self.masters_and_former().into_iter();
+        ranges.map(|(range, [master, _])| (range, master)).collect()
+    }
+
+    /// The master of each shard's first slot, in the order of the shards' ids.
+    #[must_use]
+    pub fn masters_by_shard(&self) -> Vec<NodeId> {
+        let masters = self.masters();
+        let master =
+            |Slot(slot)| Some(masters.get(masters.partition_point(|it| it.0 .1 < slot))?.1);
+        self.first_slots().into_iter().filter_map(master).collect()
+    }
+
+    fn masters_and_former(&self) -> Vec<(SlotBounds, [NodeId; 2])> {
+        let (Some(layout), Some(map)) = (
+            self.layout().filter(|_| self.has_shards_for_masters()),
+            self.shard_map(),
+        ) else {
+            let ranges = self.masters_by_placement().into_iter();
+            return ranges.map(|(range, master)| (range, [master; 2])).collect();
+        };
+        let places = map.iter().zip(layout.places(self));
+        let mut masters =
+            Vec::from_iter(places.filter_map(|(shard, it)| {
+                Some((map.bounds(shard)?, [it.master, it.former_master]))
+            }));
+        masters.sort_unstable();
+        masters
+    }
+
+    /// Every node is the master of an equal share of the slots that it votes for, in few pieces.
+    fn masters_by_placement(&self) -> Vec<(SlotBounds, NodeId)> {
         let mut classes = self.classes().unwrap_or_default();
         share_out(&mut classes);
         let masters = classes.iter().flat_map(|class| {
@@ -49,7 +80,7 @@ impl Topology {
         masters
     }
 
-    /// Like [`Topology::masters`], but other voters stand in for a node that is unavailable or has no vote yet. All nodes try
+    /// Like [`Topology::masters`], but the former master stands in for one that has no vote yet, and other voters for one that is unavailable. All nodes try
     /// them in the same order, so redirections cannot form a cycle even if they disagree on which are available.
     pub fn acting_masters(
         &self,
@@ -58,7 +89,7 @@ impl Topology {
         let Some(map) = self.group_map() else {
             return Vec::new();
         };
-        let acting = |(turn, (range, master)): (usize, (SlotBounds, NodeId))| {
+        let acting = |(turn, (range, [master, former])): (usize, (SlotBounds, [NodeId; 2]))| {
             let place = &self.groups[map.group_of(Slot(range.0))];
             let replicas = place
                 .members
@@ -70,6 +101,11 @@ impl Topology {
                     .filter(|it| !it.lost && self.nodes.contains_key(&it.node))
                     .map(|it| it.node),
             );
+            let master = if voters.contains(&master) || !voters.contains(&former) {
+                master
+            } else {
+                former
+            };
             voters.sort_unstable_by_key(|it| (*it != master, *it));
             let first = usize::from(voters.first() == Some(&master));
             let others = voters.len() - first;
@@ -85,7 +121,11 @@ impl Topology {
                     .unwrap_or(master),
             )
         };
-        self.masters().into_iter().enumerate().map(acting).collect()
+        self.masters_and_former()
+            .into_iter()
+            .enumerate()
+            .map(acting)
+            .collect()
     }
 
     /// Cuts at the founding shards, which a split does not change.

@@ -33,7 +33,7 @@ pub struct Members {
 }
 
 /// The nodes on which a group should be. Each list is sorted, and no node is in both.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct DesiredPlacement {
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
@@ -194,6 +194,12 @@ impl GroupPlacement {
         (self.replicas.iter())
             .find(|(_, replica)| replica.node == node && !replica.lost)
             .map(|(&id, _)| id)
+    }
+
+    /// Whether a node has lost its replica, which is still to be replaced.
+    #[must_use]
+    pub fn has_lost_on(&self, node: NodeId) -> bool {
+        self.replicas.values().any(|it| it.node == node && it.lost)
     }
 
     /// Whether a member, as last recorded, is on a node.

@@ -83,6 +83,7 @@ impl Topology {
             groups: self.groups_of_shards().into_iter().map(place).collect(),
             sharing: None,
             map_base: None,
+            layout: None,
             ..self.clone()
         }
     }

@@ -141,6 +141,12 @@ fn render(cluster: &ClusterView, cache: Option<CacheFigures>, paint: Paint) -> S
     text.push_str(&shards_line(cluster, paint));
     text.extend(survival_line(cluster, name));
     text.push_str(&format!("{}\n", moves_line(cluster)));
+    text.extend(
+        cluster
+            .layout_change
+            .iter()
+            .map(|it| format!("{}\n", clean(it))),
+    );
     text.extend(split_line(cluster).map(|line| line + "\n"));
     text.extend(groups_line(cluster));
     if let Some(placement) = &cluster.leader_placement {

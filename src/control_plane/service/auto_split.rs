@@ -115,6 +115,12 @@ impl ControlPlane {
             let step = cluster_stats.flatten().and_then(|mut stats| {
                 *wanted_sample =
                     shares.correct(now, (&mut stats, &topology.groups_of_shards()), &rules);
+                // The sizes from an earlier sample are better than none.
+                if wanted_sample.is_none_or(|it| it.measure != Measure::Bytes) {
+                    state
+                        .controller
+                        .set_shard_bytes(stats.shards.iter().map(|it| it.bytes).collect());
+                }
                 policy.step(now, &stats, &rules)
             });
             causes.retain(|(shard, measure), _| policy.is_watching(*shard, *measure));

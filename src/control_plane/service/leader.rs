@@ -57,6 +57,8 @@ pub(super) struct Leadership {
     pub lists: BTreeMap<NodeId, ReportLists>,
     /// The nodes with a topology push in flight.
     pushing: BTreeSet<NodeId>,
+    /// A search for a layout is running, or its result is being proposed.
+    is_searching: bool,
     /// The wall clock's offset from the steady clock at the last clock comparison.
     pub wall_ahead_ms: Option<i64>,
 }
@@ -130,6 +132,7 @@ impl ControlPlane {
                 acked: BTreeMap::new(),
                 lists: BTreeMap::new(),
                 pushing: BTreeSet::new(),
+                is_searching: false,
                 wall_ahead_ms: None,
             }
         });
@@ -216,6 +219,9 @@ impl ControlPlane {
                     .map_or("Leaders are balanced.", |it| &it.reason);
                 tracing::info!(reason, "leader placement changed");
             }
+            if let Some(reason) = state.controller.new_change_reason(&topology) {
+                tracing::info!(reason, "the layout changes");
+            }
             let nodes = topology.nodes.keys().copied();
             let down = nodes.filter(|id| !state.controller.is_up(*id, now));
             // Early in a term, a report shows that a node is up, but silence shows nothing.
@@ -241,9 +247,33 @@ impl ControlPlane {
                 ControllerAction::Order(order) => drop(spawn_local(self.clone().issue(order))),
             }
         }
+        self.search_layout();
         self.reset_lost_shards(&topology);
         self.reconcile_settings();
         self.push_topology();
+    }
+
+    /// Starts the search for a layout that the controller needs, unless one is running.
+    fn search_layout(self: &Rc<Self>) {
+        let job = self.as_leader(|state, _| {
+            let job = (!state.is_searching).then(|| state.controller.layout_job())??;
+            state.is_searching = true;
+            Some(job)
+        });
+        let (Some(job), plane, topology) = (job.flatten(), self.clone(), self.topology()) else {
+            return;
+        };
+        spawn_local(async move {
+            let found = tokio::task::spawn_blocking(move || job.run()).await;
+            if let Some(command) = found
+                .ok()
+                .flatten()
+                .filter(|_| plane.topology().layout == topology.layout)
+            {
+                plane.propose(&command).await;
+            }
+            plane.as_leader(|state, _| state.is_searching = false);
+        });
     }
 
     /// Proposes a command to the meta group and waits for the outcome.
@@ -369,6 +399,7 @@ fn redacted(command: &MetaCommand) -> String {
             let names: Vec<&String> = items.iter().map(|(name, _)| name).collect();
             format!("SetItems {map:?} {names:?}")
         }
+        MetaCommand::SetLayout(layout) => format!("SetLayout {:?}", layout.reason),
         command => format!("{command:?}"),
     }
 }

@@ -1,16 +1,17 @@
-//! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
+//! Brings the stored desired placements of the groups, including their voters, into line with the desired layout. Does not plan the
+//! steps to get there.
 
-use super::grouping::{follow_shards, halve, PendingMoves};
-use super::propose::{propose_bounded, propose_with, Search, CHAINS_MAX};
+use super::grouping::{follow_shards, halve};
+use super::layout::{desired_layout, resume, shard_view};
+use super::propose::{propose_bounded, propose_with, Proposal, CHAINS_MAX};
 use super::room::Ledger;
-use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage, Usage};
+use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use ringfort_cluster::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
 use ringfort_cluster::topology::{
-    DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP, REPLICAS_MAX,
+    DesiredPlacement, GroupPlacement, Layout, Node, Topology, META_GROUP, REPLICAS_MAX,
 };
 use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The meta group has as many voters as a shard, but at least this many if there are enough nodes.
@@ -25,10 +26,6 @@ const CHAINS_OF_REBALANCE_MAX: usize = 1 << 16;
 
 /// The maximum number of rounds in which voters and learners swap roles.
 const VOTE_ROUNDS_MAX: usize = 64;
-
-/// A plan for up to this many shards is made in up to this many rounds; see [`adopt_largest_move`].
-const REFINED_SHARDS_MAX: usize = 1024;
-const REFINEMENTS_MAX: usize = 16;
 
 /// Returns the commands that update the stored desired placements, or none if they are up to date.
 ///
@@ -63,74 +60,168 @@ pub fn plan_desired_with_shortage(
     limits: &PlacementLimits,
     is_rebalancing: bool,
 ) -> (Vec<MetaCommand>, Shortage) {
-    continue_plan(
-        &mut PendingMoves::default(),
-        topology,
-        observed,
-        limits,
-        is_rebalancing,
-    )
+    let planned = plan_placement(topology, observed, limits, is_rebalancing);
+    (planned.commands, planned.shortage)
 }
 
-/// [`plan_desired_with_shortage`], which goes on from the moves that the last call has left in `pending`.
-#[must_use]
-pub fn continue_plan(
-    pending: &mut PendingMoves,
+#[derive(Default)]
+pub(crate) struct Planned {
+    pub commands: Vec<MetaCommand>,
+    pub shortage: Shortage,
+    /// The search was [deferred](Observed::defers_search). Until its result is stored, the groups keep their desired placements.
+    pub job: Option<LayoutJob>,
+}
+
+/// The search for a layout, which takes too long for a thread that serves clients.
+#[derive(Debug, Clone)]
+pub struct LayoutJob {
+    topology: Topology,
+    observed: Observed,
+    limits: PlacementLimits,
+    is_rebalancing: bool,
+}
+
+impl LayoutJob {
+    /// The command that stores the layout.
+    #[must_use]
+    pub fn run(&self) -> Option<MetaCommand> {
+        let mut commands = plan_placement(
+            &self.topology,
+            &self.observed,
+            &self.limits,
+            self.is_rebalancing,
+        )
+        .commands
+        .into_iter();
+        commands.find(|it| matches!(it, MetaCommand::SetLayout(_)))
+    }
+}
+
+pub(crate) fn plan_placement(
     topology: &Topology,
     observed: &Observed,
     limits: &PlacementLimits,
     is_rebalancing: bool,
-) -> (Vec<MetaCommand>, Shortage) {
+) -> Planned {
     if !topology.is_formed() {
         return Default::default();
     }
     let health = Health::new(topology, observed, limits);
-    let chains_max = match is_rebalancing {
-        true => CHAINS_OF_REBALANCE_MAX,
-        false => CHAINS_MAX,
+    let (wishes, shortage) = desired_shards(&health, observed, limits, is_rebalancing);
+    let Some((mut desired, layout)) = wishes else {
+        let observed = Observed {
+            defers_search: false,
+            ..observed.clone()
+        };
+        let job = LayoutJob {
+            topology: topology.clone(),
+            observed,
+            limits: *limits,
+            is_rebalancing,
+        };
+        let commands = commands(
+            topology,
+            reunited(&health).into_iter().flatten().collect(),
+            desired_meta(&health),
+        );
+        return Planned {
+            commands,
+            shortage,
+            job: Some(job),
+        };
     };
-    let search = Search {
-        chains_max,
-        prefers_few_sets: topology.sharing.is_some(),
-    };
-    let mut by_shard = topology.sharing.is_some().then(|| {
-        let usage = health.usage.map(|it| it.by_shard(&topology.shard_parts()));
-        (pending.applied_to(topology.by_shard(), &health), usage)
-    });
-    let plan = |by_shard: &Option<(Topology, Option<Usage>)>| {
-        let mut of_shards = Health::new(topology, observed, limits);
-        if let Some((topology, usage)) = by_shard {
-            (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
-        }
-        let (mut desired, shortage) = desired_shards(&of_shards, search);
-        if is_rebalancing {
-            spread_votes(&of_shards, &mut desired);
-        }
-        (desired, shortage)
-    };
-    let (mut desired, mut shortage) = plan(&by_shard);
-    for _ in 0..REFINEMENTS_MAX {
-        let planned = by_shard
-            .as_mut()
-            .filter(|it| it.0.groups.len() <= REFINED_SHARDS_MAX);
-        if !planned.is_some_and(|it| adopt_largest_move(&mut it.0, &desired)) {
-            break;
-        }
-        (desired, shortage) = plan(&by_shard);
-    }
     let mut division = None;
-    if by_shard.is_some() {
-        *pending = PendingMoves::of(&desired, &health);
+    if topology.sharing.is_some() {
         // Only a group with a leader is divided: a division cannot be cancelled, and blocks all others until it ends.
         let is_led = |group| observed.groups.contains_key(&group);
-        (desired, division) = follow_shards(topology, desired, is_led);
+        let masters = match layout.as_ref().or(topology.layout()) {
+            Some(it) if it.has_groups_by_master => {
+                it.places(topology).iter().map(|it| it.master).collect()
+            }
+            _ if observed.wants_groups_by_master && layout.is_none() => topology.masters_by_shard(),
+            _ => Vec::new(),
+        };
+        (desired, division) = follow_shards(topology, desired, &masters, is_led);
         division = division.or_else(|| division_for_room(&health, &desired, is_led));
     }
     desired.retain(|(group, _)| !topology.is_regrouping_of(*group));
     desired.extend(reunited(&health).into_iter().flatten());
-    let mut commands = commands(topology, desired, desired_meta(&health));
-    commands.extend(division);
-    (commands, shortage)
+    let placements = commands(topology, desired, desired_meta(&health));
+    let commands = layout
+        .map(MetaCommand::SetLayout)
+        .into_iter()
+        .chain(placements)
+        .chain(division);
+    Planned {
+        commands: commands.collect(),
+        shortage,
+        job: None,
+    }
+}
+
+/// The desired placement of each shard, by the ids of [`Topology::by_shard`], and the layout if a new one has to be stored.
+type Wishes = (Vec<(GroupId, DesiredPlacement)>, Option<Layout>);
+
+/// There are no wishes if they need a search that is deferred.
+fn desired_shards(
+    health: &Health,
+    observed: &Observed,
+    limits: &PlacementLimits,
+    is_rebalancing: bool,
+) -> (Option<Wishes>, Shortage) {
+    let (topology, (candidates, replicas)) = (
+        health.topology,
+        candidates(health, health.topology.replicas),
+    );
+    let view = match (&topology.sharing, &topology.layout) {
+        (Some(_), _) => Some((
+            shard_view(topology),
+            health.usage.map(|it| it.by_shard(&topology.shard_parts())),
+        )),
+        // A forecast passes a shard view.
+        (None, Some(_)) => Some((topology.clone(), health.usage.cloned())),
+        (None, None) => None,
+    };
+    let view = view.map(|(mut view, mut usage)| {
+        let is_under_way = resume(
+            &mut view,
+            &Vec::from_iter(candidates.iter().map(|it| it.id)),
+        );
+        usage
+            .iter_mut()
+            .for_each(|it| it.is_provisional |= is_under_way);
+        (view, usage)
+    });
+    let mut health = Health::new(topology, observed, limits);
+    if let Some((view, usage)) = &view {
+        (health.topology, health.usage) = (view, usage.as_ref());
+    }
+    let view = health.topology;
+    let ids = view.groups.ids().iter().copied();
+    if let Some(present) = &view.layout {
+        let (layout, shortage) =
+            desired_layout(&health, present, is_rebalancing, observed.defers_search);
+        let Some(layout) = layout else {
+            return (None, shortage);
+        };
+        let desired = ids
+            .zip(layout.places(view).into_iter().map(|it| it.desired.clone()))
+            .collect();
+        let is_new = layout.parts != present.parts
+            || topology.layout.as_ref().is_some_and(|it| *it != layout);
+        return (Some((desired, is_new.then_some(layout))), shortage);
+    }
+    let Proposal { sets, shortage, .. } = proposal(&health, &candidates, replicas, is_rebalancing);
+    let roles = |(nodes, place): (Vec<NodeId>, &GroupPlacement)| match nodes.is_empty() {
+        // It has no replica left and fits nowhere.
+        true => place.desired.clone(),
+        false => with_roles(view, place, nodes, replicas, None),
+    };
+    let mut desired = Vec::from_iter(sets.into_iter().zip(view.groups.iter()).map(roles));
+    if is_rebalancing {
+        spread_votes(&health, &mut desired);
+    }
+    (Some((ids.zip(desired).collect(), None)), shortage)
 }
 
 /// One placement for both groups of a join. A voter of the target can append the join only where the source is, so this
@@ -151,28 +242,6 @@ fn reunited(health: &Health) -> Option<[(GroupId, DesiredPlacement); 2]> {
     let both = DesiredPlacement::new(&of_source.voters, &Vec::from_iter(learners));
     (are_apart && !topology.pending_regroup()?.drops_keys)
         .then(|| [(source, both.clone()), (target, both)])
-}
-
-/// Adopts the wishes of the most shards that move in the same way. Planning the others again then finds fewer sets of nodes.
-/// Returns false if no shard moves.
-fn adopt_largest_move(by_shard: &mut Topology, wishes: &[(GroupId, DesiredPlacement)]) -> bool {
-    let mut moves: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (shard, to) in wishes {
-        let from = &by_shard.groups[*shard].desired;
-        if from != to {
-            moves
-                .entry([from, to].map(|it| Vec::from_iter(it.nodes())))
-                .or_default()
-                .push((shard, to));
-        }
-    }
-    let largest = moves
-        .into_values()
-        .min_by_key(|it| (Reverse(it.len()), it[0].0));
-    for (shard, to) in largest.iter().flatten() {
-        by_shard.groups[**shard].desired = (*to).clone();
-    }
-    largest.is_some()
 }
 
 /// The division of a group that is too large for a node which is to get a replica of it.
@@ -198,7 +267,7 @@ fn division_for_room(
 }
 
 /// Builds commands for the desired placements that differ from the stored ones.
-pub(super) fn commands(
+fn commands(
     topology: &Topology,
     groups: Vec<(GroupId, DesiredPlacement)>,
     meta: DesiredPlacement,
@@ -219,7 +288,7 @@ pub(super) fn commands(
 
 /// The nodes that may hold replicas, and the replication factor `replicas` capped by the number of nodes that are not
 /// draining.
-fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
+pub(super) fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     let staying: Vec<&Node> = health.topology.staying().collect();
     let replicas = usize::from(replicas).min(staying.len());
     let counted_on = staying
@@ -236,40 +305,40 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     (candidates.collect(), replicas)
 }
 
-pub(super) fn desired_shards(
+/// The least moves that balance the candidates.
+pub(super) fn proposal(
     health: &Health,
-    search: Search,
-) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
-    let topology = health.topology;
-    let (candidates, replicas) = candidates(health, topology.replicas);
-    let shards = || topology.groups.pairs();
-    let (sets, shortage) = match health.usage {
-        Some(usage) => propose_bounded(topology, usage, &candidates, replicas, search),
-        None => {
-            let held: Vec<(GroupId, Vec<NodeId>)> = shards()
-                .map(|(group, place)| (group, place.desired.nodes().collect()))
-                .collect();
-            (
-                propose_with(&held, &candidates, replicas, search),
-                Shortage::default(),
-            )
-        }
-    };
-    let desired = (shards().zip(sets))
-        // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
-        .filter(|(_, nodes)| !nodes.is_empty())
-        .map(|((group, place), nodes)| (group, with_roles(topology, place, nodes, replicas)));
-    (desired.collect(), shortage)
+    candidates: &[Candidate],
+    replicas: usize,
+    is_rebalancing: bool,
+) -> Proposal {
+    let (topology, chains_max) = (
+        health.topology,
+        if is_rebalancing {
+            CHAINS_OF_REBALANCE_MAX
+        } else {
+            CHAINS_MAX
+        },
+    );
+    if let Some(usage) = health.usage {
+        return propose_bounded(topology, usage, candidates, replicas, chains_max);
+    }
+    let held = topology
+        .groups
+        .pairs()
+        .map(|(group, place)| (group, place.desired.nodes().collect()));
+    propose_with(&Vec::from_iter(held), candidates, replicas, chains_max)
 }
 
 /// Divides `nodes` into voters and learners. The number of voters is [`Topology::voters_among`], except that a shard with fewer than
 /// `replicas` nodes keeps as many voters as it can, because a single voter would acknowledge writes alone. If the nodes
-/// are unchanged, so are their roles. Otherwise current voters are preferred as voters.
-fn with_roles(
+/// are unchanged, so are their roles. Otherwise current voters are preferred as voters. A `master` always votes.
+pub(super) fn with_roles(
     topology: &Topology,
     place: &GroupPlacement,
     mut nodes: Vec<NodeId>,
     replicas: usize,
+    master: Option<NodeId>,
 ) -> DesiredPlacement {
     let desired = &place.desired;
     let kept = desired.voters.len().min(odd(replicas)).min(nodes.len());
@@ -277,35 +346,46 @@ fn with_roles(
     let is_desired =
         |node: &NodeId| desired.voters.contains(node) || desired.learners.contains(node);
     let as_many = desired.voters.len() + desired.learners.len() == nodes.len();
-    if as_many && desired.voters.len() == voters && nodes.iter().all(is_desired) {
+    if as_many
+        && desired.voters.len() == voters
+        && nodes.iter().all(is_desired)
+        && master.is_none_or(|it| desired.voters.contains(&it))
+    {
         return desired.clone();
     }
     let votes = |node: &NodeId| {
         let replica = place.replica_on(*node);
         replica.is_some_and(|id| place.members.voters.contains(&id))
     };
-    nodes.sort_by_key(|node| (!votes(node), !place.desired.voters.contains(node), *node));
+    nodes.sort_by_key(|node| {
+        (
+            Some(*node) != master,
+            !votes(node),
+            !place.desired.voters.contains(node),
+            *node,
+        )
+    });
     let learners = nodes.split_off(voters);
     DesiredPlacement::new(&nodes, &learners)
 }
 
 /// Swaps a shard's voter and learner if one node has more than its share of voters and the other less. This also
 /// balances leaders, because a sole voter is always the leader.
-fn spread_votes(health: &Health, groups: &mut [(GroupId, DesiredPlacement)]) {
+pub(super) fn spread_votes(health: &Health, groups: &mut [DesiredPlacement]) {
     let weight = |node: &NodeId| {
         let node = health.topology.nodes.get(node);
         node.map_or(1, |node| u64::from(health.topology.weight_of(node)))
     };
     let mut votes: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for node in groups.iter().flat_map(|(_, desired)| &desired.voters) {
+    for node in groups.iter().flat_map(|desired| &desired.voters) {
         *votes.entry(*node).or_default() += 1;
     }
     // Each swap improves the balance, so this terminates. A few rounds are nearly always enough.
     for _ in 0..VOTE_ROUNDS_MAX {
         let mut changed = false;
-        for (_, desired) in groups
+        for desired in groups
             .iter_mut()
-            .filter(|(_, desired)| !desired.learners.is_empty())
+            .filter(|desired| !desired.learners.is_empty())
         {
             let count = |node: &NodeId| votes.get(node).copied().unwrap_or(0);
             let fullest = |one: &&NodeId, other: &&NodeId| {
@@ -345,7 +425,7 @@ fn spread_votes(health: &Health, groups: &mut [(GroupId, DesiredPlacement)]) {
 /// The meta group has voters on a few nodes and learners on the others, up to the limit, so that each node has a copy
 /// of the topology while it belongs to the cluster. A draining node gives up this replica last, and cannot be removed
 /// before.
-pub(super) fn desired_meta(health: &Health) -> DesiredPlacement {
+fn desired_meta(health: &Health) -> DesiredPlacement {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas.max(META_VOTERS_MIN));
     let held = [(META_GROUP, topology.meta.desired.voters.clone())];

@@ -12,7 +12,7 @@ use ringfort_cluster::types::GroupId;
 use ringfort_cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of nodes that one forecast may add. Placement runs once for each, as it does for real joins.
+/// The maximum number of nodes that one forecast may add.
 pub const FORECAST_NODES_MAX: usize = 64;
 
 /// A hypothetical node's id is a multiple of this number. Like a random id, it is unrelated to the node's position on
@@ -25,7 +25,7 @@ const DECISIONS_MAX: usize = 8;
 /// A change that an operator is considering.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlannedChange {
-    /// Nodes join, one after the other, each with its weight and zone.
+    /// Nodes join, each with its weight and zone.
     Add { nodes: Vec<(u16, String)> },
     /// A node leaves.
     Remove { node: NodeId, force: bool },
@@ -112,7 +112,7 @@ impl Forecast {
     }
 }
 
-/// Predicts the moves that a change causes, in addition to those already planned.
+/// Predicts the moves that a change causes, in addition to those already planned. `topology` is a [`shard_view`](super::shard_view).
 ///
 /// `bytes` is the size of each group and `leaders` the node that leads it, where known. `given_up` are the nodes that
 /// have been silent long enough to be replaced ([`Controller::given_up`](crate::Controller::given_up));
@@ -208,9 +208,12 @@ impl Sandbox<'_> {
                     let cluster_id = None;
                     self.topology
                         .apply(&MetaCommand::Join { cluster_id, node })?;
-                    // Run the placement after each join, as happens when operators start nodes one by one.
-                    self.decide();
+                    // A layout is made anew for each node, before much has moved for the previous one.
+                    if self.topology.layout.is_none() {
+                        self.decide();
+                    }
                 }
+                self.decide();
             }
         }
         Ok(())

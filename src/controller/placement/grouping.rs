@@ -1,11 +1,10 @@
 //! Placement of shards that share groups. Shards are placed as if each had its own group. A group whose shards belong on
-//! different nodes is then divided, and groups with the same nodes and worker are joined.
+//! different nodes or masters is then divided, and groups that agree in those and in their worker are joined.
 
-use super::{Footprint, GroupSeen, GroupStats, Health, LoadRange, Usage};
+use super::{Footprint, GroupSeen, GroupStats, LoadRange, Usage};
 use ringfort_cluster::group_map::{GroupMap, Regroup};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::slot_set::SlotSet;
-use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, Node, ShardPart, Topology};
+use ringfort_cluster::topology::{DesiredPlacement, GroupPlacement, ShardPart, Topology};
 use ringfort_cluster::types::{GroupId, ShardId};
 use ringfort_cluster::NodeId;
 use std::cmp::Reverse;
@@ -15,11 +14,25 @@ impl Usage {
     /// The usage that goes with [`Topology::by_shard`].
     #[must_use]
     pub fn by_shard(&self, parts: &[ShardPart]) -> Self {
-        let stats = |part: &ShardPart| {
+        let mut sampled = BTreeMap::<GroupId, u64>::new();
+        for (part, bytes) in parts
+            .iter()
+            .zip(&self.shard_bytes)
+            .filter(|_| parts.len() == self.shard_bytes.len())
+        {
+            *sampled.entry(part.group).or_default() += bytes;
+        }
+        let stats = |(at, part): (usize, &ShardPart)| {
             let whole = self.groups.of(part.group).cloned().unwrap_or_default();
+            let size = |bytes: u64| match sampled.get(&part.group) {
+                Some(&all @ 1..) => {
+                    (u128::from(bytes) * u128::from(self.shard_bytes[at]) / u128::from(all)) as u64
+                }
+                _ => part.of(bytes),
+            };
             let data = |it: Footprint| Footprint {
-                bytes: part.of(it.bytes),
-                pinned_bytes: part.of(it.pinned_bytes).min(part.of(it.bytes)),
+                bytes: size(it.bytes),
+                pinned_bytes: size(it.pinned_bytes).min(size(it.bytes)),
             };
             GroupStats {
                 data: data(whole.data),
@@ -28,7 +41,7 @@ impl Usage {
                     .iter()
                     .map(|it| (it.0, data(it.1)))
                     .collect(),
-                peak_bytes: part.of(whole.peak_bytes),
+                peak_bytes: size(whole.peak_bytes),
                 load: LoadRange {
                     low: part.of(whole.load.low).min(part.of(whole.load.high)),
                     high: part.of(whole.load.high),
@@ -36,7 +49,8 @@ impl Usage {
             }
         };
         let mut usage = Self {
-            groups: parts.iter().map(stats).collect(),
+            groups: parts.iter().enumerate().map(stats).collect(),
+            shard_bytes: Vec::new(),
             ..self.clone()
         };
         for node in usage.nodes.values_mut() {
@@ -48,69 +62,41 @@ impl Usage {
     }
 }
 
-/// The moves of shards that wait for a division. The topology has one desired placement for each group, so it cannot store them.
-/// A plan made from scratch after each division would pick different shards, and split the new groups again.
-#[derive(Debug, Default)]
-pub struct PendingMoves {
-    /// The nodes for which they were planned.
-    nodes: Vec<(Node, bool)>,
-    /// By the ids of [`Topology::by_shard`]: from where, and to where.
-    moves: Vec<(GroupId, DesiredPlacement, DesiredPlacement)>,
-}
-
-impl PendingMoves {
-    pub(super) fn of(wishes: &[(GroupId, DesiredPlacement)], health: &Health) -> Self {
-        let (topology, groups) = (health.topology, health.topology.groups_of_shards());
-        let moves = wishes.iter().filter_map(|(shard, to)| {
-            let from = &topology.groups[groups[shard.only_shard().as_usize()]].desired;
-            (from != to).then(|| (*shard, from.clone(), to.clone()))
-        });
-        Self {
-            nodes: Self::nodes_of(health),
-            moves: moves.collect(),
-        }
+/// The master of most of each group's shards.
+#[must_use]
+pub fn masters_of_groups(topology: &Topology) -> BTreeMap<GroupId, NodeId> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for pair in topology
+        .groups_of_shards()
+        .into_iter()
+        .zip(topology.masters_by_shard())
+    {
+        *counts.entry(pair).or_default() += 1;
     }
-
-    /// Makes them the desired placements, unless the nodes have changed since.
-    pub(super) fn applied_to(&self, mut by_shard: Topology, health: &Health) -> Topology {
-        if !self.moves.is_empty() && self.nodes == Self::nodes_of(health) {
-            for (shard, from, to) in &self.moves {
-                if let Some(place) = by_shard
-                    .groups
-                    .of_mut(*shard)
-                    .filter(|it| it.desired == *from)
-                {
-                    place.desired = to.clone();
-                }
-            }
-        }
-        by_shard
-    }
-
-    fn nodes_of(health: &Health) -> Vec<(Node, bool)> {
-        health
-            .topology
-            .nodes
-            .values()
-            .map(|it| (it.clone(), health.is_alive(it.id)))
-            .collect()
-    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|it| it.1);
+    // Later pairs replace earlier ones.
+    counts.into_iter().map(|it| it.0).collect()
 }
 
 /// Turns the desired placements of shards into those of groups, and into the next division. `wishes` are by the ids of
-/// [`Topology::by_shard`]; a shard without one stays.
+/// [`Topology::by_shard`]; a shard without one stays. Shards also part if they differ in `masters`, which may be empty.
 pub(super) fn follow_shards(
     topology: &Topology,
     wishes: Vec<(GroupId, DesiredPlacement)>,
+    masters: &[NodeId],
     may_divide: impl Fn(GroupId) -> bool,
 ) -> (Vec<(GroupId, DesiredPlacement)>, Option<MetaCommand>) {
     let (Some(shards), mut wishes) = (topology.shard_map(), BTreeMap::from_iter(wishes)) else {
         return Default::default();
     };
-    let mut classes: BTreeMap<GroupId, Vec<(DesiredPlacement, Vec<ShardId>)>> = BTreeMap::new();
+    let mut classes: BTreeMap<GroupId, Vec<(_, Vec<ShardId>)>> = BTreeMap::new();
     for (shard, group) in shards.iter().zip(topology.groups_of_shards()) {
         let wish = wishes.remove(&shard.own_group());
-        let wish = wish.unwrap_or_else(|| topology.groups[group].desired.clone());
+        let wish = (
+            wish.unwrap_or_else(|| topology.groups[group].desired.clone()),
+            masters.get(shard.as_usize()),
+        );
         let classes = classes.entry(group).or_default();
         match classes.iter_mut().find(|it| it.0 == wish) {
             Some(class) => class.1.push(shard),
@@ -122,11 +108,11 @@ pub(super) fn follow_shards(
     for (group, mut classes) in classes {
         // The parent keeps the shards that stay, or else the most.
         let present = &topology.groups[group].desired;
-        classes.sort_by_key(|(wish, shards)| (wish != present, Reverse(shards.len())));
+        classes.sort_by_key(|((wish, _), shards)| (wish != present, Reverse(shards.len())));
         if classes.len() == 1 || !has_ids {
-            desired.push((group, classes.swap_remove(0).0));
+            desired.push((group, classes.swap_remove(0).0 .0));
         } else if division.is_none() && !topology.is_regrouping() && may_divide(group) {
-            let (wish, leaving) = classes.swap_remove(1);
+            let ((wish, _), leaving) = classes.swap_remove(1);
             let slots = leaving
                 .into_iter()
                 .filter_map(|it| shards.bounds(it))
@@ -147,12 +133,6 @@ pub(super) fn follow_shards(
 /// The division that gives the upper half of a group's shards a new group on the same nodes, if one can begin.
 #[must_use]
 pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
-    divide(topology, group, 2)
-}
-
-/// Like [`halve`], for one of this many equal parts.
-#[must_use]
-pub fn divide(topology: &Topology, group: GroupId, parts: usize) -> Option<MetaCommand> {
     let has_ids = topology.next_group_id().is_some();
     let shards = topology
         .shard_map()
@@ -167,24 +147,20 @@ pub fn divide(topology: &Topology, group: GroupId, parts: usize) -> Option<MetaC
         based_on: topology.map_version(),
         change: Regroup::Divide {
             parent: group,
-            slots: own
-                .drain(own.len() - own.len().div_ceil(parts.max(2))..)
-                .collect(),
+            slots: own.drain(own.len() - own.len().div_ceil(2)..).collect(),
         },
         destination: None,
     })
 }
 
 /// The next two groups to join: they are in sync on the same nodes, and on the same worker of every node. `workers` has
-/// the numbers of workers that occur in the cluster. Groups within one of the `divided` sets of slots are not joined,
-/// and neither are those for which `fits` is false.
+/// the numbers of workers that occur in the cluster. Groups for which `fits` is false are not joined.
 #[must_use]
 pub fn next_join(
     topology: &Topology,
     seen: &BTreeMap<GroupId, GroupSeen>,
     is_up: impl Fn(NodeId) -> bool,
     workers: &BTreeSet<u16>,
-    divided: &[&SlotSet],
     fits: impl Fn(GroupId, GroupId) -> bool,
 ) -> Option<Regroup> {
     let map = topology
@@ -217,9 +193,6 @@ pub fn next_join(
         if seen
             .get(&source)
             .is_some_and(|seen| is_settled(place, seen))
-            && !map
-                .slots(source)
-                .is_some_and(|own| divided.iter().any(|it| it.includes(own)))
         {
             let workers = Vec::from_iter(workers.iter().map(|count| key.checked_rem(*count)));
             let class = (&place.desired.voters, &place.desired.learners, workers);
@@ -248,11 +221,12 @@ pub(crate) fn consolidate(topology: &Topology) -> Vec<DesiredPlacement> {
     let mut replicas: Vec<NodeId> = desired().flat_map(DesiredPlacement::nodes).collect();
     replicas.sort_by_key(|id| (&topology.nodes[id].zone, *id));
     let shards = topology.groups.len();
-    let column = |shard| Vec::from_iter(super::layout::column(&replicas, shards, shard));
+    // Rows with a column for each shard. A zone with no more replicas than there are shards appears at most once in a column.
+    let column = |shard| Vec::from_iter(replicas.iter().copied().skip(shard).step_by(shards));
     (0..shards)
         .map(|shard| DesiredPlacement::new(&column(shard), &[]))
         .collect()
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

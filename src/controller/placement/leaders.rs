@@ -171,6 +171,10 @@ impl<'a> LeaderCounts<'a> {
         })
     }
 
+    pub fn has_overload(&self) -> bool {
+        self.is_steady && self.nodes.keys().any(|node| self.is_overloaded(*node))
+    }
+
     fn quiet_load(&self) -> u64 {
         self.load / self.groups.max(1) / QUIET_PART
     }
@@ -190,7 +194,7 @@ impl<'a> LeaderCounts<'a> {
 
     /// Whether a node can take over a group, and optionally pass on another, to relieve `giver` of a leadership. If
     /// not, load balancing would undo the transfer.
-    fn can_bear(
+    pub fn can_bear(
         &self,
         node: NodeId,
         taken: GroupId,
@@ -277,7 +281,7 @@ pub(super) fn balance(
     let movable =
         |group: &&&ObservedGroup| group.group != META_GROUP && !held.contains(&group.group);
     let mut steps = Vec::new();
-    if led.is_steady && led.nodes.keys().any(|node| led.is_overloaded(*node)) {
+    if led.has_overload() {
         steps = spread_load(
             idle.iter().filter(movable).copied().collect(),
             led,

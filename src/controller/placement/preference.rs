@@ -1,6 +1,7 @@
 //! Moves leaders to preferred nodes, and balances them among equally preferred ones. The
 //! controller decides which nodes are preferred.
 
+use super::leader_load::spread_load;
 use super::leaders::{balance, takers, LeaderCounts};
 use super::steps::ObservedGroup;
 use super::{Observed, PlacementLimits, PlacementStep};
@@ -15,7 +16,7 @@ pub struct LeaderPreference {
     pub zone: BTreeSet<NodeId>,
     /// A node in `zone`, unless that is empty.
     pub writer: Option<PreferredWriter>,
-    /// The leader of each group, while cluster clients send most writes. If there are any, nothing else counts.
+    /// The leader of each group, while each master has groups of its own. Empty if there is a zone or a writer.
     pub masters: BTreeMap<GroupId, NodeId>,
 }
 
@@ -56,22 +57,7 @@ pub(super) fn place_leaders(
 ) -> Vec<PlacementStep> {
     let (preference, held) = (&observed.preference, &observed.held_leaders);
     if !preference.masters.is_empty() {
-        let to_master = |it: &&ObservedGroup| {
-            let master = preference
-                .masters
-                .get(&it.group)
-                .filter(|_| !held.contains(&it.group))?;
-            let (_, to) = takers(it).into_iter().find(|it| it.0 == *master)?;
-            Some(PlacementStep::TransferLeader {
-                group: it.group,
-                to,
-            })
-        };
-        return idle
-            .iter()
-            .filter_map(to_master)
-            .take(limits.transfers_max)
-            .collect();
+        return lead_by_masters(idle, observed, led, limits);
     }
     let writer = preference.writer.map(|it| it.node);
     let mut steps = Vec::new();
@@ -88,6 +74,41 @@ pub(super) fn place_leaders(
         }
     }
     steps
+}
+
+/// Transfers to the groups' masters. Unless cluster clients gain from it, a master gets no more than it can bear.
+fn lead_by_masters(
+    idle: &[&ObservedGroup],
+    observed: &Observed,
+    led: &mut LeaderCounts,
+    limits: &PlacementLimits,
+) -> Vec<PlacementStep> {
+    let (masters, is_strict) = (
+        &observed.preference.masters,
+        observed.wants_groups_by_master,
+    );
+    let movable = idle
+        .iter()
+        .copied()
+        .filter(|it| masters.contains_key(&it.group) && !observed.held_leaders.contains(&it.group));
+    if !is_strict && led.has_overload() {
+        let steps = spread_load(movable.clone().collect(), led, limits.transfers_max);
+        if !steps.is_empty() {
+            return steps;
+        }
+    }
+    let to_master = |it: &ObservedGroup| {
+        let (group, from) = (it.group, it.sender()?);
+        let (master, to) = takers(it).into_iter().find(|it| it.0 == masters[&group])?;
+        (is_strict || led.can_bear(master, group, None, from)).then(|| {
+            led.moved(group, Some(from), Some(master));
+            PlacementStep::TransferLeader { group, to }
+        })
+    };
+    movable
+        .filter_map(to_master)
+        .take(limits.transfers_max)
+        .collect()
 }
 
 /// The transfer to a voter that ranks better than the leader, if there is one.

@@ -5,22 +5,20 @@
 //! The proposal satisfies these rules, in order of precedence:
 //!
 //! 1. a shard's replicas are on distinct nodes;
-//! 2. no zone has more replicas of a shard than necessary, given the number of zones;
+//! 2. no zone has more replicas of a shard than necessary, given the number of zones and their room;
 //! 3. each node holds its weighted share of all replicas, rounded down or up (if zones or very unequal weights prevent
 //!    that, as close as chains of moves can get);
 //! 4. replicas move only if necessary, so a new node takes no more than its share, and nothing else moves;
 //! 5. a replica that moves goes to the node that the ring prefers.
 //!
-//! `bounded` adds the nodes' capacity limits, and `weighted` replaces rule 3 if the shards differ in size. `few_sets`
-//! takes precedence over rule 5 if shards share groups.
+//! `bounded` adds the nodes' capacity limits, and `weighted` replaces rule 3 if the shards differ in size.
 
 mod bounded;
-mod few_sets;
 mod weighted;
 
 pub(super) use bounded::propose_bounded;
 
-use super::room::{Ledger, Purpose};
+use super::room::{Ledger, Purpose, Shortage};
 use super::shares::{share_out, UNIT};
 use super::usage::Resource;
 use crate::ring::Ring;
@@ -55,37 +53,38 @@ pub fn propose(
     candidates: &[Candidate],
     replicas: usize,
 ) -> Vec<Vec<NodeId>> {
-    let search = Search {
-        chains_max: CHAINS_MAX,
-        prefers_few_sets: false,
-    };
-    propose_with(held, candidates, replicas, search)
+    propose_with(held, candidates, replicas, CHAINS_MAX).sets
 }
 
-/// How a proposal is searched for.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Search {
-    /// The limit on chains of moves.
-    pub chains_max: usize,
-    /// Shards with the same nodes share a group.
-    pub prefers_few_sets: bool,
+pub(super) struct Proposal {
+    /// The nodes of each shard.
+    pub sets: Vec<Vec<NodeId>>,
+    /// The replicas for which there is no room.
+    pub shortage: Shortage,
+    /// `None` if the moves have a purpose that sizes do not show, so that no others would do.
+    pub sizes: Option<Sizes>,
+    /// How many replicas of a shard a zone should have at most.
+    pub zone_quota: usize,
+}
+
+/// What any other sets must satisfy to be as balanced as the proposed ones.
+pub(super) struct Sizes {
+    pub shards: Vec<u64>,
+    /// The least and the most that each node may hold.
+    pub nodes: BTreeMap<NodeId, (f64, f64)>,
 }
 
 pub(super) fn propose_with(
     held: &[(GroupId, Vec<NodeId>)],
     candidates: &[Candidate],
     replicas: usize,
-    search: Search,
-) -> Vec<Vec<NodeId>> {
+    chains_max: usize,
+) -> Proposal {
     let mut board = Board::new(held, candidates, replicas);
-    let before = search.prefers_few_sets.then(|| board.sets.clone());
     board.release_surplus();
     board.fill();
-    board.balance_counts(search.chains_max);
-    if let Some(before) = before {
-        board.gather_moves(&before);
-    }
-    (0..held.len()).map(|shard| board.nodes_of(shard)).collect()
+    board.balance_counts(chains_max);
+    board.proposal(false)
 }
 
 /// The smallest per-zone limit on a shard's replicas under which all of them can be placed.
@@ -193,6 +192,39 @@ impl Board<'_> {
             .iter()
             .map(|&node| self.ids[node])
             .collect()
+    }
+
+    fn proposal(&self, is_weighted: bool) -> Proposal {
+        // The shares add up to less than the loads if the nodes have to evict.
+        let scale =
+            self.loads.iter().sum::<u64>() as f64 / self.shares.iter().sum::<u64>().max(1) as f64;
+        let range = |node: usize| {
+            let (load, share) = (self.load(node) as f64, self.shares[node] as f64 * scale);
+            let (least, most) = match is_weighted {
+                true => (share * weighted::LOW_GOAL, share * weighted::HIGH_GOAL),
+                false => (self.floor(node) as f64, self.ceiling(node) as f64),
+            };
+            (
+                self.ids[node],
+                (
+                    least.min(load),
+                    if self.is_closed[node] {
+                        load
+                    } else {
+                        most.max(load)
+                    },
+                ),
+            )
+        };
+        Proposal {
+            sets: (0..self.sets.len()).map(|it| self.nodes_of(it)).collect(),
+            shortage: Shortage::default(),
+            sizes: Some(Sizes {
+                shards: self.costs.clone(),
+                nodes: (0..self.ids.len()).map(range).collect(),
+            }),
+            zone_quota: self.zone_quota,
+        }
     }
 
     /// The shards that lack a replica and may get one, the largest first.
@@ -314,7 +346,16 @@ impl Board<'_> {
                 else {
                     break;
                 };
-                self.leave(shard, node);
+                if surplus || self.ledger.is_none() {
+                    self.leave(shard, node);
+                    continue;
+                }
+                // The zone rule is not worth an eviction, or a missing replica.
+                let takers = (0..self.ids.len()).filter(|it| self.fits(shard, *it, Some(node)));
+                match takers.min_by_key(|it| (self.fullness(*it), *it)) {
+                    Some(to) => self.shift(shard, node, to),
+                    None => break,
+                }
             }
         }
     }

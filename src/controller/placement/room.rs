@@ -127,6 +127,19 @@ impl<'a> Ledger<'a> {
         }
     }
 
+    /// Whether no node is beyond its fill limit by notably more than in `other`.
+    pub fn fits_like(&self, other: &Self) -> bool {
+        let mut accounts = self
+            .nodes
+            .values()
+            .flatten()
+            .zip(other.nodes.values().flatten());
+        accounts.all(|(own, Account { total, .. })| {
+            own.total.pinned_bytes <= total.pinned_bytes.max(own.fill_bytes_max())
+                && own.total.bytes <= (total.bytes + total.bytes / 20).max(own.fill_bytes_max())
+        })
+    }
+
     pub fn accounts(&self, node: NodeId) -> &[Account] {
         self.nodes.get(&node).map_or(&[], Vec::as_slice)
     }
@@ -270,6 +283,15 @@ impl<'a> Admissions<'a> {
             let evictable: u64 = others.map(|it| it.bytes - it.pinned_bytes).sum();
             let own = self.usage.groups[group].demand(limit.resource);
             own.bytes == 0 || total.pinned_bytes + evictable + own.bytes <= limit.bytes
+        })
+    }
+
+    /// Whether the node would have to evict for a new replica.
+    pub fn would_evict(&mut self, node: NodeId, group: GroupId) -> bool {
+        let demand = self.usage.groups[group].data.bytes;
+        let mut accounts = self.ledger().accounts(node).iter();
+        accounts.any(|it| {
+            it.limit.resource == Resource::Memory && it.total.bytes + demand > it.limit.bytes
         })
     }
 

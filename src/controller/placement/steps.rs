@@ -33,6 +33,38 @@ pub fn plan_with_reservations(
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> (Vec<PlacementStep>, Reservations) {
+    // A copy waits for the replicas that are to leave its target, instead of evicting. It evicts if all wait for each other.
+    let (steps, reservations, is_stuck) =
+        plan_steps(topology, observed, limits, shedding_nodes(topology));
+    if !is_stuck {
+        return (steps, reservations);
+    }
+    let (steps, reservations, _) = plan_steps(topology, observed, limits, BTreeSet::new());
+    (steps, reservations)
+}
+
+/// The nodes that have a replica which the layout puts elsewhere.
+fn shedding_nodes(topology: &Topology) -> BTreeSet<NodeId> {
+    let shards = topology.layout().map(|_| {
+        topology
+            .groups_of_shards()
+            .into_iter()
+            .zip(topology.desired_by_shard())
+    });
+    let leaving = shards.into_iter().flatten().flat_map(|(group, desired)| {
+        let nodes = topology.groups[group].replicas.values().map(|it| it.node);
+        nodes.filter(|node| !desired.nodes().any(|it| it == *node))
+    });
+    leaving.collect()
+}
+
+/// Also returns whether copies wait for `shedding` nodes although nothing else is under way.
+fn plan_steps(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+    shedding: BTreeSet<NodeId>,
+) -> (Vec<PlacementStep>, Reservations, bool) {
     let health = Health::new(topology, observed, limits);
     let mut groups: Vec<ObservedGroup> = (topology.places())
         .filter_map(|(group_id, place)| {
@@ -65,7 +97,7 @@ pub fn plan_with_reservations(
         })
     };
     let admissions = (health.usage).map(|usage| Admissions::new(topology, usage, has_begun));
-    let mut copies = Copies::under_way(&groups, admissions);
+    let mut copies = Copies::under_way(&groups, admissions, shedding);
     let joining = topology.pending_join().map(|(source, _)| source);
     let (mut steps, mut idle) = (Vec::new(), Vec::new());
     for group in &groups {
@@ -80,6 +112,18 @@ pub fn plan_with_reservations(
             Next::Nothing => idle.push(group),
         }
     }
+    let is_stuck = copies.has_deferred
+        && copies.all == 0
+        && steps.is_empty()
+        && groups.iter().all(ObservedGroup::is_at_rest)
+        && !topology.is_regrouping()
+        && {
+            let mut shards = topology
+                .groups_of_shards()
+                .into_iter()
+                .zip(topology.desired_by_shard());
+            shards.all(|(group, desired)| topology.groups[group].desired == *desired)
+        };
     if let Some(map) = map
         .as_ref()
         .filter(|_| steps.is_empty() && topology.is_fully_replicated() && !topology.is_regrouping())
@@ -99,7 +143,7 @@ pub fn plan_with_reservations(
         })
     };
     let reservations = copies.admissions.map(|it| it.into_reservations(is_missing));
-    (steps, reservations.unwrap_or_default())
+    (steps, reservations.unwrap_or_default(), is_stuck)
 }
 
 /// The copies in progress, counted by their [`copy_weight`].
@@ -110,11 +154,20 @@ struct Copies<'a> {
     /// By sending node.
     from: BTreeMap<NodeId, usize>,
     admissions: Option<Admissions<'a>>,
+    /// The nodes on which a copy does not evict, and whether one waits for that reason.
+    shedding: BTreeSet<NodeId>,
+    has_deferred: bool,
 }
 
 impl<'a> Copies<'a> {
-    fn under_way(groups: &[ObservedGroup], admissions: Option<Admissions<'a>>) -> Self {
+    fn under_way(
+        groups: &[ObservedGroup],
+        admissions: Option<Admissions<'a>>,
+        shedding: BTreeSet<NodeId>,
+    ) -> Self {
         let mut copies = Self {
+            shedding,
+            has_deferred: false,
             admissions,
             all: 0,
             to: BTreeMap::new(),
@@ -160,6 +213,26 @@ impl<'a> Copies<'a> {
         let is_new = group.place.replica_on(to).is_none();
         let could_fit = |it: &mut Admissions| !is_new || it.could_fit(to, group.group);
         if !room || !self.admissions.as_mut().is_none_or(could_fit) {
+            return false;
+        }
+        let is_repair = || {
+            group
+                .seen
+                .members
+                .voters
+                .iter()
+                .any(|it| group.usable_node(*it).is_none())
+                || group.place.replicas.len() < group.place.desired.nodes().count()
+        };
+        if is_new
+            && self.shedding.contains(&to)
+            && !is_repair()
+            && self
+                .admissions
+                .as_mut()
+                .is_some_and(|it| it.would_evict(to, group.group))
+        {
+            self.has_deferred = true;
             return false;
         }
         self.count(group, to);
@@ -360,7 +433,14 @@ impl ObservedGroup<'_> {
         let to = ready.min_by_key(|&id| {
             let node = self.place.node_of(id);
             let rank = node.map(|node| self.health.preference.rank(node));
-            (must_not(id), rank, node.map(|node| led.fullness(node)), id)
+            let is_master = node.as_ref() == self.health.preference.masters.get(&self.group);
+            (
+                must_not(id),
+                rank,
+                !is_master,
+                node.map(|node| led.fullness(node)),
+                id,
+            )
         })?;
         // It would hand the leadership back, and each transfer restarts the copies to the learners.
         let ready = desired_voters.iter().filter(|id| self.is_ready(**id));

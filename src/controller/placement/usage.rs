@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub struct Usage {
     /// One for each group of the topology.
     pub groups: ByGroup<GroupStats>,
+    /// By shard, from samples: how the bytes of a group divide among its shards. If it is empty, they divide by slots.
+    pub shard_bytes: Vec<u64>,
     /// Nodes that have not reported are missing.
     pub nodes: BTreeMap<NodeId, Capacity>,
     /// The sizes are not in proportion to the groups' slots, so replicas are balanced by bytes.

@@ -43,6 +43,7 @@ export interface ClusterView {
   replicas: number;
   shards: number;
   moves: { copying: number; waiting: number; bytes_left: number };
+  layout_change?: string;
   splitting?: { shard: number; child: number; at: number };
   skewed_shards?: SkewedShard[];
   problems: string[];

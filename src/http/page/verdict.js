@@ -29,6 +29,7 @@ function summary(cluster) {
     const left = moves.bytes_left > 0 ? `, ${bytes(moves.bytes_left)} left` : "";
     parts.push(`${counted(moves.copying, "replica is", "replicas are")} catching up, ${moves.waiting} queued${left}.`);
   }
+  if (cluster.layout_change) parts.push(cluster.layout_change);
   if (cluster.splitting) parts.push(`Shard ${cluster.splitting.shard} is splitting.`);
   return parts.join(" ");
 }

@@ -371,7 +371,7 @@ fn a_slow_script_without_declared_keys_runs_on_the_sole_group_after_joins() {
 }
 
 #[test]
-fn a_grown_cluster_gets_the_groups_of_a_new_one_despite_a_crash() {
+fn a_growing_cluster_reaches_its_layout_despite_a_crash_and_then_rests() {
     with_six_machines(|| {
         let flags = [("--shards", "48"), ("--auto-split", "no")];
         let cluster = TestCluster::start_with(&flags);
@@ -397,21 +397,42 @@ fn a_grown_cluster_gets_the_groups_of_a_new_one_despite_a_crash() {
                 .count()
                 == count
         };
-        for at in 3..6 {
-            cluster.start_node_with(at, &flags);
-            work_until("each node has its share", &|| is_balanced(at + 1));
-        }
-        sleep(20 * SECOND);
-        assert!(groups(&cluster).as_u64() > Some(6));
-        let grown = topology().map_version();
-        work_until("pieces move", &|| topology().map_version() > grown);
+        cluster.start_node_with(3, &flags);
+        work_until("each node has its share", &|| is_balanced(4));
+        (4..6).for_each(|at| cluster.start_node_with(at, &flags));
+        until("the layout has six nodes", || {
+            topology()
+                .layout
+                .clone()
+                .is_some_and(|it| it.nodes.len() == 6)
+        });
+        let planned = topology().layout.clone().unwrap().parts;
         cluster.kill(4);
         sleep(5 * SECOND);
         cluster.start_node_with(4, &flags);
-        sleep(60 * SECOND);
-        work_until("two groups are left", &|| {
-            groups(&cluster) == 2 && is_balanced(6)
+        work_until("each node has its share, and leads its slots", &|| {
+            let (view, masters) = (cluster.view(0), topology().masters_by_shard());
+            let leads_its_own = |node: &Value| {
+                node["leads"]
+                    == masters
+                        .iter()
+                        .filter(|it| node["id"] == it.to_string())
+                        .count()
+            };
+            is_balanced(6)
+                && view["nodes"].as_array().unwrap().iter().all(leads_its_own)
+                && groups(&cluster).as_u64() <= Some(12)
         });
+        sleep(20 * SECOND);
+        let at_rest = topology().map_version();
+        sleep(60 * SECOND);
+        assert_eq!(
+            (
+                topology().map_version(),
+                topology().layout.clone().unwrap().parts
+            ),
+            (at_rest, planned)
+        );
         cluster.verify();
     });
 }

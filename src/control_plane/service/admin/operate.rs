@@ -191,6 +191,7 @@ impl ControlPlane {
                 all.clocks = controller.clocks(&topology, now).collect();
                 all.majority_clock_us = controller.clock_of_most(&topology, now);
                 all.leader_reasons = controller.leader_reasons().clone();
+                all.layout_change = controller.change_reason(all.topology);
                 all.shortage = controller.shortage().clone();
                 let usage = |id: &_| Some((*id, controller.usage_of(*id)?));
                 all.usage = topology.nodes.keys().filter_map(usage).collect();

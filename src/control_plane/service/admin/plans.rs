@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::topology::{Node, NodePorts, Survival, Topology};
 use ringfort_cluster::{GroupId, MetaCommand, NodeId, Split};
 use ringfort_controller::placement::{
-    assume_split, copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits,
-    PlannedChange, FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
+    assume_split, copy_weight, forecast, shard_view, Forecast, ForecastRefused, Holds, Move,
+    PlacementLimits, PlannedChange, FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
 };
 use ringfort_controller::splits_for_nodes;
 use ringfort_node::api::{OperatorAnswer, PlanView, PlannedMove, ShareView, SplitView};
@@ -155,7 +155,7 @@ impl ControlPlane {
         let splits = splits.to_vec();
         let plan = tokio::task::spawn_blocking(move || {
             let mut usage = usage.map(|it| it.by_shard(&topology.shard_parts()));
-            let mut topology = topology.by_shard();
+            let mut topology = shard_view(&topology);
             topology.splitting = None;
             for split in splits {
                 assume_split(

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::meta::Reset;
 use ringfort_cluster::topology::ShardPart;
-use ringfort_cluster::topology::{GroupPlacement, Members, Node, PlacedReplica, Topology};
+use ringfort_cluster::topology::{
+    DesiredPlacement, GroupPlacement, Members, Node, PlacedReplica, Topology,
+};
 use ringfort_cluster::{GroupId, NodeId, ReplicaId, ShardId};
 use ringfort_controller::placement::Shortage;
 use ringfort_controller::{
@@ -41,6 +43,8 @@ pub(crate) struct Overview<'a> {
     pub topology: &'a Topology,
     /// By shard.
     parts: Vec<ShardPart>,
+    /// By shard too. Its group may have to be divided first.
+    desired: Vec<&'a DesiredPlacement>,
     me: NodeId,
     /// Whether this is one node's view instead of the meta leader's.
     pub is_local: bool,
@@ -56,6 +60,7 @@ pub(crate) struct Overview<'a> {
     pub majority_clock_us: Option<i64>,
     /// Known only to the meta leader.
     pub leader_reasons: LeaderReasons,
+    pub layout_change: Option<String>,
     pub shortage: Shortage,
     pub usage: BTreeMap<NodeId, &'a NodeUsage>,
     pub skewed_shards: Vec<SkewedShard>,
@@ -123,6 +128,7 @@ impl<'a> Overview<'a> {
         Self {
             topology,
             parts: topology.shard_parts(),
+            desired: topology.desired_by_shard(),
             me,
             is_local: false,
             meta_leader: Some(me),
@@ -134,6 +140,7 @@ impl<'a> Overview<'a> {
             clocks: Vec::new(),
             majority_clock_us: None,
             leader_reasons: LeaderReasons::default(),
+            layout_change: None,
             shortage: Shortage::default(),
             usage: BTreeMap::new(),
             skewed_shards: Vec::new(),
@@ -245,6 +252,7 @@ impl<'a> Overview<'a> {
                     critical_zones: it.critical_zones.map(Vec::from_iter),
                 }),
             moves: self.moves(),
+            layout_change: self.layout_change.clone(),
             splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
             skewed_shards: self.skewed_shards.clone(),
             leader_placement: leaders::explain(self.topology, &self.leader_reasons),
@@ -353,8 +361,8 @@ impl<'a> Overview<'a> {
                 tallies.entry(node).or_default().needed_by += 1;
             }
         }
-        for (_, part, place) in self.shards() {
-            for node in place.desired.nodes() {
+        for (shard, part, place) in self.shards() {
+            for node in self.desired[shard.as_usize()].nodes() {
                 tallies.entry(node).or_default().desired += 1;
             }
             for (placed, replica) in (place.replicas.values()).zip(self.replica_views(part, place))
@@ -398,7 +406,7 @@ impl<'a> Overview<'a> {
             bytes: leader.map_or(0, |leader| part.of(leader.report.bytes)),
             moving: desired != voting.collect()
                 || members.is_joint()
-                || self.moves_of(part, place) != MovesView::default(),
+                || self.moves_of(shard, part, place) != MovesView::default(),
             replicas: self.replica_views(part, place),
             seen_by: self.seen_by(),
         }
@@ -443,8 +451,8 @@ impl<'a> Overview<'a> {
 
     fn moves(&self) -> MovesView {
         let mut all = MovesView::default();
-        for (_, part, place) in self.shards() {
-            let moves = self.moves_of(part, place);
+        for (shard, part, place) in self.shards() {
+            let moves = self.moves_of(shard, part, place);
             all.copying += moves.copying;
             all.waiting += moves.waiting;
             all.bytes_left += moves.bytes_left;
@@ -453,19 +461,19 @@ impl<'a> Overview<'a> {
     }
 
     /// The replicas of a shard that are being filled, or are still to be added or removed.
-    fn moves_of(&self, part: ShardPart, place: &'a GroupPlacement) -> MovesView {
-        let shard = part.group;
-        let (leader, members) = (self.leader_of(shard), self.members(shard, place));
+    fn moves_of(&self, shard: ShardId, part: ShardPart, place: &'a GroupPlacement) -> MovesView {
+        let (leader, members) = (self.leader_of(part.group), self.members(part.group, place));
+        let nodes = || self.desired[shard.as_usize()].nodes();
         let is_filling = |id: &ReplicaId| {
             !members.voters.contains(id)
                 // A demoted voter receives nothing while its node is down.
                 && (place.desired.voters.len() != 2 || place.node_of(*id).is_some_and(|it| self.is_up(it)))
                 && leader.is_some_and(|it| !it.group.caught_up.contains(id))
         };
-        let desired = || place.desired.nodes().map(|node| place.replica_on(node));
+        let desired = || nodes().map(|node| place.replica_on(node));
         let copying = desired().flatten().filter(is_filling).count() as u32;
         let to_add = desired().filter(Option::is_none).count() as u32;
-        let is_surplus = |it: &&PlacedReplica| it.lost || !is_desired(place, it.node);
+        let is_surplus = |it: &&PlacedReplica| it.lost || !nodes().any(|node| node == it.node);
         MovesView {
             copying,
             waiting: to_add + place.replicas.values().filter(is_surplus).count() as u32,

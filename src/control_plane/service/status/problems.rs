@@ -67,6 +67,7 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
     warnings.extend(nodes.clone().flat_map(expiring));
     warnings.extend(leaders::unknown_zone(all.topology, &all.leader_reasons));
     warnings.extend(describe_learners(all));
+    warnings.extend(describe_crowded_zones(all));
     if differ(all.topology) {
         warnings.push("the nodes were started with different passwords, and each accepts only its own: give all the same requirepass, or set it for all with CONFIG SET requirepass".into());
     }
@@ -77,6 +78,35 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Says which shards are in fewer zones than they could be, which happens only for lack of room.
+fn describe_crowded_zones(all: &Overview) -> Option<String> {
+    let topology = all.topology;
+    let zone_of = |id: NodeId| {
+        let zone = topology.nodes.get(&id).map(|it| it.zone.as_str());
+        zone.filter(|it| !it.is_empty()).ok_or(id)
+    };
+    let live = BTreeSet::from_iter(
+        topology
+            .staying()
+            .filter(|it| all.is_up(it.id) && !it.zone.is_empty())
+            .map(|it| zone_of(it.id)),
+    );
+    let mut lacking = BTreeSet::new();
+    let shards = topology.desired_by_shard().into_iter().filter(|desired| {
+        let zones = BTreeSet::from_iter(desired.nodes().map(zone_of));
+        let missing = live
+            .difference(&zones)
+            .flatten()
+            .filter(|_| zones.len() < desired.nodes().count());
+        missing.map(|it| lacking.insert(*it)).count() > 0
+    });
+    let shards @ 1.. = shards.count() else {
+        return None;
+    };
+    let zones = Vec::from_iter(lacking).join(" or ");
+    Some(format!("{shards} shards have several replicas in one zone, because zone {zones} has no room for them: add a node there, or raise its maxmemory"))
 }
 
 /// Says what an even number of replicas does not survive.

@@ -3,11 +3,11 @@
 use super::*;
 use crate::bootstrap::{initial_topology, share_groups};
 use crate::placement::{
-    continue_plan, plan_with_reservations, Consolidation, Observed, PlacementLimits, PlacementStep,
+    plan_desired, plan_with_reservations, Observed, PlacementLimits, PlacementStep,
 };
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 
-fn node(id: u128, zones: u128) -> Node {
+pub(in crate::placement) fn node(id: u128, zones: u128) -> Node {
     let mut node = Node::new(NodeId(id), format!("host{id}"), NodePorts::default());
     node.zone = (id.checked_rem(zones)).map_or(String::new(), |it| format!("zone{it}"));
     node
@@ -18,7 +18,12 @@ fn founded(nodes: u128, zones: u128, shards: u32) -> Topology {
     initial_topology(ClusterId(1), shards, 3, node(1, zones), &others).unwrap()
 }
 
-fn shared(nodes: u128, zones: u128, shards: u32, workers: u16) -> Topology {
+pub(in crate::placement) fn shared(
+    nodes: u128,
+    zones: u128,
+    shards: u32,
+    workers: u16,
+) -> Topology {
     let mut topology = founded(nodes, zones, shards);
     share_groups(&mut topology, workers);
     assert_eq!(
@@ -29,7 +34,7 @@ fn shared(nodes: u128, zones: u128, shards: u32, workers: u16) -> Topology {
 }
 
 /// Every group is led, and in sync at its recorded membership.
-fn observed(topology: &Topology) -> Observed {
+pub(in crate::placement) fn observed(topology: &Topology) -> Observed {
     let seen = |place: &GroupPlacement| GroupSeen {
         leader: place.members.voters[0],
         members: place.members.clone(),
@@ -49,23 +54,15 @@ fn observed(topology: &Topology) -> Observed {
 }
 
 /// The nodes that each shard should be on.
-fn nodes_by_shard(topology: &Topology) -> Vec<Vec<NodeId>> {
+pub(in crate::placement) fn nodes_by_shard(topology: &Topology) -> Vec<Vec<NodeId>> {
     let groups = topology.by_shard().groups.to_vec().into_iter();
     groups.map(|it| it.desired.nodes().collect()).collect()
 }
 
-fn shards_on(topology: &Topology, node: u128) -> usize {
-    nodes_by_shard(topology)
-        .iter()
-        .filter(|it| it.contains(&NodeId(node)))
-        .count()
-}
-
 /// Applies what placement asks for, and completes each division at once.
 fn settle(topology: &mut Topology) {
-    let (pending, limits) = (&mut PendingMoves::default(), PlacementLimits::default());
     for _ in 0..100 {
-        let (commands, _) = continue_plan(pending, topology, &observed(topology), &limits, false);
+        let commands = plan_desired(topology, &observed(topology), &PlacementLimits::default());
         if commands.is_empty() {
             return;
         }
@@ -116,63 +113,6 @@ fn a_new_cluster_keeps_its_zones_apart() {
     }
 }
 
-#[test]
-fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
-    let mut topology = shared(3, 0, 64, 1);
-    for (id, share, sets_of_three) in [
-        (4, 48..=48, 4),
-        (5, 38..=39, 6),
-        (6, 32..=32, 10),
-        (7, 27..=28, 13),
-    ] {
-        let before = nodes_by_shard(&topology);
-        let join = MetaCommand::Join {
-            cluster_id: None,
-            node: node(id, 0),
-        };
-        topology.apply(&join).unwrap();
-        settle(&mut topology);
-        assert!((1..=id).all(|node| share.contains(&shards_on(&topology, node))));
-        for (before, after) in before.iter().zip(nodes_by_shard(&topology)) {
-            assert!(after.iter().all(|it| before.contains(it) || it.0 == id));
-        }
-        // Groups from different parents can have the same nodes until they are joined.
-        let sets = BTreeSet::from_iter(nodes_by_shard(&topology)).len();
-        let groups = topology.groups.len();
-
-        assert!(
-            sets == sets_of_three && groups < 2 * sets,
-            "{groups} groups on {sets} sets"
-        );
-    }
-}
-
-#[test]
-fn two_new_nodes_or_a_drain_leave_few_sets_and_keep_zones_apart() {
-    for (zones, shards) in [(0, 64), (0, 1024), (3, 64)] {
-        let mut topology = shared(3, zones, shards, 1);
-        for id in [4, 5] {
-            let (cluster_id, node) = (None, node(id, zones));
-            topology
-                .apply(&MetaCommand::Join { cluster_id, node })
-                .unwrap();
-        }
-        settle(&mut topology);
-        let sets = BTreeSet::from_iter(nodes_by_shard(&topology));
-
-        assert!(sets.len() <= 6, "{sets:?}");
-        topology.nodes.get_mut(&NodeId(2)).unwrap().draining = true;
-        settle(&mut topology);
-        assert_eq!(shards_on(&topology, 2), 0);
-        for nodes in sets.into_iter().chain(nodes_by_shard(&topology)) {
-            let zones = nodes
-                .iter()
-                .map(|it| it.0.checked_rem(zones).unwrap_or(it.0));
-            assert_eq!(BTreeSet::from_iter(zones).len(), 3);
-        }
-    }
-}
-
 /// The joins that a cluster makes one after the other.
 fn join_all(
     topology: &mut Topology,
@@ -187,7 +127,6 @@ fn join_all(
             &observed(topology).groups,
             &is_up,
             &workers,
-            &[],
             |_, _| true,
         )?;
         let based_on = topology.map_version();
@@ -267,19 +206,6 @@ fn both_healthy_nodes_send_pieces_once_the_first_has_arrived() {
     assert_eq!([0, 1, 6].map(moved), [vec![], vec![7, 6, 5], vec![]]);
 }
 
-#[test]
-fn growth_divides_off_each_set_of_nodes_once() {
-    for nodes in 4..=7 {
-        let mut topology = shared(3, 0, 64, 1);
-        topology
-            .nodes
-            .extend((4..=nodes).map(|id| (NodeId(id), node(id, 0))));
-        settle(&mut topology);
-        let sets = BTreeSet::from_iter(nodes_by_shard(&topology));
-        assert_eq!(topology.groups.len(), sets.len(), "{nodes} nodes");
-    }
-}
-
 fn slots_by_master(masters: &[((u16, u16), NodeId)]) -> BTreeMap<NodeId, usize> {
     assert!(masters
         .iter()
@@ -340,109 +266,6 @@ fn only_the_slots_of_a_failed_master_move_and_none_without_a_quorum() {
     assert_eq!(topology.acting_masters(|it| it == failed), masters);
 }
 
-/// Completes all moves at once.
-fn arrive(topology: &mut Topology) {
-    for group in topology.groups_of_shards() {
-        let place = &mut topology.groups[group];
-        place
-            .replicas
-            .values_mut()
-            .zip(&place.desired.voters)
-            .for_each(|(replica, node)| replica.node = *node);
-    }
-}
-
-fn grow(topology: &mut Topology, nodes: u128, zones: u128) {
-    for id in topology.nodes.len() as u128 + 1..=nodes {
-        topology.nodes.insert(NodeId(id), node(id, zones));
-        settle(topology);
-        arrive(topology);
-    }
-}
-
-fn next_of(plan: &Consolidation, topology: &Topology) -> Option<Vec<MetaCommand>> {
-    plan.next(topology, &observed(topology), &PlacementLimits::default())
-}
-
-#[test]
-fn a_grown_cluster_converges_to_one_replica_set_per_node_in_small_steps() {
-    for (nodes, zones) in [
-        (5, 0),
-        (6, 0),
-        (7, 0),
-        (9, 0),
-        (12, 0),
-        (16, 0),
-        (12, 3),
-        (10, 4),
-    ] {
-        let mut topology = shared(3, zones, 64, 1);
-        grow(&mut topology, nodes, zones);
-        assert!(Consolidation::is_needed(&topology), "{nodes} nodes");
-        let (before, plan) = (topology.clone(), Consolidation::plan(&topology));
-        while let Some(commands) = next_of(&plan, &topology) {
-            assert_eq!(commands.len(), 1);
-            topology.apply(&commands[0]).unwrap();
-            if let Some((_, child)) = topology.pending_child() {
-                topology.apply(&MetaCommand::EndSplit { child }).unwrap();
-            }
-            assert_eq!(
-                next_of(&plan, &topology),
-                Some(Vec::new()),
-                "one piece moves at a time"
-            );
-            arrive(&mut topology);
-            assert!(
-                (1..=nodes).all(|it| shards_on(&topology, it) * 5 <= shards_on(&before, it) * 6)
-            );
-        }
-        let (old, new) = (nodes_by_shard(&before), nodes_by_shard(&topology));
-        let copies: usize = old
-            .iter()
-            .zip(&new)
-            .map(|(old, new)| new.iter().filter(|it| !old.contains(it)).count())
-            .sum();
-        let sets = [&old, &new].map(|it| BTreeSet::from_iter(it).len());
-        println!(
-            "{nodes} nodes, {zones} zones: sets {sets:?}, {} % of the replicas copied",
-            copies * 100 / 192
-        );
-        assert!(sets[1] <= nodes as usize && copies * 2 <= 192);
-        assert!((1..=nodes).all(|it| shards_on(&topology, it) == shards_on(&before, it)));
-        assert!(new.iter().all(|set| BTreeSet::from_iter(
-            set.iter().map(|it| it.0.checked_rem(zones).unwrap_or(it.0))
-        )
-        .len()
-            == 3));
-        settle(&mut topology);
-        assert_eq!(nodes_by_shard(&topology), new);
-    }
-}
-
-#[test]
-fn a_consolidation_gives_way_to_a_failure_a_drain_and_a_new_node() {
-    let mut topology = shared(3, 0, 64, 1);
-    grow(&mut topology, 6, 0);
-    let (plan, mut silent) = (Consolidation::plan(&topology), observed(&topology));
-    assert!(next_of(&plan, &topology).is_some());
-    silent.silent_ticks.insert(NodeId(2), 100);
-    assert_eq!(
-        plan.next(&topology, &silent, &PlacementLimits::default()),
-        None
-    );
-    for changed in [
-        node(7, 0),
-        Node {
-            draining: true,
-            ..node(2, 0)
-        },
-    ] {
-        let mut topology = topology.clone();
-        topology.nodes.insert(changed.id, changed);
-        assert_eq!(next_of(&plan, &topology), None);
-    }
-}
-
 /// Regression: the source left a node whose vote the target needed, which then committed nothing.
 #[test]
 fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
@@ -474,13 +297,7 @@ fn the_groups_of_a_join_are_brought_to_the_same_nodes() {
     for silent_ticks in [0, 100_000] {
         let (mut topology, mut seen) = (topology.clone(), observed(&topology));
         seen.silent_ticks.insert(lacks_target, silent_ticks);
-        let (commands, _) = continue_plan(
-            &mut PendingMoves::default(),
-            &topology,
-            &seen,
-            &PlacementLimits::default(),
-            false,
-        );
+        let commands = plan_desired(&topology, &seen, &PlacementLimits::default());
         commands
             .iter()
             .for_each(|it| _ = topology.apply(it).unwrap());

@@ -1,7 +1,7 @@
 //! The proposal for a cluster whose usage is known: no node gets more than it has room for, and shards are weighted by
 //! size. If all shards are equal and no node is full, the result is that of [`propose`](super::propose).
 
-use super::{Board, Candidate, Search};
+use super::{Board, Candidate, Proposal};
 use crate::placement::room::{Account, Ledger, Purpose, Shortage};
 use crate::placement::usage::{Resource, Usage};
 use ringfort_cluster::topology::{GroupPlacement, Topology};
@@ -18,14 +18,13 @@ const DISPLACEMENTS_MAX: usize = 8;
 /// A node sheds replicas once data that it cannot evict fills this much of a limit.
 const CRITICAL_PERCENT: u64 = 95;
 
-/// The nodes for each shard, and the replicas for which there is no room.
 pub(in crate::placement) fn propose_bounded(
     topology: &Topology,
     usage: &Usage,
     candidates: &[Candidate],
     replicas: usize,
-    search: Search,
-) -> (Vec<Vec<NodeId>>, Shortage) {
+    chains_max: usize,
+) -> Proposal {
     let mut ledger = Ledger::new(topology, usage);
     let stalled = ledger.stalled(topology);
     let held = feasible_placements(topology, &mut ledger);
@@ -34,7 +33,6 @@ pub(in crate::placement) fn propose_bounded(
     board.frozen = topology.splitting.map(|split| split.parent.as_usize());
     board.is_closed = (board.ids.iter().map(|id| !usage.nodes.contains_key(id))).collect();
     let is_weighted = board.weigh_if_uneven(topology, usage);
-    let before = (search.prefers_few_sets && !is_weighted).then(|| board.sets.clone());
 
     board.release_surplus();
     match is_weighted {
@@ -57,27 +55,29 @@ pub(in crate::placement) fn propose_bounded(
             }
         }
     }
+    let mut is_by_size = true;
     if !usage.is_provisional {
-        board.relieve_critical_nodes(usage);
+        is_by_size &= !board.is_changed_by(|it| it.relieve_critical_nodes(usage));
         match is_weighted {
             true => board.balance_costs(),
-            false => board.balance_counts(search.chains_max),
-        }
-        if let Some(before) = before.filter(|_| shortage.shards.is_empty()) {
-            board.gather_moves(&before);
+            false => board.balance_counts(chains_max),
         }
         if usage.is_load_sustained && board.is_settled(topology) {
-            board.balance_load(usage, is_weighted);
+            is_by_size &= !board.is_changed_by(|it| it.balance_load(usage, is_weighted));
         }
     }
-    let mut sets: Vec<_> = (0..held.len()).map(|it| board.nodes_of(it)).collect();
+    let mut proposal = board.proposal(is_weighted);
     for (shard, id) in kept {
-        sets[shard].push(id);
+        proposal.sets[shard].push(id);
     }
     shortage.shards.extend(stalled.shards);
     shortage.bytes += stalled.bytes;
     shortage.resources.extend(stalled.resources);
-    (sets, shortage)
+    Proposal {
+        shortage,
+        sizes: proposal.sizes.filter(|_| is_by_size),
+        ..proposal
+    }
 }
 
 /// The nodes that have a replica, but are no longer in the desired placement.
@@ -161,6 +161,13 @@ fn costs(topology: &Topology, usage: &Usage) -> Option<Vec<u64>> {
 }
 
 impl Board<'_> {
+    /// Whether `act` changes what any node holds.
+    fn is_changed_by(&mut self, act: impl FnOnce(&mut Self)) -> bool {
+        let before = self.holds.clone();
+        act(self);
+        before != self.holds
+    }
+
     fn accounts(&self, node: usize) -> &[Account] {
         let ledger = self.ledger.as_ref();
         ledger.map_or(&[], |ledger| ledger.accounts(self.ids[node]))
@@ -194,15 +201,36 @@ impl Board<'_> {
         true
     }
 
-    /// Places the replicas that fit nowhere without eviction or without moving others.
+    /// How far a node would exceed its limits with another replica, in thousandths. 0 if it need not evict.
+    fn overflow(&self, shard: usize, node: usize, usage: &Usage) -> u64 {
+        let overflow = |it: &Account| {
+            let demand = usage.groups[shard].demand(it.limit.resource).bytes;
+            let excess =
+                (it.total.bytes + demand).saturating_sub(it.limit.bytes) * u64::from(demand > 0);
+            (u128::from(excess) * 1000).div_ceil(it.limit.bytes.max(1).into()) as u64
+        };
+        self.accounts(node).iter().map(overflow).max().unwrap_or(0)
+    }
+
+    /// Places the replicas that fit nowhere without eviction, moving others or breaking the zone rule. The least eviction comes
+    /// before the zone rule: what one node evicts is lost on all replicas.
     fn repair(&mut self, usage: &Usage) -> Shortage {
         let (mut shortage, mut displacements) = (Shortage::default(), 0);
         for shard in self.incomplete_shards() {
             while self.sets[shard].len() < self.replicas {
-                let allowed = (0..self.ids.len()).filter(|&it| self.is_allowed(shard, it, None));
+                let allowed = (0..self.ids.len()).filter(|it| !self.sets[shard].contains(it));
                 let obstacle = |node| self.obstacle(shard, node, Purpose::Repair);
                 let fitting = allowed.clone().filter(|&node| obstacle(node).is_none());
-                let order = |&node: &usize| (self.is_closed[node], self.fullness(node), node);
+                let order = |&node: &usize| {
+                    let breaks_zones = !self.is_allowed(shard, node, None);
+                    (
+                        self.is_closed[node],
+                        self.overflow(shard, node, usage),
+                        breaks_zones,
+                        self.fullness(node),
+                        node,
+                    )
+                };
                 if let Some(node) = fitting.min_by_key(order) {
                     self.take(shard, node);
                     continue;

@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 const HIGH: f64 = 1.08;
 const LOW: f64 = 0.90;
 /// The target levels for a node that was above `HIGH` or below `LOW`.
-const HIGH_GOAL: f64 = 1.03;
-const LOW_GOAL: f64 = 0.97;
+pub(super) const HIGH_GOAL: f64 = 1.03;
+pub(super) const LOW_GOAL: f64 = 0.97;
 const GAIN_MIN: f64 = 0.04;
 /// Optional moves keep both nodes within this distance of their share.
 const COMFORT: f64 = 0.05;
