@@ -55,7 +55,7 @@ def settle(cluster: Cluster, work: Callable[[], object] = lambda: time.sleep(0.0
         replica_sets = {frozenset(it["node"] for it in shard["replicas"]) for shard in shards}
         is_placed = len(frozenset().union(*replica_sets)) == len(cluster.members) and not any(view["moves"].values())
         before, shape = shape, [(it["group"], it["leader"]) for it in shards]
-        if shape != before or not is_placed or (is_final and len(replica_sets) > len(cluster.members)):
+        if shape != before or not is_placed:
             changed = time.monotonic()
         return time.monotonic() - changed > (STABLE_SECONDS if is_final else 1)
 
