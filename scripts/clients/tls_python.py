@@ -1,4 +1,4 @@
-"""Sets and gets through TLS: `tls_python.py redis-py|valkey-glide plain|cluster`, with PORT, CLUSTER_PORT and CERTS from the environment."""
+"""Sets and gets through TLS: `tls_python.py redis-py|valkey-glide plain|cluster|replicas`, with PORT, CLUSTER_PORT and CERTS from the environment."""
 
 from __future__ import annotations
 
@@ -36,6 +36,22 @@ def redis_py(is_cluster: bool) -> None:
     assert client.get("py:long") == LONG
 
 
+def redis_py_at_replicas() -> None:
+    import redis
+    from redis.cluster import LoadBalancingStrategy
+
+    client = redis.RedisCluster(host="127.0.0.1", port=int(os.environ["CLUSTER_PORT"]), decode_responses=True, ssl=True, ssl_ca_certs=file("ca.crt"),
+                                ssl_certfile=file("client.crt"), ssl_keyfile=file("client.key"),
+                                load_balancing_strategy=LoadBalancingStrategy.ROUND_ROBIN_REPLICAS)
+    assert len(client.get_replicas()) == len(client.get_primaries()) == 3
+    for number in range(KEYS):
+        client.set(f"replica:{number}", number)
+        assert client.get(f"replica:{number}") == str(number)
+    for node in client.get_replicas():
+        connections = client.get_redis_connection(node).client_list()
+        assert any(it["laddr"].endswith(f":{node.port}") and int(it["tot-cmds"]) > KEYS // 10 for it in connections), connections
+
+
 async def valkey_glide(is_cluster: bool) -> None:
     import glide
 
@@ -58,7 +74,9 @@ async def valkey_glide(is_cluster: bool) -> None:
 
 if __name__ == "__main__":
     library, form = sys.argv[1:]
-    if library == "redis-py":
+    if form == "replicas":
+        redis_py_at_replicas()
+    elif library == "redis-py":
         redis_py(form == "cluster")
     else:
         asyncio.run(valkey_glide(form == "cluster"))

@@ -22,6 +22,7 @@ pub struct ListenAddresses<'a> {
     pub tls: &'a [Vec<SocketAddr>; 3],
     /// Without and with TLS.
     pub sentinel: &'a [Vec<SocketAddr>; 2],
+    pub replica: &'a [Vec<SocketAddr>; 2],
 }
 
 /// Renders the banner for a node with these addresses.
@@ -85,6 +86,8 @@ fn object(settings: &Settings, places: ListenAddresses) -> String {
         ("clients_by_tls", clients_by_tls),
         ("cluster_by_tls", cluster_by_tls),
         ("https", https),
+        ("cluster_replica", &places.replica[0]),
+        ("cluster_replica_by_tls", &places.replica[1]),
         ("sentinel", &places.sentinel[0]),
         ("sentinel_by_tls", &places.sentinel[1]),
     ] {
@@ -121,6 +124,11 @@ fn lines(settings: &Settings, places: ListenAddresses) -> String {
         let here = from_here(*address);
         let (ip, port) = (here.ip(), here.port());
         text += &format!("  Cluster:       {address}    (redis-cli -c -h {ip} -p {port})\n");
+    }
+    for (what, addresses) in ["Replica:", "TLS, replica:"].iter().zip(places.replica) {
+        for address in addresses {
+            text += &format!("  {what:<14} {address}\n");
+        }
     }
     for address in places.memcached {
         text += &format!("  memcached:     {address}\n");
@@ -185,6 +193,7 @@ mod tests {
                 memcached: &[],
                 http: &[],
                 sentinel: &[vec![], vec![]],
+                replica: &[vec![], vec![]],
                 tls: &[vec![], vec![], at.to_vec()],
             },
         );
@@ -231,6 +240,7 @@ mod tests {
                 memcached: &at("127.0.0.1:11211"),
                 http: &at("[::]:8379"),
                 sentinel: &[vec![], vec![]],
+                replica: &[vec![], vec![]],
                 tls: &[vec![], vec![], vec![]],
             },
         );

@@ -1,6 +1,7 @@
 //! CLUSTER, READONLY, READWRITE and ASKING: the commands of cluster-aware clients. The node supplies the topology as a
 //! [`RedisClusterView`]; these commands never change it.
 
+pub(crate) mod listing;
 pub mod port;
 mod refused;
 mod show;
@@ -76,7 +77,7 @@ fn keyslot(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
 
 fn info(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    reply.verbatim("txt", show::info(&host.cluster_view()).as_bytes());
+    reply.verbatim("txt", show::info(&host.cluster_view(), session).as_bytes());
     Ok(())
 }
 
@@ -84,25 +85,35 @@ fn nodes(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) ->
     check_port(session, host)?;
     reply.verbatim(
         "txt",
-        show::nodes(&shown_view(session, host), session.is_tls).as_bytes(),
+        show::nodes(&shown_view(session, host), session).as_bytes(),
     );
     Ok(())
 }
 
 fn slots(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    show::slots(&shown_view(session, host), session.is_tls, reply);
+    show::slots(&shown_view(session, host), session, reply);
     Ok(())
 }
 
 fn shards(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    show::shards(&shown_view(session, host), session.is_tls, reply);
+    show::shards(&shown_view(session, host), session, reply);
     Ok(())
 }
 
-/// MYID, and MYSHARDID: what Redis calls a shard is a node here.
 fn myid(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
+    check_port(session, host)?;
+    let view = host.cluster_view();
+    match session.is_on_replica_port {
+        true => reply.bulk(listing::replica_id(&view.own_id).as_bytes()),
+        false => reply.bulk(view.own_id.as_bytes()),
+    }
+    Ok(())
+}
+
+/// What Redis calls a shard is a node here.
+fn myshardid(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
     reply.bulk(host.cluster_view().own_id.as_bytes());
     Ok(())
@@ -123,8 +134,8 @@ fn replicas(
     reply: &mut Reply,
 ) -> CommandResult {
     check_port(session, host)?;
-    check_node(host, call)?;
-    let nodes = show::nodes(&host.cluster_view(), session.is_tls);
+    check_node(session, host, call)?;
+    let nodes = show::nodes(&host.cluster_view(), session);
     let lines = nodes
         .lines()
         .filter(|it| it.split(' ').nth(3).map(str::as_bytes) == Some(call.arg(2)));
@@ -141,14 +152,15 @@ fn failure_reports(
     reply: &mut Reply,
 ) -> CommandResult {
     check_port(session, host)?;
-    check_node(host, call)?;
+    check_node(session, host, call)?;
     reply.int(0);
     Ok(())
 }
 
-fn check_node(host: &dyn Host, call: &Call) -> CommandResult {
-    let id = call.arg(2);
-    match host.cluster_view().node(id) {
+fn check_node(session: &Session, host: &dyn Host, call: &Call) -> CommandResult {
+    let (id, view) = (call.arg(2), host.cluster_view());
+    let entries = listing::entries(&view, session);
+    match entries.iter().find(|it| it.id.as_bytes() == id) {
         Some(_) => Ok(()),
         None => Err(CommandError::new(format!(
             "ERR Unknown node {}",

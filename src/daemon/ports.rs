@@ -17,6 +17,7 @@ use crate::AnyError;
 pub struct ReservedPorts {
     pub clients: Option<Listener>,
     pub cluster: Option<Listener>,
+    pub replica: Option<Listener>,
     /// Not listening until the node serves: the memcached protocol has no LOADING reply.
     pub memcached: Option<Listener>,
     /// Likewise, with its TLS counterpart: a client that is refused tries its next sentinel.
@@ -30,6 +31,7 @@ pub struct ReservedPorts {
 pub struct TlsPorts {
     pub clients: Option<Listener>,
     pub cluster: Option<Listener>,
+    pub replica: Option<Listener>,
     pub http: Option<Listener>,
     pub sentinel: Option<Listener>,
     pub memcached: Option<Listener>,
@@ -61,19 +63,26 @@ impl ReservedPorts {
         if !has_port(startup) && startup.unix_socket.is_none() {
             return Err(NO_PORT.into());
         }
-        if let Some(mistake) = sentinel_mistake(startup) {
+        if let Some(mistake) = sentinel_mistake(startup).or(replica_port_mistake(startup)) {
             return Err(mistake.into());
         }
         let (tls, hosts, http_hosts) = (&startup.tls, &startup.bind, &startup.http_bind);
+        let [replica_port, tls_replica_port] = startup.cluster.replica_ports;
         Ok(Self {
             clients: optional(["port", "bind"], hosts, startup.port)?,
             cluster: optional(["cluster-port", "bind"], hosts, cluster_port)?,
+            replica: optional(["cluster-replica-port", "bind"], hosts, replica_port)?,
             memcached,
             sentinel: reserved("sentinel-port", startup.sentinel.port)?,
             http: optional(["http-port", "http-bind"], http_hosts, http_port)?,
             tls: TlsPorts {
                 clients: optional(["tls-port", "bind"], hosts, tls.port)?,
                 cluster: optional(["tls-cluster-port", "bind"], hosts, tls.cluster_port)?,
+                replica: optional(
+                    ["tls-cluster-replica-port", "bind"],
+                    hosts,
+                    tls_replica_port,
+                )?,
                 http: optional(["tls-http-port", "http-bind"], http_hosts, tls.http_port)?,
                 sentinel: reserved("tls-sentinel-port", tls.sentinel_port)?,
                 memcached: reserved("tls-memcached-port", tls.memcached_port)?,
@@ -154,6 +163,17 @@ fn sentinel_mistake(startup: &Startup) -> Option<&'static str> {
     }
 }
 
+fn replica_port_mistake(startup: &Startup) -> Option<&'static str> {
+    let [port, tls_port] = startup.cluster.replica_ports;
+    if port > 0 && startup.cluster.cluster_port == 0 {
+        Some("cluster-replica-port needs cluster-port, to which it redirects writes")
+    } else if tls_port > 0 && startup.tls.cluster_port == 0 {
+        Some("tls-cluster-replica-port needs tls-cluster-port, to which it redirects writes")
+    } else {
+        None
+    }
+}
+
 /// The errors that follow from the port and TLS settings alone.
 pub fn mistakes(startup: &Startup) -> Vec<String> {
     let cluster = &startup.cluster;
@@ -165,6 +185,7 @@ pub fn mistakes(startup: &Startup) -> Vec<String> {
         mistakes.push(JOIN_NEEDS_PORT.to_string());
     }
     mistakes.extend(sentinel_mistake(startup).map(String::from));
+    mistakes.extend(replica_port_mistake(startup).map(String::from));
     let peers: Vec<IpAddr> = cluster.peer_bind.iter().map(|address| address.ip).collect();
     if let Err(error) = security(cluster, &peers) {
         mistakes.push(error.to_string());
@@ -209,7 +230,7 @@ pub fn probe(startup: &Startup, found: &mut Preflight) {
     }
 }
 
-fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 11] {
+fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 13] {
     let (cluster, tls) = (&startup.cluster, &startup.tls);
     [
         ("port", &startup.bind, startup.port),
@@ -218,6 +239,16 @@ fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 11] {
         ("peer-port", &cluster.peer_bind, cluster.peer_port),
         ("tls-port", &startup.bind, tls.port),
         ("tls-cluster-port", &startup.bind, tls.cluster_port),
+        (
+            "cluster-replica-port",
+            &startup.bind,
+            cluster.replica_ports[0],
+        ),
+        (
+            "tls-cluster-replica-port",
+            &startup.bind,
+            cluster.replica_ports[1],
+        ),
         ("tls-http-port", &startup.http_bind, tls.http_port),
         ("memcached-port", &startup.bind, startup.memcached_port),
         ("tls-memcached-port", &startup.bind, tls.memcached_port),

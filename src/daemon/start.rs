@@ -80,6 +80,8 @@ pub fn serve(
     let configured = configured_users(settings)?;
     let mut ports = ReservedPorts::bind(&startup)?;
     let cluster_addresses = addresses_of(ports.cluster.as_ref());
+    let replica_addresses =
+        [&ports.replica, &ports.tls.replica].map(|it| addresses_of(it.as_ref()));
     let memcached_addresses = addresses_of(ports.memcached.as_ref());
     let tls_memcached_addresses = addresses_of(ports.tls.memcached.as_ref());
     let sentinel_addresses =
@@ -114,7 +116,11 @@ pub fn serve(
     };
     let plain = ports.clients.iter().map(|port| (Port::Plain, port));
     let cluster = ports.cluster.iter().map(|port| (Port::Cluster, port));
-    let listeners: Vec<_> = plain.chain(cluster).collect();
+    let replica = ports
+        .replica
+        .iter()
+        .map(|port| (Port::ClusterReplica, port));
+    let listeners: Vec<_> = plain.chain(cluster).chain(replica).collect();
     let startup_server = StartupServer::open(early.clone(), &listeners)?;
     let has_peers = known.is_some_and(|it| it.nodes.len() > 1);
     let restart = (has_peers && !directory.is_new_founder()).then(ExtendedTimeout::begin);
@@ -239,11 +245,11 @@ pub fn serve(
         replicaof::start(&shared, workers.entrances())?;
         startup_server.hand_off(&shared, workers.entrances()).await?;
         let mut accepting = Vec::new();
-        if let Some(clients) = ports.clients.take() {
-            accepting.extend(clients.accept(Port::Plain, &shared, workers.entrances())?);
-        }
-        if let Some(cluster) = ports.cluster.take() {
-            accepting.extend(cluster.accept(Port::Cluster, &shared, workers.entrances())?);
+        let plaintext = [(Port::Plain, ports.clients.take()), (Port::Cluster, ports.cluster.take()), (Port::ClusterReplica, ports.replica.take())];
+        for (port, listener) in plaintext {
+            if let Some(listener) = listener {
+                accepting.extend(listener.accept(port, &shared, workers.entrances())?);
+            }
         }
         let mut unix_socket = None;
         if let Some(socket) = unix {
@@ -253,7 +259,7 @@ pub fn serve(
         if let Some(memcached) = ports.memcached.take() {
             accepting.extend(memcached.accept(Port::Memcached, &shared, workers.entrances())?);
         }
-        let secured = [(Port::Plain, ports.tls.clients.take()), (Port::Cluster, ports.tls.cluster.take()), (Port::Memcached, ports.tls.memcached.take())];
+        let secured = [(Port::Plain, ports.tls.clients.take()), (Port::Cluster, ports.tls.cluster.take()), (Port::ClusterReplica, ports.tls.replica.take()), (Port::Memcached, ports.tls.memcached.take())];
         let secured = secured.into_iter().filter_map(|(port, listener)| Some((port, listener?)));
         let open = |certificates| HandshakeThread::open(secured.collect(), certificates, &shared, workers.entrances());
         let handshake_thread = certificates.map(open).transpose()?;
@@ -264,6 +270,7 @@ pub fn serve(
             clients: &shared.identity.listeners,
             unix_socket,
             cluster: &cluster_addresses,
+            replica: &replica_addresses,
             memcached: &memcached_addresses,
             tls_memcached: &tls_memcached_addresses,
             sentinel: &sentinel_addresses,

@@ -30,6 +30,8 @@ pub enum Port {
     Plain,
     /// One node of a Redis Cluster.
     Cluster,
+    /// A replica of that node.
+    ClusterReplica,
     /// The whole cluster as one memcached.
     Memcached,
 }
@@ -39,7 +41,7 @@ impl Port {
     pub(crate) fn refusal(self, error: &[u8]) -> Vec<u8> {
         match self {
             Self::Memcached => [&b"SERVER_ERROR "[..], &error[1..]].concat(),
-            Self::Plain | Self::Cluster => error.to_vec(),
+            Self::Plain | Self::Cluster | Self::ClusterReplica => error.to_vec(),
         }
     }
 }
@@ -90,7 +92,8 @@ impl NewClient {
     pub(crate) fn new_session(&self, shared: &Shared) -> std::io::Result<Session> {
         let own = self.stream.local_addr()?;
         let mut session = default_session(shared, self.address.to_string(), own.to_string());
-        session.is_cluster = self.port == Port::Cluster;
+        session.is_cluster = matches!(self.port, Port::Cluster | Port::ClusterReplica);
+        session.is_on_replica_port = self.port == Port::ClusterReplica;
         shared.note_connection(&mut session);
         session.is_items = self.port == Port::Memcached;
         session.is_tls = self.tls.is_some();

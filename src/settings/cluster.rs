@@ -9,6 +9,9 @@ use super::values::Values;
 pub struct ClusterSettings {
     /// For cluster-aware clients, on the addresses of `bind`; 0: none.
     pub cluster_port: u16,
+    /// The ports at which the node is listed as a replica, without and with TLS; 0: none.
+    pub replica_ports: [u16; 2],
+    pub announced_replica_ports: [u16; 2],
     /// Those that its clients have; never more than there are.
     pub databases: u32,
     /// For other nodes; 0 only where the plain port is 0 and nothing else was said.
@@ -41,12 +44,27 @@ pub struct ClusterSettings {
     pub weight: u16,
 }
 
+impl Values {
+    /// The port that clients are told; 0 if `port` is disabled.
+    pub(super) fn announced_port(&self, port: Id, announce: Id) -> u16 {
+        match (self.number(port), self.number(announce)) {
+            (0, _) => 0,
+            (port, 0) | (_, port) => port as u16,
+        }
+    }
+}
+
 impl ClusterSettings {
     pub(super) fn from_values(values: &Values) -> Self {
         let port = |id| values.number(id) as u16;
         let text = |id| values.string(id).to_string();
         Self {
             cluster_port: port(Id::ClusterPort),
+            replica_ports: [Id::ClusterReplicaPort, Id::TlsClusterReplicaPort].map(port),
+            announced_replica_ports: [
+                values.announced_port(Id::ClusterReplicaPort, Id::AnnounceClusterReplicaPort),
+                values.announced_port(Id::TlsClusterReplicaPort, Id::AnnounceTlsClusterReplicaPort),
+            ],
             databases: values.cluster_databases() as u32,
             peer_port: port(Id::PeerPort),
             peer_bind: values.addresses(Id::PeerBind),

@@ -23,10 +23,7 @@ pub struct SentinelPorts {
 
 impl SentinelSettings {
     pub(super) fn from_values(values: &Values) -> Self {
-        let announced = |port, announce| match (values.number(port), values.number(announce)) {
-            (0, _) => 0,
-            (port, 0) | (_, port) => port as u16,
-        };
+        let announced = |port, announce| values.announced_port(port, announce);
         let ports = SentinelPorts {
             sentinel: announced(Id::SentinelPort, Id::AnnounceSentinelPort),
             tls_sentinel: announced(Id::TlsSentinelPort, Id::AnnounceTlsSentinelPort),

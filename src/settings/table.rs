@@ -205,6 +205,8 @@ settings! {
 
     ClusterPort: "cluster-port", int(0, 65535), "7379", Startup, Cluster, "Port for cluster-aware clients, on the bind addresses; 0: disabled. Defaults to port + 1000.";
     TlsClusterPort: "tls-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port for cluster-aware TLS clients, on the bind addresses; 0: disabled.";
+    ClusterReplicaPort: "cluster-replica-port", int(0, 65535), "0", Startup, Cluster, "Port at which the node is listed as a replica, for cluster-aware clients that must read from one; 0: disabled.";
+    TlsClusterReplicaPort: "tls-cluster-replica-port", int(0, 65535), "0", Startup, Cluster, "TLS equivalent of cluster-replica-port; 0: disabled.";
     ClusterDatabases: "cluster-databases", int(1, 65536), "1", Startup, Cluster, "Number of databases available on cluster-port, at most databases.";
     PeerPort: "peer-port", int(1, 65535), "16379", Startup, Cluster, "Port for other nodes. Defaults to port + 10000.";
     PeerBind: "peer-bind", SettingKind::Addresses, "127.0.0.1", Startup, Cluster, "Addresses to listen on for other nodes.";
@@ -212,6 +214,8 @@ settings! {
     AnnouncePort: "announce-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to plain clients; 0: port.";
     AnnounceClusterPort: "announce-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to cluster-aware clients; 0: cluster-port.";
     AnnounceTlsClusterPort: "announce-tls-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to cluster-aware TLS clients; 0: tls-cluster-port.";
+    AnnounceClusterReplicaPort: "announce-cluster-replica-port", int(0, 65535), "0", Startup, Cluster, "Replica port advertised to cluster-aware clients; 0: cluster-replica-port.";
+    AnnounceTlsClusterReplicaPort: "announce-tls-cluster-replica-port", int(0, 65535), "0", Startup, Cluster, "Replica port advertised to cluster-aware TLS clients; 0: tls-cluster-replica-port.";
     AnnounceTlsPort: "announce-tls-port", int(0, 65535), "0", Startup, Cluster, "Data port advertised to Sentinel clients that use TLS; 0: tls-port.";
     AnnounceSentinelPort: "announce-sentinel-port", int(0, 65535), "0", Startup, Cluster, "Sentinel port advertised to Sentinel clients; 0: sentinel-port.";
     AnnounceTlsSentinelPort: "announce-tls-sentinel-port", int(0, 65535), "0", Startup, Cluster, "Sentinel port advertised to Sentinel clients that use TLS; 0: tls-sentinel-port.";

@@ -58,6 +58,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "it names an address or a secret, of which each node has one",
         "port bind memcached-port http-bind cluster-port peer-port peer-bind announce-host \
          announce-port announce-cluster-port announce-sentinel-port announce-peer-port cluster-secret \
+         cluster-replica-port announce-cluster-replica-port \
          protected-mode proxy-protocol-from sentinel-master-name",
     ),
     (
@@ -72,6 +73,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
          tls-cert-file tls-key-file tls-key-file-pass tls-key-file-pass-file tls-ca-cert-file \
          tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
          tls-client-key-file-pass-file tls-auth-clients tls-auth-clients-user tls-replication \
+         tls-cluster-replica-port announce-tls-cluster-replica-port \
          tls-cluster tls-protocols tls-ciphersuites",
     ),
     (

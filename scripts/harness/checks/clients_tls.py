@@ -36,6 +36,7 @@ def install_clients() -> dict[str, str]:
         "redis-cli -c": f"{sources}/tls_redis_cli.sh -c",
         "redis-py": f"{python} {sources}/tls_python.py redis-py plain",
         "RedisCluster": f"{python} {sources}/tls_python.py redis-py cluster",
+        "RedisCluster at replicas": f"{python} {sources}/tls_python.py redis-py replicas",
         "valkey-glide": f"{python} {sources}/tls_python.py valkey-glide plain",
         "valkey-glide cluster": f"{python} {sources}/tls_python.py valkey-glide cluster",
         "ioredis": f"node {home}/ioredis/tls.mjs plain",
@@ -50,6 +51,7 @@ def run(_options: argparse.Namespace, directory: str) -> None:
     certs = secured.make_certificates(directory)
     group = Cluster.ringfort(directory, flags=secured.file_flags(certs, "server"))
     ports, cluster_ports = group.add_port("--tls-port"), group.add_port("--tls-cluster-port")
+    cluster_ports += group.add_port("--tls-cluster-replica-port")
     failed = []
     with running(group):
         wait_until("the nodes know each other's TLS ports", partial(knows_tls_ports, certs, cluster_ports), KNOWN_SECONDS_MAX, pause_seconds=0.2)

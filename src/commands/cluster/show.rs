@@ -5,23 +5,28 @@ use std::fmt::Write;
 
 use ringfort_protocol::Reply;
 
-use super::view::{RedisClusterView, SlotRange, ViewNode};
+use super::listing::{entries, Entry, REPLICA_OFFSET};
+use super::view::RedisClusterView;
+use crate::Session;
 
-/// CLUSTER SLOTS: each range with its master, and any [replicas](RedisClusterView::master_of).
-pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
-    let ranges: Vec<(SlotRange, &ViewNode)> = view.ranges().collect();
-    let is_replica = |node: &&ViewNode| view.master_of(node).is_some();
-    let replicas: Vec<&ViewNode> = view.nodes().iter().filter(is_replica).collect();
-    reply.array(ranges.len());
-    for (range, master) in &ranges {
-        reply.array(3 + replicas.len());
+/// CLUSTER SLOTS: each range with its master, and the replicas that are up.
+pub fn slots(view: &RedisClusterView, session: &Session, reply: &mut Reply) {
+    let entries = entries(view, session);
+    reply.array(view.ranges().count());
+    for (range, master) in view.ranges() {
+        let own = entries.iter().filter(|it| it.id == master.id);
+        let replicas = entries
+            .iter()
+            .filter(|it| it.is_replica_of(&master.id) && it.node.is_up);
+        let listed = own.chain(replicas);
+        reply.array(2 + listed.clone().count());
         reply.int(i64::from(range.first));
         reply.int(i64::from(range.last));
-        for node in std::iter::once(master).chain(&replicas) {
+        for entry in listed {
             reply.array(4);
-            reply.bulk(node.host.as_bytes());
-            reply.int(i64::from(node.port_for(is_tls)));
-            reply.bulk(node.id.as_bytes());
+            reply.bulk(entry.node.host.as_bytes());
+            reply.int(i64::from(entry.port));
+            reply.bulk(entry.id.as_bytes());
             // No additional address metadata.
             reply.map(0);
         }
@@ -30,79 +35,66 @@ pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
 
 /// CLUSTER SHARDS: each master with its slots. What Redis calls a shard, a master with its replicas, is a node
 /// here.
-pub fn shards(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
-    let (masters, replicas): (Vec<_>, Vec<_>) = view
-        .nodes()
-        .iter()
-        .partition(|it| view.master_of(it).is_none());
-    reply.array(masters.len());
-    for node in masters {
+pub fn shards(view: &RedisClusterView, session: &Session, reply: &mut Reply) {
+    let entries = entries(view, session);
+    let masters = entries.iter().filter(|it| it.master.is_none());
+    reply.array(masters.clone().count());
+    for master in masters {
         reply.map(2);
         reply.bulk(b"slots");
-        reply.array(node.ranges.len() * 2);
-        for range in &node.ranges {
+        reply.array(master.ranges().len() * 2);
+        for range in master.ranges() {
             reply.int(i64::from(range.first));
             reply.int(i64::from(range.last));
         }
         reply.bulk(b"nodes");
-        let replicas = if node.ranges.is_empty() {
-            &[]
-        } else {
-            &replicas[..]
-        };
-        reply.array(1 + replicas.len());
-        shard_node(node, "master", is_tls, reply);
-        replicas
-            .iter()
-            .for_each(|it| shard_node(it, "replica", is_tls, reply));
+        let replicas = entries.iter().filter(|it| it.is_replica_of(&master.id));
+        reply.array(1 + replicas.clone().count());
+        for entry in std::iter::once(master).chain(replicas) {
+            shard_node(entry, session.is_tls, reply);
+        }
     }
 }
 
-fn shard_node(node: &ViewNode, role: &str, is_tls: bool, reply: &mut Reply) {
+fn shard_node(entry: &Entry, is_tls: bool, reply: &mut Reply) {
+    let (role, offset) = match entry.master {
+        None => ("master", 0),
+        Some(_) => ("replica", REPLICA_OFFSET),
+    };
     reply.map(7);
     reply.bulk(b"id");
-    reply.bulk(node.id.as_bytes());
+    reply.bulk(entry.id.as_bytes());
     reply.bulk(if is_tls { b"tls-port" } else { b"port" });
-    reply.int(i64::from(node.port_for(is_tls)));
+    reply.int(i64::from(entry.port));
     reply.bulk(b"ip");
-    reply.bulk(node.host.as_bytes());
+    reply.bulk(entry.node.host.as_bytes());
     reply.bulk(b"endpoint");
-    reply.bulk(node.host.as_bytes());
+    reply.bulk(entry.node.host.as_bytes());
     reply.bulk(b"role");
     reply.bulk(role.as_bytes());
     reply.bulk(b"replication-offset");
-    reply.int(0);
+    reply.int(offset as i64);
     reply.bulk(b"health");
-    reply.bulk(if node.is_up { b"online" } else { b"fail" });
+    reply.bulk(if entry.node.is_up { b"online" } else { b"fail" });
 }
 
-/// CLUSTER NODES: one line per node.
-pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
+/// CLUSTER NODES: one line per entry.
+pub fn nodes(view: &RedisClusterView, session: &Session) -> String {
     let mut text = String::new();
-    for node in view.nodes() {
-        let myself = if node.id == view.own_id {
-            "myself,"
-        } else {
-            ""
-        };
-        let master = view.master_of(node).map(|it| &*it.id);
-        let (flags, link) = match node.is_up {
-            true if master.is_some() => ("slave", "connected"),
-            true => ("master", "connected"),
-            false => ("master,fail", "disconnected"),
+    for entry in entries(view, session) {
+        let myself = if entry.is_myself { "myself," } else { "" };
+        let (role, master) = entry.master.map_or(("master", "-"), |it| ("slave", &it.id));
+        let (fail, link) = match entry.node.is_up {
+            true => ("", "connected"),
+            false => (",fail", "disconnected"),
         };
         // Writing to a string cannot fail, here and below.
         let _ = write!(
             text,
-            "{} {}:{}@{} {myself}{flags} {} 0 0 {} {link}",
-            node.id,
-            node.host,
-            node.port_for(is_tls),
-            node.peer_port,
-            master.unwrap_or("-"),
-            view.epoch
+            "{} {}:{}@{} {myself}{role}{fail} {master} 0 0 {} {link}",
+            entry.id, entry.node.host, entry.port, entry.node.peer_port, view.epoch
         );
-        for range in &node.ranges {
+        for range in entry.ranges() {
             let _ = match range.first == range.last {
                 true => write!(text, " {}", range.first),
                 false => write!(text, " {}-{}", range.first, range.last),
@@ -114,7 +106,7 @@ pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
 }
 
 /// CLUSTER INFO.
-pub fn info(view: &RedisClusterView) -> String {
+pub fn info(view: &RedisClusterView, session: &Session) -> String {
     let stats = view.stats();
     let state = match stats.is_ok() {
         true => "ok",
@@ -125,7 +117,7 @@ pub fn info(view: &RedisClusterView) -> String {
         ("slots_ok", stats.slots_ok),
         ("slots_pfail", 0),
         ("slots_fail", stats.slots_fail()),
-        ("known_nodes", stats.nodes),
+        ("known_nodes", entries(view, session).len() as u64),
         ("size", stats.leaders),
         ("current_epoch", stats.epoch),
         ("my_epoch", view.own_epoch()),
@@ -144,6 +136,7 @@ pub fn info(view: &RedisClusterView) -> String {
 mod tests {
     use ringfort_protocol::Proto;
 
+    use super::super::view::{SlotRange, ViewNode};
     use super::*;
 
     /// The ids in CLUSTER SLOTS, if node `a` leads the slots up to `last` and `b` the others. Node `d` is down.
@@ -153,6 +146,7 @@ mod tests {
             host: "h".into(),
             port: 1,
             tls_port: 0,
+            replica_ports: [0; 2],
             plain_port: 2,
             peer_port: 3,
             ranges: Vec::from_iter((first <= last).then_some(SlotRange { first, last })),
@@ -167,7 +161,7 @@ mod tests {
         let mut out = Vec::new();
         slots(
             &RedisClusterView::new(1, "id-a".into(), nodes),
-            false,
+            &Session::new(1, String::new(), String::new(), true),
             &mut Reply::new(&mut out, Proto::Resp2),
         );
         let text = String::from_utf8(out).unwrap();

@@ -233,7 +233,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "MYSHARDID",
         since: "7.2.0",
         summary: "Returns the id of this node, which also identifies its entry in SHARDS.",
-        run: Run::Session(super::myid),
+        run: Run::Session(super::myshardid),
         tips: VARYING,
         ..SHOWS
     },

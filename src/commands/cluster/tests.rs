@@ -22,6 +22,7 @@ fn view_of_three(own: usize) -> Arc<RedisClusterView> {
         host: format!("10.0.0.{}", number + 1),
         port: 7379 + number as u16,
         tls_port: 0,
+        replica_ports: [0; 2],
         plain_port: 6379,
         peer_port: 16379,
         ranges: (0..64)
@@ -52,6 +53,7 @@ fn alone() -> FakeConnection {
         host: "127.0.0.1".into(),
         port: 7379,
         tls_port: 0,
+        replica_ports: [0; 2],
         plain_port: 6379,
         peer_port: 16379,
         ranges: vec![SlotRange {
@@ -378,4 +380,54 @@ fn the_plain_port_names_the_other_one() {
     assert!(without
         .run("CLUSTER INFO")
         .contains("there is no cluster-port"));
+}
+
+#[test]
+fn a_replica_port_is_listed_and_identifies_as_the_replica_of_its_node() {
+    let mut nodes = view_of_three(0).nodes().to_vec();
+    nodes
+        .iter_mut()
+        .for_each(|it| it.replica_ports = [it.port + 100, 0]);
+    let view = Arc::new(RedisClusterView::new(9, id(0), nodes));
+    let mut connection = FakeConnection::new().on_cluster_port();
+    connection.host.cluster.replace(view);
+    let (master, replica) = (id(0), "3".repeat(40));
+    let line = |flags| format!("{replica} 10.0.0.1:7479@16379 {flags} {master} 0 0 9 connected");
+    assert!(connection.run("CLUSTER NODES").contains(&line("slave")));
+    assert!(connection
+        .run(&format!("CLUSTER REPLICAS {master}"))
+        .contains(&line("slave")));
+    assert!(connection
+        .run("CLUSTER INFO")
+        .contains("cluster_known_nodes:6"));
+    let slots = connection.run("CLUSTER SLOTS");
+    assert!(slots.contains(&format!(
+        ":7379 $40 {master} *0 *4 $8 10.0.0.1 :7479 $40 {replica}"
+    )));
+    assert!(!slots.contains(":7481"), "that node is down");
+    assert_eq!(
+        connection
+            .run("CLUSTER SHARDS")
+            .matches("$7 replica ")
+            .count(),
+        3
+    );
+
+    connection.session.is_on_replica_port = true;
+    assert_eq!(connection.run("RESET"), "+RESET");
+    let nodes = connection.run("CLUSTER NODES");
+    assert!(nodes.contains(&line("myself,slave")) && nodes.matches("myself").count() == 1);
+    assert_eq!(connection.run("CLUSTER MYID"), format!("$40 {replica}"));
+    assert_eq!(connection.run("CLUSTER MYSHARDID"), format!("$40 {master}"));
+    assert_eq!(
+        connection.run("ROLE"),
+        "*5 $5 slave $8 10.0.0.1 :7379 $9 connected :1"
+    );
+
+    connection.session.is_tls = true;
+    let nodes = connection.run("CLUSTER NODES");
+    assert!(
+        nodes.contains("myself,master") && !nodes.contains("slave"),
+        "none has a TLS port"
+    );
 }

@@ -25,6 +25,8 @@ pub struct ViewNode {
     pub port: u16,
     /// The same with TLS; 0 if none is known.
     pub tls_port: u16,
+    /// Where it is listed as a replica, without and with TLS; 0 if it is not.
+    pub replica_ports: [u16; 2],
     /// For plain clients.
     pub plain_port: u16,
     /// For other nodes.
@@ -43,6 +45,11 @@ impl ViewNode {
             true => self.tls_port,
             false => self.port,
         }
+    }
+
+    /// The port at which such a client sees it as a replica, if any.
+    pub fn replica_port_for(&self, is_tls: bool) -> Option<u16> {
+        Some(self.replica_ports[usize::from(is_tls)]).filter(|port| *port > 0)
     }
 }
 
@@ -310,6 +317,7 @@ mod tests {
             host: "h".into(),
             port: 1,
             tls_port: 4,
+            replica_ports: [0; 2],
             plain_port: 2,
             peer_port: 3,
             ranges: ranges.collect(),

@@ -44,6 +44,8 @@ pub struct Session {
     pub no_touch: bool,
     /// The connection came in by the cluster port.
     pub is_cluster: bool,
+    /// It came in by a cluster port at which the node is listed as a replica.
+    pub is_on_replica_port: bool,
     pub slot_map: KnownSlotMap,
     /// What its last command on all keys had to cover on the cluster port.
     pub coverage: Coverage,
@@ -218,6 +220,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_cluster: false,
+            is_on_replica_port: false,
             slot_map: KnownSlotMap::Connected(0),
             coverage: Coverage::Own,
             is_sentinel: false,
@@ -325,6 +328,7 @@ impl Session {
             lib_name,
             lib_version,
             is_cluster: self.is_cluster,
+            is_on_replica_port: self.is_on_replica_port,
             slot_map: self.slot_map,
             is_tls: self.is_tls,
             users_version: self.users_version,

@@ -123,6 +123,7 @@ impl Session {
             no_evict: _,
             is_tls: _,
             is_sentinel: _,
+            is_on_replica_port: _,
             is_readonly: _,
             close_after_reply: _,
             pending: _,

@@ -6,6 +6,7 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::external_replicas::put_master_role;
 use super::info::Lines;
+use crate::cluster::listing::REPLICA_OFFSET;
 
 /// The server that the cluster replicates from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,10 +46,20 @@ impl FollowedLink {
     }
 }
 
-/// The master that this node reports to a client. On the cluster port, every node appears as a master.
+/// The master that this node reports to a client. On the cluster port, every node appears as a master, and on the replica port
+/// as a replica of that.
 pub fn followed(session: &Session, host: &dyn Host) -> Option<FollowedServer> {
     if session.is_cluster {
-        return None;
+        let view = session.is_on_replica_port.then(|| host.cluster_view())?;
+        let master = view.own_master().or(view.own())?;
+        return Some(FollowedServer {
+            host: master.host.clone(),
+            port: master.port_for(session.is_tls),
+            link: FollowedLink::Connected,
+            offset: Some(REPLICA_OFFSET),
+            heard_seconds: Some(0),
+            ..FollowedServer::default()
+        });
     }
     // Sentinel clients check that a node has the role under which it was listed.
     host.followed()

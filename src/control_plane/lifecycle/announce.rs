@@ -1,5 +1,5 @@
-//! Publishes this node's attributes to the cluster: its TLS and Sentinel ports, the expiry of its
-//! certificates, and a hash of its `requirepass`.
+//! Publishes this node's attributes to the cluster: its TLS, replica and Sentinel ports, the expiry of
+//! its certificates, and a hash of its `requirepass`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ringfort_node::auth::cluster_password::{
     counts_for_default, differ, is_of_interest, keeps_default, PublishedPassword,
 };
 use ringfort_node::auth::http_login::Users;
-use ringfort_node::membership::attributes::NodeAttribute;
+use ringfort_node::membership::attributes::{NodeAttribute, REPLICA_PORTS_SINCE};
 use ringfort_node::membership::shared_settings::not_yet;
 use ringfort_node::NodeHandle;
 use ringfort_node::{settings, wall_clock, Shared};
@@ -25,7 +25,7 @@ pub async fn announce(shared: Arc<Shared>) {
     loop {
         let topology = shared.topology.current();
         if topology.is_formed() && not_yet(&topology).is_none() {
-            let mut set = changed_tls_attributes(&shared, &topology);
+            let mut set = changed_numbers(&shared, &topology);
             set.extend(shared.roster().unpublished());
             set.extend(password.changed_attribute(&shared, &topology).await);
             if !set.is_empty() {
@@ -46,7 +46,7 @@ async fn publish(shared: &Shared, set: Vec<Named>) {
     }
 }
 
-fn changed_tls_attributes(shared: &Shared, topology: &Topology) -> Vec<Named> {
+fn changed_numbers(shared: &Shared, topology: &Topology) -> Vec<Named> {
     let now = (wall_clock().0 / 1000) as i64;
     let certificate = shared.certificates.get();
     let peer_certificate = shared.peer_certificate.get();
@@ -64,10 +64,15 @@ fn changed_tls_attributes(shared: &Shared, topology: &Topology) -> Vec<Named> {
             peer_certificate.map_or(0, |certificate| certificate.check_expiry(now)),
         ),
     ];
+    let ports = shared.settings.startup().cluster.announced_replica_ports;
+    let replica_ports = NodeAttribute::REPLICA_PORTS
+        .into_iter()
+        .zip(ports.map(i64::from));
+    let replica_ports = replica_ports.filter(|_| topology.semantics >= REPLICA_PORTS_SINCE);
     let me = shared.node_id();
     let is_new =
         |(attribute, value): &(NodeAttribute, i64)| attribute.number_by(topology, me) != *value;
-    let new = all.into_iter().filter(is_new);
+    let new = all.into_iter().chain(replica_ports).filter(is_new);
     new.map(|(attribute, value)| attribute.named(me, value))
         .collect()
 }

@@ -67,7 +67,7 @@ impl ViewReader {
             return None;
         }
         let view = self.current(&shared.view);
-        if view.own_master().is_some() {
+        if view.own_master().is_some() || session.is_on_replica_port && command.is_write {
             return command.is_write.then_some(READ_ONLY);
         }
         let (history, name) = (&view.history, command.command.name);
@@ -95,6 +95,21 @@ impl ViewReader {
             std::mem::replace(&mut session.slot_map, KnownSlotMap::Outdated)
                 == KnownSlotMap::Outdated;
         Some(MAP_CHANGED)
+    }
+
+    /// The redirection of a write from the replica port to the master.
+    pub(crate) fn write_at_replica(
+        &mut self,
+        shared: &NodeState,
+        session: &Session,
+        command: &Registered,
+        args: &Args,
+    ) -> Option<Cow<'static, str>> {
+        let is_write = session.is_on_replica_port && command.is_write;
+        match is_write.then(|| Slots::of(command, args))? {
+            Slots::One(slot) => Some(moved(slot, self.current(&shared.view), session.is_tls)),
+            Slots::None | Slots::Several => None,
+        }
     }
 
     /// The error that a command gets on the cluster port, if any.
@@ -173,13 +188,14 @@ fn redirection(slots: Slots, view: &RedisClusterView, is_tls: bool) -> Option<Co
         Slots::None => None,
         Slots::Several => Some(CROSS_SLOT.into()),
         Slots::One(slot) if view.serves(slot) => None,
-        Slots::One(slot) => Some(match view.master(slot) {
-            Some(master) => {
-                let port = master.port_for(is_tls);
-                format!("MOVED {slot} {}:{port}", master.host).into()
-            }
-            None => NOT_SERVED.into(),
-        }),
+        Slots::One(slot) => Some(moved(slot, view, is_tls)),
+    }
+}
+
+fn moved(slot: u16, view: &RedisClusterView, is_tls: bool) -> Cow<'static, str> {
+    match view.master(slot) {
+        Some(master) => format!("MOVED {slot} {}:{}", master.host, master.port_for(is_tls)).into(),
+        None => NOT_SERVED.into(),
     }
 }
 
@@ -202,6 +218,7 @@ mod tests {
             host: "10.0.0.1".into(),
             port,
             tls_port: port + 1,
+            replica_ports: [0; 2],
             plain_port: 0,
             peer_port: 0,
             ranges: vec![SlotRange { first, last }],

@@ -79,7 +79,9 @@ impl FastPath {
                 break;
             };
             let is_own = |view: &RedisClusterView| {
-                view.owns(prepared.slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+                view.owns(prepared.slot)
+                    && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+                    && !(session.is_on_replica_port && command.is_write)
             };
             if !prepared.is_here || !self.view.as_deref().is_none_or(is_own) {
                 break;

@@ -12,6 +12,9 @@ pub(crate) const NO_PASSWORD: &str = "none";
 /// The suffix of that value if the cluster uses another password.
 pub(crate) const OVERRULED: &str = " overruled";
 
+/// The first semantics version in which every meta leader accepts [`NodeAttribute::REPLICA_PORTS`].
+pub const REPLICA_PORTS_SINCE: u32 = 11;
+
 /// A value that each node publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeAttribute {
@@ -25,15 +28,24 @@ pub enum NodeAttribute {
     Password,
     /// The node's [`SentinelPorts`]. Requires semantics version 8.
     SentinelPorts,
+    /// The port at which the node is listed as a replica, or 0. Requires [`REPLICA_PORTS_SINCE`].
+    ReplicaPort,
+    /// The same with TLS.
+    TlsReplicaPort,
 }
 
 impl NodeAttribute {
-    const ALL: [Self; 5] = [
+    /// Without and with TLS.
+    pub const REPLICA_PORTS: [Self; 2] = [Self::ReplicaPort, Self::TlsReplicaPort];
+
+    const ALL: [Self; 7] = [
         Self::TlsPort,
         Self::CertificateEnd,
         Self::PeerCertificateEnd,
         Self::Password,
         Self::SentinelPorts,
+        Self::ReplicaPort,
+        Self::TlsReplicaPort,
     ];
 
     /// The settings key is this prefix and the node's ID.
@@ -44,12 +56,16 @@ impl NodeAttribute {
             Self::PeerCertificateEnd => "ringfort.peer-tls-certificate-end.",
             Self::Password => "ringfort.requirepass.",
             Self::SentinelPorts => "ringfort.sentinel-ports.",
+            Self::ReplicaPort => "ringfort.cluster-replica-port.",
+            Self::TlsReplicaPort => "ringfort.tls-cluster-replica-port.",
         }
     }
 
     pub(crate) fn accepts(self, value: &str) -> bool {
         match self {
-            Self::TlsPort => value.parse::<u16>().is_ok(),
+            Self::TlsPort | Self::ReplicaPort | Self::TlsReplicaPort => {
+                value.parse::<u16>().is_ok()
+            }
             Self::CertificateEnd | Self::PeerCertificateEnd => value.parse::<i64>().is_ok(),
             Self::SentinelPorts => SentinelPorts::from_text(value).is_some(),
             Self::Password => {

@@ -70,6 +70,8 @@ pub fn of_topology(
         host: node.host.clone(),
         port: node.cluster_port,
         tls_port: NodeAttribute::TlsPort.number_by(topology, node.id) as u16,
+        replica_ports: NodeAttribute::REPLICA_PORTS
+            .map(|it| it.number_by(topology, node.id) as u16),
         plain_port: node.port,
         peer_port: node.peer_port,
         ranges: ranges.remove(&node.id).unwrap_or_default(),
@@ -88,8 +90,9 @@ pub fn described(id: NodeId, settings: &ClusterSettings, identity: &Identity) ->
         id: id.to_string(),
         host: announced_host(settings, identity).0,
         port: announced(settings.announce_cluster_port, cluster_port),
-        // Until the node has published it.
+        // Until the node has published them.
         tls_port: 0,
+        replica_ports: [0; 2],
         plain_port: announced(settings.announce_port, bound(&identity.listeners)),
         peer_port: announced(settings.announce_peer_port, settings.peer_port),
         ranges: Vec::new(),

@@ -83,7 +83,9 @@ impl UncheckedCall<'_> {
                 // It may have connected while the node was starting.
                 cx.shared.note_cluster_client();
                 let is_tls = session.is_tls;
-                if let Some(error) = cx.view.misdirected(&cx.shared, command, args, is_tls) {
+                let error = (cx.view.write_at_replica(&cx.shared, session, command, args))
+                    .or_else(|| cx.view.misdirected(&cx.shared, command, args, is_tls));
+                if let Some(error) = error {
                     self.redirect(worker, &error, command);
                     return Break(());
                 }

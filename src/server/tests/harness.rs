@@ -358,6 +358,7 @@ fn show(nodes: &[TestNode], groups_of: impl Fn(usize) -> Vec<u16>) {
         host: "127.0.0.1".into(),
         port: node.cluster_port,
         tls_port: 0,
+        replica_ports: [0; 2],
         plain_port: node.port,
         peer_port: 0,
         ranges: groups_of(at).into_iter().map(range).collect(),

@@ -280,3 +280,44 @@ fn each_master_comes_to_lead_its_slots_while_cluster_clients_write() {
         masters.iter_mut().for_each(Master::write_keys);
     });
 }
+
+#[test]
+fn the_replica_port_serves_reads_and_redirects_writes_also_after_a_failover() {
+    both_ways(|| {
+        let (cluster, ports) = (TestCluster::stopped(), [7480, 7481, 7482]);
+        for (at, port) in ports.iter().enumerate() {
+            cluster.start_node_with(at, &[("--cluster-replica-port", &port.to_string())]);
+        }
+        masters(&cluster).iter_mut().for_each(Master::write_keys);
+        let check = |at: usize| {
+            let master_port = cluster.members[at].cluster_port;
+            let mut replica = connect_to(ports[at]);
+            until("the replica port is listed", || {
+                ask(&mut replica, &["CLUSTER", "NODES"]).contains("myself,slave")
+            });
+            let mut client = connect_to(master_port);
+            let slots = own_slots(&ask(&mut client, &["CLUSTER", "NODES"]));
+            let mut master = Master { client, slots };
+            let info = ask(&mut replica, &["INFO", "replication"]);
+            assert!(info.contains("role:slave") && info.contains("master_repl_offset:1"));
+            assert_eq!(ask(&mut replica, &["READONLY"]), "+OK");
+            let keys = master.keys();
+            for key in keys.iter().step_by(20) {
+                let value = format!("{at} {}", keys.len());
+                assert_eq!(ask(&mut master.client, &["SET", key, &value]), "+OK");
+                let moved = ask(&mut replica, &["SET", key, "wrong"]);
+                assert!(
+                    moved.starts_with("-MOVED ") && moved.ends_with(&format!(":{master_port}"))
+                );
+                assert_eq!(ask(&mut replica, &["GET", key]), value);
+            }
+            assert!(ask(&mut replica, &["FLUSHALL"]).starts_with("-READONLY "));
+            assert_eq!(ask(&mut replica, &["DBSIZE"]), format!(":{}", keys.len()));
+            keys.len()
+        };
+        assert_eq!((0..3).map(check).sum::<usize>(), KEYS);
+        cluster.kill(2);
+        sleep(10 * SECOND);
+        assert_eq!((0..2).map(check).sum::<usize>(), KEYS);
+    });
+}

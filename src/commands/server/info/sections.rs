@@ -171,10 +171,11 @@ pub fn replication(source: &Source, lines: &mut Lines) {
     let own_id = &source.report.identity.replication_id;
     lines.put("master_replid", last.map_or(own_id, |replica| &replica.id));
     lines.put("master_replid2", "0".repeat(40));
-    lines.put(
-        "master_repl_offset",
-        last.map_or(0, |replica| replica.offset),
-    );
+    let offset = match source.session.is_on_replica_port {
+        true => crate::cluster::listing::REPLICA_OFFSET,
+        false => last.map_or(0, |replica| replica.offset),
+    };
+    lines.put("master_repl_offset", offset);
     lines.put("second_repl_offset", -1);
     let held = last.map_or(0, |replica| replica.held_bytes);
     lines.put("repl_backlog_active", u8::from(last.is_some()));

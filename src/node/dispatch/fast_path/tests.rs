@@ -15,6 +15,7 @@ fn lead_first_group(worker: &Worker) {
         host: "10.0.0.1".into(),
         port,
         tls_port: 0,
+        replica_ports: [0; 2],
         plain_port: 0,
         peer_port: 0,
         ranges: vec![SlotRange { first, last }],
