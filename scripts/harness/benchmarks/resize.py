@@ -28,7 +28,8 @@ VALUE_BYTES = 2000
 # Joins begin after five seconds at rest.
 STABLE_SECONDS = 10
 SETTLE_SECONDS_MAX = 300
-LIMITS = {"copies / plan": 1.1, "copies / least": 1.5, "keys evicted, %": 1.0, "new masters / least": 1.25, "groups per node": 2.0, "busiest leader / mean": 1.25}
+LIMITS = {"copies / plan": 1.1, "copies / least": 1.5, "keys evicted, %": 1.0, "new masters / least": 1.25,
+          "groups per node": 2.0, "busiest leader / mean": 1.25}
 
 
 @dataclass
@@ -118,7 +119,7 @@ def run(options: argparse.Namespace, directory: str) -> int:
     with running(resizing.cluster):
         print_head("nodes", *LIMITS, "")
         for before, nodes in itertools.pairwise((3, *SIZES)):
-            if before in (3, 6) or before == 4 and not options.zones:
+            if before in (3, 6) or (before == 4 and not options.zones):
                 resizing.fill()
             figures = resizing.step(nodes)
             holds = all(figure is None or figure <= limit for figure, limit in zip(figures, LIMITS.values(), strict=True))
