@@ -33,6 +33,14 @@ fn ids(members: &[TestNode]) -> Vec<NodeId> {
     ids.collect()
 }
 
+/// A recovery is refused until the survivors have seen the connections of the stopped nodes close.
+fn until_disconnected(survivors: &[TestNode], lost: &[NodeId]) {
+    until("the links to the lost nodes are closed", || {
+        let is_linked = |it: &TestNode| lost.iter().any(|id| it.shared().links.has(*id));
+        !survivors.iter().any(is_linked)
+    });
+}
+
 fn is_led(member: &TestNode) -> bool {
     let leads = |(group, _)| member.shared().leadership.leads(group);
     member.topology().places().all(leads)
@@ -70,6 +78,7 @@ fn recover_one_of_three(mut members: Vec<TestNode>) {
     assert!(error.reason.contains("is not lost"), "{error}");
     let survivor = members.pop().unwrap();
     members.iter_mut().for_each(TestNode::end);
+    until_disconnected(std::slice::from_ref(&survivor), &all[..2]);
 
     // One is lost, and the other does not answer.
     let error = recover(&survivor, &all[..1], true).unwrap_err();
@@ -213,6 +222,7 @@ fn recover_two_of_five(new: fn(Option<u16>) -> TestNode) {
     members.retain(|member| !lost.contains(&member.shared().node_id()));
     assert_eq!(members.len(), 2);
     let lost: Vec<NodeId> = lost.into_iter().collect();
+    until_disconnected(&members, &lost);
     let done = recover(&members[1], &lost, true).unwrap();
     assert_eq!(done.empty_shards, empty);
     until(

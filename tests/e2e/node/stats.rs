@@ -4,6 +4,7 @@
 use std::io::{BufRead, Read, Write};
 use std::time::Duration;
 
+use crate::support::cluster::ask;
 use crate::support::connection::{TestConnection, START_MAX};
 use crate::support::NodeProcess;
 
@@ -195,10 +196,14 @@ fn turns_and_log_segments_are_counted() {
     let turns_us = connection.stat("stats", "eventloop_duration_sum");
     let commands_us = connection.stat("stats", "eventloop_duration_cmd_sum");
     assert!(turns_us > 0 && turns_us < START_MAX.as_micros() as u64);
-    // The commands ran within the turns; INFO itself did not.
+    // The writes ran within the turns. INFO did not, and takes milliseconds if its thread is preempted.
+    let stats = ask(&mut connection, &["INFO", "commandstats"]);
+    let set = stats.lines().find(|it| it.starts_with("cmdstat_set:"));
+    let set_us = set.and_then(|it| it.split(',').find_map(|it| it.strip_prefix("usec=")));
+    let set_us: u64 = set_us.and_then(|it| it.parse().ok()).expect(&stats);
     assert!(
-        turns_us * 10 > commands_us,
-        "{turns_us} us of turns, {commands_us} us of commands"
+        turns_us * 10 > set_us && commands_us >= set_us,
+        "{turns_us} us of turns, {commands_us} us of commands, {set_us} us of SET"
     );
 }
 
