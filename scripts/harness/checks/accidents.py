@@ -13,6 +13,7 @@ Needs iproute2, nftables, openssl, and root or user namespaces. Where namespaces
 
 import argparse
 import concurrent.futures
+import contextlib
 import dataclasses
 import itertools
 import json
@@ -112,8 +113,14 @@ class Runner:
         self.directory, self.keeps_all = directory.absolute(), keeps_all
         self.cancelled = threading.Event()
         self._starting = threading.Lock()
+        self._cores = threading.Semaphore(len(os.sched_getaffinity(0)))
 
     def run(self, plan: Plan) -> Outcome:
+        # On a saturated machine, handshakes and elections time out without any accident.
+        with self._cores if ACCIDENTS[plan.accident].is_heavy else contextlib.nullcontext():
+            return self._run(plan)
+
+    def _run(self, plan: Plan) -> Outcome:
         with self._starting:
             if self.cancelled.wait(START_INTERVAL_SECONDS):
                 return Outcome(misses=["cancelled"])

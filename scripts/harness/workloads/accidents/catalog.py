@@ -63,6 +63,8 @@ class Accident:
     may_fail_clients: bool = False
     scopes: Sequence[str] = ("one", "all")
     profiles: Sequence[str] = ("store", "cache")
+    # Whether the cluster is resized, which takes most of a core.
+    is_heavy: bool = False
 
 
 ACCIDENTS: dict[str, Accident] = {}
@@ -422,7 +424,7 @@ def standalone_with_keys_joins(deployment: Deployment, hit: Hit) -> Iterator[Non
             raise Failed(f"{', '.join(remaining)} did not exit with an error")
 
 
-@accident(Kind.FURTHER_NODE)
+@accident(Kind.FURTHER_NODE, is_heavy=True)
 def empty_standalone_joins(deployment: Deployment, hit: Hit) -> Iterator[None]:
     spares = [deployment.spare_of(host) for host in hit]
     for spare in spares:
