@@ -28,6 +28,8 @@ VALUE_BYTES = 2000
 # Joins begin after five seconds at rest.
 STABLE_SECONDS = 10
 SETTLE_SECONDS_MAX = 300
+# Leader transfers consider the load of this many past seconds, so a fill would delay them.
+LOAD_WINDOW_SECONDS = 30
 LIMITS = {"copies / plan": 1.1, "copies / least": 1.5, "keys evicted, %": 1.0, "new masters / least": 1.25,
           "groups per node": 2.0, "busiest leader / mean": 1.25}
 
@@ -59,6 +61,7 @@ class Resizing:
         with self.cluster.client() as client:
             for _ in range(len(self.cluster.members) * MAXMEMORY_BYTES // 3 // VALUE_BYTES // 100):
                 client.pipeline([("SET", f"key:{next(self.keys)}", os.urandom(VALUE_BYTES)) for _ in range(100)])
+        time.sleep(LOAD_WINDOW_SECONDS - STABLE_SECONDS)
 
     def shape(self) -> Shape:
         view, shards = (operator_api.call(self.first, "GET", path) for path in ("/v1/cluster", "/v1/shards"))
