@@ -62,7 +62,7 @@ pub struct Observed {
     pub preference: LeaderPreference,
     /// Each master is to have groups of its own, whatever the layout says.
     pub wants_groups_by_master: bool,
-    /// The caller must not be held up by the search for a layout, and runs a [`LayoutJob`] instead.
+    /// The search for a layout would block the caller, so it is returned as a [`LayoutJob`] to run on another thread.
     pub defers_search: bool,
     /// `None` if the nodes do not report usage. Replicas and leaders are then balanced by count, without capacity
     /// limits.

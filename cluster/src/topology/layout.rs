@@ -96,7 +96,7 @@ impl Layout {
 }
 
 impl Topology {
-    /// Whether placement stores a layout. Otherwise it plans anew after each division, or needs no divisions.
+    /// Whether placement stores a layout. If not, it either plans again after each division or never divides a group.
     #[must_use]
     pub fn takes_layout(&self) -> bool {
         self.sharing.is_some() && self.semantics >= LAYOUT_SINCE && self.shard_count() <= SHARDS_MAX

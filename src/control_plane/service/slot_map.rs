@@ -41,7 +41,7 @@ impl ControlPlane {
             next = (*shown).clone();
             next.incoming = incoming.unwrap_or_default();
         }
-        // A node without cluster clients has shown its maps to nobody, unless it has restarted.
+        // If no cluster client has connected, none holds an old map from this node, unless it has restarted.
         next.history = shown.history.clone();
         if self.shared.has_cluster_clients.load(Relaxed) {
             next.note_changes(&shown, monotonic_clock().0);

@@ -208,7 +208,7 @@ impl Sandbox<'_> {
                     let cluster_id = None;
                     self.topology
                         .apply(&MetaCommand::Join { cluster_id, node })?;
-                    // A layout is made anew for each node, before much has moved for the previous one.
+                    // Each join replaces a stored layout before much has moved, so only the last layout is forecast.
                     if self.topology.layout.is_none() {
                         self.decide();
                     }

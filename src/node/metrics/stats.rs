@@ -328,11 +328,11 @@ impl WorkerStats {
         }
     }
 
-    /// Called about once a second.
     pub fn publish_own_databases(&self, databases: Vec<DatabaseSize>) {
         *self.own_databases.locked() = databases;
     }
 
+    /// Called about once a second.
     pub fn publish_databases(&self, databases: Vec<DatabaseSize>) {
         *self.databases.locked() = databases;
     }
