@@ -212,12 +212,7 @@ fn desired_shards(
         return (Some((desired, is_new.then_some(layout))), shortage);
     }
     let Proposal { sets, shortage, .. } = proposal(&health, &candidates, replicas, is_rebalancing);
-    let roles = |(nodes, place): (Vec<NodeId>, &GroupPlacement)| match nodes.is_empty() {
-        // It has no replica left and fits nowhere.
-        true => place.desired.clone(),
-        false => with_roles(view, place, nodes, replicas, None),
-    };
-    let mut desired = Vec::from_iter(sets.into_iter().zip(view.groups.iter()).map(roles));
+    let mut desired = sets_with_roles(view, &sets, replicas);
     if is_rebalancing {
         spread_votes(&health, &mut desired);
     }
@@ -303,6 +298,20 @@ pub(super) fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usiz
             zone: node.zone.clone(),
         });
     (candidates.collect(), replicas)
+}
+
+/// The desired placement for each of the proposed `sets`, which are by shard.
+pub(super) fn sets_with_roles(
+    view: &Topology,
+    sets: &[Vec<NodeId>],
+    replicas: usize,
+) -> Vec<DesiredPlacement> {
+    let roles = |(nodes, place): (&Vec<NodeId>, &GroupPlacement)| match nodes.is_empty() {
+        // It has no replica left and fits nowhere.
+        true => place.desired.clone(),
+        false => with_roles(view, place, nodes.clone(), replicas, None),
+    };
+    sets.iter().zip(view.groups.iter()).map(roles).collect()
 }
 
 /// The least moves that balance the candidates.

@@ -14,7 +14,7 @@ use ringfort_cluster::topology::{
 };
 use ringfort_cluster::{GroupId, NodeId, SlotSet};
 
-use super::desired::{candidates, proposal, spread_votes, with_roles};
+use super::desired::{candidates, proposal, sets_with_roles, spread_votes, with_roles};
 use super::propose::Proposal;
 use super::room::Ledger;
 use super::{Candidate, Health, Shortage};
@@ -133,25 +133,12 @@ pub(super) fn desired_layout(
             spots.iter().map(|it| it.1).collect(),
         ),
         None => {
-            let roles = |(set, group): (&Vec<NodeId>, &GroupPlacement)| match set.is_empty() {
-                // It has no replica left and fits nowhere.
-                true => group.desired.clone(),
-                false => with_roles(view, group, set.clone(), replicas, None),
-            };
             let masters = if is_resumed {
                 places.iter().map(|it| it.master).collect()
             } else {
                 acting.clone()
             };
-            (
-                proposal
-                    .sets
-                    .iter()
-                    .zip(view.groups.iter())
-                    .map(roles)
-                    .collect::<Vec<_>>(),
-                masters,
-            )
+            (sets_with_roles(view, &proposal.sets, replicas), masters)
         }
     };
     if is_rebalancing {
