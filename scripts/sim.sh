@@ -15,7 +15,7 @@ need cargo "See https://rustup.rs"
 [ $# -ge 1 ] || die "usage: scripts/sim.sh [--single-failures] SEEDS [FIRST] | --bugs [--record]"
 cd "$ROOT"
 run() {
-    cargo_checked test --quiet --test simulation "$1" -- --exact --nocapture --include-ignored
+    checked cargo test --quiet --workspace --test simulation "$1" -- --exact --nocapture --include-ignored
 }
 if [ "$1" = --bugs ]; then
     [ "${2:-}" != --record ] || export RINGFORT_SIM_RECORD=1

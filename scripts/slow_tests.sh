@@ -7,7 +7,7 @@
 # e2e          the end-to-end tests, against real nodes
 # simulation   the scenarios, and 100 seeds with faults
 #
-# The last two are optimized, and keep the assertions of a debug build. Needs cargo.
+# All use the checked build, which is optimized and keeps the assertions of a debug build. Needs cargo.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need cargo "See https://rustup.rs"
@@ -16,8 +16,8 @@ cd "$ROOT"
 [ $# -gt 0 ] || set -- unit e2e simulation
 for part in "$@"; do
     case "$part" in
-    unit) cargo test --workspace --lib --tests -- --ignored ;;
-    e2e | simulation) cargo_checked test --test "$part" ;;
+    unit) checked cargo test --workspace --lib --tests -- --ignored ;;
+    e2e | simulation) checked cargo test --workspace --test "$part" ;;
     *) die "there is no part '$part'; there are unit, e2e and simulation" ;;
     esac
 done

@@ -58,7 +58,7 @@ use_elastic_load() {
     export ELASTIC_LOAD
 }
 
-# cargo_checked COMMAND ARGUMENT...: cargo with optimization, and with the assertions and overflow checks of a debug build in our crates.
-cargo_checked() {
-    (cd "$ROOT" && CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true cargo "$1" --release "${@:2}")
+# checked COMMAND...: the `cargo test` and `cargo build --profile test` of this command use the checked build (see checked_rustc.sh).
+checked() {
+    CARGO_PROFILE_TEST_INHERITS=release RUSTC_WORKSPACE_WRAPPER="${CHECKED_RUSTC:-$ROOT/scripts/lib/checked_rustc.sh}" "$@"
 }

@@ -3,7 +3,6 @@
 //! missing at the end.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
 
 use ringfort::node::group::GroupReplica;
 use ringfort::node::testing::is_persisted;
@@ -12,6 +11,7 @@ use ringfort::store::{KeyState, Timestamp};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{Batch, GroupId, Index, LogEntry, ReplicaId, Term};
+use twox_hash::XxHash3_64;
 
 /// What the first replica to apply an entry has seen.
 struct Applied {
@@ -51,9 +51,7 @@ pub struct Oracle {
 
 /// A hash that is the same in every run.
 pub fn hash(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
+    XxHash3_64::oneshot(bytes)
 }
 
 impl Oracle {

@@ -18,7 +18,8 @@ pub struct Agenda<E> {
 struct Planned<E> {
     at: Micros,
     number: u64,
-    event: E,
+    /// Boxed, because the heap moves its elements often.
+    event: Box<E>,
 }
 
 impl<E> Default for Agenda<E> {
@@ -44,7 +45,7 @@ impl<E> Agenda<E> {
         self.heap.push(Planned {
             at: at.max(self.now),
             number: self.planned,
-            event,
+            event: Box::new(event),
         });
     }
 
@@ -57,7 +58,7 @@ impl<E> Agenda<E> {
     pub fn pop(&mut self) -> Option<(Micros, E)> {
         let next = self.heap.pop()?;
         self.now = next.at;
-        Some((next.at, next.event))
+        Some((next.at, *next.event))
     }
 
     /// The number of pending events.

@@ -6,6 +6,8 @@
 mod corpus;
 mod reference;
 
+use std::hash::{DefaultHasher, Hasher};
+
 use ringfort::commands::scripting::sha1_hex;
 use ringfort::commands::CommandFamily;
 use ringfort::protocol::Proto;
@@ -14,7 +16,6 @@ use ringfort_cluster::sim::SimRng;
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
-use crate::oracle::hash;
 use corpus::{corpus, Sample, Samples};
 pub use reference::contents;
 use reference::{comparable, Reference};
@@ -229,7 +230,7 @@ impl Swarm {
             let is_long =
                 match is_string && sample.command.takes_memory && sample.keys.contains(&(at - 1)) {
                     true => rng.one_in(2),
-                    false => is_text && (hash(word.as_bytes()) ^ self.salt).is_multiple_of(3),
+                    false => is_text && self.is_long_member(word),
                 };
             if sample.keys.contains(&at) {
                 word.clone_from(&keys[rng.index(keys.len())]);
@@ -239,6 +240,13 @@ impl Swarm {
             }
         }
         call
+    }
+
+    /// True for a third of all words, which differs from seed to seed.
+    fn is_long_member(&self, word: &str) -> bool {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(word.as_bytes());
+        (hasher.finish() ^ self.salt).is_multiple_of(3)
     }
 
     /// `replies` ends early if the connection was lost.

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Cargo's RUSTC_WORKSPACE_WRAPPER for the checked build: the release profile, with the assertions and overflow checks of a debug build in
+# this workspace's crates. All other crates are built as for a release.
+#
+#   checked_rustc.sh RUSTC ARGUMENT...
+#
+# Four fifths of an optimized build is spent in LLVM, so only the code in which tests spend their time is optimized. Cargo's profiles cannot
+# express that, because they give a crate and its tests the same level.
+set -euo pipefail
+
+crate="${CARGO_CRATE_NAME:-}"
+[[ " $* " == *" --test "* || " $* " == *" --cfg test "* ]] && crate="tests of $crate"
+
+level=()
+case "$crate" in
+"tests of simulation") ;;
+# They search for layouts.
+"tests of ringfort_controller") level=(-C opt-level=1) ;;
+"tests of "*) level=(-C opt-level=0) ;;
+ringfort_backup | ringfort_daemon | ringfort_http | ringfort_import | ringfort_psync) level=(-C opt-level=0) ;;
+# This level compiles in about half the time of level 2.
+ringfort_commands | ringfort_durability | ringfort_search | ringfort_server | ringfort_settings) level=(-C opt-level=z) ;;
+esac
+
+exec "$@" -C debug-assertions=on -C overflow-checks=on "${level[@]}"
