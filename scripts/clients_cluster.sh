@@ -14,7 +14,7 @@ prepare_clients "${REDIS_BENCHMARK:-redis-benchmark}"
 
 mkdir -p "$CLIENTS_HOME/node-redis"
 cp "$CLIENTS/node-redis/"*.{json,mjs} "$CLIENTS_HOME/node-redis/"
-(cd "$CLIENTS_HOME/node-redis" && npm ci --silent --no-audit --no-fund) || die "npm could not install node-redis"
+npm_ci "$CLIENTS_HOME/node-redis" || die "npm could not install node-redis"
 
 redis_py="$PYTHON_OF_CLIENTS $CLIENTS/three_nodes/redis_py.py"
 glide="$PYTHON_OF_CLIENTS $CLIENTS/three_nodes/valkey_glide.py"

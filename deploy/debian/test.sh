@@ -21,7 +21,7 @@ if ! command -v cargo-deb >/dev/null; then
     export PATH="$scratch/python/bin:$PATH"
 fi
 mkdir "$scratch/package"
-"$HERE/build.sh" --output "$scratch/package"
+"$HERE/build.sh" --output "$scratch/package" --fast
 package="$(echo "$scratch"/package/*.deb)"
 files="$scratch/files"
 dpkg-deb --extract "$package" "$files"

@@ -19,7 +19,7 @@ case "$crate" in
 "tests of "*) level=(-C opt-level=0) ;;
 ringfort_backup | ringfort_daemon | ringfort_http | ringfort_import | ringfort_psync) level=(-C opt-level=0) ;;
 # This level compiles in about half the time of level 2.
-ringfort_commands | ringfort_durability | ringfort_search | ringfort_server | ringfort_settings) level=(-C opt-level=z) ;;
+ringfort_commands | ringfort_search | ringfort_server | ringfort_settings) level=(-C opt-level=z) ;;
 esac
 
 exec "$@" -C debug-assertions=on -C overflow-checks=on "${level[@]}"

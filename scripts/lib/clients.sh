@@ -22,7 +22,7 @@ prepare_clients() {
         die "pip could not install redis-py and valkey-glide"
 
     cp "$CLIENTS/ioredis/"* "$CLIENTS_HOME/ioredis/"
-    (cd "$CLIENTS_HOME/ioredis" && npm ci --silent --no-audit --no-fund) || die "npm could not install ioredis"
+    npm_ci "$CLIENTS_HOME/ioredis" || die "npm could not install ioredis"
 
     (cd "$CLIENTS/redis-rs" && CARGO_TARGET_DIR="$CLIENTS_HOME/redis-rs" cargo build --quiet --locked --examples) ||
         die "cargo could not build the redis-rs program"

@@ -62,3 +62,9 @@ use_elastic_load() {
 checked() {
     CARGO_PROFILE_TEST_INHERITS=release RUSTC_WORKSPACE_WRAPPER="${CHECKED_RUSTC:-$ROOT/scripts/lib/checked_rustc.sh}" "$@"
 }
+
+# npm_ci DIRECTORY [FLAG...]: installs the locked dependencies of a Node.js project, unless it has them.
+npm_ci() {
+    cmp --silent "$1/package-lock.json" "$1/installed-lock.json" && return
+    (cd "$1" && npm ci --silent --no-audit --no-fund "${@:2}" && cp package-lock.json installed-lock.json)
+}

@@ -22,6 +22,6 @@ install_programs() {
         export NODE_PROGRAMS="$home/node"
         mkdir -p "$NODE_PROGRAMS"
         cp "$ROOT/scripts/programs/node/"* "$NODE_PROGRAMS/"
-        (cd "$NODE_PROGRAMS" && npm ci --silent --no-audit --no-fund --ignore-scripts) || die "npm could not install the job queues"
+        npm_ci "$NODE_PROGRAMS" --ignore-scripts || die "npm could not install the job queues"
     fi
 }
