@@ -65,6 +65,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use under_way::UnderWay;
 use vacancies::Vacancies;
 
+/// Nodes that are started together join one after the other. A layout for each would move some slots twice.
+const MORE_JOINS_US: u64 = 2_000_000;
+
 /// The controller's timeouts and rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ControllerLimits {
@@ -143,6 +146,9 @@ pub struct Controller {
     reports: BTreeMap<NodeId, Heard>,
     /// Counts the changes in the reports that can affect a decision.
     change_count: u64,
+    /// The number of nodes at the last tick, and when it last grew.
+    node_count: Option<usize>,
+    joined_at: Option<Monotonic>,
     /// The last decision.
     decided: Option<Decided>,
     under_way: UnderWay,
@@ -177,6 +183,8 @@ impl Controller {
             since: None,
             reports: BTreeMap::new(),
             change_count: 0,
+            node_count: None,
+            joined_at: None,
             decided: None,
             under_way: UnderWay::default(),
             vacancies: Vacancies::default(),
@@ -268,6 +276,10 @@ impl Controller {
             return Vec::new();
         }
         self.reports.retain(|id, _| topology.nodes.contains_key(id));
+        let count = topology.nodes.len();
+        if self.node_count.replace(count).is_some_and(|it| it < count) {
+            self.joined_at = Some(now);
+        }
         let timeout_us = self.limits.hold_leader_us;
         self.held.retain(|_, at| now.since_us(*at) < timeout_us);
         let timeout_us = self.limits.rebalance_us_max;
@@ -395,9 +407,13 @@ impl Controller {
         }
     }
 
-    /// The search that the last tick needs. The node runs one at a time on another thread, and proposes the result.
+    /// The search that the last tick needs, unless a node has only just joined. The node runs one at a time on another thread, and
+    /// proposes the result.
     #[must_use]
-    pub fn layout_job(&self) -> Option<LayoutJob> {
+    pub fn layout_job(&self, now: Monotonic) -> Option<LayoutJob> {
+        if (self.joined_at).is_some_and(|it| now.since_us(it) < MORE_JOINS_US) {
+            return None;
+        }
         self.decided.as_ref()?.job.clone()
     }
 

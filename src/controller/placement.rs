@@ -33,6 +33,7 @@ pub use forecast::{
 };
 pub(crate) use grouping::consolidate;
 pub use grouping::{halve, masters_of_groups, next_join};
+pub(crate) use layout::destinations;
 pub use layout::shard_view;
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;

@@ -2,7 +2,7 @@
 //! applied it. Begins joins while placement is at rest, and retires and forgets their sources.
 
 use super::{Controller, ControllerAction, Order, Seen, Task};
-use crate::placement::{halve, next_join};
+use crate::placement::{destinations, halve, next_join};
 use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{DesiredPlacement, Topology, FORGETTING_SINCE, SHARING_SINCE};
@@ -127,13 +127,10 @@ impl Controller {
                     .values()
                     .any(|it| !desired.nodes().any(|node| node == it.node))
         };
-        let shards = || {
-            topology
-                .groups_of_shards()
-                .into_iter()
-                .zip(topology.desired_by_shard())
-        };
-        if let Some(layout) = topology.layout().filter(|_| shards().any(is_on_its_way)) {
+        if let Some(layout) = topology
+            .layout()
+            .filter(|_| destinations(topology).any(is_on_its_way))
+        {
             return Some(format!("Replicas move because {}.", layout.reason));
         }
         let own = self

@@ -775,3 +775,31 @@ fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() 
     assert_eq!(topology.groups[0].members, members);
     assert!(topology.groups[0].replicas[&ReplicaId(10)].lost);
 }
+
+#[test]
+fn nodes_that_join_together_get_one_layout() {
+    let others = Vec::from_iter((2..=4).map(node));
+    let mut topology = bootstrap::initial_topology(ClusterId(9), 64, 3, node(1), &others).unwrap();
+    bootstrap::share_groups(&mut topology, 1);
+    let mut controller = Controller::new(ControllerLimits::default());
+    let found = (0..50).find_map(|tick| {
+        for (_, id) in [(1, 5), (15, 6)].into_iter().filter(|it| it.0 == tick) {
+            let (cluster_id, node) = (None, node(id));
+            (topology.apply(&MetaCommand::Join { cluster_id, node })).unwrap();
+        }
+        let now = at(tick * 100);
+        for id in topology.nodes.keys() {
+            let groups = topology.places();
+            let own = groups.filter(|it| it.1.node_of(ReplicaId(1)) == Some(*id));
+            let own = own.map(|it| led(&topology, it.0)).collect();
+            controller.heard(report(id.0, own), now);
+            controller.heard_usage(*id, NodeUsage::default());
+        }
+        controller.tick(now, &topology);
+        Some((tick, controller.layout_job(now)?.run()?))
+    });
+    let Some((tick, MetaCommand::SetLayout(layout))) = found else {
+        panic!("{found:?}");
+    };
+    assert_eq!((tick, layout.nodes.len()), (35, 6));
+}

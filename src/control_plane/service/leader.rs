@@ -255,8 +255,8 @@ impl ControlPlane {
 
     /// Starts the search for a layout that the controller needs, unless one is running.
     fn search_layout(self: &Rc<Self>) {
-        let job = self.as_leader(|state, _| {
-            let job = (!state.is_searching).then(|| state.controller.layout_job())??;
+        let job = self.as_leader(|state, now| {
+            let job = (!state.is_searching).then(|| state.controller.layout_job(now))??;
             state.is_searching = true;
             Some(job)
         });

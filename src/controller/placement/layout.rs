@@ -50,6 +50,14 @@ pub fn shard_view(topology: &Topology) -> Topology {
     view
 }
 
+/// For each shard, its present group and where it is to end up.
+pub(crate) fn destinations(
+    topology: &Topology,
+) -> impl Iterator<Item = (GroupId, &DesiredPlacement)> {
+    let groups = topology.groups_of_shards();
+    groups.into_iter().zip(topology.desired_by_shard())
+}
+
 /// Makes the desired placements of a [`shard_view`] those of its layout. If the nodes have changed since that was made, only
 /// the moves that have begun stand.
 ///

@@ -6,7 +6,8 @@ use super::preference::place_leaders;
 use super::room::{Admissions, Reservations};
 use super::senders::spread_senders;
 use super::{
-    copy_weight, GroupSeen, Health, Observed, PlacementLimits, PlacementStep, SMALL_COPIES_AS_ONE,
+    copy_weight, destinations, GroupSeen, Health, Observed, PlacementLimits, PlacementStep,
+    SMALL_COPIES_AS_ONE,
 };
 use ringfort_cluster::topology::{GroupPlacement, Topology, META_GROUP};
 use ringfort_cluster::types::{GroupId, ReplicaId};
@@ -45,12 +46,7 @@ pub fn plan_with_reservations(
 
 /// The nodes that have a replica which the layout puts elsewhere.
 fn shedding_nodes(topology: &Topology) -> BTreeSet<NodeId> {
-    let shards = topology.layout().map(|_| {
-        topology
-            .groups_of_shards()
-            .into_iter()
-            .zip(topology.desired_by_shard())
-    });
+    let shards = topology.layout().map(|_| destinations(topology));
     let leaving = shards.into_iter().flatten().flat_map(|(group, desired)| {
         let nodes = topology.groups[group].replicas.values().map(|it| it.node);
         nodes.filter(|node| !desired.nodes().any(|it| it == *node))
@@ -117,13 +113,7 @@ fn plan_steps(
         && steps.is_empty()
         && groups.iter().all(ObservedGroup::is_at_rest)
         && !topology.is_regrouping()
-        && {
-            let mut shards = topology
-                .groups_of_shards()
-                .into_iter()
-                .zip(topology.desired_by_shard());
-            shards.all(|(group, desired)| topology.groups[group].desired == *desired)
-        };
+        && destinations(topology).all(|(group, it)| topology.groups[group].desired == *it);
     if let Some(map) = map
         .as_ref()
         .filter(|_| steps.is_empty() && topology.is_fully_replicated() && !topology.is_regrouping())

@@ -44,7 +44,7 @@ pub(crate) struct Overview<'a> {
     /// By shard.
     parts: Vec<ShardPart>,
     /// By shard too. Its group may have to be divided first.
-    desired: Vec<&'a DesiredPlacement>,
+    pub desired: Vec<&'a DesiredPlacement>,
     me: NodeId,
     /// Whether this is one node's view instead of the meta leader's.
     pub is_local: bool,

@@ -94,7 +94,7 @@ fn describe_crowded_zones(all: &Overview) -> Option<String> {
             .map(|it| zone_of(it.id)),
     );
     let mut lacking = BTreeSet::new();
-    let shards = topology.desired_by_shard().into_iter().filter(|desired| {
+    let shards = all.desired.iter().filter(|desired| {
         let zones = BTreeSet::from_iter(desired.nodes().map(zone_of));
         let missing = live
             .difference(&zones)
