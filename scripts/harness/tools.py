@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -130,10 +131,7 @@ def npm_install(source: Path, destination: str) -> Path:
     for file in source.iterdir():
         if file.is_file():
             shutil.copy(file, home)
-    wanted, installed = (home / "package-lock.json").read_bytes(), home / "installed-lock.json"
-    if not installed.exists() or installed.read_bytes() != wanted:
-        execute(["npm", "ci", "--silent", "--no-audit", "--no-fund"], f"npm could not install the dependencies of {source}", home)
-        installed.write_bytes(wanted)
+    from_shell("common.sh", f"npm_ci {shlex.quote(str(home))}")
     return home
 
 

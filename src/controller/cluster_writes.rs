@@ -46,3 +46,50 @@ impl ClusterWrites {
         self.applies || self.contradicted_since.is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::writer::Traffic;
+    use ringfort_cluster::NodeId;
+
+    /// Runs phases of cluster writes and plain commands per second, each for some seconds. Returns whether it applies after each.
+    fn applies<const N: usize>(phases: [(u32, u32, u64); N]) -> [bool; N] {
+        let (mut state, mut now) = (ClusterWrites::default(), Monotonic(0));
+        phases.map(|(cluster_writes, plain_commands, seconds)| {
+            let node = Traffic {
+                cluster_writes,
+                plain_commands,
+                ..Traffic::default()
+            };
+            let traffic = ClusterTraffic {
+                nodes: [(NodeId(1), node)].into(),
+                commands: 0,
+                writes: 0,
+            };
+            for _ in 0..seconds {
+                now = now.plus_us(1_000_000);
+                state.update(&traffic, now);
+            }
+            state.applies
+        })
+    }
+
+    #[test]
+    fn only_lasting_writes_that_outweigh_plain_commands_divide_the_groups() {
+        let weak = [(300, 0, 60), (5_000, 5_000, 60), (5_000, 0, 3), (0, 0, 1)];
+        assert_eq!(applies(weak), [false; 4]);
+        assert_eq!(applies([(5_000, 3_000, 5)]), [true]);
+    }
+
+    #[test]
+    fn the_groups_are_joined_soon_for_plain_clients_and_late_without_them() {
+        let enter = (5_000, 0, 5);
+        let busy = [enter, (600, 600, 60), (600, 6_000, 9), (600, 6_000, 2)];
+        assert_eq!(applies(busy), [true, true, true, false]);
+        assert_eq!(
+            applies([enter, (0, 0, 290), (0, 0, 20)]),
+            [true, true, false]
+        );
+    }
+}

@@ -215,6 +215,7 @@ pub fn counted_on(
 }
 
 /// The liveness of the nodes.
+#[derive(Clone)]
 struct Health<'a> {
     topology: &'a Topology,
     /// Nodes that have reported recently and are not suspect. Sorted.

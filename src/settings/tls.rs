@@ -27,8 +27,8 @@ pub struct TlsSettings {
     pub http_port: u16,
     pub sentinel_port: u16,
     pub memcached_port: u16,
-    /// Under which cluster-aware clients reach `cluster_port`; 0: under itself.
-    pub announce_cluster_port: u16,
+    /// The port that cluster clients are told; 0 without `cluster_port`.
+    pub announced_cluster_port: u16,
     /// What clients are shown.
     pub own: TlsIdentity,
     /// What other servers are shown.
@@ -57,7 +57,8 @@ impl TlsSettings {
             http_port: port(Id::TlsHttpPort),
             sentinel_port: port(Id::TlsSentinelPort),
             memcached_port: port(Id::TlsMemcachedPort),
-            announce_cluster_port: port(Id::AnnounceTlsClusterPort),
+            announced_cluster_port: values
+                .announced_port(Id::TlsClusterPort, Id::AnnounceTlsClusterPort),
             towards_servers: match text(Id::TlsClientCertFile).is_empty() {
                 true => own.clone(),
                 false => TlsIdentity {
@@ -74,15 +75,6 @@ impl TlsSettings {
             ),
             protocols: text(Id::TlsProtocols),
             ciphersuites: text(Id::TlsCiphersuites),
-        }
-    }
-
-    /// What cluster-aware clients that speak TLS are told of this node; 0: it has no port for them.
-    pub fn announced(&self) -> u16 {
-        match (self.cluster_port, self.announce_cluster_port) {
-            (0, _) => 0,
-            (port, 0) => port,
-            (_, announced) => announced,
         }
     }
 

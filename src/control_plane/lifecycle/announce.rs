@@ -53,7 +53,7 @@ fn changed_numbers(shared: &Shared, topology: &Topology) -> Vec<Named> {
     let all = [
         (
             NodeAttribute::TlsPort,
-            i64::from(shared.settings.startup().tls.announced()),
+            i64::from(shared.settings.startup().tls.announced_cluster_port),
         ),
         (
             NodeAttribute::CertificateEnd,

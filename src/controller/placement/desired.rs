@@ -107,7 +107,7 @@ pub(crate) fn plan_placement(
         return Default::default();
     }
     let health = Health::new(topology, observed, limits);
-    let (wishes, shortage) = desired_shards(&health, observed, limits, is_rebalancing);
+    let (wishes, shortage) = desired_shards(&health, is_rebalancing, observed.defers_search);
     let Some((mut desired, layout)) = wishes else {
         let observed = Observed {
             defers_search: false,
@@ -165,9 +165,8 @@ type Wishes = (Vec<(GroupId, DesiredPlacement)>, Option<Layout>);
 /// There are no wishes if they need a search that is deferred.
 fn desired_shards(
     health: &Health,
-    observed: &Observed,
-    limits: &PlacementLimits,
     is_rebalancing: bool,
+    defers_search: bool,
 ) -> (Option<Wishes>, Shortage) {
     let (topology, (candidates, replicas)) = (
         health.topology,
@@ -192,15 +191,14 @@ fn desired_shards(
             .for_each(|it| it.is_provisional |= is_under_way);
         (view, usage)
     });
-    let mut health = Health::new(topology, observed, limits);
+    let mut health = health.clone();
     if let Some((view, usage)) = &view {
         (health.topology, health.usage) = (view, usage.as_ref());
     }
     let view = health.topology;
     let ids = view.groups.ids().iter().copied();
     if let Some(present) = &view.layout {
-        let (layout, shortage) =
-            desired_layout(&health, present, is_rebalancing, observed.defers_search);
+        let (layout, shortage) = desired_layout(&health, present, is_rebalancing, defers_search);
         let Some(layout) = layout else {
             return (None, shortage);
         };

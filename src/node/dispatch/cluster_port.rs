@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_cluster::slot_of;
 
 use ringfort_commands::cluster::{port, view::RedisClusterView};
-use ringfort_commands::{for_each_key, Coverage, Flags, KnownSlotMap, Registered, Session, Spread};
+use ringfort_commands::{
+    for_each_key, Coverage, Flags, KnownSlotMap, Merge, Registered, Session, Spread,
+};
 use ringfort_protocol::Args;
 
 use crate::membership::view::ViewReader;
@@ -70,7 +72,7 @@ impl ViewReader {
         if view.own_master().is_some() || session.is_on_replica_port && command.is_write {
             return command.is_write.then_some(READ_ONLY);
         }
-        let (history, name) = (&view.history, command.command.name);
+        let history = &view.history;
         let is_recent = || {
             history
                 .changed_at_us
@@ -82,12 +84,16 @@ impl ViewReader {
             _ => (true, true),
         };
         session.coverage = match () {
-            () if !is_in_doubt || matches!(name, "DBSIZE" | "RANDOMKEY") => Coverage::Own,
+            () if !is_in_doubt
+                || matches!(spread, Spread::Everywhere(Merge::Sum) | Spread::Draw) =>
+            {
+                Coverage::Own
+            }
             () if command.is_write => Coverage::All,
             () => Coverage::Former,
         };
-        // These must not cover too much either.
-        if !is_outdated || !matches!(name, "DBSIZE" | "KEYS") {
+        // A count or a list must not cover too much either.
+        if !is_outdated || !matches!(spread, Spread::Everywhere(Merge::Sum | Merge::Concat)) {
             return None;
         }
         // A client that only retries usually reloads its map when it has to reconnect.
