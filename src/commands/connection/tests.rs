@@ -104,6 +104,16 @@ fn a_password_is_asked_for_and_compared() {
     assert!(!connection.session.authenticated);
 }
 
+/// Regression: a starting node accepted a revoked password if it learned of that while it computed the hash.
+#[test]
+fn the_verdict_on_a_login_does_not_outlast_its_users() {
+    let mut connection = FakeConnection::with_flags(&[("requirepass", "new")]);
+    connection.session.login = Some(Ok(()));
+    let users = |password| crate::acl::Users::new(std::iter::empty(), password);
+    (connection.session).prove_again(&users("old"), &users("new"), None);
+    assert!(connection.run("AUTH old").starts_with("-WRONGPASS"));
+}
+
 #[test]
 fn without_a_password_auth_says_so() {
     let mut connection = FakeConnection::new();

@@ -256,6 +256,8 @@ impl Session {
     /// The node has learned that the users are not those by which it has checked this session `before`. If its user differs,
     /// the session must authenticate again, unless that user needs no password.
     pub fn prove_again(&mut self, before: &Users, users: &Users, login: Option<OwnedArgs>) {
+        // An AUTH that has not been answered yet was checked by the earlier users too.
+        self.login = None;
         if self.is_own || before.has_same_login(users, self.user_name()) {
             return;
         }
