@@ -210,6 +210,7 @@ impl<T: Clone> SharedDeque<T> {
         let (len, elements) = (elements.len(), Arc::new(elements));
         rest.len += len;
         rest.chunks.insert(number, Chunk { len, elements });
+        self.tidy(number);
     }
 
     /// Removes an element, which must exist.
@@ -247,7 +248,7 @@ impl<T: Clone> SharedDeque<T> {
         result
     }
 
-    /// After a removal: drops the chunk if it is empty, or frees memory that it does not use.
+    /// After a removal or a split: drops the chunk if it is empty, or frees memory that it does not use.
     fn tidy(&mut self, number: usize) {
         let (len, capacity) = (self.chunk(number).len(), self.chunk(number).capacity());
         let Some(rest) = self.rest.as_mut().filter(|_| len == 0) else {
@@ -263,6 +264,9 @@ impl<T: Clone> SharedDeque<T> {
         }
         if rest.chunks.is_empty() {
             self.rest = None;
+        }
+        if number == 0 {
+            self.tidy(0);
         }
     }
 }
