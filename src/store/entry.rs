@@ -8,8 +8,10 @@
 //! A string of at most [`INLINE_MAX`] bytes is stored inline, after the key. An integer takes eight
 //! bytes before the key, and any other value is a pointer to a boxed [`Value`]. The allocation is
 //! always a whole size class of the allocator, so a value can change in place within its class.
+//! A string that would waste much of its class is stored in two parts (`split.rs`).
 
 mod defrag;
+pub(crate) mod split;
 
 use std::alloc::{alloc, dealloc, handle_alloc_error, Layout};
 use std::ops::Range;
@@ -33,6 +35,7 @@ const KIND_MASK: u8 = 0b11;
 const KIND_BYTES: u8 = 0;
 const KIND_INT: u8 = 1;
 const KIND_BOXED: u8 = 2;
+const KIND_SPLIT: u8 = 3;
 /// The entry has a deadline.
 const FLAG_DEADLINE: u8 = 0b100;
 /// The string was edited in place: OBJECT ENCODING says `raw` whatever its length.
@@ -97,6 +100,8 @@ pub enum KeyEntryContent<'a> {
         bytes: &'a [u8],
         raw: bool,
     },
+    /// The result of [`split::parts_of`].
+    Split([&'a [u8]; 2]),
     Boxed(Box<Value>),
 }
 
@@ -109,7 +114,7 @@ pub enum KeyEntryContent<'a> {
 pub struct KeyEntry(NonNull<u8>);
 
 // SAFETY: the entry is the only owner of its allocation, which holds plain bytes and at most one
-// `Box<Value>`.
+// `Box<Value>` or `Box<[u8]>`.
 unsafe impl Send for KeyEntry where Value: Send {}
 
 // SAFETY: the only write through `&self` is that of the header word, which is atomic, as are all
@@ -130,6 +135,7 @@ impl KeyEntry {
         let (kind, body) = match &content {
             KeyEntryContent::Int(_) => (KIND_INT, 8),
             KeyEntryContent::Boxed(_) => (KIND_BOXED, 8),
+            KeyEntryContent::Split([_, rest]) => (KIND_SPLIT, 8 + split::LENGTH_BYTES + rest.len()),
             KeyEntryContent::Bytes { bytes, raw } => {
                 assert!(bytes.len() <= INLINE_MAX);
                 (
@@ -168,6 +174,10 @@ impl KeyEntry {
                 }
                 KeyEntryContent::Boxed(value) => {
                     (body as *mut *mut Value).write(Box::into_raw(value));
+                    body.add(8)
+                }
+                KeyEntryContent::Split(parts) => {
+                    split::write(body, body.add(8 + before_key + key.len()), parts);
                     body.add(8)
                 }
                 KeyEntryContent::Bytes { bytes, .. } => {
@@ -209,11 +219,13 @@ impl KeyEntry {
     pub fn into_boxed(self) -> Option<Box<Value>> {
         // SAFETY: the pointer came from `Box::into_raw`, and its only owner is consumed here.
         let value = self.boxed_ptr().map(|ptr| unsafe { Box::from_raw(ptr) });
+        // SAFETY: the entry is freed next.
+        drop(unsafe { self.take_block() });
         self.free_shell();
         value
     }
 
-    /// Frees the allocation, but not a boxed value.
+    /// Frees the allocation, but not a boxed value or the block of a split string.
     fn free_shell(self) {
         // SAFETY: `self` owns the allocation. In-place changes keep the size class, so this is the
         // layout that it was allocated with.
@@ -241,10 +253,10 @@ impl KeyEntry {
         prefetch_range(self.0.as_ptr().wrapping_add(2 * 64), FURTHER_BYTES);
     }
 
-    /// Bytes of the allocation, without what a boxed value holds.
+    /// Bytes of the entry, without what a boxed value holds.
     #[inline]
     pub fn shell_bytes(&self) -> usize {
-        allocation_bytes(self.size())
+        allocation_bytes(self.size()) + self.split().map_or(0, |it| it.parts()[0].len())
     }
 
     /// Bytes of everything the entry owns.
@@ -370,7 +382,7 @@ impl KeyEntry {
         let flags = self.flags();
         let bytes = match flags & KIND_MASK {
             KIND_BYTES => self.inline_len(flags),
-            _ => 0,
+            _ => (self.split()).map_or(0, |it| split::LENGTH_BYTES + it.parts()[1].len()),
         };
         self.key_end() + bytes
     }
@@ -452,11 +464,25 @@ impl KeyEntry {
         }
     }
 
-    /// The integer or inline string. The entry must not be boxed.
+    /// What another entry with the same value is made from, unless that is boxed.
+    pub fn unboxed_content(&self) -> Option<KeyEntryContent<'_>> {
+        let raw = self.is_raw();
+        match self.boxed().is_none().then(|| self.unboxed())? {
+            StrRef::Int(value) => Some(KeyEntryContent::Int(value)),
+            StrRef::Bytes(bytes) => Some(KeyEntryContent::Bytes { bytes, raw }),
+            StrRef::Split(string) => Some(KeyEntryContent::Split(string.parts())),
+            StrRef::Compressed(_) => None,
+        }
+    }
+
+    /// The integer or string. The entry must not be boxed.
     #[inline(always)]
     fn unboxed(&self) -> StrRef<'_> {
+        if let Some(string) = self.split() {
+            return StrRef::Split(string);
+        }
         let flags = self.flags();
-        // SAFETY: the entry is not boxed, so its body is an integer or the length of the
+        // SAFETY: the entry is neither boxed nor split, so its body is an integer or the length of the
         // initialized bytes after the key.
         unsafe {
             if flags & KIND_MASK == KIND_INT {
@@ -541,7 +567,7 @@ impl KeyEntry {
         }
     }
 
-    /// Overwrites an integer or inline string with another of the same kind. Returns false if that
+    /// Overwrites an integer or unboxed string with another of the same kind. Returns false if that
     /// would change the size class, or the set of optional fields.
     #[inline(always)]
     pub fn overwrite_in_place(
@@ -571,6 +597,7 @@ impl KeyEntry {
                 // SAFETY: the size class has room for them, and `&mut self` rules out overlap.
                 unsafe { (place.as_ptr()).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
             }
+            KeyEntryContent::Split(parts) if self.overwrite_split(*parts) => {}
             _ => return false,
         }
         if item_flags != 0 {

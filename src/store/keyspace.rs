@@ -31,6 +31,7 @@ use std::sync::atomic::AtomicU64;
 use super::access::{AccessClock, AccessHistory};
 use super::capture::KeyspaceCapture;
 use super::container::Container;
+use super::entry::split::{self, SPLIT_BYTES};
 use super::entry::{KeyEntry, KeyEntryContent, KeyMarks, INLINE_MAX};
 use super::freeing::free_table;
 use super::sip::{hash_key, HashSeed};
@@ -125,6 +126,7 @@ pub struct Keyspace {
     fields: fields::FieldDeadlines,
     eviction: eviction::EvictionState,
     compressed: compression::CompressedBySide,
+    splits_strings: bool,
 }
 
 /// See [`crate::Databases::set_uncopied`].
@@ -159,7 +161,15 @@ impl Keyspace {
             fields: fields::FieldDeadlines::default(),
             eviction: eviction::EvictionState::default(),
             compressed: compression::CompressedBySide::default(),
+            splits_strings: true,
         }
+    }
+
+    /// A keyspace for the store's own records, which are borrowed as one slice.
+    pub(super) fn for_records(seed: HashSeed, limits: Limits) -> Box<Self> {
+        let mut keyspace = Box::new(Self::new(seed, limits));
+        keyspace.splits_strings = false;
+        keyspace
     }
 
     #[inline]
@@ -363,6 +373,10 @@ impl Keyspace {
         // One call per kind of content, so that the inlined SET path is specialized for each.
         match canonical_int(bytes) {
             Some(value) => self.put(key, KeyEntryContent::Int(value), metadata, now),
+            None if self.splits(key, bytes, metadata) => {
+                let content = KeyEntryContent::Split(split::parts_of(bytes));
+                self.put_other(key, content, metadata, now);
+            }
             None if bytes.len() <= INLINE_MAX => {
                 self.put(
                     key,
@@ -376,6 +390,13 @@ impl Keyspace {
                 self.put_other(key, KeyEntryContent::Boxed(value), metadata, now);
             }
         }
+    }
+
+    #[inline(always)]
+    fn splits(&self, key: &[u8], bytes: &[u8], (deadline, item_flags): WriteMetadata) -> bool {
+        let fields =
+            usize::from(!matches!(deadline, Deadline::None)) + usize::from(item_flags != 0);
+        split::is_worth_splitting(bytes.len(), key.len() + 8 * fields) && self.splits_strings
     }
 
     /// Sets `key` to a string that is stored as bytes even if it parses as an integer. With `edited`, it counts as
@@ -442,7 +463,7 @@ impl Keyspace {
     /// the key.
     pub fn set(&mut self, key: &[u8], value: Value, deadline: Deadline, now: Timestamp) {
         match value {
-            Value::Str(bytes) if bytes.len() <= INLINE_MAX => {
+            Value::Str(bytes) if bytes.len() < SPLIT_BYTES.end => {
                 self.set_str(key, &bytes, deadline, now);
             }
             value if !value.keeps_its_key() => self.empty(key, now),

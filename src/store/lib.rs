@@ -65,6 +65,7 @@ pub use databases::{client_key, Databases, KeyScope, Observer, UndoLog};
 pub use defrag::{DefragCursor, MoveCounts, Mover, SlabUsage};
 pub use digest::Digest;
 pub use edited_str::EditedStr;
+pub use entry::split::SplitRef;
 pub use entry::{KeyMarks, ITEM_STALE, ITEM_WON};
 pub use freeing::{free_for_others, freed_elsewhere, FreedElsewhere};
 pub use ghost::GhostCounts;

@@ -14,19 +14,29 @@ pub const fn allocation_bytes(requested: usize) -> usize {
         1..=8 => 8,
         9..=128 => (requested + 15) & !15,
         _ => {
-            // There are four classes per doubling, so the step is a quarter of the power of two below, up to a page.
-            let doubling = usize::BITS - 1 - (requested - 1).leading_zeros();
-            let quarter = 1usize << (doubling - 2);
-            let step = if quarter < PAGE_BYTES {
-                quarter
-            } else {
-                PAGE_BYTES
-            };
+            let step = class_step(requested - 1);
             match requested.checked_add(step - 1) {
                 Some(sum) => sum & !(step - 1),
                 None => usize::MAX,
             }
         }
+    }
+}
+
+/// The largest size class of at most `bytes`, which must be at least 128.
+#[inline]
+pub(crate) const fn whole_class_bytes(bytes: usize) -> usize {
+    bytes & !(class_step(bytes) - 1)
+}
+
+/// There are four classes per doubling, so their distance is a quarter of the power of two below, up to a page.
+#[inline]
+const fn class_step(bytes: usize) -> usize {
+    let quarter = 1 << (usize::BITS - 3 - bytes.leading_zeros());
+    if quarter < PAGE_BYTES {
+        quarter
+    } else {
+        PAGE_BYTES
     }
 }
 
@@ -45,6 +55,8 @@ mod tests {
         for class in classes {
             for requested in below + 1..=class {
                 assert_eq!(allocation_bytes(requested), class, "of {requested}");
+                let whole = if requested == class { class } else { below };
+                assert!(requested < 128 || whole_class_bytes(requested) == whole);
             }
             below = class;
         }

@@ -12,7 +12,7 @@ impl Databases {
     pub(super) fn uploads_mut(&mut self) -> &mut Keyspace {
         let (seed, limits) = (self.seed(), self.limits);
         self.uploads
-            .get_or_insert_with(|| Box::new(Keyspace::new(seed, limits)))
+            .get_or_insert_with(|| Keyspace::for_records(seed, limits))
     }
 
     /// Appends the part at `offset` to an upload of `total` bytes, which is abandoned unless it continues before `deadline`. Returns

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::compressed::{Compressed, CompressedRef};
 use super::container::Container;
+use super::entry::split::SplitRef;
 use super::json::Json;
 use super::memory::allocation_bytes;
 use super::{Array, Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
@@ -58,18 +59,19 @@ pub enum ValueRef<'a> {
 pub enum StrRef<'a> {
     Int(i64),
     Bytes(&'a [u8]),
+    Split(SplitRef<'a>),
     Compressed(CompressedRef<'a>),
 }
 
 impl<'a> StrRef<'a> {
-    /// Calls `f` with the string's bytes; an integer is written into a buffer on the stack, and a
-    /// compressed string is decoded.
+    /// Calls `f` with the string's bytes; an integer is written into a buffer on the stack, a
+    /// split string is copied, and a compressed one is decoded.
     #[inline]
     pub fn with_bytes<R>(&self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             StrRef::Bytes(bytes) => f(bytes),
             StrRef::Int(value) => f(itoa::Buffer::new().format(*value).as_bytes()),
-            StrRef::Compressed(_) => f(&self.to_vec()),
+            StrRef::Split(_) | StrRef::Compressed(_) => f(&self.to_vec()),
         }
     }
 
@@ -93,6 +95,9 @@ impl<'a> StrRef<'a> {
     pub fn append_to(&self, range: Range<usize>, out: &mut Vec<u8>) {
         match self {
             StrRef::Compressed(string) => string.append_to(range, out),
+            StrRef::Split(string) => {
+                (string.pieces(range)).for_each(|(_, piece)| out.extend_from_slice(piece));
+            }
             StrRef::Bytes(bytes) => out.extend_from_slice(&bytes[range]),
             StrRef::Int(value) => {
                 out.extend_from_slice(&itoa::Buffer::new().format(*value).as_bytes()[range]);
@@ -110,6 +115,7 @@ impl<'a> StrRef<'a> {
     ) -> Option<T> {
         match self {
             StrRef::Compressed(string) => string.find_in_pieces(range, find),
+            StrRef::Split(string) => string.pieces(range).find_map(|it| find(it.0, it.1)),
             other => other.with_bytes(|bytes| find(range.start, &bytes[range])),
         }
     }
@@ -128,6 +134,7 @@ impl<'a> StrRef<'a> {
         match self {
             StrRef::Bytes(bytes) => bytes.len(),
             StrRef::Int(value) => itoa::Buffer::new().format(*value).len(),
+            StrRef::Split(string) => string.len(),
             StrRef::Compressed(string) => string.original_len(),
         }
     }
@@ -142,7 +149,7 @@ impl<'a> StrRef<'a> {
     pub fn natural(self) -> Self {
         match self {
             StrRef::Bytes(bytes) => canonical_int(bytes).map_or(self, StrRef::Int),
-            StrRef::Int(_) | StrRef::Compressed(_) => self,
+            StrRef::Int(_) | StrRef::Split(_) | StrRef::Compressed(_) => self,
         }
     }
 
@@ -153,7 +160,7 @@ impl<'a> StrRef<'a> {
         match self {
             StrRef::Int(_) => "int",
             StrRef::Bytes(bytes) if bytes.len() <= EMBSTR_MAX && !is_raw => "embstr",
-            StrRef::Bytes(_) | StrRef::Compressed(_) => "raw",
+            StrRef::Bytes(_) | StrRef::Split(_) | StrRef::Compressed(_) => "raw",
         }
     }
 }

@@ -32,7 +32,9 @@ fn add(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, increment: i64) 
             None => 0,
             Some(StrRef::Int(value)) => value,
             Some(StrRef::Bytes(bytes)) => canonical_int(bytes).ok_or(CommandError::NotAnInteger)?,
-            Some(StrRef::Compressed(_)) => return Err(CommandError::NotAnInteger),
+            Some(StrRef::Split(_) | StrRef::Compressed(_)) => {
+                return Err(CommandError::NotAnInteger)
+            }
         };
         old.checked_add(increment).ok_or(CommandError::new(
             "ERR increment or decrement would overflow",

@@ -10,8 +10,8 @@ use super::options::{parse_expiry, For, Options};
 
 pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let value = keyspace.get_str(call.arg(1), call.now)?;
-    if let Some(StrRef::Bytes(bytes)) = value {
-        reply.expect_bytes(bytes.len())?;
+    if let Some(string @ (StrRef::Bytes(_) | StrRef::Split(_))) = value {
+        reply.expect_bytes(string.len())?;
     }
     write(value, reply);
     Ok(())
@@ -24,8 +24,8 @@ pub fn write(value: Option<StrRef>, reply: &mut Reply) {
         None => reply.null(),
         Some(StrRef::Bytes(bytes)) => reply.bulk(bytes),
         Some(StrRef::Int(value)) => reply.bulk_int(value),
-        Some(StrRef::Compressed(string)) => {
-            let len = string.original_len();
+        Some(string @ (StrRef::Split(_) | StrRef::Compressed(_))) => {
+            let len = string.len();
             reply.bulk_with(len, |out| string.append_to(0..len, out));
         }
     }

@@ -21,6 +21,7 @@ impl KeyEntry {
                 std::mem::replace(self, KeyEntry(moved)).free_shell();
             }
         }
+        self.defrag_block(mover);
         if self.boxed().is_some() {
             // SAFETY: the body of a boxed entry is the aligned pointer of a `Box<Value>` that the
             // entry owns.

@@ -107,6 +107,9 @@ impl Keyspace {
         let content = match string {
             StrRef::Bytes(bytes) => return self.set_item(key, bytes, item_flags, deadline, now),
             StrRef::Int(value) => KeyEntryContent::Int(value),
+            StrRef::Split(_) => {
+                return self.set_item(key, &string.to_vec(), item_flags, deadline, now)
+            }
             StrRef::Compressed(string) => {
                 KeyEntryContent::Boxed(Box::new(Value::Compressed(string.into())))
             }
@@ -154,17 +157,8 @@ impl Keyspace {
         // The old entry keeps an empty value, which is freed with it.
         let boxed = entry.boxed_mut();
         let boxed = boxed.map(|value| std::mem::replace(value, Value::Str(Vec::new())));
-        let content = match (boxed, entry.string()) {
-            (Some(value), _) => KeyEntryContent::Boxed(Box::new(value)),
-            (None, Some(StrRef::Int(value))) => KeyEntryContent::Int(value),
-            (None, Some(StrRef::Bytes(bytes))) => KeyEntryContent::Bytes {
-                bytes,
-                raw: entry.is_raw(),
-            },
-            (None, None | Some(StrRef::Compressed(_))) => {
-                unreachable!("only plain strings are stored unboxed")
-            }
-        };
+        let content = boxed.map(|value| KeyEntryContent::Boxed(Box::new(value)));
+        let content = (content.or_else(|| entry.unboxed_content())).expect("it is not boxed");
         let moved = KeyEntry::new(key, content, marks, entry.access());
         moved.set_fetched(entry.is_fetched());
         let (before, side) = (entry.shell_bytes(), self.table.side_of(place));

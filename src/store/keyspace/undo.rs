@@ -289,16 +289,7 @@ fn copy_of(entry: &mut KeyEntry) -> KeyEntry {
         }
         Box::new(value.clone())
     });
-    let content = match (boxed, entry.string()) {
-        (Some(value), _) => KeyEntryContent::Boxed(value),
-        (None, Some(StrRef::Int(value))) => KeyEntryContent::Int(value),
-        (None, Some(StrRef::Bytes(bytes))) => KeyEntryContent::Bytes {
-            bytes,
-            raw: entry.is_raw(),
-        },
-        (None, None | Some(StrRef::Compressed(_))) => {
-            unreachable!("only plain strings are stored unboxed")
-        }
-    };
+    let content = boxed.map(KeyEntryContent::Boxed);
+    let content = (content.or_else(|| entry.unboxed_content())).expect("it is not boxed");
     KeyEntry::new(entry.key(), content, entry.marks(), entry.access())
 }
