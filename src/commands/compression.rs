@@ -4,6 +4,7 @@
 //! `RF.LZSET` has the arguments and the handler of `SET`, and so on, but each value starts with a
 //! byte that says how the rest is encoded: [`PLAIN`] or [`COMPRESSED`].
 
+mod outcomes;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use smallvec::SmallVec;
 
 use crate::framework::spec::{Command, Flags};
 use crate::{for_each_key, items, registry, strings, Call, CommandError, Registered};
+pub use outcomes::CompressionOutcomes;
 
 /// The first semantics version with compressed strings.
 pub const COMPRESSION_SINCE: u16 = 8;
@@ -65,15 +67,23 @@ pub fn is_compressed_form(name: &[u8]) -> bool {
 }
 
 /// The compressed form of a call, if it has a value of at least `bytes_min` that compresses well.
-pub fn compressed(command: &Registered, args: &Args, bytes_min: usize) -> Option<OwnedArgs> {
+pub fn compressed(
+    command: &Registered,
+    args: &Args,
+    bytes_min: usize,
+    outcomes: &CompressionOutcomes,
+) -> Option<OwnedArgs> {
     let (name, _) = FORMS.iter().find(|it| it.1 == command.command.name)?;
     let payload_bytes = args.payload_bytes();
     if payload_bytes > COMMAND_BYTES_MAX {
         return None;
     }
     let places = value_places(command.command, args)?;
-    let is_candidate = |value: &[u8]| value.len() >= bytes_min && is_worth_trying(value);
-    if !places.iter().any(|&at| is_candidate(args.at(at))) {
+    // The values of one command are taken to be alike.
+    let is_candidate = |value: &&[u8]| value.len() >= bytes_min && is_worth_trying(value);
+    let value = places.iter().map(|&at| args.at(at)).find(is_candidate)?;
+    let outcome = outcomes.of(args.get(command.first_key.unwrap_or(1))?, value.len());
+    if !outcome.is_due() {
         return None;
     }
     // LZ4 needs room for a block that grows by a tenth.
@@ -94,6 +104,7 @@ pub fn compressed(command: &Registered, args: &Args, bytes_min: usize) -> Option
             out.extend_from_slice(arg);
         });
     }
+    outcome.record(saves);
     // Queues account only for the argument bytes, so leave no spare capacity.
     saves.then(|| OwnedArgs::copy_of(&encoded.as_args()))
 }

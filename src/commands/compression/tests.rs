@@ -1,7 +1,7 @@
-//! Commands must behave the same on compressed and on plain strings.
+//! Commands must behave the same on compressed, split and plain strings.
 
 use ringfort_store::rdb::{put_record, KeyRecords};
-use ringfort_store::{CompressedTotals, KeyMarks};
+use ringfort_store::{CompressedTotals, KeyMarks, Rng, Timestamp, ValueRef};
 
 use super::*;
 use crate::testing::TestGroup;
@@ -10,12 +10,13 @@ fn page(rows: usize) -> String {
     (0..rows).map(|row| format!("<li>row-{row}</li>")).collect()
 }
 
-/// `$P`, `$Q` and `$L` stand for compressible values; the last has two blocks.
+/// `$P`, `$Q` and `$L` stand for compressible values; the last has two blocks. `$S` is stored in two parts.
 fn args_of(line: &str) -> OwnedArgs {
     OwnedArgs::new(line.split(' ').map(|word| match word {
         "$P" => page(30),
         "$Q" => page(20),
         "$L" => page(5_000),
+        "$S" => page(65),
         word => word.into(),
     }))
 }
@@ -23,7 +24,12 @@ fn args_of(line: &str) -> OwnedArgs {
 /// Runs a command as a node with compression does.
 fn run_compressing(group: &mut TestGroup, args: &OwnedArgs) -> Vec<u8> {
     let args = args.as_args();
-    let form = compressed(registry().resolve(&args).unwrap(), &args, 64);
+    let form = compressed(
+        registry().resolve(&args).unwrap(),
+        &args,
+        64,
+        &Default::default(),
+    );
     group.raw(&form.as_ref().map_or(args, OwnedArgs::as_args))
 }
 
@@ -68,12 +74,54 @@ fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {
 }
 
 #[test]
+fn every_command_gives_the_same_replies_and_data_on_split_strings() {
+    let edges = "GETRANGE k 890 900|GETBIT k 7167|GETBIT k 7168|BITFIELD_RO k GET i64 7141|BITCOUNT k 7163 7179 BIT|\
+        BITCOUNT k 896 -1|BITPOS k 1 7167 -1 BIT|BITPOS k 0 895|SET m $P|BITOP AND n k m|GET n|BITOP DIFF n m k|SET k $Q IFEQ $S";
+    for lines in SETTERS.split(',').chain(OTHERS.split(',')).chain([edges]) {
+        let (mut whole, mut split) = (TestGroup::new(), TestGroup::new());
+        // An edited string is never split.
+        whole.raw(&args_of("SETRANGE k 0 $S").as_args());
+        split.raw(&args_of("SET k $S").as_args());
+        let stored = split.databases.keyspace(0).peek(b"k", Timestamp(0));
+        assert!(
+            matches!(stored, Some(ValueRef::Str(StrRef::Split(it))) if it.parts()[0].len() == 896)
+        );
+        let check = ["MGET k n m", "PTTL k", "PTTL n"];
+        for line in ["RPUSH l k x"]
+            .into_iter()
+            .chain(lines.split('|'))
+            .chain(check)
+        {
+            let args = args_of(line);
+            let reply = split.raw(&args.as_args());
+            assert_eq!(reply, whole.raw(&args.as_args()), "{line} in {lines}");
+        }
+    }
+}
+
+#[test]
+fn values_like_those_that_have_not_shrunk_are_rarely_tried() {
+    let (outcomes, mut rng) = (CompressionOutcomes::default(), Rng::new(1));
+    let noise: Vec<u8> = (0..1000).map(|_| b'0' + rng.below(64) as u8).collect();
+    let is_compressed = |key: &str, value: &[u8]| {
+        let args = OwnedArgs::new([b"SET", key.as_bytes(), value]);
+        let command = registry().resolve(&args.as_args()).unwrap();
+        compressed(command, &args.as_args(), 64, &outcomes).is_some()
+    };
+    assert!((0..5000).all(|number| !is_compressed(&format!("image:{number}"), &noise)));
+    assert!(is_compressed("page:1", page(65).as_bytes()));
+    let skipped = (0..).position(|_| is_compressed("image:1", page(65).as_bytes()));
+    assert!(matches!(skipped, Some(1..64)), "{skipped:?}");
+    assert!(is_compressed("image:2", page(65).as_bytes()));
+}
+
+#[test]
 fn every_setter_stores_its_value_compressed_and_is_shown_as_it_was_sent() {
     for line in SETTERS.split(',') {
         let (mut group, args) = (TestGroup::new(), args_of(line));
         group.raw(&args_of("SET k $P").as_args());
         let command = registry().resolve(&args.as_args()).unwrap();
-        let encoded = compressed(command, &args.as_args(), 64).expect(line);
+        let encoded = compressed(command, &args.as_args(), 64, &Default::default()).expect(line);
         let form = registry().resolve(&encoded.as_args()).unwrap();
         let flags = form.command.flags;
         assert!(flags.has(Flags::INTERNAL) && !flags.has(Flags::RESTORES));

@@ -300,7 +300,8 @@ impl ReadingThread {
     /// Compresses a staged write on this thread, without the worker lock.
     #[inline(always)]
     pub(crate) fn rewritten(&self, write: &Invocation) -> Option<CommandLine<OwnedArgs>> {
-        rewritten(&self.live, &self.shared.topology, &write.line)
+        let (live, shared) = (&self.live, &self.shared);
+        rewritten(live, &shared.topology, &shared.compression, &write.line)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

@@ -1,7 +1,7 @@
 //! Decides whether an admitted command is replaced by another one before it is routed: a write by
 //! its compressed form, and SORT without STORE by a read.
 
-use ringfort_commands::compression::{compressed, COMPRESSION_SINCE};
+use ringfort_commands::compression::{compressed, CompressionOutcomes, COMPRESSION_SINCE};
 use ringfort_commands::{sort_as_read, SORT_AS_READ_SINCE};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::Live;
@@ -15,6 +15,7 @@ use crate::membership::topology::TopologyCell;
 pub(crate) fn rewritten(
     live: &Live,
     topology: &TopologyCell,
+    outcomes: &CompressionOutcomes,
     line: &CommandLine<Args>,
 ) -> Option<CommandLine<OwnedArgs>> {
     let (command, args) = (line.command, &line.args);
@@ -27,7 +28,7 @@ pub(crate) fn rewritten(
             sort_as_read(command, args).filter(|_| is_known(SORT_AS_READ_SINCE))
         }
         Some(bytes_min) if args.payload_bytes() >= bytes_min && is_known(COMPRESSION_SINCE) => {
-            compressed(command, args, bytes_min)
+            compressed(command, args, bytes_min, outcomes)
         }
         _ => None,
     };

@@ -19,6 +19,7 @@ use std::time::Duration;
 use ringfort_cluster::topology::Leaders;
 use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_commands::acl::Users;
+use ringfort_commands::compression::CompressionOutcomes;
 use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::report::{Identity, ServingState};
 use ringfort_commands::scripting::{busy::BusyScripts, Scripts};
@@ -104,6 +105,7 @@ pub struct NodeState {
     /// Workers that are writing a large log record in the background.
     pub large_records: AtomicUsize,
     pub active_expire: AtomicBool,
+    pub(crate) compression: CompressionOutcomes,
     pub(super) readers: ThreadPool,
 
     // Scripting.
@@ -153,6 +155,7 @@ impl NodeState {
             snapshots: SnapshotStatus::new(identity.started),
             large_records: AtomicUsize::new(0),
             active_expire: AtomicBool::new(true),
+            compression: CompressionOutcomes::default(),
             readers: ThreadPool::fifo("ringfort-read", workers, READS_QUEUED_MAX),
             scripts,
             busy_scripts: BusyScripts::default(),

@@ -100,7 +100,8 @@ pub(crate) fn queue(
         let queue = session.queue.get_or_insert_default();
         let line = CommandLine::expecting(command, *args);
         // SORT stays as it is: it may become a step that is admitted again.
-        let form = rewritten(&host.cx().live, &host.cx().shared.topology, &line);
+        let (live, shared) = (&host.cx().live, &host.cx().shared);
+        let form = rewritten(live, &shared.topology, &shared.compression, &line);
         let pushed = match form.filter(|form| form.command.is_write) {
             Some(form) => queue.push(form.command, &form.args.as_args()),
             None => queue.push(command, args),

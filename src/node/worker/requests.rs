@@ -171,7 +171,8 @@ impl Worker {
                 conn,
                 wanted,
             };
-            match rewritten(&self.cx.live, &self.cx.shared.topology, &line) {
+            let (live, shared) = (&self.cx.live, &self.cx.shared);
+            match rewritten(live, &shared.topology, &shared.compression, &line) {
                 None => self.run_admitted(session, &call, prepared),
                 Some(form) => self.run_rewritten(session, call, prepared, form),
             }

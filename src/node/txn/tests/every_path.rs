@@ -175,6 +175,7 @@ impl Node {
         let form = rewritten(
             &worker.cx.live,
             &worker.cx.shared.topology,
+            &Default::default(),
             &call.borrowed(),
         );
         let mut args = form.as_ref().unwrap_or(call).args.clone();
@@ -309,8 +310,13 @@ fn compare_with_a_single_node(route: Route) {
         }
         let cx = &nodes[1].alone.worker.cx;
         has_compressed |= (calls.iter()).any(|it| {
-            rewritten(&cx.live, &cx.shared.topology, &it.borrowed())
-                .is_some_and(|it| it.command.is_write)
+            rewritten(
+                &cx.live,
+                &cx.shared.topology,
+                &Default::default(),
+                &it.borrowed(),
+            )
+            .is_some_and(|it| it.command.is_write)
         });
     }
     assert!(
