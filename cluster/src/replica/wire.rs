@@ -49,6 +49,9 @@ pub const FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + FRAME_BYTES_SOFT;
 /// A frame of at least this many bytes should be sent and a new one started.
 pub const FRAME_BYTES_SOFT: usize = 1024 * 1024;
 
+/// The transport reads a frame of more than this many bytes into an allocation of its own, which an entry may keep.
+pub const SHARED_FRAME_BYTES_MAX: usize = 32 * 1024;
+
 /// The maximum number of entries in one message. The sender never has to split a message: `raft` limits messages by
 /// bytes, which allows fewer entries than this.
 pub const ENTRIES_MAX: usize = 64 * 1024;

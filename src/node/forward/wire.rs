@@ -405,8 +405,9 @@ fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<Forw
     for _ in 0..count {
         args.push(take_sized(bytes)?);
     }
-    let args = OwnedArgs::new(args);
-    Some(ForwardedCommand { head, args })
+    let mut owned = OwnedArgs::with_capacity(count, args.iter().map(|it| it.len()).sum());
+    owned.extend(args);
+    Some(ForwardedCommand { head, args: owned })
 }
 
 #[cfg(test)]

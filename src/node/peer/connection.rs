@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
 
 use super::backoff::Misses;
+use super::checksums::Checksums;
 use super::fragments::FragmentQueue;
 use super::frame::{FrameError, FrameReader, Payload, FRAME_BYTES_MAX, HEAD_BYTES};
 use super::links::SendError;
@@ -22,6 +23,8 @@ use super::PeerTiming;
 /// Limits before the task yields to others on this thread, which may have a heartbeat to handle.
 const YIELD_AFTER_READ_BYTES: usize = 1 << 20;
 const WRITES_MAX: usize = 16;
+/// A frame of this size is written from its own buffers, if nothing is queued before it.
+const UNQUEUED_BYTES_MIN: usize = 8 << 10;
 
 /// Which sides send. An idle sender pings; a receiver times out if nothing arrives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -121,7 +124,12 @@ impl PeerConnection {
         self.borrower.until(|| self.fault.borrow().clone()).await
     }
 
-    pub fn put(&self, frame: &Payload, backlog_bytes_max: usize) -> Result<(), SendError> {
+    pub fn put(
+        &self,
+        frame: &Payload,
+        checksums: &mut Checksums,
+        backlog_bytes_max: usize,
+    ) -> Result<(), SendError> {
         if self.is_closed() {
             return Err(SendError::Down);
         }
@@ -133,7 +141,15 @@ impl PeerConnection {
         if waiting > 0 && waiting + HEAD_BYTES + frame.len() > backlog_bytes_max {
             return Err(SendError::Full);
         }
-        frame.put(&mut self.out.borrow_mut());
+        let (head, mut sent) = (frame.head(checksums), 0);
+        let is_next = frame.len() >= UNQUEUED_BYTES_MIN && waiting == 0 && !self.is_blocked.get();
+        if let Some(wire) = self.wire.get().filter(|_| is_next) {
+            // After an error the frame is queued, and the next write or read ends the connection.
+            sent = wire.try_write_vectored(&frame.slices(&head)).unwrap_or(0);
+            self.written_bytes
+                .set(self.written_bytes.get() + sent as u64);
+        }
+        frame.put(&head, sent, &mut self.out.borrow_mut());
         Ok(())
     }
 
@@ -155,14 +171,19 @@ impl PeerConnection {
         let written_bytes = self.written_bytes.get();
         let is_due = written_bytes >= self.fragment_end.get();
         if let Some(fragment) = is_due.then(|| self.fragments.borrow_mut().next()).flatten() {
-            Payload::Pieces(&fragment).put(&mut self.out.borrow_mut());
+            self.queue(Payload::Pieces(&fragment));
             self.fragment_end
                 .set(written_bytes + self.backlog_bytes() as u64);
         }
     }
 
+    fn queue(&self, frame: Payload) {
+        let head = frame.head(&mut Checksums::default());
+        frame.put(&head, 0, &mut self.out.borrow_mut());
+    }
+
     pub fn ping(&self) {
-        Payload::Short(&[]).put(&mut self.out.borrow_mut());
+        self.queue(Payload::Short(&[]));
         self.flush();
     }
 

@@ -2,13 +2,15 @@
 //! grows only with the bytes actually received (invariant 11).
 
 use std::future::Future;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::task::{ready, Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use smallvec::{smallvec, SmallVec};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use super::checksums::Checksums;
 use super::send_queue::SendQueue;
 
 /// The largest payload on a link: one Raft message or command, plus its envelope.
@@ -17,18 +19,20 @@ const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize - HEAD_BYTES);
 
 /// Length and checksum.
 pub(super) const HEAD_BYTES: usize = 8;
-/// The read size when the frame's length is unknown.
-const READ_BYTES: usize = 64 << 10;
+pub(super) type Head = [u8; HEAD_BYTES];
+/// Well below the kernel's limit for one write.
+const SLICES_MAX: usize = 256;
+/// The read size when the frame's length is unknown. A larger frame is read into an allocation of its own.
+const READ_BYTES: usize = ringfort_cluster::replica::wire::SHARED_FRAME_BYTES_MAX;
 /// The same for a connection that carries little more than heartbeats.
 const QUIET_READ_BYTES: usize = 4 << 10;
-/// With less free space than this, the buffer grows before a read.
-const READ_ROOM_BYTES_MIN: usize = 16 << 10;
+/// Less than this is copied to be sent at once, and counts as low traffic between two checks.
+const FEW_BYTES: usize = 16 << 10;
 /// Limits one read, so that other connections get their turn.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// See [`FrameReader::make_room`]. Pages that are never written cost no memory.
+/// A large frame's buffer grows by at most this many times its contents: a forged length costs nothing, and little is copied.
+/// Pages that are never written cost no memory.
 const GROWS_BY: usize = 16;
-/// A buffer that grew beyond this for a large frame is released afterwards.
-const READ_KEPT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
@@ -66,19 +70,39 @@ impl Payload<'_> {
         }
     }
 
-    /// Queues the frame. The caller has checked its length.
-    pub(super) fn put(&self, out: &mut SendQueue) {
+    /// The caller has checked its length.
+    pub(super) fn head(&self, checksums: &mut Checksums) -> Head {
         match self {
-            Self::Short(bytes) => {
-                out.add(&head(bytes));
-                out.add(bytes);
-            }
+            Self::Short(bytes) => head(bytes),
+            Self::Pieces(pieces) => head_of(self.len(), checksums.of(pieces)),
+        }
+    }
+
+    /// The first buffers of the frame, for one vectored write.
+    pub(super) fn slices<'a>(&'a self, head: &'a Head) -> SmallVec<[IoSlice<'a>; 8]> {
+        let mut slices = smallvec![IoSlice::new(head)];
+        match self {
+            Self::Short(bytes) => slices.push(IoSlice::new(bytes)),
             Self::Pieces(pieces) => {
-                let mut sum = crc32fast::Hasher::new();
-                pieces.iter().for_each(|piece| sum.update(piece));
-                out.add(&head_of(self.len(), sum.finalize()));
-                pieces.iter().for_each(|piece| out.add_piece(piece));
+                slices.extend(pieces.iter().take(SLICES_MAX).map(|it| IoSlice::new(it)));
             }
+        }
+        slices
+    }
+
+    /// Queues the frame, without its first `sent` bytes.
+    pub(super) fn put(&self, head: &Head, mut sent: usize, out: &mut SendQueue) {
+        let mut skip = |len: usize| {
+            let skipped = sent.min(len);
+            sent -= skipped;
+            skipped
+        };
+        out.add(&head[skip(HEAD_BYTES)..]);
+        match self {
+            Self::Short(bytes) => out.add(&bytes[skip(bytes.len())..]),
+            Self::Pieces(pieces) => pieces
+                .iter()
+                .for_each(|it| out.add_piece(it, skip(it.len()))),
         }
     }
 }
@@ -89,11 +113,11 @@ pub(super) fn put_frame(out: &mut Vec<u8>, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-pub(super) fn head(payload: &[u8]) -> [u8; HEAD_BYTES] {
+pub(super) fn head(payload: &[u8]) -> Head {
     head_of(payload.len(), crc32fast::hash(payload))
 }
 
-fn head_of(bytes: usize, sum: u32) -> [u8; HEAD_BYTES] {
+fn head_of(bytes: usize, sum: u32) -> Head {
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(&(bytes as u32).to_le_bytes());
     head[4..].copy_from_slice(&sum.to_le_bytes());
@@ -105,7 +129,7 @@ pub(super) async fn send_frame<S: AsyncWrite + Unpin>(
     stream: &mut S,
     payload: &[u8],
 ) -> io::Result<()> {
-    if payload.len() <= READ_ROOM_BYTES_MIN {
+    if payload.len() <= FEW_BYTES {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len());
         put_frame(&mut bytes, payload);
         stream.write_all(&bytes).await?;
@@ -116,9 +140,32 @@ pub(super) async fn send_frame<S: AsyncWrite + Unpin>(
     stream.flush().await
 }
 
+/// A frame that is read directly into the allocation in which it is delivered.
+struct LargeFrame {
+    payload: Vec<u8>,
+    bytes: usize,
+    sum: u32,
+}
+
+impl LargeFrame {
+    fn missing(&self) -> usize {
+        self.bytes - self.payload.len()
+    }
+
+    /// Makes room for the next read, if there is none.
+    fn grow(&mut self) {
+        if self.payload.len() == self.payload.capacity() {
+            let step = GROWS_BY * self.payload.len();
+            self.payload.reserve_exact(step.min(self.missing()));
+        }
+    }
+}
+
 /// Splits a byte stream into frames.
 pub(super) struct FrameReader {
     buffer: BytesMut,
+    /// The frame before those in `buffer`.
+    large: Option<LargeFrame>,
     bytes_max: usize,
     /// Bytes read since the last [`FrameReader::shrink`].
     read_bytes: usize,
@@ -131,6 +178,7 @@ impl FrameReader {
     pub fn new(bytes_max: usize) -> Self {
         Self {
             buffer: BytesMut::new(),
+            large: None,
             bytes_max,
             read_bytes: 0,
             is_quiet: false,
@@ -140,7 +188,7 @@ impl FrameReader {
 
     /// Called periodically: releases the buffer if little has arrived since the last call.
     pub fn shrink(&mut self) {
-        let is_quiet = std::mem::take(&mut self.read_bytes) < READ_ROOM_BYTES_MIN;
+        let is_quiet = std::mem::take(&mut self.read_bytes) < FEW_BYTES;
         if is_quiet && self.buffer.is_empty() {
             (self.buffer, self.is_quiet) = (BytesMut::new(), true);
         }
@@ -152,22 +200,39 @@ impl FrameReader {
 
     /// The next complete frame.
     pub fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(bytes) = self.length()? else {
+        let Some((frame, sum)) = self.take_frame()? else {
             return Ok(None);
         };
-        if self.buffer.len() < HEAD_BYTES + bytes {
-            return Ok(None);
+        match crc32fast::hash(&frame) == sum {
+            true => Ok(Some(frame)),
+            false => Err(FrameError::Checksum { bytes: frame.len() }),
         }
-        let expected = (&self.buffer[4..]).get_u32_le();
-        self.buffer.advance(HEAD_BYTES);
-        let frame = self.buffer.split_to(bytes);
-        if bytes > READ_KEPT_BYTES {
-            self.buffer = BytesMut::from(&self.buffer[..]);
+    }
+
+    /// The next complete frame, and the checksum that it should have.
+    fn take_frame(&mut self) -> Result<Option<(Bytes, u32)>, FrameError> {
+        if self.large.is_none() {
+            let is_ready =
+                |bytes: &usize| *bytes > READ_BYTES || self.buffer.len() >= HEAD_BYTES + bytes;
+            let Some(bytes) = self.length()?.filter(is_ready) else {
+                return Ok(None);
+            };
+            let sum = (&self.buffer[4..]).get_u32_le();
+            self.buffer.advance(HEAD_BYTES);
+            let start = self.buffer.split_to(bytes.min(self.buffer.len()));
+            if bytes <= READ_BYTES {
+                return Ok(Some((start.freeze(), sum)));
+            }
+            let mut payload = Vec::with_capacity(bytes.min(READ_BYTES_MAX));
+            payload.extend_from_slice(&start);
+            self.large = Some(LargeFrame {
+                payload,
+                bytes,
+                sum,
+            });
         }
-        if crc32fast::hash(&frame) != expected {
-            return Err(FrameError::Checksum { bytes });
-        }
-        Ok(Some(frame.freeze()))
+        let large = self.large.take_if(|it| it.missing() == 0);
+        Ok(large.map(|it| (it.payload.into(), it.sum)))
     }
 
     /// The payload length of the first frame in the buffer.
@@ -189,29 +254,27 @@ impl FrameReader {
         cx: &mut Context<'_>,
         stream: &mut S,
     ) -> Poll<io::Result<usize>> {
-        self.make_room();
-        let mut room = (&mut self.buffer).limit(READ_BYTES_MAX);
-        let bytes = ready!(pin!(stream.read_buf(&mut room)).poll(cx))?;
-        self.read_bytes = self.read_bytes.saturating_add(bytes);
-        self.is_quiet &= self.read_bytes < READ_ROOM_BYTES_MIN;
-        Poll::Ready(Ok(bytes))
-    }
-
-    /// Grows the buffer by at most `GROWS_BY` times its contents: a forged length costs nothing,
-    /// and little of a large frame is copied.
-    fn make_room(&mut self) {
-        if self.is_quiet {
-            return self.buffer.reserve(QUIET_READ_BYTES);
-        }
-        let have = self.buffer.len();
-        let missing = match self.length() {
-            Ok(Some(bytes)) => (HEAD_BYTES + bytes).saturating_sub(have),
-            _ => 0,
+        let bytes = match self.large.as_mut().filter(|it| it.missing() > 0) {
+            Some(large) => {
+                large.grow();
+                let wanted = large.missing().min(READ_BYTES_MAX);
+                let mut room = (&mut large.payload).limit(wanted);
+                ready!(pin!(stream.read_buf(&mut room)).poll(cx))?
+            }
+            None => {
+                let wanted = if self.is_quiet {
+                    QUIET_READ_BYTES
+                } else {
+                    READ_BYTES
+                };
+                self.buffer.reserve(wanted);
+                let mut room = (&mut self.buffer).limit(wanted);
+                ready!(pin!(stream.read_buf(&mut room)).poll(cx))?
+            }
         };
-        let wanted = missing.clamp(READ_BYTES, GROWS_BY * have.max(READ_BYTES));
-        if self.buffer.capacity() - have < READ_ROOM_BYTES_MIN || missing > READ_BYTES {
-            self.buffer.reserve(wanted);
-        }
+        self.read_bytes = self.read_bytes.saturating_add(bytes);
+        self.is_quiet &= self.read_bytes < FEW_BYTES;
+        Poll::Ready(Ok(bytes))
     }
 
     /// Waits for one frame. Cancel-safe.

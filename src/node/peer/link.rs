@@ -11,6 +11,7 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use super::address_book::{Next, Search};
 use super::backoff::{jittered, Backoff};
+use super::checksums::Checksums;
 use super::connection::{Direction, PeerConnection};
 use super::dial::{dial, DialError, DialTarget};
 use super::frame::Payload;
@@ -69,9 +70,9 @@ impl Link {
         })
     }
 
-    pub fn put(&self, frame: &Payload) -> Result<(), SendError> {
+    pub fn put(&self, frame: &Payload, checksums: &mut Checksums) -> Result<(), SendError> {
         match &*self.connection.borrow() {
-            Some(connection) => connection.put(frame, self.backlog_bytes_max),
+            Some(connection) => connection.put(frame, checksums, self.backlog_bytes_max),
             None => Err(SendError::Down),
         }
     }

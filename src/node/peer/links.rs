@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
 
+use super::checksums::Checksums;
 use super::frame::Payload;
 use super::inbound::Inbound;
 use super::link::{Link, LinkContext};
@@ -41,6 +42,7 @@ pub struct WorkerLinks {
     peers: RefCell<Vec<PeerLinks>>,
     /// Links with something to send.
     unsent: RefCell<Vec<Rc<Link>>>,
+    checksums: RefCell<Checksums>,
     /// The routes that the links follow: the relay of each peer that has one.
     relays: RefCell<BTreeMap<NodeId, NodeId>>,
 }
@@ -61,6 +63,7 @@ impl WorkerLinks {
             inbound: Rc::default(),
             peers: RefCell::default(),
             unsent: RefCell::default(),
+            checksums: RefCell::default(),
             relays: RefCell::default(),
         }
     }
@@ -131,7 +134,7 @@ impl WorkerLinks {
         }
     }
 
-    /// Queues a frame for [`WorkerLinks::flush`]. An empty frame is not delivered.
+    /// Queues a frame for [`WorkerLinks::flush`], or writes a large one at once. An empty frame is not delivered.
     pub fn send<'a>(
         &self,
         to: NodeId,
@@ -140,7 +143,7 @@ impl WorkerLinks {
     ) -> Result<(), SendError> {
         let frame = frame.into();
         self.with(to, channel, |link| {
-            link.put(&frame)?;
+            link.put(&frame, &mut self.checksums.borrow_mut())?;
             if !link.is_listed.replace(true) {
                 self.unsent.borrow_mut().push(link.clone());
             }
@@ -165,6 +168,7 @@ impl WorkerLinks {
 
     /// Writes once on each link with queued frames. The link's task sends any remainder.
     pub fn flush(&self) {
+        self.checksums.borrow_mut().clear();
         for link in self.unsent.borrow_mut().drain(..) {
             link.is_listed.set(false);
             link.flush();

@@ -56,6 +56,7 @@ mod accept;
 mod address_book;
 mod backoff;
 mod certificates;
+mod checksums;
 mod connection;
 mod control;
 mod dial;

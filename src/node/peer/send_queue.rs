@@ -30,9 +30,10 @@ impl SendQueue {
         self.peak_bytes = self.peak_bytes.max(self.open.len());
     }
 
-    pub fn add_piece(&mut self, piece: &Bytes) {
-        if piece.len() <= COPIED_BYTES_MAX {
-            return self.add(piece);
+    /// Adds `piece` from offset `from` on.
+    pub fn add_piece(&mut self, piece: &Bytes, from: usize) {
+        if piece.len() - from <= COPIED_BYTES_MAX {
+            return self.add(&piece[from..]);
         }
         if !self.open.is_empty() {
             let mut before = Bytes::from(std::mem::take(&mut self.open));
@@ -41,7 +42,7 @@ impl SendQueue {
             }
             self.close(before);
         }
-        self.close(piece.clone());
+        self.close(piece.slice(from..));
     }
 
     fn close(&mut self, piece: Bytes) {
@@ -107,8 +108,8 @@ mod tests {
                 unsent.add(b"short");
                 take(&mut unsent, step.min(3));
                 let piece = long(round);
-                unsent.add_piece(&piece);
-                unsent.add_piece(&Bytes::from_static(b"copied"));
+                unsent.add_piece(&piece, 0);
+                unsent.add_piece(&Bytes::from_static(b"not copied"), 4);
                 wanted.extend_from_slice(&[b"short", &piece[..], b"copied"].concat());
                 if round == 2 {
                     assert!(unsent

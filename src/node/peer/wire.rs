@@ -32,6 +32,14 @@ impl Wire {
         }
     }
 
+    /// Like [`Wire::try_write`], for several buffers.
+    pub fn try_write_vectored(&self, slices: &[io::IoSlice]) -> io::Result<usize> {
+        match &mut *self.0.borrow_mut() {
+            PeerStream::Plain(stream) => stream.here()?.try_write_vectored(slices),
+            PeerStream::Tls(_) => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
     pub fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut *self.0.borrow_mut()).poll_write(cx, bytes)
     }

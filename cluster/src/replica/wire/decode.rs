@@ -53,7 +53,7 @@ impl MessageReader {
                 group: GroupId(fields[GROUP].try_into().map_err(|_| damaged())?),
                 to: ReplicaId(fields[TO]),
                 index: Index(fields[INDEX]),
-                data: own(self.bytes(usize::MAX)?),
+                data: self.kept_bytes()?,
             });
         }
         let number = usize::from(head & KIND_MASK);
@@ -141,7 +141,7 @@ impl MessageReader {
                 entry_type,
                 term,
                 index,
-                data: own(self.bytes(usize::MAX)?),
+                data: self.kept_bytes()?,
                 ..Default::default()
             });
         }
@@ -169,6 +169,16 @@ impl MessageReader {
         }
     }
 
+    /// Like [`MessageReader::bytes`], for bytes that outlive the frame. They are copied unless they pin little other memory.
+    fn kept_bytes(&mut self) -> Result<Bytes, WireError> {
+        let (data, frame_bytes) = (self.bytes(usize::MAX)?, self.frame.len());
+        let is_most = data.len() > super::SHARED_FRAME_BYTES_MAX.max(frame_bytes - frame_bytes / 8);
+        Ok(match is_most || data.len() > super::FRAME_BYTES_SOFT {
+            true => data,
+            false => Bytes::copy_from_slice(&data),
+        })
+    }
+
     fn byte(&mut self) -> Result<u8, WireError> {
         let byte = self.frame.get(self.at).copied();
         let byte = byte.ok_or(WireError::Damaged(self.at))?;
@@ -192,16 +202,6 @@ impl MessageReader {
             }
         }
         Err(WireError::Damaged(start))
-    }
-}
-
-/// Entries up to this many bytes are copied. A larger one makes up most of its frame, so it pins little else.
-const COPY_BYTES_MAX: usize = super::FRAME_BYTES_SOFT;
-
-fn own(data: Bytes) -> Bytes {
-    match data.len() <= COPY_BYTES_MAX {
-        true => Bytes::copy_from_slice(&data),
-        false => data,
     }
 }
 

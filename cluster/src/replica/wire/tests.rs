@@ -180,36 +180,44 @@ fn heartbeats_of_many_groups_cost_a_few_bytes_each() {
 
 #[test]
 fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
-    let (group, epoch, mut message) = heartbeat(0, 0);
-    message.msg_type = MessageType::MsgAppend;
-    message.context = Bytes::new();
-    append(&mut message, vec![(1, false, vec![9; 2 << 20])]);
-    let mut frame = FrameBuilder::new();
-    frame.push(group, epoch, &message).unwrap();
-    let pieces = frame.finish();
-    assert_eq!(pieces[1].as_ptr(), message.entries[0].data.as_ptr());
+    for bytes in [40_000, 2 << 20] {
+        let (group, epoch, mut message) = heartbeat(0, 0);
+        message.msg_type = MessageType::MsgAppend;
+        message.context = Bytes::new();
+        append(&mut message, vec![(1, false, vec![9; bytes])]);
+        let mut frame = FrameBuilder::new();
+        frame.push(group, epoch, &message).unwrap();
+        let pieces = frame.finish();
+        assert_eq!(pieces[1].as_ptr(), message.entries[0].data.as_ptr());
 
-    let frame = joined(&pieces);
-    let inside = frame.as_ptr_range();
-    let packets = read(frame.clone()).unwrap();
-    let Packet::Message(_, read) = &packets[0] else {
-        panic!("a message was written");
-    };
-    assert!(inside.contains(&read.entries[0].data.as_ptr()));
+        let frame = joined(&pieces);
+        let inside = frame.as_ptr_range();
+        let packets = read(frame.clone()).unwrap();
+        let Packet::Message(_, read) = &packets[0] else {
+            panic!("a message was written");
+        };
+        assert!(inside.contains(&read.entries[0].data.as_ptr()));
+    }
 }
 
 /// An entry of 5 KB in the log's tail kept the whole read buffer alive, which no budget counted.
 #[test]
 fn an_entry_that_shares_its_frame_with_others_does_not_pin_it() {
-    let (group, epoch, mut message) = heartbeat(0, 0);
-    message.msg_type = MessageType::MsgAppend;
-    message.context = Bytes::new();
-    append(&mut message, vec![(1, false, vec![9; 100_000])]);
-    let mut frame = FrameBuilder::new();
-    frame.push(group, epoch, &message).unwrap();
-    let frame = joined(&frame.finish());
-    let packets = read(frame.clone()).unwrap();
-    assert!(frame.is_unique() && packets.len() == 1);
+    // A small frame is part of the read buffer.
+    for sizes in [&[5_000][..], &[SHARED_FRAME_BYTES_MAX], &[100_000, 20_000]] {
+        let (group, epoch, mut message) = heartbeat(0, 0);
+        message.msg_type = MessageType::MsgAppend;
+        message.context = Bytes::new();
+        append(
+            &mut message,
+            sizes.iter().map(|it| (1, false, vec![9; *it])).collect(),
+        );
+        let mut frame = FrameBuilder::new();
+        frame.push(group, epoch, &message).unwrap();
+        let frame = joined(&frame.finish());
+        let packets = read(frame.clone()).unwrap();
+        assert!(frame.is_unique() && packets.len() == 1);
+    }
 }
 
 #[test]

@@ -40,6 +40,31 @@ fn a_large_frame_comes_whole_and_leaves_what_follows() {
     assert_eq!(frames[1..], [&b"behind"[..]]);
 }
 
+/// Log entries keep such frames, and are accounted for by their own length.
+#[test]
+fn a_frame_above_the_shared_size_has_an_allocation_of_exactly_its_size() {
+    const SHARED: usize = ringfort_cluster::replica::wire::SHARED_FRAME_BYTES_MAX;
+    let sizes = [SHARED, SHARED + 1, 0, 100_000, 100_000, 9, (1 << 20) + 1];
+    let payloads = sizes.map(|bytes| Vec::from_iter((0..bytes).map(|at| (at % 251) as u8)));
+    let mut bytes = Vec::new();
+    payloads.iter().for_each(|it| put_frame(&mut bytes, it));
+    for piece_bytes in [4099, SHARED + HEAD_BYTES + 3, bytes.len()] {
+        let pieces: Vec<_> = bytes.chunks(piece_bytes).map(<[u8]>::to_vec).collect();
+        let frames = read_in_pieces(&pieces, FRAME_BYTES_MAX).unwrap();
+        assert!(frames == payloads);
+        for frame in frames.into_iter().filter(|it| it.len() > SHARED) {
+            let own = frame.try_into_mut().unwrap();
+            assert_eq!(own.capacity(), own.len());
+        }
+    }
+    bytes[3 * SHARED] ^= 1;
+    let damaged = read_in_pieces(&[bytes], FRAME_BYTES_MAX);
+    assert!(matches!(
+        damaged,
+        Err(FrameError::Checksum { bytes: 100_000 })
+    ));
+}
+
 #[test]
 fn a_length_beyond_the_limit_is_refused_before_its_bytes_come() {
     let mut bytes = Vec::new();

@@ -35,6 +35,35 @@ fn frames_arrive_in_order_and_whole_through_partial_writes() {
 }
 
 #[test]
+fn a_large_frame_is_written_at_once_and_its_rest_is_queued() {
+    on_a_worker(async {
+        let remote = Remote::start(home(REMOTE, timing()));
+        let local = Local::new(timing());
+        local.set_address(&remote.address);
+        local.is_up(1).await;
+        let long = Bytes::from_iter((0..1_000_000u32).map(|it| (it % 251) as u8));
+        // The second one has more pieces than one write takes, and the third more bytes than the socket does.
+        let frames = [
+            vec![long.slice(..10_000)],
+            (0..300).map(|at| long.slice(at..at + 50)).collect(),
+            (0..12).map(|at| long.slice(at..)).collect(),
+        ];
+        for (number, frame) in frames.iter().enumerate() {
+            let sent = local
+                .links
+                .send(REMOTE, Channel::Raft, Payload::Pieces(frame));
+            sent.unwrap();
+            let queued = local.links.backlog_bytes(REMOTE, Channel::Raft);
+            assert!(queued < frame.concat().len() && (queued > 0) == (number > 0));
+            local.send(Channel::Raft, b"behind");
+            remote.recorder.wait_for_frames(2 * number + 2).await;
+        }
+        let expected = frames.map(|it| [it.concat(), b"behind".to_vec()]).concat();
+        assert!(remote.recorder.frames() == expected);
+    });
+}
+
+#[test]
 fn frames_of_one_write_arrive_as_one_batch_on_their_channel() {
     on_a_worker(async {
         let remote = Remote::start(home(REMOTE, timing()));
