@@ -152,6 +152,8 @@ mod tests {
         let mut caller = FakeClient::of(worker);
         let long = "x".repeat(400_000);
         caller.send(worker, &["SET", "k", &long]);
+        // That has ended a turn. The reads run in the turn of this write.
+        caller.send(worker, &["EXPIRE", "k", "1000"]);
         (0..40).for_each(|_| caller.send(worker, &["GET", "k"]));
         caller.send(worker, &["DEL", "k"]);
         worker.flush();
@@ -162,7 +164,7 @@ mod tests {
             worker.flush();
             heard += &caller.heard(worker);
         }
-        assert!(heard == format!("+OK {}:1 ", format!("$400000 {long} ").repeat(40)));
+        assert!(heard == format!("+OK :1 {}:1 ", format!("$400000 {long} ").repeat(40)));
         alone.stop();
     }
 

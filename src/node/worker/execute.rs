@@ -508,11 +508,9 @@ impl Dispatcher for Worker {
         }
         cx.flush_wanted = true;
         cx.turn.bytes += bytes;
-        // While the log is full, each command is its own turn: one that frees memory must not be
-        // refused along with others.
         let must_end = cx.turn.bytes > cx.turn.bytes_max || cx.log.write_error.is_some();
         if must_end && !cx.turn.is_held {
-            self.end_turn(false);
+            self.end_full_turn();
         }
     }
 

@@ -12,11 +12,11 @@ use crate::scripting::{denials, speculation};
 use crate::txn::{self, batches, pipeline, steps};
 use crate::{blocking, notify, raft};
 
-/// A turn ends early when its entries exceed this.
+/// A turn ends early when its entries exceed this, even if they would be held back.
 pub(super) const TURN_BYTES_MAX: usize = 4 << 20;
-/// The limit when a turn costs neither an fsync nor a Raft round. This much is still in the CPU
-/// cache when it is copied to the log and to the group.
-const CACHED_TURN_BYTES_MAX: usize = 512 << 10;
+/// The limit when a turn costs no fsync. This much is still in the CPU cache when it is
+/// checksummed, sent, and copied to the log and to the group.
+const CACHED_TURN_BYTES_MAX: usize = 256 << 10;
 /// At least this many bytes of Raft messages are sent before the leader writes its own log.
 const SEND_EARLY_BYTES: usize = 16 << 10;
 
@@ -57,11 +57,24 @@ impl Worker {
         }
     }
 
+    /// Ends a turn that has reached its limit, or that has a command while the log is full: one that frees memory must not be
+    /// refused along with others.
+    #[cold]
+    pub(super) fn end_full_turn(&mut self) {
+        let turn = &self.cx.turn;
+        // Writes are still throttled for a follower that catches up.
+        let may_wait = turn.is_distributed
+            && turn.bytes <= TURN_BYTES_MAX
+            && self.cx.log.write_error.is_none();
+        self.end_turn(may_wait);
+        self.cx.flush_wanted |= may_wait;
+    }
+
     /// Call when nodes may have joined or left.
     pub(super) fn update_turn_limit(&mut self) {
         self.cx.turn.is_distributed = self.has_others() || self.cx.reader.workers > 1;
         (self.cx.shared.leadership).set_distributed(self.cx.turn.is_distributed);
-        self.cx.turn.bytes_max = match self.has_others() || self.cx.log.sync_always {
+        self.cx.turn.bytes_max = match self.cx.log.sync_always {
             true => TURN_BYTES_MAX,
             false => CACHED_TURN_BYTES_MAX,
         };
