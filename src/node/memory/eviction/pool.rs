@@ -29,8 +29,11 @@ const SAMPLE_KEYS: f64 = 256.0;
 const LARGE_KEY_BYTES: u64 = 1024;
 /// Keys drawn from one segment: the hand leaves all of them warm at once.
 const SAMPLE_KEYS_PER_SEGMENT: usize = 4;
-/// How old the sample may be while keys are evicted, and otherwise.
-const SAMPLE_AGE_MS_MAX: u64 = 20;
+/// How old the sample may be while keys are evicted: this part of a period, which is under a hundredth of the eviction age,
+/// within these limits.
+const SAMPLES_PER_PERIOD: u64 = 8;
+const SAMPLE_AGE_MS: (u64, u64) = (20, 100);
+/// The same while none are.
 const IDLE_SAMPLE_AGE_MS_MAX: u64 = 500;
 /// Sampling visits every keyspace. To bound its cost, each full set of this many keyspaces extends
 /// the maximum age by its base value.
@@ -301,7 +304,8 @@ impl EvictionPool {
     /// may be older.
     pub fn needs_sample(&self, now: Timestamp, is_evicting: bool) -> bool {
         let age_ms_max = if is_evicting {
-            SAMPLE_AGE_MS_MAX
+            let period_ms = ACCESS_TICK_MS << self.period_log2;
+            (period_ms / SAMPLES_PER_PERIOD).clamp(SAMPLE_AGE_MS.0, SAMPLE_AGE_MS.1)
         } else {
             IDLE_SAMPLE_AGE_MS_MAX
         };
