@@ -29,7 +29,9 @@ use std::collections::VecDeque;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{GroupId, GroupMap};
 
-use crate::cluster::{CACHE_DATABASE, CLUSTER_PORT, MEMCACHED_PORT, PLAIN_PORT};
+use crate::cluster::{
+    CACHE_DATABASE, CLUSTER_PORT, CLUSTER_REPLICA_PORT, MEMCACHED_PORT, PLAIN_PORT,
+};
 use crate::context::{Context, Event};
 use crate::mishaps::Departure;
 use crate::network::{Owner, Received};
@@ -549,7 +551,7 @@ impl Clients {
         let port = if is_memcached {
             MEMCACHED_PORT
         } else if self.clients[client].role == Role::ClusterClient {
-            CLUSTER_PORT
+            [CLUSTER_PORT, CLUSTER_REPLICA_PORT][usize::from(self.rng.one_in(4))]
         } else {
             PLAIN_PORT
         };

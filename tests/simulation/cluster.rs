@@ -18,6 +18,7 @@ pub const DATA_DIR: &str = "/simulated-ringfort";
 pub const CLIENT_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub const PLAIN_PORT: u16 = 6379;
 pub const CLUSTER_PORT: u16 = 7379;
+pub const CLUSTER_REPLICA_PORT: u16 = 7380;
 pub const HTTP_PORT: u16 = 8379;
 pub const MEMCACHED_PORT: u16 = 11211;
 pub const SENTINEL_PORT: u16 = 26379;
@@ -103,6 +104,7 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
         ("threads", (workers * threads_per_worker).to_string()),
         ("threads-min", threads_per_worker.to_string()),
         ("memcached-port", MEMCACHED_PORT.to_string()),
+        ("cluster-replica-port", CLUSTER_REPLICA_PORT.to_string()),
         ("cluster-databases", "16".into()),
         (
             "auto-split",

@@ -323,6 +323,11 @@ impl Simulation {
                 self.context.count("starts refused", 1);
                 self.retire(machine);
             }
+            // The name service has led its own name to another node.
+            Exit::Failed(why) if why.contains("which this node would announce") => {
+                self.context.count("starts refused", 1);
+                self.crash_and_restart(machine, false);
+            }
             Exit::Rejected(_) if self.leaving.contains(&node.id()) => self.retire(machine),
             Exit::StoppedByDisk | Exit::Aborted | Exit::Failed(_) if node.disk_has_failed() => {
                 let power_cut = self.draws_power_cut(machine);

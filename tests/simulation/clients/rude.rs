@@ -7,7 +7,10 @@ use std::net::SocketAddrV4;
 use ringfort_cluster::sim::SimRng;
 
 use super::{encode, words};
-use crate::cluster::{host_of, CLUSTER_PORT, HTTP_PORT, MEMCACHED_PORT, PLAIN_PORT, SENTINEL_PORT};
+use crate::cluster::{
+    host_of, CLUSTER_PORT, CLUSTER_REPLICA_PORT, HTTP_PORT, MEMCACHED_PORT, PLAIN_PORT,
+    SENTINEL_PORT,
+};
 use crate::context::Context;
 use crate::kernel;
 use crate::network::Owner;
@@ -77,6 +80,7 @@ impl RudeClient {
             (3 | 4, _) => (MEMCACHED_PORT, MEMCACHED_SESSIONS),
             (5, _) => (CLUSTER_PORT, RESP_SESSIONS),
             (6..=8, _) => (PLAIN_PORT, READ_SESSIONS),
+            (9, _) => (CLUSTER_REPLICA_PORT, RESP_SESSIONS),
             _ => (PLAIN_PORT, RESP_SESSIONS),
         };
         let mut session = sessions[rng.index(sessions.len())].to_string();

@@ -6,8 +6,6 @@
 mod corpus;
 mod reference;
 
-use std::hash::{DefaultHasher, Hasher};
-
 use ringfort::commands::scripting::sha1_hex;
 use ringfort::commands::CommandFamily;
 use ringfort::protocol::Proto;
@@ -21,7 +19,7 @@ pub use reference::contents;
 use reference::{comparable, Reference};
 
 /// Around the limits of listpacks and of compression, and above what leaders send to a coordinator
-/// that has a replica.
+/// that has a replica. The last three are stored in two parts.
 const LARGE_BYTES: [usize; 7] = [63, 64, 65, 200, 1023, 1024, 2100];
 const KEYS_PER_FAMILY: usize = 4;
 const STEPS_MAX: u64 = 6;
@@ -244,9 +242,7 @@ impl Swarm {
 
     /// True for a third of all words, which differs from seed to seed.
     fn is_long_member(&self, word: &str) -> bool {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(word.as_bytes());
-        (hasher.finish() ^ self.salt).is_multiple_of(3)
+        (crate::oracle::hash(word.as_bytes()) ^ self.salt).is_multiple_of(3)
     }
 
     /// `replies` ends early if the connection was lost.
