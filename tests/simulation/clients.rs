@@ -18,7 +18,7 @@ mod rude;
 mod searches;
 mod short_lived;
 mod slot_maps;
-mod slow_scripts;
+pub mod slow_scripts;
 mod swarm;
 mod twins;
 mod unchecked;

@@ -147,8 +147,8 @@ impl Oracle {
     pub fn restored(&mut self, group: &GroupReplica) {
         let key = (group.id, group.applied().0);
         // Before its first entry a replica has nothing, or its group's initial state.
-        // One that awaits a verdict is in the middle of an entry, and is compared when it has applied that.
-        if key.1 == Index::ZERO || group.awaits_verdict() || !self.checks_log_of(group) {
+        // One that is in the middle of an entry is compared when it has applied that.
+        if key.1 == Index::ZERO || group.applied_part().is_some() || !self.checks_log_of(group) {
             return;
         }
         let digest = digest(group);

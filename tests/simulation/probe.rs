@@ -143,6 +143,10 @@ impl Observer for Probe {
 
     fn installed(&self, group: &GroupReplica) {
         reached("snapshots received", 1);
+        reached(
+            "snapshots within an entry",
+            group.applied_part().iter().len(),
+        );
         self.state().oracle.restored(group);
     }
 

@@ -210,6 +210,12 @@ impl Replica {
         self.is_leader() && self.sending.iter().any(|it| it.to == follower)
     }
 
+    /// Whether any follower of this leader waits for a snapshot.
+    #[must_use]
+    pub fn owes_any_snapshot(&self) -> bool {
+        self.is_leader() && (self.wants_snapshot() || !self.sending.is_empty())
+    }
+
     /// Whether a follower is a voter, and this leader can commit nothing until a voter has received its snapshot.
     #[must_use]
     pub fn quorum_waits_for(&self, follower: ReplicaId) -> bool {

@@ -14,6 +14,7 @@ use super::feed_rpc::FeedKind;
 use crate::membership::group_numbers::GroupTable;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
+use crate::recovery::ends_within_entry;
 use crate::snapshot::catch_up::{Outgoing, SnapshotFiles};
 use crate::state::snapshots::SnapshotRequests;
 
@@ -129,7 +130,9 @@ impl BackupSource {
     /// The group's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
     pub fn snapshot(&self, group: GroupNumber, at_least: u64) -> Result<Option<Outgoing>, String> {
         for files in self.files.iter().filter_map(OnceLock::get) {
-            if let Some(file) = files.newest_from(files.group_of(group), Index(at_least))? {
+            let newest = files.newest_from(files.group_of(group), Index(at_least))?;
+            // A checkpoint lies between two entries.
+            if let Some(file) = newest.filter(|it| !ends_within_entry(it.meta())) {
                 return Ok(Some(Arc::new(file)));
             }
         }

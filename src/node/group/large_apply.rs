@@ -2,6 +2,8 @@
 //! on copy-on-write copies of its keys. The group applies nothing else until it is done. Reads
 //! continue, and see the keys as they were. A script that waits for its verdict pauses the group in the same way.
 
+mod applied_part;
+
 use bytes::Bytes;
 use ringfort_cluster::LogEntry;
 use ringfort_commands::events::run_write;
@@ -18,6 +20,8 @@ use super::verdicts::{has_scripts, Undecided};
 use super::zero_copy::Attached;
 use super::{once, GroupReplica, InFlight, PendingCommand, ReplySink};
 use crate::reply::io::Gathered;
+
+pub use applied_part::AppliedPart;
 
 /// No key is expired at this time. Expired keys are copied too, so they end as they would in place.
 const NO_EXPIRY: Timestamp = Timestamp(0);
@@ -66,6 +70,8 @@ enum Done {
     /// The step only has to store this record.
     Prepared(TransactionId, PreparedRecord),
     Decided(Box<Undecided>),
+    /// The commands so far have run on another replica.
+    FromSnapshot,
 }
 
 struct Written {
@@ -367,6 +373,7 @@ impl GroupReplica {
     /// Queues an entry and returns true, unless the wait is over.
     #[cold]
     pub(super) fn queue_if_paused(&mut self, entry: &LogEntry) -> bool {
+        self.forget_part_unless_of(entry);
         let Some(paused) = self.paused.as_mut().filter(|it| it.done.is_none()) else {
             return false;
         };
@@ -405,6 +412,7 @@ impl GroupReplica {
                 progress.decided = Some(decided);
                 return (turn, progress);
             }
+            Done::FromSnapshot => return (turn, progress),
             Done::Prepared(id, record) => {
                 self.databases.put_prepared(id, record);
                 (b"+OK\r\n".to_vec(), KeyEvents::default())

@@ -48,7 +48,7 @@ use ringfort_protocol::Args;
 use ringfort_store::{prefetch, Databases, Timestamp};
 
 pub(crate) use deposed::{LEADER_LOST, NOT_PROPOSED};
-pub use large_apply::{Applied, LargeApply};
+pub use large_apply::{Applied, AppliedPart, LargeApply};
 pub use leased_reads::KeyToRead;
 pub use pending::PendingCommand;
 use pending::{hash_of, push_args, Added, Commands};

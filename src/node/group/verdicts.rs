@@ -67,6 +67,8 @@ pub(super) struct Verdicts {
     pub are_settled: bool,
     /// The commands of the last entry with any that were skipped.
     skipped: Vec<Verdict>,
+    /// The entry whose first commands came with a snapshot.
+    pub begun_elsewhere: Option<Index>,
 }
 
 /// Whether a logged command runs a script.
@@ -316,6 +318,12 @@ impl GroupReplica {
         });
         let data = new.finish(old.stamp(), old.semantics());
         Some(LogEntry { data, ..*entry })
+    }
+
+    /// Whether all commands of an applied entry have run here. If not, their outcomes are unknown, and the change feeds get a gap.
+    #[inline]
+    pub(crate) fn has_run_all_of(&self, entry: &LogEntry) -> bool {
+        self.verdicts.begun_elsewhere != Some(entry.index)
     }
 
     /// For a replica that applies entries from [`GroupReplica::without_skipped`], and so needs no verdicts.

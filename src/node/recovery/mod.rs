@@ -52,7 +52,9 @@ pub use rebuild::{named, named_few, named_shards};
 pub use redis_files::data_of_redis;
 pub use replicas::restored;
 pub(crate) use replicas::{child_replica, empty_group, new_databases, newcomer, placeholder};
-pub use snapshot_format::{describe, read_snapshot, BadRecords, LoadedSnapshot, SnapshotExtra};
+pub use snapshot_format::{
+    describe, ends_within_entry, read_snapshot, BadRecords, LoadedSnapshot, SnapshotExtra,
+};
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 

@@ -11,11 +11,14 @@ use ringfort_store::rdb::StreamedRecords;
 use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
 
 use super::{new_databases, StartError};
-use crate::group::GroupReplica;
+use crate::group::{AppliedPart, GroupReplica};
 use crate::os::scaled;
 
 /// How many bytes of records are read at a time.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// Precedes an [`AppliedPart`]. A topology starts with the format version, which is never 0.
+const PART_TAG: u8 = 0;
 
 /// The contents of [`SnapshotMeta::extra`].
 pub struct SnapshotExtra {
@@ -25,9 +28,11 @@ pub struct SnapshotExtra {
     pub limits: Limits,
     /// Set in a snapshot of the meta group.
     pub topology: Option<Topology>,
+    /// Set if the snapshot ends within the entry after its index. The meta group has no such entries.
+    pub part: Option<AppliedPart>,
 }
 
-/// The encoding of [`SnapshotExtra`]. The topology, if any, follows it.
+/// The encoding of [`SnapshotExtra`]. The topology or the part, if any, follows it.
 #[derive(bincode::Encode, bincode::Decode)]
 struct ExtraWire {
     last_clock_ms: u64,
@@ -60,6 +65,9 @@ impl SnapshotExtra {
         let mut bytes = codec::encode(&wire).expect("a few numbers");
         if let Some(topology) = &self.topology {
             bytes.extend(topology.encode().expect("a topology is within its bounds"));
+        } else if let Some(part) = &self.part {
+            bytes.push(PART_TAG);
+            bytes.extend(codec::encode(part).expect("a few numbers"));
         }
         bytes
     }
@@ -76,14 +84,17 @@ impl SnapshotExtra {
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (wire, length) = codec::decode_prefix::<ExtraWire>(bytes).ok()?;
+        let (topology, part) = match &bytes[length..] {
+            [] => (None, None),
+            [PART_TAG, encoded @ ..] => (None, Some(codec::decode(encoded).ok()?)),
+            encoded => (Some(Topology::decode(encoded).ok()?), None),
+        };
         Some(Self {
             last_clock_ms: wire.last_clock_ms,
             databases: wire.databases,
             limits: Limits::from_numbers(&wire.limits)?,
-            topology: match &bytes[length..] {
-                [] => None,
-                encoded => Some(Topology::decode(encoded).ok()?),
-            },
+            topology,
+            part,
         })
     }
 }
@@ -100,6 +111,7 @@ pub fn describe(group: &GroupReplica) -> SnapshotMeta {
         databases: group.databases.count() as u16,
         limits: *group.databases.limits(),
         topology: group.meta.as_deref().cloned(),
+        part: group.applied_part(),
     };
     SnapshotMeta {
         group: group.file_id,
@@ -109,6 +121,11 @@ pub fn describe(group: &GroupReplica) -> SnapshotMeta {
         semantics: group.semantics(),
         extra: extra.encode(),
     }
+}
+
+/// Whether a snapshot has a part of the entry after its index.
+pub fn ends_within_entry(meta: &SnapshotMeta) -> bool {
+    SnapshotExtra::decode(&meta.extra).is_some_and(|it| it.part.is_some())
 }
 
 /// A snapshot in memory.
@@ -166,6 +183,9 @@ impl LoadedSnapshot {
     pub(crate) fn replace_data_of(self, group: &mut GroupReplica) {
         let clock = Timestamp(self.extra.last_clock_ms);
         group.replace_data(self.meta, self.databases, clock, self.extra.topology);
+        if let Some(part) = self.extra.part {
+            group.continue_after(part);
+        }
     }
 
     /// The group as of the snapshot's index.
@@ -178,6 +198,9 @@ impl LoadedSnapshot {
         group.membership = meta.membership;
         group.use_semantics(meta.semantics);
         group.meta = self.extra.topology.map(Box::new);
+        if let Some(part) = self.extra.part {
+            group.continue_after(part);
+        }
         group
     }
 }
@@ -224,6 +247,7 @@ mod tests {
                 ..Limits::default()
             },
             topology: None,
+            part: None,
         };
         let bytes = extra.encode();
         let numbers = [128, 64, -2, 512, 128, 64, 128, 65, 512 << 20];

@@ -155,18 +155,14 @@ impl WorkerSnapshots {
         }
     }
 
-    /// Has the disk thread sync the log, unless it is busy.
-    pub(crate) fn sync_log_soon(&self, cx: &Context) {
-        if let Some(wal) = cx
-            .log
-            .wal
-            .as_ref()
-            .filter(|wal| wal.synced() < wal.written())
-        {
-            let syncer = wal.syncer();
+    /// Has the disk thread sync the log. Returns false if it is too busy.
+    pub(crate) fn sync_log_soon(&self, cx: &Context) -> bool {
+        let unsynced = (cx.log.wal.as_ref()).filter(|wal| wal.synced() < wal.written());
+        unsynced.map(Wal::syncer).is_none_or(|syncer| {
             // A failure is kept, and the log's next write reports it.
-            let _ = self.disk_worker.submit(move || drop(syncer.sync()));
-        }
+            let sync = move || drop(syncer.sync());
+            self.disk_worker.submit(sync).is_ok()
+        })
     }
 
     /// The slots of the group at `place` are about to change, which ends its capture.
@@ -344,10 +340,13 @@ impl WorkerSnapshots {
                 "the disk is full, so a snapshot took priority",
             );
         }
-        if self.digests.is_open_at(place) || group.is_paused() {
+        if self.digests.is_open_at(place)
+            || group.is_paused() && !self.may_end_within_entry(cx, place)
+        {
             self.queue.push_back(place);
             return None;
         }
+        let group = &mut cx.groups[place];
         if !group.standing.is_held {
             // The replica was dropped while it was queued.
             cx.shared.snapshots.running.fetch_sub(1, AcqRel);
@@ -369,6 +368,14 @@ impl WorkerSnapshots {
                 meta,
             )),
         })
+    }
+
+    /// Whether a paused group is copied as it is, because its verdict may wait for a follower that waits for this snapshot.
+    fn may_end_within_entry(&self, cx: &Context, place: usize) -> bool {
+        let group = &cx.groups[place];
+        let is_needed = group.applied_part().is_some() && group.replica.owes_any_snapshot();
+        // The disk thread syncs the entry first, so that a power cut cannot leave only its part.
+        is_needed && self.sync_log_soon(cx)
     }
 
     fn complete(

@@ -237,7 +237,8 @@ impl Worker {
                 crate::testing::observe(|it| it.applying(group, entry));
                 group.apply(entry, &mut self.cx.io)
             });
-            if self.feeds.feed.is_on() && (is_applied || group.is_paused_without_scripts()) {
+            let is_settled = || is_applied || group.is_paused_without_scripts();
+            if self.feeds.feed.is_on() && is_settled() && group.has_run_all_of(entry) {
                 let settled = group.without_skipped(entry);
                 (self.feeds.feed).add(committed.group, settled.as_ref().unwrap_or(entry));
             }
@@ -262,8 +263,10 @@ impl Worker {
                 } else {
                     group.take_propagated()
                 };
-                let entry = LogEntry { data, ..*entry };
-                self.feeds.propagation.add(group.replica.group(), &entry);
+                if group.has_run_all_of(entry) {
+                    let entry = LogEntry { data, ..*entry };
+                    self.feeds.propagation.add(group.replica.group(), &entry);
+                }
             }
             self.feeds.note_child(group, entry.index);
             check_for_mark(group, entry);

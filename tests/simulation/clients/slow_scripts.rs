@@ -16,7 +16,7 @@ const ENDED: &str = "ERR the script was ended ";
 
 /// Library functions are charged for the length of their arguments, so this counts as that many million
 /// instructions and takes almost no real time. The last loop lets the node notice a long script.
-fn computation(millions: f64) -> String {
+pub fn computation(millions: f64) -> String {
     let calls = (millions * 67.0) as u32;
     format!(" local text = string.rep('x', 80000) for i = 1, {calls} do string.find(text, 'x') end for i = 1, 3000 do end")
 }

@@ -6,6 +6,7 @@ use super::support::{
     ask, both_ways, next_reply, simulated, sleep, until, with, MoreFlags, TestCluster,
     TestConnection,
 };
+use crate::clients::slow_scripts::computation;
 use crate::long_commands::TAKES_SECONDS;
 use crate::plan::{MILLISECOND, SECOND};
 
@@ -95,5 +96,54 @@ fn a_leader_that_hangs_during_a_long_command_is_replaced() {
         // The followers finish the command first.
         assert!(now() - began < 3 * SECOND, "{}", now() - began);
         assert_eq!(ask(&mut other, &["EXISTS", "slow"]), ":1");
+    });
+}
+
+/// Regression: a replica took no snapshot while a script waited for its verdict, and the verdict waited for the follower that needed one.
+fn verdict_needs_a_lagging_follower(flags: MoreFlags) {
+    let cluster = TestCluster::start_with(flags);
+    until("the cluster is whole", || cluster.is_whole());
+    cluster.until_leads(0);
+    let mut client = cluster.connect(1);
+    cluster.pause(2);
+    let filler = "x".repeat(60_000);
+    for _ in 0..300 {
+        let reply = ask(&mut client, &["SETRANGE", "{a}filler", "0", &filler]);
+        assert_eq!(reply, ":60000");
+    }
+    let script = format!("redis.call('incr', KEYS[1]) {}", computation(6.0));
+    let script = format!("EVAL \"{script}\" 1 {{a}}script");
+    let slow = format!("SET {{a}}slow {TAKES_SECONDS}1");
+    send(
+        &mut client,
+        &["INCR {a}before", &slow, &script, "INCR {a}after"].join("\r\n"),
+    );
+    sleep(600 * MILLISECOND);
+    cluster.kill(0);
+    cluster.resume(2);
+    let replies = [(); 4].map(|()| next_reply(&mut client));
+    assert_eq!([0, 1, 3].map(|at| &replies[at]), [":1", "+OK", ":1"]);
+    assert!(replies[2].contains("the script was ended"), "{replies:?}");
+    assert_eq!(cluster.ask(2, &["EXISTS", "{a}script"]), ":0");
+    cluster.start_node_with(0, flags);
+    until("the cluster is whole", || cluster.is_whole());
+    cluster.kill(2);
+    assert_eq!(with(|it| it.context.totals["snapshots within an entry"]), 1);
+    // With a disk, it starts from that snapshot.
+    cluster.start_node_with(2, flags);
+    until("the cluster is whole", || cluster.is_whole());
+    cluster.verify();
+    assert_eq!(cluster.ask(2, &["INCR", "{a}before"]), ":2");
+}
+
+#[test]
+fn a_follower_gets_a_snapshot_while_a_script_waits_for_its_verdict() {
+    simulated(|| verdict_needs_a_lagging_follower(&[]));
+}
+
+#[test]
+fn a_follower_of_a_cache_gets_a_snapshot_while_a_script_waits_for_its_verdict() {
+    simulated(|| {
+        verdict_needs_a_lagging_follower(&[("--profile", "cache"), ("--maxmemory", "64mb")])
     });
 }

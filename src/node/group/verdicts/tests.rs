@@ -2,10 +2,13 @@
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::Term;
-use ringfort_store::{Databases, Digest, Limits, Rng, Timestamp};
+use ringfort_store::rdb::put_record;
+use ringfort_store::{Copied, Digest, Limits, Rng, Timestamp, WriteId};
 
 use super::super::tests::Lone;
 use super::*;
+use crate::recovery::{describe, ends_within_entry, new_databases, LoadedSnapshot};
+use crate::request::target::ReplyTo;
 
 /// Counts as this many million instructions, and takes almost no time.
 fn work(millions: usize) -> String {
@@ -20,7 +23,7 @@ const ENDLESS: &str = " for i = 1, 2 do string.rep('x', 1e11) end ";
 
 fn replica() -> Lone {
     let mut lone = Lone::new();
-    lone.group.databases = Databases::new(3, (1, 2), Limits::default());
+    lone.group.databases = new_databases(3, 1, Limits::default());
     lone.group.use_semantics(SEMANTICS_VERSION);
     lone
 }
@@ -42,13 +45,17 @@ fn lead(leader: &mut Lone, commands: &[&[&str]]) -> usize {
 
 fn follower_of(entries: &[LogEntry]) -> Lone {
     let mut follower = replica();
-    let mut due = entries[1..].to_vec();
+    deliver(&mut follower, &entries[1..]);
+    follower
+}
+
+fn deliver(follower: &mut Lone, entries: &[LogEntry]) {
+    let mut due = entries.to_vec();
     while !due.is_empty() {
         due.iter()
             .for_each(|it| _ = follower.group.apply(it, &mut follower.recorded));
         due = follower.group.take_decided().unwrap_or_default();
     }
-    follower
 }
 
 fn digest(lone: &Lone) -> Digest {
@@ -165,6 +172,63 @@ fn a_stopped_script_takes_its_transaction_with_it_and_stays_out_of_backups() {
     let settled = leader.group.without_skipped(&leader.entries[1]).unwrap();
     assert!(restored.group.apply(&settled, &mut restored.recorded));
     assert!(digest(&restored) == digest(&leader));
+}
+
+/// A replica that has installed a snapshot of `source`.
+fn copy_of(source: &mut Lone) -> Lone {
+    let (meta, mut copied) = (describe(&source.group), Copied::default());
+    assert!(ends_within_entry(&meta));
+    let databases = &mut source.group.databases;
+    databases.begin_capture(put_record);
+    while !databases.capture_step(usize::MAX, &mut copied) {}
+    let (records, mut copy) = (copied.into_records(), replica());
+    let loaded = LoadedSnapshot::of_records(meta, &records[..], records.len() as u64, 3, 1);
+    loaded.unwrap().replace_data_of(&mut copy.group);
+    copy
+}
+
+/// A leader that waits for the verdict on the second of three forwarded scripts.
+fn paused_leader() -> Lone {
+    let (mut leader, command) = (replica(), registry().find(b"EVAL").unwrap());
+    for (sequence, millions) in [(1, 0), (2, 6), (3, 0)] {
+        let script = format!("redis.call('incr', 'k{sequence}') {}", work(millions));
+        let args = ringfort_protocol::OwnedArgs::new(["EVAL", &script, "0"]);
+        let id = Some(WriteId {
+            session: 7,
+            sequence,
+        });
+        let queued = (leader.group).queue_script(id, 0, &args.as_args(), command, ReplyTo::NOBODY);
+        queued.unwrap();
+    }
+    leader.end_turn();
+    leader.persist();
+    assert!(leader.group.awaits_verdict());
+    leader
+}
+
+#[test]
+fn a_snapshot_within_an_entry_continues_with_its_script() {
+    let mut leader = paused_leader();
+    let mut first = copy_of(&mut leader);
+    let second = copy_of(&mut first);
+    assert_eq!(lead(&mut leader, &[&["GET", "k1"]]), 1);
+    for mut copy in [first, second] {
+        deliver(&mut copy, &leader.entries[1..]);
+        assert!(has(&copy, "k2") && digest(&copy) == digest(&leader));
+        let has_run = |at: usize| copy.group.has_run_all_of(&leader.entries[at]);
+        assert!(!has_run(1) && has_run(2));
+    }
+}
+
+#[test]
+fn an_entry_that_replaces_a_partly_applied_one_is_applied_whole() {
+    let (mut copy, mut other) = (copy_of(&mut paused_leader()), replica());
+    lead(&mut other, &[&["SET", "first", "1"]]);
+    let mut entry = other.entries[1].clone();
+    entry.term = Term(entry.term.0 + 1);
+    deliver(&mut copy, &[entry]);
+    assert!(has(&copy, "first") && !copy.group.is_paused());
+    assert!(copy.group.databases.sessions.run().is_none());
 }
 
 #[test]
