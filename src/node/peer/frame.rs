@@ -26,8 +26,10 @@ const SLICES_MAX: usize = 256;
 const READ_BYTES: usize = ringfort_cluster::replica::wire::SHARED_FRAME_BYTES_MAX;
 /// The same for a connection that carries little more than heartbeats.
 const QUIET_READ_BYTES: usize = 4 << 10;
-/// Less than this is copied to be sent at once, and counts as low traffic between two checks.
-const FEW_BYTES: usize = 16 << 10;
+/// A connection that receives less between two checks is quiet.
+const QUIET_BYTES: usize = 16 << 10;
+/// A payload up to this size is copied, to be written together with its head.
+const JOINED_BYTES_MAX: usize = 16 << 10;
 /// Limits one read, so that other connections get their turn.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// A large frame's buffer grows by at most this many times its contents: a forged length costs nothing, and little is copied.
@@ -129,7 +131,7 @@ pub(super) async fn send_frame<S: AsyncWrite + Unpin>(
     stream: &mut S,
     payload: &[u8],
 ) -> io::Result<()> {
-    if payload.len() <= FEW_BYTES {
+    if payload.len() <= JOINED_BYTES_MAX {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len());
         put_frame(&mut bytes, payload);
         stream.write_all(&bytes).await?;
@@ -188,7 +190,7 @@ impl FrameReader {
 
     /// Called periodically: releases the buffer if little has arrived since the last call.
     pub fn shrink(&mut self) {
-        let is_quiet = std::mem::take(&mut self.read_bytes) < FEW_BYTES;
+        let is_quiet = std::mem::take(&mut self.read_bytes) < QUIET_BYTES;
         if is_quiet && self.buffer.is_empty() {
             (self.buffer, self.is_quiet) = (BytesMut::new(), true);
         }
@@ -273,7 +275,7 @@ impl FrameReader {
             }
         };
         self.read_bytes = self.read_bytes.saturating_add(bytes);
-        self.is_quiet &= self.read_bytes < FEW_BYTES;
+        self.is_quiet &= self.read_bytes < QUIET_BYTES;
         Poll::Ready(Ok(bytes))
     }
 

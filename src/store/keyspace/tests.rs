@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::super::{Copied, Databases};
 use super::*;
+use crate::entry::INLINE_MAX;
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
