@@ -1,6 +1,11 @@
 //! Three nodes that compress strings: clients see no difference, and replicas agree.
 
-use super::support::{ask, both_ways, exchange, next_reply, until, TestCluster};
+use std::ops::Range;
+
+use ringfort_cluster::sim::SimRng;
+
+use super::support::{ask, both_ways, exchange, next_reply, simulated, sleep, until, TestCluster};
+use crate::plan::SECOND;
 
 const FLAGS: &[(&str, &str)] = &[("--value-compression", "yes"), ("--durability", "always")];
 
@@ -70,5 +75,31 @@ fn compressed_strings_survive_transactions_snapshots_and_restarts() {
             assert_eq!(cluster.ask(at % 3, &["GET", key]), page, "{key}");
         }
         verify(&cluster, 6);
+    });
+}
+
+#[test]
+fn a_prefix_whose_values_do_not_shrink_is_compressed_again_when_they_do() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(FLAGS);
+        until("all nodes vote", || cluster.is_whole());
+        let (client, mut rng) = (&mut cluster.connect(1), SimRng::new(1));
+        let noise = String::from_iter((0..3000).map(|_| char::from(b'0' + rng.index(64) as u8)));
+        let page = "<li>a row</li>".repeat(215);
+        let mut set = |numbers: Range<u32>, value: &str| {
+            for number in numbers {
+                let key = format!("page:{number}");
+                assert_eq!(ask(client, &["SET", &key, value]), "+OK");
+                assert_eq!(cluster.ask(2, &["GET", &key]), value);
+            }
+            // The node may have replied before its own replica has the last write.
+            sleep(SECOND);
+            cluster.connect(1).stat("memory", "compressed_values")
+        };
+        assert_eq!(set(0..75, &noise), 0);
+        let compressed = set(75..90, &page);
+        assert!((1..15).contains(&compressed), "{compressed}");
+        set(90..100, &page);
+        verify(&cluster, compressed + 10);
     });
 }
