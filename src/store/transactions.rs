@@ -157,14 +157,23 @@ impl Databases {
         self.put_prepared(id, PreparedRecord(bytes));
     }
 
+    /// The step of a stage record. Unlike [`Databases::txn_record`], this copies nothing.
+    pub fn staged_step(&self, id: TransactionId) -> Option<&[u8]> {
+        Some(self.pins_and_step(&id.0)?.1)
+    }
+
+    fn pins_and_step(&self, id: &[u8]) -> Option<(&[u8], &[u8])> {
+        match self.shares.peek(id, ANY_TIME)? {
+            ValueRef::Str(StrRef::Bytes([STAGED, rest @ ..])) => {
+                split_list(split_list(rest, 2)?.1, PIN_BYTES)
+            }
+            _ => None,
+        }
+    }
+
     /// The pins of a stage record; none for any other.
     fn pins_of(&self, id: &[u8]) -> Vec<(u16, u64)> {
-        let Some(ValueRef::Str(StrRef::Bytes([STAGED, rest @ ..]))) =
-            self.shares.peek(id, ANY_TIME)
-        else {
-            return Vec::new();
-        };
-        let pins = split_list(rest, 2).and_then(|(_, rest)| split_list(rest, PIN_BYTES));
+        let pins = self.pins_and_step(id);
         let pins = pins.map_or(&[][..], |it| it.0).chunks_exact(PIN_BYTES);
         let pins = pins.filter_map(|pin| Some((*pin.first_chunk()?, *pin.last_chunk()?)));
         let pins =
@@ -328,6 +337,7 @@ mod tests {
         let (participants, step) = (vec![3, 9], Bytes::from_static(b"step"));
         let staged = TxnRecord::Staged { participants, step };
         assert_eq!(databases.txn_record(id), Some(staged));
+        assert_eq!(databases.staged_step(id), Some(&b"step"[..]));
         databases.recall();
         let keyspace = databases.keyspace_mut(1);
         assert_eq!(keyspace.evict([&b"k"[..]].into_iter(), false, ANY_TIME), 0);

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use super::exclusive::DatabaseWrite;
 use super::sessions::{Receipts, SESSIONS_SINCE};
-use super::two_phase::{id_of, put_words, PreparedStep, STEP};
+use super::two_phase::{id_of, put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
 use crate::transactions::packed::{self, Item, Items, Packing};
@@ -169,7 +169,10 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
         let pins = written_keys(items().filter(|it| !overwrites(*it)), databases.count());
         let stamp = [call.now.0, call.seed].map(u64::to_le_bytes);
         let words = std::iter::once(stamp.as_flattened()).chain(call.args.from(ITEMS_AT));
-        databases.put_staged(id, &head.participants, &pins, |out| put_words(words, out));
+        databases.put_staged(id, &head.participants, &pins, |out| {
+            out.reserve(words_bytes(words.clone()));
+            put_words(words, out);
+        });
         reply.raw(STAGED);
         return Ok(());
     }
@@ -253,12 +256,10 @@ fn call_of<'a>(step: Args<'a>, call: &Call) -> Call<'a> {
     }
 }
 
-/// The time of a transaction's RF.STAGE, while it is staged. `call` is any step.
-pub fn staged_at(databases: &Databases, id: TransactionId, call: &Call) -> Option<Timestamp> {
-    match databases.txn_record(id)? {
-        TxnRecord::Staged { step, .. } => Some(call_of(PreparedStep::new(&step).args(), call).now),
-        _ => None,
-    }
+/// The time of a transaction's RF.STAGE, while it is staged.
+pub fn staged_at(databases: &Databases, id: TransactionId) -> Option<Timestamp> {
+    let stamp = databases.staged_step(id)?.get(WORD_LENGTH_BYTES..)?;
+    Some(Timestamp(u64::from_le_bytes(*stamp.first_chunk()?)))
 }
 
 /// Applies the commands of a staged transaction that has committed.

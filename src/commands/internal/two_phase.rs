@@ -396,9 +396,17 @@ impl<'a> PreparedStep<'a> {
 
     fn pack(args: &Args, decider: u32) -> PreparedRecord {
         let words = args.from(EFFECTS_AT);
-        let bytes = words.clone().map(|word| 4 + word.len()).sum();
+        let bytes = words_bytes(words.clone());
         PreparedRecord::new(decider, bytes, |out| put_words(words, out))
     }
+}
+
+/// The size of the length before each stored argument.
+pub(super) const WORD_LENGTH_BYTES: usize = size_of::<u32>();
+
+/// How much [`put_words`] appends.
+pub(super) fn words_bytes<'a>(words: impl Iterator<Item = &'a [u8]>) -> usize {
+    words.map(|word| WORD_LENGTH_BYTES + word.len()).sum()
 }
 
 /// Appends arguments in the format that [`PreparedStep::new`] reads.

@@ -38,7 +38,7 @@ impl LateReplies {
         }
         let commits = step.arg(0) == b"RF.FINISH" && step.arg(2) == b"1";
         let is_late = |id: &TransactionId| {
-            staged::staged_at(databases, *id, step).is_some_and(|at| age_ms(at) >= LATE_MS)
+            staged::staged_at(databases, *id).is_some_and(|at| age_ms(at) >= LATE_MS)
         };
         let Some(id) = two_phase::id_of(&step.args).filter(|id| commits && is_late(id)) else {
             return;
