@@ -25,8 +25,8 @@ const HOT_US: u64 = 2_000_000;
 /// which would abort and retry all of them.
 const BUSY_US: u64 = 5_000;
 const HOT_KEYS_MAX: usize = 4096;
-/// Batches of MSETs with this many keys that overlap at all tend to overlap in every group. So it is enough that they queue at their first
-/// group, which they do for this long after a conflict.
+/// Batches of MSETs with this many keys tend to overlap again, in any group. For this long after a conflict, they queue at all their groups
+/// instead of trying first.
 const WIDE_MSET_KEYS: usize = 64;
 const MSETS_QUEUE_US: u64 = 200_000;
 /// Among more keys than this, the one that caused a conflict cannot be told from the others.
@@ -74,8 +74,8 @@ impl Contention {
         self.fences.get(&group).copied().unwrap_or(0)
     }
 
-    /// Whether a request should wait for the locks of its first group before it tries the others.
-    pub fn queues_first(&self, request: &TransactionRequest, now: Monotonic) -> bool {
+    /// Whether even the first attempt of a request should wait for its locks.
+    pub fn expects_conflict(&self, request: &TransactionRequest, now: Monotonic) -> bool {
         now < self.msets_queue_until && is_wide_mset(request)
     }
 
@@ -106,9 +106,6 @@ impl Contention {
         }
         if is_wide_mset(request) && !conflicts.is_empty() {
             self.msets_queue_until = cx.monotonic().plus_us(MSETS_QUEUE_US);
-            if request.conflicts == 0 {
-                conflicts.truncate(1);
-            }
         }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()

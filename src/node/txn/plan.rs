@@ -94,16 +94,9 @@ pub(super) fn start(
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     coordinator.may_reserve |= cx.semantics() >= RESERVATIONS_SINCE;
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
-    let waits_for_all =
-        coordinator.may_reserve && request.conflicts > 0 && request.conflicts + request.attempt > 1;
-    if transactions
-        .contention
-        .queues_first(request, cx.monotonic())
-    {
-        request
-            .contended
-            .extend(coordinator.participants.first().map(|it| it.group));
-    }
+    let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
+    let waits_for_all = coordinator.may_reserve && has_failed_twice
+        || (transactions.contention).expects_conflict(request, cx.monotonic());
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.group);
         participant.is_contended |= request.contended.contains(&participant.group) || waits_for_all;
