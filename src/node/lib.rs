@@ -13,6 +13,7 @@ macro_rules! planted {
 pub mod auth;
 mod batched_reads;
 pub mod blocking;
+pub mod capability;
 pub mod changefeed;
 pub mod clients;
 mod context;

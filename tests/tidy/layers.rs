@@ -4,7 +4,7 @@
 use super::source::{SourceFile, SourceTree};
 
 const NODE: &str =
-    "os tls peer metrics clients membership auth request reply group state health context \
+    "os capability tls peer metrics clients membership auth request reply group state health context \
     recovery snapshot raft forward memory changefeed notify offload multikey batched_reads txn scripting \
     blocking search shared host dispatch worker handle";
 const CONTROL_PLANE: &str =

@@ -12,7 +12,7 @@ fn exists(version: u16) -> bool {
         || RELEASED_SEMANTICS.iter().any(|it| it.1 == version)
 }
 
-/// The version in `const NAME_SINCE: u16 = 8;` or in `semantics >= 8`.
+/// The version in `const NAME_SINCE: u16 = 8;`, in `Self::since(8)` or in `semantics >= 8`.
 fn gate_in(line: &str) -> Option<u16> {
     let version = match line
         .split_once("const ")
@@ -21,7 +21,8 @@ fn gate_in(line: &str) -> Option<u16> {
         Some((name, rest)) if name.contains("SINCE") || name.contains("SEMANTICS") => {
             rest.split_once(" = ")?.1
         }
-        _ => line.split_once("semantics >= ")?.1,
+        Some((_, rest)) => rest.split_once("Self::since(")?.1,
+        None => line.split_once("semantics >= ")?.1,
     };
     version.split([';', ' ', ')']).next()?.parse().ok()
 }
@@ -45,6 +46,30 @@ fn every_gate_names_a_released_version_or_the_next_one() {
     complaints.extend(unreleased.map(|it| it.full_name.clone()));
     assert!(gates > 30, "only {gates} gates were recognized");
     assert_none(complaints, "see docs/rollback.md, \"Semantics versions\"");
+}
+
+#[test]
+fn one_module_of_the_node_compares_versions() {
+    let compares = |line: &str| {
+        let line = line.replace(['(', ')'], "");
+        let operators = ["<", ">", "<=", ">=", "==", "!="];
+        line.contains("_SINCE")
+            || (operators.iter()).any(|it| line.contains(&format!("semantics {it} ")))
+    };
+    let (tree, mut complaints) = (SourceTree::read(), Vec::new());
+    let is_checked = |path: &str| path.starts_with("src/node/") && path != "src/node/capability.rs";
+    for source in tree
+        .sources
+        .iter()
+        .filter(|it| !it.is_test && is_checked(&it.path))
+    {
+        let lines = source
+            .product_lines()
+            .into_iter()
+            .filter(|it| compares(it.1));
+        complaints.extend(lines.map(|it| format!("{}:{}", source.path, it.0)));
+    }
+    assert_none(complaints, "name a capability in src/node/capability.rs");
 }
 
 #[test]

@@ -10,7 +10,8 @@ use ringfort_node::auth::cluster_password::{
     counts_for_default, differ, is_of_interest, keeps_default, PublishedPassword,
 };
 use ringfort_node::auth::http_login::Users;
-use ringfort_node::membership::attributes::{NodeAttribute, REPLICA_PORTS_SINCE};
+use ringfort_node::capability::Capability;
+use ringfort_node::membership::attributes::NodeAttribute;
 use ringfort_node::membership::shared_settings::not_yet;
 use ringfort_node::NodeHandle;
 use ringfort_node::{settings, wall_clock, Shared};
@@ -68,7 +69,8 @@ fn changed_numbers(shared: &Shared, topology: &Topology) -> Vec<Named> {
     let replica_ports = NodeAttribute::REPLICA_PORTS
         .into_iter()
         .zip(ports.map(i64::from));
-    let replica_ports = replica_ports.filter(|_| topology.semantics >= REPLICA_PORTS_SINCE);
+    let replica_ports =
+        replica_ports.filter(|_| Capability::REPLICA_PORTS.is_in(topology.semantics));
     let me = shared.node_id();
     let is_new =
         |(attribute, value): &(NodeAttribute, i64)| attribute.number_by(topology, me) != *value;

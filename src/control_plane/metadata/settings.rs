@@ -3,7 +3,8 @@
 use tokio::sync::oneshot;
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
-use ringfort_node::membership::shared_settings::{new_password, not_yet, CLUSTER_VALUES_SINCE};
+use ringfort_node::capability::Capability;
+use ringfort_node::membership::shared_settings::{new_password, not_yet};
 use ringfort_node::ClusterClientCall;
 use ringfort_node::Local;
 use ringfort_node::NodeHandle;
@@ -24,7 +25,9 @@ pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u
         let is_shared = |(name, _): &Named| find(name).is_some_and(|row| row.is_shared());
         let (set, unset) = (shared.clone(), Vec::new());
         // Older nodes support only the first request, and only for shared settings.
-        let request = match topology.semantics < CLUSTER_VALUES_SINCE && set.iter().all(is_shared) {
+        let request = match !Capability::CLUSTER_VALUES.is_in(topology.semantics)
+            && set.iter().all(is_shared)
+        {
             true => OperatorRequest::Settings { set },
             false => OperatorRequest::Configure { set, unset },
         };

@@ -18,6 +18,7 @@ use ringfort_commands::{for_each_key, Registered, Spread};
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::Rng;
 
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::forward::ForwardHost;
 use crate::multikey::merged_reads::MERGED_KEYS_MAX;
@@ -34,8 +35,6 @@ use batches::{command_at, Asker, Batches, Read};
 use routes::Route;
 use wire::{Answer, Kind, ReadHead};
 
-/// The first semantics version whose nodes answer batches.
-const BATCHED_READS_SINCE: u16 = 10;
 /// The requests and expected replies of a worker's batches. Further reads take the general path.
 const IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 /// That leaves a batch with fewer reads than this.
@@ -285,8 +284,8 @@ pub(crate) fn tick(host: &mut impl BatchHost) {
     let budget = MemoryBudgets::of(cx.live.maxmemory_bytes)
         .per_worker(cx.reader.workers)
         .replies;
-    this.bytes_max = usize::from(cx.semantics() >= BATCHED_READS_SINCE)
-        * IN_FLIGHT_BYTES_MAX.min(budget) as usize;
+    this.bytes_max =
+        usize::from(cx.has(Capability::BATCHED_READS)) * IN_FLIGHT_BYTES_MAX.min(budget) as usize;
     // Otherwise a high estimate could keep out the reads that would correct it.
     this.batches.count_replies(1, 0);
     this.batches.by_node.retain(|it| !it.1.is_empty());

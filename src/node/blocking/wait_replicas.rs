@@ -3,12 +3,12 @@
 //! replication progress, or with `SYNC` from what the replicas have synced (`log_syncs`).
 
 use ringfort_cluster::{GroupId, Index};
-use ringfort_commands::internal::SYNC_SINCE;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{log_syncs, BlockingHost};
+use crate::capability::Capability;
 use crate::context::Dispatcher;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -77,7 +77,8 @@ pub fn query(
         // The client may have disconnected.
         let _ = results.send((group, ReplicationStatus::read(reply)));
     }));
-    let args = previous.args(syncs && worker.cx().shared.topology.semantics() >= SYNC_SINCE);
+    let args = previous
+        .args(syncs && Capability::SYNC_ON_REQUEST.is_in(worker.cx().shared.topology.semantics()));
     worker.send(&Invocation::internal(args.as_args(), 0), group, target);
     worker.cx_mut().flush_wanted = true;
 }

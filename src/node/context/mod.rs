@@ -16,6 +16,7 @@ use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::group::GroupReplica;
 use crate::membership::group_numbers::group_of_file;
@@ -103,6 +104,12 @@ impl Context {
     /// The semantics version that all nodes know.
     pub fn semantics(&self) -> u16 {
         self.groups.first().map_or(0, GroupReplica::semantics)
+    }
+
+    /// Whether all nodes have a capability.
+    #[inline]
+    pub fn has(&self, capability: Capability) -> bool {
+        capability.is_in(self.semantics())
     }
 
     /// Whether the plain port has to behave as with one group, although there are several.

@@ -2,10 +2,11 @@
 //! group"). Only an RF.ANCHOR goes to the leader, and the read runs when the local replica applies it.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::sessions::{is_loggable_read, ANCHOR, ANCHORS_SINCE};
+use ringfort_commands::internal::sessions::{is_loggable_read, ANCHOR};
 use ringfort_protocol::OwnedArgs;
 
 use super::ForwardHost;
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
@@ -74,7 +75,7 @@ fn may_anchor(
     replica.holds_read_lease(cx.monotonic())
         && !cx.events.misses
         && cx.log.write_error.is_none()
-        && cx.semantics() >= ANCHORS_SINCE
+        && cx.has(Capability::ANCHORS)
         && cx.io.anchored.has_room()
 }
 

@@ -11,8 +11,6 @@ use ringfort_cluster::{Epoch, GroupId, NodeId};
 use crate::os::large_size;
 use crate::peer::WorkerLinks;
 
-/// The first semantics version whose nodes know fragments.
-pub const FRAGMENTS_SINCE: u16 = 10;
 /// More than an entry of ordinary commands.
 const LARGE_BYTES_MIN: usize = 8 << 20;
 

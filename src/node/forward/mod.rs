@@ -24,10 +24,9 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
-use ringfort_commands::internal::sessions::SESSIONS_SINCE;
-use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_protocol::OwnedArgs;
 
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::Forwarded;
@@ -41,7 +40,7 @@ use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
 use retry::{ForwardAction, ForwardView, Released};
 pub use retry::{Forwarding, SESSION_IDLE_MS};
-use unblock::{answer_blocked, UnblockReason, WaiterId, TIMEOUT_IF_EMPTY_SINCE};
+use unblock::{answer_blocked, UnblockReason, WaiterId};
 use wire::{
     command_bytes, put_command, put_map_version, put_probe, put_unblock, ForwardOutcome, Head,
 };
@@ -107,11 +106,11 @@ impl ForwardView for LinkContext<'_> {
     }
 
     fn has_sessions(&self) -> bool {
-        self.cx.semantics() >= SESSIONS_SINCE
+        self.cx.has(Capability::SESSIONS)
     }
 
     fn has_long_commands(&self) -> bool {
-        self.cx.semantics() >= NAMES_SINCE
+        self.cx.has(Capability::KEY_NAMES)
     }
 
     fn leads(&self, group: GroupId) -> bool {
@@ -412,7 +411,7 @@ fn run_actions(worker: &mut impl ForwardHost) {
             }
             // Without a link, the other node cancels the command when it sees the disconnect.
             ForwardAction::SendUnblock(to, mut unblock) => {
-                if worker.cx().semantics() < TIMEOUT_IF_EMPTY_SINCE {
+                if !worker.cx().has(Capability::TIMEOUT_IF_EMPTY) {
                     unblock.reason = unblock
                         .reason
                         .unconditional()

@@ -10,11 +10,12 @@ use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 
 use super::frames::{FrameKind, Frames};
-use super::large_appends::{LargeAppends, FRAGMENTS_SINCE};
+use super::large_appends::LargeAppends;
 use super::wire::{
     put_eviction, put_notifications, put_reply, put_reply_head, ForwardOutcome, GapMarker,
     Notification, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
+use crate::capability::Capability;
 use crate::peer::WorkerLinks;
 use crate::peer::{Channel, Payload, SendError, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 use crate::reply::pieces::ReplyPieces;
@@ -228,7 +229,7 @@ impl PeerOutbox {
             return false;
         }
         let to = &mut self.nodes[at];
-        if to.large.takes(group, message) && self.semantics >= FRAGMENTS_SINCE {
+        if to.large.takes(group, message) && Capability::FRAGMENTS.is_in(self.semantics) {
             to.is_urgent |= !to.raft.is_empty();
             return to.large.add((group, epoch), message, self.link_bytes_max);
         }

@@ -26,9 +26,6 @@ pub enum UnblockReason {
     TimeoutIfEmpty = 5,
 }
 
-/// The first semantics version whose nodes remember [`UnblockReason::TimeoutIfEmpty`] until it takes effect.
-pub const TIMEOUT_IF_EMPTY_SINCE: u16 = 11;
-
 const LEAVING: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
 
 impl UnblockReason {

@@ -1,6 +1,5 @@
 //! The state machine: applies committed entries to a group's data.
 
-use ringfort_cluster::entry::SEMANTICS_FIRST;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
@@ -9,7 +8,6 @@ use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::internal::uploads;
-use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
@@ -19,6 +17,7 @@ use super::pending::{self, Commands, PendingCommand};
 use super::split::split_in;
 use super::verdicts::{runs_scripts, ScriptCommand};
 use super::{once, GroupReplica, InFlight, ReplySink};
+use crate::capability::Capability;
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
 
@@ -43,9 +42,9 @@ impl Applying<'_> {
     fn seed(&self) -> u64 {
         let step = self.progress.writes.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let seed = self.stamp.seed.wrapping_add(step);
-        match self.semantics {
-            SEMANTICS_FIRST => seed,
-            _ => Rng::new(seed).next_u64(),
+        match Capability::INDEPENDENT_SEEDS.is_in(self.semantics) {
+            true => Rng::new(seed).next_u64(),
+            false => seed,
         }
     }
 }
@@ -241,7 +240,7 @@ impl GroupReplica {
                 semantics: applying.semantics,
             };
             // Keys that the write changes get a version that is never 0.
-            let has_versions = applying.semantics >= VERSIONS_SINCE;
+            let has_versions = Capability::KEY_VERSIONS.is_in(applying.semantics);
             (self.databases).use_version(if has_versions {
                 (call.seed as u32).max(1)
             } else {

@@ -5,13 +5,13 @@
 //! entry of another term ends all the remaining ones, whose commands go to the next leader.
 
 use ringfort_cluster::{Monotonic, Term};
-use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_commands::scripting::with_code;
 use ringfort_protocol::Args;
 use ringfort_store::{Databases, Limits};
 
 use super::pending::Commands;
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
+use crate::capability::Capability;
 use crate::reply::collector::NEWER;
 use crate::reply::io::Forwarded;
 use crate::request::line::CommandLine;
@@ -53,7 +53,7 @@ fn each_command<'a>(
 impl GroupReplica {
     /// Whether commands survive a loss of leadership.
     fn resubmits(&self) -> bool {
-        self.semantics >= SESSIONS_SINCE && self.meta.is_none()
+        Capability::SESSIONS.is_in(self.semantics) && self.meta.is_none()
     }
 
     /// Whether new commands must wait, because earlier ones may yet have to be sent again.

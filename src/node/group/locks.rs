@@ -33,8 +33,6 @@ pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
 /// The modes of RF.LOCKALL that renew the locks of a transaction whose command is running, and of one that waits for other locks.
 pub const RUNNING: &[u8] = b"RUNNING";
 pub const WAITING: &[u8] = b"WAITING";
-/// The first semantics version whose leaders know these.
-pub const RENEWALS_SINCE: u16 = 11;
 
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";

@@ -1,7 +1,7 @@
 //! Forwarded writes in a group's log: gives them their identities, skips those that their senders
 //! have given up, and records the replies of the others.
 
-use ringfort_commands::internal::sessions::{encode_run, ONCE, RUN_BYTES, SESSIONS_SINCE};
+use ringfort_commands::internal::sessions::{encode_run, ONCE, RUN_BYTES};
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::{registry, CommandError, Registered};
 use ringfort_protocol::replies::is_null;
@@ -9,6 +9,7 @@ use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Sessions, Timestamp, WriteId, WriteRun};
 
 use super::GroupReplica;
+use crate::capability::Capability;
 use crate::request::target::ReplyTo;
 
 /// The last RF.ONCE of the entry being built.
@@ -56,7 +57,7 @@ impl GroupReplica {
     fn open_run(&mut self, first: WriteId, is_resp3: bool) -> Result<OpenRun, CommandError> {
         const NAME: u32 = ONCE.len() as u32;
         // Its sender knows that all nodes are upgraded, even if this one has not heard.
-        self.use_semantics(SESSIONS_SINCE);
+        self.use_semantics(Capability::SESSIONS.semantics());
         let run = WriteRun {
             count: 0,
             is_resp3,

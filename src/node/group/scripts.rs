@@ -16,10 +16,9 @@ use ringfort_protocol::OwnedArgs;
 
 use super::verdicts::{ScriptCommand, Undecided};
 use super::{GroupReplica, PendingCommand, ReplySink};
+use crate::capability::Capability;
 use crate::os::reached;
 
-/// The first semantics version whose nodes can receive effects.
-const EFFECTS_SINCE: u16 = 10;
 /// Limits the effects of one entry, and those that a follower keeps. Further scripts run on every replica.
 const EFFECTS_BYTES_MAX: usize = 5 << 20;
 const RECEIVED_MAX: usize = 1024;
@@ -74,7 +73,10 @@ impl GroupReplica {
     ) -> Option<Vec<u8>> {
         let has_followers = self.replica.is_leader() && !self.standing.decides_alone;
         let mut run = || _ = self.run_write(pending, call, usize::MAX);
-        if has_followers && pending.command.is_writing_script && call.semantics >= EFFECTS_SINCE {
+        if has_followers
+            && pending.command.is_writing_script
+            && Capability::SCRIPT_EFFECTS.is_in(call.semantics)
+        {
             return effects::record(run);
         }
         run();

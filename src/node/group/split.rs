@@ -7,12 +7,12 @@ use ringfort_cluster::replica::{EntryKind, Membership, Message};
 use ringfort_cluster::{
     codec, Batch, GroupId, Index, LogEntry, MapVersion, Monotonic, SlotSet, Term,
 };
-use ringfort_commands::transactions::guards::BRANCHES_SINCE;
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
 use super::join::JoinState;
 use super::time::LeaderClock;
 use super::GroupReplica;
+use crate::capability::Capability;
 
 /// The part of a group that concerns divisions and joins.
 pub(super) struct SplitState {
@@ -231,7 +231,8 @@ impl GroupReplica {
             slots,
             frozen_for: None,
         };
-        let has_branches = batch.semantics() >= BRANCHES_SINCE && split.version > MapVersion::ZERO;
+        let has_branches = Capability::WATCH_ACROSS_JOINS.is_in(batch.semantics())
+            && split.version > MapVersion::ZERO;
         let branch = has_branches.then_some(2 * u32::from(split.version));
         let mut next = owned(split.slots.clone());
         match split.step {

@@ -15,12 +15,13 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
-use super::locks::reservations::{Ticket, RESERVATIONS_SINCE, RESERVE};
+use super::locks::reservations::{Ticket, RESERVE};
 use super::locks::{
     caller_of, is_exclusive, key_of, Admission, Locks, LOST, RUNNING, TAKEN, WAITING, WAIT_US_MAX,
 };
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
+use crate::capability::Capability;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -314,7 +315,7 @@ impl GroupReplica {
         };
         let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
         let fence = Some(self.databases.fence())
-            .filter(|it| *it > 0 && call.semantics >= RESERVATIONS_SINCE);
+            .filter(|it| *it > 0 && Capability::RESERVATIONS.is_in(call.semantics));
         LockReply {
             values,
             stamps,

@@ -6,9 +6,7 @@
 use bytes::Bytes;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, BatchBuilder, Index, LogEntry, Stamp};
-use ringfort_commands::scripting::supervised::{
-    error_for, supervise, Ending, Runner, Verdict, VERDICTS_SINCE,
-};
+use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner, Verdict};
 use ringfort_commands::scripting::{self, Said};
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{registry, Call, Registered};
@@ -17,6 +15,7 @@ use ringfort_store::{KeyEvents, UndoLog};
 
 use super::replies::SuspendedCall;
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
+use crate::capability::Capability;
 use crate::os::reached;
 
 /// The error of a long script whose leader has logged no verdict. Clients must not retry it by themselves: it may be endless.
@@ -143,7 +142,7 @@ impl GroupReplica {
             return Ok(());
         }
         debug_assert!(!self.databases.is_recording_undo());
-        if call.semantics < VERDICTS_SINCE || self.verdicts.are_settled {
+        if !Capability::VERDICTS.is_in(call.semantics) || self.verdicts.are_settled {
             let effects = self.run_recorded(pending, call);
             self.add_effects(call.seed, effects);
             return Ok(());
@@ -270,7 +269,7 @@ impl GroupReplica {
                 .iter()
                 .any(|it| it.command.may_log_scripts && runs(it))
         };
-        self.semantics >= VERDICTS_SINCE
+        Capability::VERDICTS.is_in(self.semantics)
             && (self.paused.as_ref().is_some_and(|it| it.has_scripts)
                 || self.in_flight.iter().any(has_scripts))
     }

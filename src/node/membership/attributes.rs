@@ -12,9 +12,6 @@ pub(crate) const NO_PASSWORD: &str = "none";
 /// The suffix of that value if the cluster uses another password.
 pub(crate) const OVERRULED: &str = " overruled";
 
-/// The first semantics version in which every meta leader accepts [`NodeAttribute::REPLICA_PORTS`].
-pub const REPLICA_PORTS_SINCE: u32 = 11;
-
 /// A value that each node publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeAttribute {
@@ -28,7 +25,7 @@ pub enum NodeAttribute {
     Password,
     /// The node's [`SentinelPorts`]. Requires semantics version 8.
     SentinelPorts,
-    /// The port at which the node is listed as a replica, or 0. Requires [`REPLICA_PORTS_SINCE`].
+    /// The port at which the node is listed as a replica, or 0. Requires `Capability::REPLICA_PORTS`.
     ReplicaPort,
     /// The same with TLS.
     TlsReplicaPort,

@@ -9,8 +9,6 @@ use ringfort_cluster::{Monotonic, NodeId};
 
 use crate::os::lock::Lock;
 
-/// The first semantics version whose nodes report impairments.
-pub const IMPAIRMENTS_SINCE: u16 = 9;
 /// A node stays impaired for this long after the last symptom.
 pub const RECOVERY_US: u64 = 10_000_000;
 /// After this long it is only [recovering](Impairment::Recovering).

@@ -4,9 +4,6 @@
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::Topology;
 
-/// The first semantics version in which nodes share their scripts.
-pub const SHARED_SCRIPTS_SINCE: u32 = 8;
-
 const KEY: &str = "ringfort.script-generation";
 
 pub(crate) fn generation_in(topology: &Topology) -> u64 {

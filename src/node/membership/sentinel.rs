@@ -10,12 +10,9 @@ use ringfort_cluster::{Epoch, NodeId};
 use ringfort_settings::{Named, SentinelPorts};
 
 use super::attributes::NodeAttribute;
+use crate::capability::Capability;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
-
-/// Before this semantics version, nodes do not know of each other's Sentinel ports, and each names
-/// itself.
-const SENTINEL_SINCE: u32 = 8;
 
 /// The value is the node's ID, a space, and the epoch on which the choice was based.
 const MASTER_KEY: &str = "ringfort.sentinel-master";
@@ -109,7 +106,7 @@ impl Roster {
 
     /// Whether all nodes support a common choice.
     pub fn is_shared(&self) -> bool {
-        self.topology.semantics >= SENTINEL_SINCE
+        Capability::SHARED_SENTINEL.is_in(self.topology.semantics)
     }
 
     fn choice(&self) -> Option<(NodeId, u64)> {
@@ -224,7 +221,7 @@ mod tests {
     #[test]
     fn beside_older_nodes_a_node_names_itself_and_publishes_nothing() {
         let mut topology = two_nodes();
-        topology.semantics = SENTINEL_SINCE - 1;
+        topology.semantics = u32::from(Capability::SHARED_SENTINEL.semantics()) - 1;
         let roster = roster(&topology, 2, PORTS);
         assert_eq!(roster.master().unwrap().id, NodeId(2));
         assert_eq!(roster.unpublished(), None);
@@ -233,7 +230,7 @@ mod tests {
     #[test]
     fn a_master_that_returns_without_a_sentinel_port_is_no_longer_named() {
         let mut topology = two_nodes();
-        topology.semantics = SENTINEL_SINCE;
+        topology.semantics = u32::from(Capability::SHARED_SENTINEL.semantics());
         let publish = |topology: &mut Topology, ports| {
             let attribute = roster(topology, 2, ports).unpublished().unwrap();
             topology.apply(&keep(&attribute).unwrap()).unwrap();

@@ -8,18 +8,11 @@ pub use ringfort_commands::new_password;
 use ringfort_settings::{find, revision_name, Named};
 
 use super::attributes::is_attribute;
-
-/// Before this semantics version, nodes do not accept these requests, and scripts have a fixed
-/// limit.
-const SHARED_SETTINGS_SINCE: u32 = 3;
-
-/// The first semantics version in which any live setting can have a cluster value, and in which
-/// nodes answer requests about settings and clients.
-pub const CLUSTER_VALUES_SINCE: u32 = 8;
+use crate::capability::Capability;
 
 /// The error reply if the cluster is too old for cluster-wide settings.
 pub fn not_yet(topology: &Topology) -> Option<&'static str> {
-    let is_early = topology.semantics < SHARED_SETTINGS_SINCE;
+    let is_early = !Capability::SHARED_SETTINGS.is_in(topology.semantics);
     is_early.then_some(
         "ERR CONFIG SET of a cluster-wide setting has to wait until all nodes run this version",
     )

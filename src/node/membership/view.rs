@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringfort_cluster::topology::{Leaders, Node, Topology, MASTERS_SINCE};
+use ringfort_cluster::topology::{Leaders, Node, Topology};
 use ringfort_cluster::NodeId;
 
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
@@ -14,6 +14,7 @@ use ringfort_settings::ClusterSettings;
 use super::attributes::NodeAttribute;
 use super::own_address::announced_host;
 use super::versioned::{Versioned, VersionedReader};
+use crate::capability::Capability;
 use crate::metrics::report::Identity;
 
 /// The node's current view.
@@ -39,7 +40,7 @@ pub fn of_topology(
     unfit: &BTreeSet<NodeId>,
 ) -> RedisClusterView {
     let mut ranges: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
-    if topology.semantics >= MASTERS_SINCE.into() {
+    if Capability::SLOT_MASTERS.is_in(topology.semantics) {
         for ((first, last), node) in
             topology.acting_masters(|it| !down.contains(&it) && !unfit.contains(&it))
         {

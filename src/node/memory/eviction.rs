@@ -27,6 +27,7 @@ use ringfort_controller::placement::{Reservation, Resource};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 
+use crate::capability::Capability;
 use crate::group::GroupReplica;
 use history::HistoryFetch;
 use limit::MemoryLimit;
@@ -36,10 +37,6 @@ use pool::{Demand, EvictionPool, PoolContext, PoolKey, PoolSamples};
 use quotas::Quotas;
 use reserved::{NodeReservations, ReservedBytes};
 use usage::{DatabaseUsage, NodeUsage, UsageCounter};
-
-/// The first semantics version with RF.EVICT, with messages about eviction, and with access history
-/// in snapshots.
-pub const EVICTION_SINCE: u16 = 6;
 
 /// What an empty node counts against `maxmemory`: about the size of its empty groups.
 pub const BASE_BYTES: u64 = 512 << 10;
@@ -286,7 +283,7 @@ impl Evictor {
 
     /// Sets how a group records accesses. That changes slowly, with the age of the data.
     pub fn set_access_rules(&self, group: &mut GroupReplica) {
-        let is_supported = group.semantics() >= EVICTION_SINCE;
+        let is_supported = Capability::EVICTION.is_in(group.semantics());
         let is_replicated = !group.standing.decides_alone;
         group.access_rules_for = Some((group.semantics(), group.standing.decides_alone));
         group.databases.set_access_rules(|database| {

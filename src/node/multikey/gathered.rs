@@ -11,13 +11,13 @@ use ringfort_commands::internal::recording::{rename_effect, RecordedCommand};
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
-use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::needs_one_database;
 use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
 use super::copy_run::EndedRun;
+use crate::capability::Capability;
 use crate::group::image::{put_held, WORDS_BYTES};
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
@@ -198,7 +198,7 @@ impl ScratchDatabases {
             let commands = commands.filter(|it| self.are_cheaper(it, database, key, now));
             let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
             let commands = commands.and_then(|commands| {
-                let has_at = semantics >= VERSIONS_SINCE;
+                let has_at = Capability::KEY_VERSIONS.is_in(semantics);
                 let commands = commands
                     .into_iter()
                     .map(|it| it.into_effect(key, now, has_at));
@@ -220,7 +220,7 @@ impl ScratchDatabases {
                 continue;
             }
             let source = self.take_source(database, key, now, &group_of);
-            if let Some(source) = source.filter(|_| semantics >= VERSIONS_SINCE) {
+            if let Some(source) = source.filter(|_| Capability::KEY_VERSIONS.is_in(semantics)) {
                 // It precedes the effect that removes or replaces the source.
                 outcome
                     .effects

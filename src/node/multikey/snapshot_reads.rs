@@ -10,7 +10,6 @@
 //! gets more tries: a transaction would hold a copy of each value for every reader.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{Registered, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::canonical_int;
@@ -18,6 +17,7 @@ use ringfort_store::canonical_int;
 use super::cost::has_many_keys;
 use super::spread::split_and_join;
 use super::MultiKeyHost;
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
 use crate::reply::io::Forwarded;
@@ -28,13 +28,11 @@ use crate::request::target::ReplyTo;
 /// A read runs as a transaction after this many tries that met one, or this many tries in all.
 const CONFLICTS_MAX: u8 = 2;
 const TRIES_MAX: u8 = 8;
-/// Older nodes cannot parse [`WRITTEN`].
-const WRITTEN_SINCE: u16 = 9;
 
 /// Whether a command that is split across groups has to run this way.
 #[inline]
 pub(crate) fn applies_to(cx: &Context, command: &Registered) -> bool {
-    cx.turn.is_distributed && is_covered(command) && cx.semantics() >= VERSIONS_SINCE
+    cx.turn.is_distributed && is_covered(command) && cx.has(Capability::KEY_VERSIONS)
 }
 
 fn is_covered(command: &Registered) -> bool {
@@ -133,7 +131,7 @@ pub(crate) fn unwrap<'a>(
     if group.is_unwritten_since(index as u64, args.from(1)) {
         return Some(Invocation { line, ..*call });
     }
-    let is_conflict = group.knows_commits_since(index as u64) && cx.semantics() >= WRITTEN_SINCE;
+    let is_conflict = group.knows_commits_since(index as u64) && cx.has(Capability::READ_CONFLICTS);
     let cause = if is_conflict { WRITTEN } else { "" };
     let refusal = format!("{NEWER}{} {}{cause}\r\n", group.id, group.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());

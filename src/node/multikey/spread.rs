@@ -2,13 +2,14 @@
 //! replies.
 
 use ringfort_cluster::{GroupId, GroupMap};
-use ringfort_commands::internal::exclusive::{covers_databases, EXCLUSIVE_SINCE};
+use ringfort_commands::internal::exclusive::covers_databases;
 use ringfort_commands::{for_each_key, streams, Begin, Find, Flags, Merge, Registered};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
 
 use super::{scratch, snapshot_reads, MultiKeyHost};
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::SPLIT_APART;
 use crate::reply::collector::{Collector, Join, PartTargets};
@@ -150,7 +151,7 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
         && !call.caller.is_cluster
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
-        && cx.semantics() >= EXCLUSIVE_SINCE
+        && cx.has(Capability::EXCLUSIVE_TRANSACTIONS)
 }
 
 /// Whether a command such as DEL or MGET has to be a transaction, instead of one part for each group.

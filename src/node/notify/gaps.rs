@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use ringfort_cluster::NodeId;
 use ringfort_commands::Topic;
 
-/// The first semantics version whose nodes can be told of missed messages.
-pub(super) const GAPS_SINCE: u16 = 9;
 /// With more channels, or a longer name, all of them count as affected.
 const CHANNELS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 1024;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use ringfort_cluster::NodeId;
 use ringfort_commands::Session;
 
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::{Context, Dispatcher};
 use crate::forward::LinkContext;
@@ -26,7 +27,7 @@ use crate::reply::io::{ChangedBy, Message, Published};
 use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
-use gaps::{Gap, Gaps, Receiver, GAPS_SINCE};
+use gaps::{Gap, Gaps, Receiver};
 use pubsub::{PubSub, PubsubAction};
 use tracking::{Caches, KeyChanges, TrackingAction};
 use wire::NotifyRecord;
@@ -163,7 +164,7 @@ fn report_gap(worker: &mut impl NotifyHost, to: Receiver) -> bool {
         Receiver::Worker(_) => return false,
     };
     let topology = &links.cx.shared.topology;
-    if topology.semantics() < GAPS_SINCE
+    if !Capability::GAP_REPORTS.is_in(topology.semantics())
         || !topology.current().nodes.contains_key(&node)
         || planted!(GapNotReported)
     {

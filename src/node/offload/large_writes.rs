@@ -1,11 +1,12 @@
 //! A single-key write of several megabytes. In a cluster it is [uploaded in parts](super::uploads). On a single node its request
 //! buffer becomes the log entry, and then the stored value.
 
-use ringfort_commands::internal::uploads::{is_uploadable, UPLOADS_SINCE};
+use ringfort_commands::internal::uploads::is_uploadable;
 use ringfort_commands::Session;
 use ringfort_protocol::Args;
 
 use super::{uploads, OffloadHost};
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::is_misrouted;
@@ -35,7 +36,8 @@ pub(crate) fn admit(
     let key = args.at(command.single_key?);
     let is_uploaded = is_uploadable(command)
         && key.len() <= UPLOADED_KEY_BYTES_MAX
-        && cx.semantics() >= UPLOADS_SINCE.max(command.command.semantics)
+        && cx.has(Capability::UPLOADS)
+        && cx.has(Capability::since(command.command.semantics))
         && cx.shared.topology.current().nodes.len() > 1;
     let most_bytes = args.payload_bytes() / 8 * 7;
     let is_one_value = || !command.is_new && args.from(0).any(|it| it.len() > most_bytes);

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::meta::PAIRS_SINCE;
 use ringfort_cluster::{codec, Monotonic, NodeId};
 
 use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
 use super::{liveness, RaftParts};
+use crate::capability::Capability;
 use crate::context::Context;
-use crate::membership::impairment::{DelayBudget, Impairment, Impairments, IMPAIRMENTS_SINCE};
+use crate::membership::impairment::{DelayBudget, Impairment, Impairments};
 
 /// A longer gap between two ticks is a stall.
 const STALL_US_MIN: u64 = 250_000;
@@ -149,7 +149,7 @@ pub(crate) fn tick(mut parts: RaftParts) {
     if shared.clock_check.is_far() {
         shared.impairments.note(Impairment::ClockSkew, now);
     }
-    if parts.cx.number == 0 && shared.topology.semantics() >= IMPAIRMENTS_SINCE {
+    if parts.cx.number == 0 && Capability::IMPAIRMENTS.is_in(shared.topology.semantics()) {
         check_links(&mut parts, now);
         report_impairment(&mut parts, now);
     }
@@ -196,7 +196,7 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
 /// With three replicas, a group can instead be led from a node that both ends of a bad link reach.
 fn needs_relays(cx: &Context) -> bool {
     let topology = cx.shared.topology.current();
-    topology.replicas < 3 && topology.semantics >= PAIRS_SINCE
+    topology.replicas < 3 && Capability::PAIRS.is_in(topology.semantics)
 }
 
 /// A peer that shares no group with this node, or has never been reached, does not fall silent. It may still need a relay.

@@ -42,7 +42,6 @@ use crate::request::target::ReplyTo;
 use crate::snapshot::replica_gc::ReplicaGc;
 use crate::snapshot::writer::WorkerSnapshots;
 use messages::RaftTransport;
-pub(crate) use support::SUPPORTS_SINCE;
 
 /// Followers pause below this much free log space. It exceeds one round of messages.
 const FOLLOWER_SPACE_BYTES_MIN: u64 = 8 << 20;

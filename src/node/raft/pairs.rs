@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::meta::{ExclusionRequest, PAIRS_SINCE};
+use ringfort_cluster::meta::ExclusionRequest;
 use ringfort_cluster::replica::{Exclusion, PeerCondition};
 use ringfort_cluster::{Epoch, GroupId, NodeId};
 use ringfort_controller::{Order, Task};
 
 use super::{liveness, meta, RaftParts};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::group::GroupReplica;
 use crate::os::reached;
@@ -35,7 +36,7 @@ impl KnownExclusions {
 pub(super) fn has_pair(group: &GroupReplica) -> bool {
     group.membership.paired().next().is_some()
         && group.meta.is_none()
-        && u32::from(group.semantics()) >= PAIRS_SINCE
+        && Capability::PAIRS.is_in(group.semantics())
 }
 
 /// Follows the tick of a replica that [has a pair](has_pair). Returns whether it may have work.

@@ -5,10 +5,9 @@ use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::Monotonic;
 
 use super::RaftParts;
+use crate::capability::Capability;
 use crate::group::GroupReplica;
 
-/// The first semantics version whose nodes know read leases.
-const READ_LEASES_SINCE: u16 = 8;
 /// Leases are kept for this long after the last read. One read counts for all groups, because a
 /// client that reads one key is about to read others.
 const IDLE_US_MAX: u64 = 10_000_000;
@@ -45,7 +44,7 @@ pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
     let is_useful = now < readers.expected_until
         && cx.live.local_reads
         && raft.handover.is_none()
-        && cx.semantics() >= READ_LEASES_SINCE;
+        && cx.has(Capability::READ_LEASES);
     if std::mem::replace(&mut readers.want_leases, is_useful) != is_useful {
         cx.active.wake_all();
     }

@@ -9,6 +9,7 @@ use ringfort_cluster::topology::{GroupPlacement, ReplicaIdState, Topology};
 use ringfort_cluster::{Epoch, GroupId, NodeId, ReplicaId};
 
 use super::{RaftDriver, RaftHost, RaftParts};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::membership::topology::semantics_of;
 use crate::os::open_files;
@@ -103,7 +104,11 @@ impl RaftDriver {
 /// Raises every group to the semantics version of a topology.
 pub(crate) fn adopt_semantics(host: &mut impl RaftHost, topology: &Topology) {
     let (cx, semantics) = (host.raft_parts().cx, semantics_of(topology));
-    if cx.groups.iter().any(|it| semantics > it.semantics()) {
+    if cx
+        .groups
+        .iter()
+        .any(|it| !Capability::since(semantics).is_in(it.semantics()))
+    {
         (cx.groups.iter_mut()).for_each(|group| group.use_semantics(semantics));
         host.propose_limits();
     }

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use ringfort_cluster::entry::{EntryError, SEMANTICS_VERSION};
+use ringfort_cluster::entry::EntryError;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Replica};
 use ringfort_durability::snapshot::{SnapshotFile, SnapshotMeta};
@@ -11,6 +11,7 @@ use ringfort_store::rdb::StreamedRecords;
 use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
 
 use super::{new_databases, StartError};
+use crate::capability::Capability;
 use crate::group::{AppliedPart, GroupReplica};
 use crate::os::scaled;
 
@@ -76,9 +77,9 @@ impl SnapshotExtra {
     /// The metadata is invalid, or the snapshot is from a newer version.
     pub fn of(meta: &SnapshotMeta) -> Result<Self, BadRecords> {
         let extra = Self::decode(&meta.extra).ok_or(BadRecords::Metadata)?;
-        match meta.semantics > SEMANTICS_VERSION {
-            true => Err(BadRecords::Newer(EntryError::Semantics(meta.semantics))),
-            false => Ok(extra),
+        match Capability::since(meta.semantics).is_supported() {
+            true => Ok(extra),
+            false => Err(BadRecords::Newer(EntryError::Semantics(meta.semantics))),
         }
     }
 

@@ -1,12 +1,13 @@
 //! Decides whether an admitted command is replaced by another one before it is routed: a write by
 //! its compressed form, and SORT without STORE by a read.
 
-use ringfort_commands::compression::{compressed, CompressionOutcomes, COMPRESSION_SINCE};
-use ringfort_commands::{sort_as_read, SORT_AS_READ_SINCE};
+use ringfort_commands::compression::{compressed, CompressionOutcomes};
+use ringfort_commands::sort_as_read;
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::Live;
 
 use super::line::CommandLine;
+use crate::capability::Capability;
 use crate::membership::topology::TopologyCell;
 
 /// The command that runs instead of a client's, if there is one and all nodes know it. It has the
@@ -22,12 +23,14 @@ pub(crate) fn rewritten(
     if !command.takes_memory {
         return None;
     }
-    let is_known = |since| topology.semantics() >= since;
+    let is_known = |it: Capability| it.is_in(topology.semantics());
     let args = match live.compression_bytes_min {
         _ if command.single_key.is_none() && command.command.more_keys.is_some() => {
-            sort_as_read(command, args).filter(|_| is_known(SORT_AS_READ_SINCE))
+            sort_as_read(command, args).filter(|_| is_known(Capability::SORT_AS_READ))
         }
-        Some(bytes_min) if args.payload_bytes() >= bytes_min && is_known(COMPRESSION_SINCE) => {
+        Some(bytes_min)
+            if args.payload_bytes() >= bytes_min && is_known(Capability::COMPRESSION) =>
+        {
             compressed(command, args, bytes_min, outcomes)
         }
         _ => None,

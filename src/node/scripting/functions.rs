@@ -11,6 +11,7 @@ use ringfort_commands::scripting::{Functions, LibraryChange};
 use ringfort_commands::CommandError;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
+use crate::capability::Capability;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
 
@@ -128,7 +129,9 @@ pub fn change(topology: &Topology, args: &OwnedArgs) -> (Option<MetaCommand>, Ve
     let text =
         "ERR the library uses a flag that older nodes do not support; upgrade all nodes first";
     let change = match functions_of(topology).change(&args.as_args()) {
-        Ok(it) if u32::from(it.semantics) > topology.semantics => Err(CommandError::new(text)),
+        Ok(it) if !Capability::since(it.semantics).is_in(topology.semantics) => {
+            Err(CommandError::new(text))
+        }
         change => change,
     };
     let LibraryChange { items, reply, .. } = match change {

@@ -2,12 +2,11 @@
 //! listed by the script's transaction instead, while it has locked all groups.
 
 use ringfort_cluster::SlotSet;
-use ringfort_commands::internal::exclusive::EXCLUSIVE_SINCE;
-use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::{scripting, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::spread;
@@ -31,7 +30,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
     let block = wanted.block(estimated_keys(cx, wanted.database));
-    if block == scripting::CursorBlock::ALL && cx.semantics() >= EXCLUSIVE_SINCE {
+    if block == scripting::CursorBlock::ALL && cx.has(Capability::EXCLUSIVE_TRANSACTIONS) {
         return match wanted.found(&args.as_args(), block, Vec::new()) {
             Some(args) => with_listed_keys(host, args, target, then),
             None => then(host, Err(format!("-{TOO_MANY_KEYS}\r\n").into_bytes())),
@@ -72,7 +71,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
 /// The size of a database, extrapolated from this worker's replicas. 0 if it has none, or if some
 /// node can list only whole databases.
 fn estimated_keys(cx: &Context, database: u16) -> u64 {
-    if cx.semantics() < NAMES_SINCE {
+    if !cx.has(Capability::KEY_NAMES) {
         return 0;
     }
     let (mut keys, mut slots) = (0, 0);

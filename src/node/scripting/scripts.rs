@@ -8,6 +8,7 @@ use ringfort_commands::{Call, CommandError, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::{target_groups, TargetGroups};
@@ -246,7 +247,8 @@ fn prepare(
         && (cx.reader.fine_map.sole().is_some()
             || !script.names_its_keys
             || cx.reader.names.is_some());
-    let names_caller = (may_flush || rights.is_some()) && semantics >= ScriptCaller::SEMANTICS;
+    let names_caller =
+        (may_flush || rights.is_some()) && Capability::SCRIPT_CALLERS.is_in(semantics);
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());
     // With rename-command, the text does not show which commands it calls.

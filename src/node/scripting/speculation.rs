@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS, UNKILLABLE};
-use ringfort_commands::scripting::supervised::VERDICTS_SINCE;
 use ringfort_commands::scripting::{
     as_a_whole, try_out, Borrower, Loan, ScriptTask, SpeculationData, SpeculationOutcome,
     SpeculativeRun, Terms,
@@ -20,6 +19,7 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 
 use super::ScriptHost;
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::context::LocalRead;
 use crate::forward::misrouted::is_misrouted;
@@ -220,7 +220,7 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
 pub(crate) fn kill_task(cx: &Context, call: &Invocation) -> Option<Pending> {
     let has_others = cx.shared.topology.current().nodes.len() > 1;
     let functions = call.command.full_name == "function|kill";
-    (has_others && !call.caller.is_cluster && cx.semantics() >= VERDICTS_SINCE)
+    (has_others && !call.caller.is_cluster && cx.has(Capability::VERDICTS))
         .then_some(Pending::Scripts(ScriptTask::Kill { functions }))
 }
 

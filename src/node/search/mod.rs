@@ -15,11 +15,12 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::CommandError;
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
-use ringfort_search::{change_catalog, format, Account, Catalog, Cursors, SearchMemory, Summary};
+use ringfort_search::{change_catalog, Account, Catalog, Cursors, SearchMemory, Summary};
 use ringfort_store::Timestamp;
 use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::membership::topology::{semantics_of, TopologyCell};
 use crate::membership::versioned::Versioned;
@@ -120,7 +121,7 @@ impl NodeSearch {
     /// For the rows of one search.
     pub fn account(&self, maxmemory_bytes: u64, topology: &TopologyCell) -> Arc<Account> {
         // While release 5137c27e is in the cluster, an aggregation needs all its matches.
-        let budget_bytes = match topology.semantics() >= format::EXTENDED_SINCE {
+        let budget_bytes = match Capability::STREAMED_SEARCH.is_in(topology.semantics()) {
             true => MemoryBudgets::of(maxmemory_bytes).searches as usize,
             false => usize::MAX,
         };

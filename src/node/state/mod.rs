@@ -29,12 +29,12 @@ use ringfort_settings::Settings;
 
 use crate::api::AdminQueue;
 use crate::auth::users::{NodeUsers, UserSources};
+use crate::capability::Capability;
 use crate::clients::{ClientPause, Clients, ConnectionPermit};
 use crate::membership::clock_check::ClockCheck;
 use crate::membership::exclusion_requests::ExclusionRequests;
 use crate::membership::impairment::Impairments;
 use crate::membership::leadership::Leadership;
-use crate::membership::script_generation::SHARED_SCRIPTS_SINCE;
 use crate::membership::sentinel::{MasterCheck, Roster};
 use crate::membership::serving::Readiness;
 use crate::membership::topology::TopologyCell;
@@ -285,7 +285,7 @@ impl NodeState {
 
     /// Whether there are other nodes, and all of them share their scripts.
     pub fn shares_scripts(&self) -> bool {
-        u32::from(self.topology.semantics()) >= SHARED_SCRIPTS_SINCE
+        Capability::SHARED_SCRIPTS.is_in(self.topology.semantics())
             && self.home.get().is_some()
             && self.topology.current().nodes.len() > 1
     }

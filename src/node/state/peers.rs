@@ -6,7 +6,8 @@ use std::time::Duration;
 use ringfort_cluster::NodeId;
 
 use super::NodeState;
-use crate::membership::impairment::{avoided, Impairment, IMPAIRMENTS_SINCE};
+use crate::capability::Capability;
+use crate::membership::impairment::{avoided, Impairment};
 use crate::os::clock::monotonic_clock;
 
 /// No election takes this long while a node reaches a majority.
@@ -20,7 +21,8 @@ impl NodeState {
     /// This node's worst impairment. Beside older nodes only clock skew counts: their controller
     /// knows no other reason, and would hand every leadership back.
     pub fn impairment(&self) -> Option<Impairment> {
-        match self.topology.semantics() >= IMPAIRMENTS_SINCE && !planted!(ImpairedNodeKeepsLeading)
+        match Capability::IMPAIRMENTS.is_in(self.topology.semantics())
+            && !planted!(ImpairedNodeKeepsLeading)
         {
             true => self.impairments.own(monotonic_clock()),
             false => self.clock_check.is_far().then_some(Impairment::ClockSkew),

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::transactions::packed::can_run;
-use ringfort_commands::Call;
 use ringfort_protocol::Args;
 
 use super::coordinator::Coordinator;
 use super::request::{Claim, TransactionRequest};
 use super::{batches, driver, TxnHost};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
@@ -114,7 +114,7 @@ impl Contention {
     /// The group whose leader should coordinate the requests, unless that is this worker.
     fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
-        let may_leave = !self.hot.is_empty() && cx.semantics() == Call::SEMANTICS_NEWEST;
+        let may_leave = !self.hot.is_empty() && cx.has(Capability::ALL);
         // A slow script must be able to leave its batch, which a delegated one would not be.
         let is_whole = members.len() == 1 || !members.iter().any(|it| it.runs_scripts);
         if !may_leave || !is_whole || !members.iter().all(|it| it.may_delegate) {

@@ -25,9 +25,9 @@ use super::request::{Claim, TransactionRequest};
 use super::run_locked::{execute_locked, lock_more, take_listed};
 use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
-use crate::group::locks::RENEWALS_SINCE;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
@@ -412,7 +412,7 @@ pub(super) fn renew_locks(host: &mut impl TxnHost) {
             steps.append(&mut running.coordinator.renewals());
         }
     }
-    if host.cx().semantics() >= RENEWALS_SINCE {
+    if host.cx().has(Capability::LOCK_RENEWALS) {
         for (group, args) in steps {
             send_without_reply(host, group, args);
         }

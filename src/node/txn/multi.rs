@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use ringfort_commands::internal::exclusive::{covers_databases, is_keys, EXCLUSIVE_SINCE};
+use ringfort_commands::internal::exclusive::{covers_databases, is_keys};
 use ringfort_commands::scripting::{missing_script, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
@@ -17,6 +17,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::pipeline::{self, ScriptFacts};
 use super::{exec_in_turn, large_exec, TxnHost};
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
@@ -196,7 +197,7 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, queue:
             packing.command(database, command, args.from(0));
         } else if (covers_databases(command.command) || is_keys(command.command))
             && !session.is_cluster
-            && host.cx().semantics() >= EXCLUSIVE_SINCE
+            && host.cx().has(Capability::EXCLUSIVE_TRANSACTIONS)
             && host.admits_to_exec(session, &ClientCall::of(session, conn, args).invocation)
         {
             packing.may_find_keys();

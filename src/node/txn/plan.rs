@@ -6,9 +6,6 @@ use std::collections::BTreeMap;
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::internal::exclusive::listings;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
-use ringfort_commands::internal::NAMES_SINCE;
-use ringfort_commands::transactions::confined::CONFINED_SINCE;
-use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::TransactionId;
@@ -16,8 +13,8 @@ use ringfort_store::TransactionId;
 use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_MAX};
 use super::driver::Transactions;
 use super::request::TransactionRequest;
+use crate::capability::Capability;
 use crate::context::Context;
-use crate::group::locks::reservations::RESERVATIONS_SINCE;
 use crate::group::values::LockOptions;
 use crate::group::wanted;
 use crate::multikey::cost::has_many_keys;
@@ -42,8 +39,8 @@ impl Cluster {
     pub fn of(cx: &Context) -> Self {
         Self {
             map: cx.reader.map.clone(),
-            has_bounds: cx.semantics() >= NAMES_SINCE,
-            has_versions: cx.semantics() >= VERSIONS_SINCE && !crate::os::forces_two_phase_commit(),
+            has_bounds: cx.has(Capability::KEY_NAMES),
+            has_versions: cx.has(Capability::KEY_VERSIONS) && !crate::os::forces_two_phase_commit(),
         }
     }
 }
@@ -92,7 +89,7 @@ pub(super) fn start(
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
-    coordinator.may_reserve |= cx.semantics() >= RESERVATIONS_SINCE;
+    coordinator.may_reserve |= cx.has(Capability::RESERVATIONS);
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
     let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
     let waits_for_all = coordinator.may_reserve && has_failed_twice
@@ -116,7 +113,7 @@ fn confine(
     let is_plausible = request.runs_scripts
         && request.may_run_unlocked()
         && !request.is_exclusive
-        && cx.semantics() >= CONFINED_SINCE
+        && cx.has(Capability::CONFINED_SCRIPTS)
         && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) == group)
         && request
             .scripts()

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use ringfort_cluster::topology::ReplicaIdState;
 use ringfort_cluster::{GroupId, Monotonic, ReplicaId};
 use ringfort_commands::compression::joined_mset;
-use ringfort_commands::internal::exclusive::{is_exclusive, EXCLUSIVE_SINCE};
+use ringfort_commands::internal::exclusive::is_exclusive;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
 };
@@ -25,6 +24,7 @@ use ringfort_store::hash_key;
 
 use super::coordinator::CoordinatorAction;
 use super::multi::may_read_more;
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
@@ -378,7 +378,7 @@ impl TransactionRequest {
     pub(super) fn add_wanted_keys(&mut self, cx: &Context, keys: &WantedKeys) -> CoordinatorAction {
         if keys.all_groups && self.is_packed_batch() {
             return CoordinatorAction::OneByOne;
-        } else if keys.all_groups && cx.semantics() >= EXCLUSIVE_SINCE {
+        } else if keys.all_groups && cx.has(Capability::EXCLUSIVE_TRANSACTIONS) {
             (self.is_exclusive, self.only_database) = (true, None);
         } else if keys.all_groups && keys.is_empty() {
             return CoordinatorAction::Failed(NOT_UPGRADED.to_vec());
@@ -427,7 +427,7 @@ impl TransactionRequest {
     /// Makes it exclusive if its scripts list a whole database.
     pub(super) fn note_listings(&mut self, semantics: u16) {
         if self.runs_scripts
-            && semantics >= EXCLUSIVE_SINCE
+            && Capability::EXCLUSIVE_TRANSACTIONS.is_in(semantics)
             && scripting::whole_listings(&self.args.as_args())
                 .next()
                 .is_some()
@@ -489,7 +489,7 @@ impl TransactionRequest {
 
     /// Whether it has more undeclared keys than nodes of older versions can be asked for.
     pub(super) fn has_found_too_many(&self, cx: &Context) -> bool {
-        cx.semantics() < NAMES_SINCE && self.found_keys() > FOUND_VALUES_MAX as usize
+        !cx.has(Capability::KEY_NAMES) && self.found_keys() > FOUND_VALUES_MAX as usize
     }
 
     /// The keys whose values are needed, sorted. None if that is all of them.

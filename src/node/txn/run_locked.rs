@@ -19,14 +19,12 @@ use super::offload::{effects_by_group, Inputs};
 use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{database_range, GatheredOutcome};
 use crate::multikey::scratch::{self, Executed};
 use crate::reply::io::Gathered;
-
-/// The first semantics version whose groups understand `RF.LOCK ... MORE`.
-const LOCK_MORE_SINCE: u16 = 3;
 
 /// Returns None for a script that turns out to be slow: it has to run on another thread.
 pub(super) fn execute_locked(
@@ -155,7 +153,7 @@ fn predict_keys(
 
 /// Whether all nodes can add locks to a transaction, and no keys have to be listed or fetched again first.
 fn can_lock_more(cx: &Context, keys: &WantedKeys) -> bool {
-    cx.semantics() >= LOCK_MORE_SINCE
+    cx.has(Capability::LOCK_MORE)
         && !keys.is_empty()
         && !keys.needs_restart()
         && !keys.iter().any(scripting::is_stand_in)

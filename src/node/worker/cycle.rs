@@ -1,5 +1,6 @@
 //! A worker's periodic work: settings, clocks, expiry and statistics.
 
+use crate::capability::Capability;
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 use crate::group::GroupReplica;
@@ -32,9 +33,6 @@ const STATS_CYCLES: u32 = 5;
 const ACTIVE_PART: usize = 8;
 const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
 const SWEEP_CYCLES: u32 = SECOND_CYCLES * SWEEP_SECONDS as u32;
-
-/// The first semantics version with RF.WALL.
-const WALL_SINCE: u16 = 3;
 
 impl Worker {
     /// Call every [`CYCLE_MS`].
@@ -197,7 +195,7 @@ impl Worker {
             let number = group.id;
             if group.meta.is_some() {
                 // The meta group has no TTLs.
-            } else if group.semantics() < WALL_SINCE {
+            } else if !Capability::WALL_OFFSET.is_in(group.semantics()) {
                 group.follow_clock_forward(ahead_ms);
             } else if may_note {
                 self.propose_own(&wall_args(noted), 0, number);

@@ -6,6 +6,7 @@ use ringfort_cluster::{codec, GroupId, MapVersion, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
+use crate::capability::Capability;
 use crate::context::Dispatcher;
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::forward::wire::{records, ForwardRecord, Unblock};
@@ -14,7 +15,7 @@ use crate::memory::eviction;
 use crate::multikey::scan;
 use crate::peer::PeerWorker;
 use crate::raft::conditions::{self, ConditionReport};
-use crate::raft::{liveness, RaftHost, SUPPORTS_SINCE};
+use crate::raft::{liveness, RaftHost};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -91,7 +92,7 @@ fn on_record(
                 it.command.may_wait || it.command.command.flags.has(Flags::PROTOCOL)
             };
             if command.as_ref().is_some_and(may_stay)
-                && worker.cx.semantics() >= SUPPORTS_SINCE
+                && worker.cx.has(Capability::SUPPORTS)
                 && !planted!(SilentNodeKeepsWaiters)
             {
                 worker.raft.watch.add(as_peer(from));

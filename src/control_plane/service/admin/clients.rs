@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
-use ringfort_node::membership::shared_settings::CLUSTER_VALUES_SINCE;
+use ringfort_node::capability::Capability;
 use ringfort_node::peer::CONTROL_BYTES_MAX;
 use ringfort_protocol::OwnedArgs;
 
@@ -21,7 +21,11 @@ impl ControlPlane {
     pub(super) async fn run_on_other_nodes(&self, command: &[Packed]) -> OperatorAnswer {
         let command = command.to_vec();
         let request = OperatorRequest::NodeClients { command };
-        let answers = self.broadcast(request, CLUSTER_VALUES_SINCE, NODE_TIMEOUT);
+        let answers = self.broadcast(
+            request,
+            Capability::CLUSTER_VALUES.semantics().into(),
+            NODE_TIMEOUT,
+        );
         let replies = answers.await.into_iter().map(|(node, answer)| {
             let reply = answer.and_then(|answer| match answer {
                 OperatorAnswer::NodeClients(reply) => Ok(reply),

@@ -7,8 +7,8 @@ use ringfort_cluster::meta::PAIRS_SINCE;
 use ringfort_cluster::topology::REPLICAS_MAX;
 use ringfort_cluster::Epoch;
 use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
+use ringfort_node::capability::Capability;
 use ringfort_node::health::config_view::{config_view, node_settings};
-use ringfort_node::membership::shared_settings::CLUSTER_VALUES_SINCE;
 use ringfort_settings::{find_live, glob, Named};
 
 use super::{conflict, done, invalid, OperatorResult};
@@ -30,7 +30,11 @@ impl ControlPlane {
                 false => find_live(pattern).map_err(not_found)?.name,
             };
         let request = OperatorRequest::NodeSettings;
-        let answers = self.broadcast(request, CLUSTER_VALUES_SINCE, NODE_TIMEOUT);
+        let answers = self.broadcast(
+            request,
+            Capability::CLUSTER_VALUES.semantics().into(),
+            NODE_TIMEOUT,
+        );
         let others = (answers.await.into_iter()).map(|(node, answer)| match answer {
             Ok(OperatorAnswer::NodeSettings(settings)) => (node, Some(settings)),
             _ => (node, None),
@@ -51,7 +55,7 @@ impl ControlPlane {
         }
         let checked = self.shared.settings.check_for_cluster(set, unset);
         let (set, unset) = checked.map_err(invalid)?;
-        if self.topology().semantics < CLUSTER_VALUES_SINCE {
+        if !Capability::CLUSTER_VALUES.is_in(self.topology().semantics) {
             return Err(conflict(
                 "settings can be changed for the whole cluster only when all of its nodes run this version",
             ));

@@ -12,8 +12,6 @@ use super::{claim_of, cost, locker, Admission, Claim, Locks, Waiting, LOST, QUEU
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 
-/// The first semantics version whose leaders know [`RESERVE`] and [`Ticket::mode`].
-pub const RESERVATIONS_SINCE: u16 = 10;
 /// The mode of an RF.LOCK or RF.LOCKALL that reserves a place. The reply is its ticket.
 pub const RESERVE: &[u8] = b"RESERVE";
 const QUEUE: &[u8] = b"QUEUE";

@@ -234,7 +234,9 @@ fn an_entry_that_replaces_a_partly_applied_one_is_applied_whole() {
 #[test]
 fn a_script_of_an_older_entry_needs_no_verdict() {
     let mut leader = Lone::new();
-    leader.group.use_semantics(VERDICTS_SINCE - 1);
+    leader
+        .group
+        .use_semantics(Capability::VERDICTS.semantics() - 1);
     let script = format!("redis.call('set', 'k', 1) {ENDLESS}");
     assert_eq!(lead(&mut leader, &[&["EVAL", &script, "0"]]), 0);
     assert!(leader.recorded.0[0].ends_with("what it has written before stays\r\n"));

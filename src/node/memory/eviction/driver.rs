@@ -4,7 +4,8 @@
 use ringfort_cluster::{GroupId, Index, NodeId};
 use ringfort_protocol::OwnedArgs;
 
-use super::{Body, EvictionHost, EvictionMessage, Evictor, EVICTION_SINCE};
+use super::{Body, EvictionHost, EvictionMessage, Evictor};
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::forward::peer_outbox::PeerOutbox;
 use crate::group::GroupReplica;
@@ -39,7 +40,7 @@ impl EvictionHost for Replicas<'_> {
     fn reaches_leader(&self, place: usize) -> bool {
         let (Self(cx, peers), group) = (self, self.group(place));
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
-        let may_send = group.semantics() >= EVICTION_SINCE;
+        let may_send = Capability::EVICTION.is_in(group.semantics());
         // The meta group has no keys.
         cx.reader.map.knows(group.id)
             && group.frozen_for().is_none()

@@ -14,7 +14,7 @@ use ringfort_commands::evict_args;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
 
-use super::EVICTION_SINCE;
+use crate::capability::Capability;
 use crate::forward::codec::{put_sized, take_array, take_sized};
 use crate::group::GroupReplica;
 
@@ -187,7 +187,7 @@ impl Victims {
         of: &GroupReplica,
     ) -> Vec<OwnedArgs> {
         let mut keys = keys.peekable();
-        if of.semantics() >= EVICTION_SINCE && keys.peek().is_some() {
+        if Capability::EVICTION.is_in(of.semantics()) && keys.peek().is_some() {
             return vec![evict_args(self.flags & WITH_TTL_ONLY != 0, keys)];
         }
         let remove = |key| OwnedArgs::new([&b"RF.REMOVE"[..], key]);

@@ -33,7 +33,7 @@ impl Cache {
         cache.configure("maxmemory", &LIMIT_BYTES.to_string());
         cache.configure("maxmemory-policy", policy);
         for group in &mut cache.worker().cx.groups {
-            group.use_semantics(EVICTION_SINCE);
+            group.use_semantics(Capability::EVICTION.semantics());
         }
         cache
     }

@@ -1,0 +1,130 @@
+//! What the nodes of older releases cannot do. Only this module compares semantics versions: the rest of the node asks for a
+//! capability by its name. [Upgrade and rollback](../../docs/rollback.md) lists the version of each release.
+
+use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
+use ringfort_cluster::{meta, topology};
+use ringfort_commands::internal::{self, exclusive, sessions, uploads};
+use ringfort_commands::scripting::{supervised, ScriptCaller};
+use ringfort_commands::transactions::{confined, guards};
+use ringfort_commands::{compression, search, SORT_AS_READ_SINCE};
+
+/// A message, command or rule that all nodes know from some semantics version on. If it affects how an entry is applied, or is
+/// part of the topology, that version is defined by the crate that implements it.
+#[derive(Debug, Clone, Copy)]
+pub struct Capability(u16);
+
+impl Capability {
+    /// For a version that comes with data, such as that of a command.
+    pub const fn since(semantics: u16) -> Self {
+        Self(semantics)
+    }
+
+    /// Whether a cluster, a group or a log entry with this semantics version has it.
+    #[inline(always)]
+    pub fn is_in(self, semantics: impl Into<u32>) -> bool {
+        semantics.into() >= self.0.into()
+    }
+
+    /// The first semantics version that has it.
+    pub const fn semantics(self) -> u16 {
+        self.0
+    }
+
+    /// Whether this node has it.
+    pub fn is_supported(self) -> bool {
+        self.is_in(SEMANTICS_VERSION)
+    }
+
+    /// Everything that this node has.
+    pub const ALL: Self = Self::since(SEMANTICS_VERSION);
+
+    // Log entries.
+
+    /// The random numbers of a write do not overlap with those of the previous one.
+    pub const INDEPENDENT_SEEDS: Self = Self::since(SEMANTICS_FIRST + 1);
+    /// RF.WALL.
+    pub const WALL_OFFSET: Self = Self::since(3);
+    /// RF.SORT.
+    pub const SORT_AS_READ: Self = Self::since(SORT_AS_READ_SINCE);
+    /// RF.EVICT, messages about eviction, and access history in snapshots.
+    pub const EVICTION: Self = Self::since(6);
+    /// Compressed strings.
+    pub const COMPRESSION: Self = Self::since(compression::COMPRESSION_SINCE);
+    /// Large values are logged in parts.
+    pub const UPLOADS: Self = Self::since(uploads::UPLOADS_SINCE);
+
+    // Forwarding and reads.
+
+    /// Forwarded writes have an identity, and their replies are recorded.
+    pub const SESSIONS: Self = Self::since(sessions::SESSIONS_SINCE);
+    /// RF.ANCHOR.
+    pub const ANCHORS: Self = Self::since(sessions::ANCHORS_SINCE);
+    /// Followers hold read leases.
+    pub const READ_LEASES: Self = Self::since(8);
+    /// The refusal of an RF.AFTER says whether it has met a transaction.
+    pub const READ_CONFLICTS: Self = Self::since(9);
+    /// Nodes answer batches of reads.
+    pub const BATCHED_READS: Self = Self::since(10);
+    /// A leader remembers the timeout of a blocking command until it takes effect.
+    pub const TIMEOUT_IF_EMPTY: Self = Self::since(11);
+
+    // Transactions.
+
+    /// `RF.LOCK ... MORE`.
+    pub const LOCK_MORE: Self = Self::since(3);
+    /// Key versions, parallel commit and RF.AT.
+    pub const KEY_VERSIONS: Self = Self::since(guards::VERSIONS_SINCE);
+    /// RF.NAMES, and bounds on the values that a lock returns.
+    pub const KEY_NAMES: Self = Self::since(internal::NAMES_SINCE);
+    /// Places in the lock queues can be reserved, and the reply to RF.LOCK has the group's fence.
+    pub const RESERVATIONS: Self = Self::since(10);
+    /// Transactions that lock all groups.
+    pub const EXCLUSIVE_TRANSACTIONS: Self = Self::since(exclusive::EXCLUSIVE_SINCE);
+    /// The watch of a missing key outlasts a join.
+    pub const WATCH_ACROSS_JOINS: Self = Self::since(guards::BRANCHES_SINCE);
+    /// A coordinator renews its locks.
+    pub const LOCK_RENEWALS: Self = Self::since(11);
+
+    // Scripts.
+
+    /// A script's entry names its caller.
+    pub const SCRIPT_CALLERS: Self = Self::since(ScriptCaller::SEMANTICS);
+    /// Nodes share their script caches.
+    pub const SHARED_SCRIPTS: Self = Self::since(8);
+    /// Followers receive the effects of a script.
+    pub const SCRIPT_EFFECTS: Self = Self::since(10);
+    /// RF.EXECCONFINED.
+    pub const CONFINED_SCRIPTS: Self = Self::since(confined::CONFINED_SINCE);
+    /// A long script takes effect only after a verdict.
+    pub const VERDICTS: Self = Self::since(supervised::VERDICTS_SINCE);
+
+    // Replication.
+
+    /// Followers promise their support to a leader, so that idle groups need no heartbeats.
+    pub const SUPPORTS: Self = Self::since(8);
+    /// Nodes report their impairments.
+    pub const IMPAIRMENTS: Self = Self::since(9);
+    /// Both of two replicas vote.
+    pub const PAIRS: Self = Self::since(meta::PAIRS_SINCE as u16);
+    /// Large entries cross a link in fragments.
+    pub const FRAGMENTS: Self = Self::since(10);
+    /// Followers sync their logs on request, for WAITAOF.
+    pub const SYNC_ON_REQUEST: Self = Self::since(internal::SYNC_SINCE);
+
+    // Settings, ports and notifications.
+
+    /// The settings that all nodes must agree on are in the topology. Before, scripts have a fixed limit.
+    pub const SHARED_SETTINGS: Self = Self::since(3);
+    /// Any live setting can have a cluster value, and nodes answer requests about settings and clients.
+    pub const CLUSTER_VALUES: Self = Self::since(8);
+    /// Nodes know each other's Sentinel ports. Before, each names itself as the master.
+    pub const SHARED_SENTINEL: Self = Self::since(8);
+    /// A node can be told that its subscribers have missed messages.
+    pub const GAP_REPORTS: Self = Self::since(9);
+    /// The slot map follows the placement. Before, it shows the leaders.
+    pub const SLOT_MASTERS: Self = Self::since(topology::MASTERS_SINCE);
+    /// An aggregation merges its parts as they arrive. Before, it needs all its matches.
+    pub const STREAMED_SEARCH: Self = Self::since(search::EXTENDED_SINCE);
+    /// The topology has the nodes' replica ports.
+    pub const REPLICA_PORTS: Self = Self::since(11);
+}
