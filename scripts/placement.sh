@@ -19,5 +19,5 @@ for number in "$@"; do
     [[ "$number" =~ ^[1-9][0-9]*$ ]] || die "'$number' is not a number"
 done
 cd "$ROOT"
-exec cargo bench --quiet --package ringfort-cluster --bench placement -- \
+exec cargo bench --quiet --package ringfort-controller --bench placement -- \
     "${1:-1000}" "${2:-16384}" "${3:-128}" "${4:-100}"

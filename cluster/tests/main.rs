@@ -1,9 +1,5 @@
-//! Models of whole groups and clusters, for this crate and `ringfort-controller`. They are one binary, which builds faster than several.
+//! Models of whole groups. They are one binary, which builds faster than several.
 
-mod balance;
-mod bootstrap;
-mod controller;
 mod groups;
-mod placement;
 mod scenarios;
 mod script;

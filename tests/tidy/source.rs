@@ -41,8 +41,15 @@ impl SourceTree {
         for (package, _) in super::EDGES {
             tree.walk(PathBuf::from(format!("src/{package}/lib.rs")), false);
         }
-        tree.walk(PathBuf::from("cluster/tests/main.rs"), true);
-        for directory in ["tests", "benches", "cluster/benches"] {
+        for root in ["cluster/tests/main.rs", "src/controller/models/main.rs"] {
+            tree.walk(PathBuf::from(root), true);
+        }
+        for directory in [
+            "tests",
+            "benches",
+            "cluster/benches",
+            "src/controller/benches",
+        ] {
             for path in files(Path::new(directory), "rs") {
                 let inside = path[directory.len() + 1..].split('/').count();
                 // Cargo takes each file of the directory, and main.rs of each directory in it.

@@ -15,7 +15,9 @@
 //! | `fullest` | the most bytes on one node, against that mean |
 //! | `plan_desired`, `plan` | computing one: the mean and the longest |
 
-#[path = "../tests/placement/model.rs"]
+#![allow(clippy::print_stdout, clippy::print_stderr)]
+
+#[path = "../models/placement/model.rs"]
 mod model;
 
 use model::{computed, node, zipf_sizes, PlacementTally, PlacementWorld, Spent};

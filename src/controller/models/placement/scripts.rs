@@ -1,4 +1,4 @@
-//! Plays the scripts in `tests/scenarios/placement/`. As with the other scenarios, what a command prints stands indented
+//! Plays the scripts in `models/scenarios/placement/`. As with the other scenarios, what a command prints stands indented
 //! below it and must match; `REWRITE_SCENARIOS=1` rewrites it.
 //!
 //! | command | does |
@@ -195,7 +195,7 @@ impl Player {
 
 #[test]
 fn every_script_goes_as_it_is_written() {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/placement");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/models/scenarios/placement");
     script::every_file_goes_as_written(directory, || {
         let mut player = Player::default();
         move |line: &str| {

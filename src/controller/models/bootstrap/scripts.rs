@@ -1,4 +1,4 @@
-//! Plays the scripts in `tests/scenarios/forming/`. What a command prints stands indented below it and must match;
+//! Plays the scripts in `models/scenarios/forming/`. What a command prints stands indented below it and must match;
 //! `REWRITE_SCENARIOS=1` rewrites it.
 //!
 //! | command | does |
@@ -63,7 +63,7 @@ fn show(world: &BootstrapWorld, id: u64) -> String {
 
 #[test]
 fn every_script_goes_as_it_is_written() {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/forming");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/models/scenarios/forming");
     script::every_file_goes_as_written(directory, || {
         let mut world = BootstrapWorld::new(1);
         move |line: &str| run(&mut world, line)
