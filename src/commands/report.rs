@@ -483,6 +483,14 @@ pub struct WorkerReport {
     pub copies_behind: u64,
     /// Raft elections that this node has won, not counting leadership transfers.
     pub elections: u64,
+    /// Commands and EXECs that this node has committed as transactions between Raft groups.
+    pub transactions: u64,
+    /// Attempts of this node's transactions that met a conflict and were retried.
+    pub transaction_conflicts: u64,
+    /// Divisions of Raft groups that this node's replicas have applied.
+    pub group_divisions: u64,
+    /// Joins of Raft groups that this node's replicas have applied.
+    pub group_joins: u64,
     /// Shards that this node leads without another replica in sync, although they should have one.
     pub shards_with_one_copy: u64,
     /// 1 on the meta leader while the shard leaders follow one node's writes.

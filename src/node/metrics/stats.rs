@@ -117,6 +117,10 @@ pub struct WorkerStats {
     pub copies_behind: Counter,
     pub shards_with_one_copy: Counter,
     pub elections: Counter,
+    pub transactions: Counter,
+    pub transaction_conflicts: Counter,
+    pub group_divisions: Counter,
+    pub group_joins: Counter,
     /// 1 on the meta leader's worker while the group leaders follow one node's writes.
     pub leaders_on_writer: Counter,
     /// On the meta leader: groups that lack a replica for which no node has room.
@@ -345,6 +349,10 @@ impl WorkerStats {
             shards_learning: self.shards_learning.get(),
             leaders_on_writer: self.leaders_on_writer.get(),
             elections: self.elections.get(),
+            transactions: self.transactions.get(),
+            transaction_conflicts: self.transaction_conflicts.get(),
+            group_divisions: self.group_divisions.get(),
+            group_joins: self.group_joins.get(),
             shards_with_one_copy: self.shards_with_one_copy.get(),
             shards_without_room: self.shards_without_room.get(),
             shards_oversized: self.shards_oversized.get(),

@@ -287,6 +287,10 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
             Some(CoordinatorAction::Committed(reply)) => {
                 let notifications = std::mem::take(&mut running.notifications);
                 if let Some(request) = running.request.take() {
+                    if running.coordinator.participants.len() > 1 {
+                        let count = request.callers().len() as u64;
+                        host.cx().io.stats.transactions.add(count);
+                    }
                     timing::count_blind_write(&host.cx().io, &request);
                     respond(host, request, &reply);
                     host.cx_mut().io.note_events(notifications.events);
@@ -476,6 +480,7 @@ fn after_abort(
             && request.conflicts < CONFLICTS_MAX =>
         {
             request.conflicts += 1;
+            cx.io.stats.transaction_conflicts.add(1);
             // Extra keys must be locked in group order too, together with the others.
             request.keys.extend(coordinator.extra_keys());
             request.keys.sort_unstable();

@@ -170,6 +170,7 @@ impl Worker {
     pub(super) fn on_joined(&mut self, place: usize, source: GroupId, version: MapVersion) {
         let group = &mut self.cx.groups[place];
         tracing::info!(group = group.id.0, source = source.0, "groups joined");
+        self.cx.io.stats.group_joins.add(1);
         if self.cx.log.wal.is_none() {
             group.note_saved();
         }

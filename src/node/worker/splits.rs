@@ -325,6 +325,11 @@ impl Worker {
                     slots.ranges().last().map(|it| it.1),
                 );
                 tracing::info!(%group, first, last, child, "split applied");
+                self.cx
+                    .io
+                    .stats
+                    .group_divisions
+                    .add(u64::from(is_new && child.is_some()));
                 let next = child.map_or(MapVersion::ZERO, |child| match version {
                     // While every shard has its own group, the version of a map is its number of groups.
                     MapVersion::ZERO => MapVersion(child + 1),

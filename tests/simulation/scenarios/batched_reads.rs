@@ -144,5 +144,9 @@ fn wide_msets_of_all_nodes_commit_and_are_never_seen_in_part() {
             sleep(SECOND / 20);
         }
         cluster.verify();
+        let total = |name: &str| (0..4).map(|at| cluster.metric(at, name)).sum::<f64>();
+        assert!(total("ringfort_transactions_total") >= 160.0);
+        assert!(total("ringfort_transaction_conflicts_total") >= 1.0);
+        assert!(total("ringfort_group_divisions_total") >= 3.0);
     });
 }

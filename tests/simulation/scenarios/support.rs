@@ -291,6 +291,13 @@ impl TestCluster {
         view(ClusterNode::on(at).http_port)
     }
 
+    /// The value of a series without labels.
+    pub fn metric(&self, at: usize, name: &str) -> f64 {
+        let (_, text) = page(ClusterNode::on(at).http_port, "/metrics").expect("a page");
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        text.lines().find_map(value).expect(name)
+    }
+
     /// How many shards a node leads, as the next one sees it.
     pub fn leads(&self, at: usize) -> u64 {
         let view = self.view((at + 1) % 3);
