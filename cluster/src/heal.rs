@@ -15,7 +15,7 @@ pub mod restart;
 mod wire;
 
 pub use groups::{GroupResets, ResetPolicy};
-pub use lease::{NodeLease, LEASE_OVER_US, LEASE_US};
+pub use lease::NodeLease;
 pub use wire::{CheckIn, HealAnswer, HealRequest, MetaStatus};
 
 use crate::replica::{HardState, Membership, Restored};

@@ -18,6 +18,7 @@ pub mod sim;
 pub mod slot;
 pub mod slot_set;
 pub mod suspects;
+pub mod timers;
 pub mod topology;
 pub mod types;
 pub mod wide;

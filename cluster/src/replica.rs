@@ -56,7 +56,6 @@ mod vote_restriction;
 pub mod wire;
 
 pub use admit::NUMBER_MAX;
-pub use busy::BUSY_US_MAX;
 pub use change::TransferError;
 pub use config::{
     Config, ReplicaStartError, Restored, APPENDS_INFLIGHT_MAX, APPEND_BYTES_MAX,

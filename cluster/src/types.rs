@@ -6,6 +6,7 @@ use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Declares an integer newtype with `Display` and the shared helpers.
 macro_rules! number {
@@ -120,6 +121,18 @@ impl Monotonic {
     #[must_use]
     pub const fn plus_us(self, us: u64) -> Self {
         Self(self.0.saturating_add(us))
+    }
+
+    /// The time `duration` later.
+    #[must_use]
+    pub const fn plus(self, duration: Duration) -> Self {
+        self.plus_us(crate::timers::us(duration))
+    }
+
+    /// The time since `earlier`; zero if that is in fact later.
+    #[must_use]
+    pub const fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.since_us(earlier))
     }
 
     /// The microseconds since `earlier`; 0 if that is in fact later.

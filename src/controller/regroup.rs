@@ -7,13 +7,8 @@ use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{DesiredPlacement, Topology, FORGETTING_SINCE, SHARING_SINCE};
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic, ReplicaId};
-use ringfort_cluster::{MapVersion, NodeId, Regroup};
+use ringfort_cluster::{timers, MapVersion, NodeId, Regroup};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Commands that were planned before a node knew of the split get at least this long to finish.
-const SETTLE_US: u64 = 200_000;
-/// After this long, only the leader and a quorum have to be ready.
-const READY_TIMEOUT_US: u64 = 30_000_000;
 
 /// Joins begin once no replica has moved for this long. Groups that have just been divided have left by then.
 const REST_US: u64 = 5_000_000;
@@ -21,8 +16,6 @@ const REST_US: u64 = 5_000_000;
 const SHORT_REST_US: u64 = 500_000;
 /// The interval between searches for groups to join.
 const SEARCH_US: u64 = 1_000_000;
-/// The target's leader gets this long to freeze its own replica of the source, before another one is made leader.
-const FOLLOW_US: u64 = 300_000;
 
 /// A node's progress with the change that is under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -251,7 +244,9 @@ impl Controller {
                 .voters
                 .iter()
                 .find(|id| has_keys(id) && group.caught_up.contains(id));
-            let to = to.filter(|_| !has_keys(&group.leader) && now.since_us(since) >= FOLLOW_US)?;
+            let to = to.filter(|_| {
+                !has_keys(&group.leader) && now.since(since) >= timers::JOIN_LEADER_WAIT
+            })?;
             return order(topology, seen, target, Task::TransferLeader(*to));
         }
         let is_ready = |node| match self.progress_of(node, now) {
@@ -385,8 +380,8 @@ impl Controller {
             (oldest >= Some(pending.epoch)).then(|| pending.known_since.unwrap_or(now));
         Wait {
             is_settled: !is_draining
-                && (pending.known_since).is_some_and(|at| now.since_us(at) >= SETTLE_US),
-            is_overdue: now.since_us(pending.since) >= READY_TIMEOUT_US,
+                && (pending.known_since).is_some_and(|at| now.since(at) >= timers::REGROUP_SETTLE),
+            is_overdue: now.since(pending.since) >= timers::REGROUP_READY,
         }
     }
 }

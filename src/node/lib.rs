@@ -70,7 +70,6 @@ pub use request::target::ConnKey;
 pub use request::{ParsedRequest, PartStop, PipelinePart, PIPELINE_PART_MAX};
 pub use shared::Shared;
 pub use txn::multi::{take_reply, take_states};
-pub use worker::cycle::CYCLE_MS;
 pub use worker::forward as forward_link;
 pub use worker::local::{on_all_workers, Local};
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};

@@ -6,22 +6,15 @@
 //! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
 use super::lease::lease_over_us;
-use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
+use super::{CheckIn, HEAL_SEMANTICS};
 use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX, PAIRS_SINCE};
 use crate::suspects::is_majority;
+use crate::timers;
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::{NodeId, ObservedClock};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node that has checked in within this long is up.
-const UP_US: u64 = 3_000_000;
-/// A group whose remaining replicas might elect a leader gets this long to do it.
-const ELECTION_US: u64 = 3_000_000;
-/// The same for the rest of a pair that the topology shows to be current, so that it needs only an exclusion to take over.
-const TAKEOVER_US: u64 = 30_000_000;
-/// The Raft lease of a leader is over this long after it has lost its quorum.
-const RAFT_LEASE_OVER_US: u64 = 1_000_000;
 /// The same commands are not proposed again within this long.
 const REPEAT_AFTER_US: u64 = 1_500_000;
 /// A longer gap between two calls means that the leader was paused or cut off.
@@ -222,7 +215,8 @@ impl GroupResets {
         policy: ResetPolicy,
         leaderless_us: u64,
     ) -> bool {
-        let grace_us = (policy.grace_us > 0).then(|| policy.grace_us.max(LEASE_OVER_US));
+        let grace_us =
+            (policy.grace_us > 0).then(|| policy.grace_us.max(timers::us(timers::NODE_LEASE_OVER)));
         let is_left = |id: &ReplicaId| {
             let Some(replica) = place.replicas.get(id) else {
                 return true;
@@ -263,15 +257,18 @@ impl GroupResets {
                     exclusion.is_some_and(|it| it.binds(place.changed) && it.replica == *rest);
                 return electing_us(voters)
                     >= if is_excluded {
-                        2 * ELECTION_US
+                        2 * timers::us(timers::LAST_ELECTION)
                     } else {
-                        TAKEOVER_US
+                        timers::us(timers::PAIR_TAKEOVER)
                     };
             }
-            return !may_be_quorum(place, is_left) || electing_us(&all) >= ELECTION_US;
+            return !may_be_quorum(place, is_left)
+                || electing_us(&all) >= timers::us(timers::LAST_ELECTION);
         }
         // The recorded voters are a quorum, but a learner that is gone may have been promoted.
-        if electing_us(&all) < 2 * ELECTION_US || place.members.learners.iter().all(is_left) {
+        if electing_us(&all) < 2 * timers::us(timers::LAST_ELECTION)
+            || place.members.learners.iter().all(is_left)
+        {
             return false;
         }
         let gone = all.iter().filter(|id| !is_left(id));
@@ -314,7 +311,7 @@ impl GroupResets {
         }
         self.abandoned.insert(group, abandoned);
         let since = abandoned.without_quorum;
-        all_have_stopped || since.is_some_and(|since| now.since_us(since) >= RAFT_LEASE_OVER_US)
+        all_have_stopped || since.is_some_and(|since| now.since(since) >= timers::LEADER_LEASE_OVER)
     }
 
     /// The nodes on which a group restarts; `None` while no node is up.
@@ -358,7 +355,7 @@ impl GroupResets {
     /// The last check-in of a node that is up.
     fn up(&self, node: NodeId, now: Monotonic) -> Option<&CheckIn> {
         let (check_in, at) = self.check_ins.get(&node)?;
-        (now.since_us(*at) <= UP_US).then_some(check_in)
+        (now.since(*at) <= timers::NODE_UP).then_some(check_in)
     }
 
     /// For how long a node has been up; 0 if it is not.

@@ -1,26 +1,15 @@
 //! The lease under which a node serves its shards while `reset-lost-shards-after` is set. The meta leader grants it.
 //! Requesting and enforcing it is up to the node.
 
+use crate::timers;
 use crate::topology::Topology;
 use crate::types::{Epoch, Monotonic};
-
-/// How long a lease lasts on the node's clock, from the sending of the check-in. It outlasts an election in the meta group.
-pub const LEASE_US: u64 = 6_000_000;
-
-/// When a lease has certainly expired on the leader's clock, from the receipt of the check-in. The difference from
-/// [`LEASE_US`] covers clock drift and the Raft lease of a former leader. Both are constants, so that no change of a
-/// setting can shorten the wait.
-pub const LEASE_OVER_US: u64 = 8_000_000;
-
-/// The same for [short leases](Topology::has_short_leases), which may lapse for a moment during such an election.
-const SHORT_LEASE_US: u64 = 1_200_000;
-const SHORT_LEASE_OVER_US: u64 = 1_850_000;
 
 /// How long the leader waits for the end of a lease under this topology.
 pub(super) fn lease_over_us(topology: &Topology) -> u64 {
     match topology.has_short_leases() {
-        true => SHORT_LEASE_OVER_US,
-        false => LEASE_OVER_US,
+        true => timers::us(timers::SHORT_NODE_LEASE_OVER),
+        false => timers::us(timers::NODE_LEASE_OVER),
     }
 }
 
@@ -70,9 +59,9 @@ impl NodeLease {
     pub fn follow(&mut self, topology: &Topology, now: Monotonic) {
         let before = std::mem::replace(&mut self.required_since, topology.leases_since());
         let lease_us = if topology.has_short_leases() {
-            SHORT_LEASE_US
+            timers::us(timers::SHORT_NODE_LEASE)
         } else {
-            LEASE_US
+            timers::us(timers::NODE_LEASE)
         };
         match (before, self.required_since) {
             (_, None) => self.until = NEVER_ENDS,

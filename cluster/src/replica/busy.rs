@@ -7,12 +7,9 @@
 //! steps down.
 
 use super::Replica;
+use crate::timers;
 use crate::types::{Monotonic, ReplicaId};
 
-/// How long after its last message a silent replica may be considered busy.
-pub const BUSY_US_MAX: u64 = 5_000_000;
-/// How long a hint that a peer's process is alive remains valid.
-const WORD_US: u64 = 500_000;
 /// The same for a hint that it executes a command. Ticks do not pass while this replica's worker executes one too.
 const EXECUTING_TICKS: u8 = 10;
 
@@ -22,7 +19,7 @@ impl Replica {
     pub fn note_executing(&mut self, id: ReplicaId, now: Monotonic) {
         let now = self.note_time(now);
         if self.is_leader() {
-            self.ties.excused_until = now.plus_us(WORD_US);
+            self.ties.excused_until = now.plus(timers::PROBE_VALID);
             self.count_as_active(id);
         } else if self.leader() == Some(id) && !self.ties.is_tied_follower() {
             self.leader_executing_ticks = EXECUTING_TICKS;
@@ -36,13 +33,13 @@ impl Replica {
         let now = self.note_time(now);
         if !self.is_leader() {
             if self.leader() == Some(id) {
-                self.leader_busy_until = now.plus_us(WORD_US);
+                self.leader_busy_until = now.plus(timers::PROBE_VALID);
             }
             return;
         }
-        self.ties.excused_until = now.plus_us(WORD_US);
+        self.ties.excused_until = now.plus(timers::PROBE_VALID);
         let last = self.heard.last_or_since(self.raw.raft.term, id);
-        if last.is_some_and(|last| now < last.plus_us(BUSY_US_MAX)) {
+        if last.is_some_and(|last| now < last.plus(timers::BUSY_MAX)) {
             self.count_as_active(id);
         }
     }
@@ -57,7 +54,7 @@ impl Replica {
     /// Whether the leader is believed to be busy rather than dead.
     pub(super) fn waits_for_busy_leader(&self) -> bool {
         // The promise was last renewed by the leader's last message.
-        let wait_deadline = self.promise.until.plus_us(BUSY_US_MAX);
+        let wait_deadline = self.promise.until.plus(timers::BUSY_MAX);
         self.now < self.leader_busy_until.min(wait_deadline) || self.leader_executing_ticks > 0
     }
 }

@@ -3,6 +3,7 @@
 
 use super::membership::Membership;
 use super::outputs::{EntryKind, HardState, LogEntry};
+use crate::timers;
 use crate::types::{GroupId, Index, ReplicaId, Term};
 use raft::ReadOnlyOption;
 
@@ -77,15 +78,15 @@ impl Config {
         Self {
             group,
             id,
-            tick_us: 50_000,
-            heartbeat_ticks: 2,
-            election_ticks: 10,
-            election_ticks_own: 14,
-            election_jitter_ticks: 7,
+            tick_us: timers::us(timers::TICK),
+            heartbeat_ticks: timers::ticks(timers::HEARTBEAT) as usize,
+            election_ticks: timers::ticks(timers::ELECTION_TIMEOUT) as usize,
+            election_ticks_own: timers::ticks(timers::CAMPAIGN_WAIT) as usize,
+            election_jitter_ticks: timers::ticks(timers::CAMPAIGN_JITTER) as usize,
             seed: u64::from(group.get()) << 48 ^ id.get(),
-            drift_margin_us: 50_000,
+            drift_margin_us: timers::us(timers::DRIFT_MARGIN),
             lease_interval_us: 20_000,
-            snapshot_timeout_us: 600_000_000,
+            snapshot_timeout_us: timers::us(timers::SNAPSHOT_TIMEOUT),
             promote_lag_entries_max: 256,
             uncommitted_bytes_max: 64 * 1024 * 1024,
             tail_bytes_max: 2 * 1024 * 1024,

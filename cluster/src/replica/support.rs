@@ -15,19 +15,16 @@ use std::sync::Arc;
 
 use super::config::ReplicaTiming;
 use super::{Config, ReadLease};
+use crate::timers;
 use crate::types::{GroupId, Monotonic, ReplicaId};
 use crate::NodeId;
 
 /// A support ends after this many ticks without an answer. Ticks are counted instead of time, so
 /// that a pause of this process does not count against its peers.
-pub const SILENT_TICKS_MAX: u32 = 8;
+pub const SILENT_TICKS_MAX: u32 = timers::ticks(timers::SUPPORT_SILENCE) as u32;
 /// Groups are tied to a support once it has lasted this long. While supports keep ending, as during
 /// a rebalance, they stay with heartbeats.
 const STEADY_TICKS: u32 = 6;
-/// The interval between two rounds of pings while a worker has work, and while it has none. Rounds
-/// start at ticks, so these are just below two and five of them.
-const BUSY_INTERVAL_US: u64 = 90_000;
-const IDLE_INTERVAL_US: u64 = 240_000;
 /// Tokens are below this. They count up from a random start, so a restart does not repeat one.
 const TOKEN_LIMIT: u64 = 1 << 48;
 /// The maximum number of pairs that one worker tracks. Pings from further workers are ignored, so their groups keep
@@ -247,8 +244,8 @@ impl Supports {
             self.ping(peer, 0, now);
         }
         let interval_us = match self.is_idle {
-            true => IDLE_INTERVAL_US,
-            false => BUSY_INTERVAL_US,
+            true => timers::us(timers::IDLE_PING),
+            false => timers::us(timers::BUSY_PING),
         };
         self.ping_all_after(interval_us, now);
     }
@@ -286,7 +283,7 @@ impl Supports {
                 drop(support);
                 // Idle workers synchronize their rounds, so that pings and pongs share packets.
                 if self.is_idle {
-                    self.ping_all_after(BUSY_INTERVAL_US, now);
+                    self.ping_all_after(timers::us(timers::BUSY_PING), now);
                 }
             }
             BeatKind::Pong {

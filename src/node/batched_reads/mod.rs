@@ -13,7 +13,7 @@ mod wire;
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{slot_of, Epoch, GroupId, NodeId};
+use ringfort_cluster::{slot_of, timers, Epoch, GroupId, NodeId};
 use ringfort_commands::{for_each_key, Registered, Spread};
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::Rng;
@@ -41,8 +41,6 @@ const IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 const READS_MAX: usize = 1 << 16;
 /// A Raft link with a larger backlog gets no requests, and only refusals.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
-/// A batch is given up at this many Raft ticks after it was sent.
-const TIMEOUT_TICKS: u64 = 4;
 
 /// What batched reads need from the worker.
 pub(crate) trait BatchHost: ForwardHost + MultiKeyHost {
@@ -292,7 +290,7 @@ pub(crate) fn tick(host: &mut impl BatchHost) {
     let late = this.batches.by_node.iter().filter(|it| {
         it.1[0]
             .sent_at
-            .is_some_and(|at| this.now >= at + TIMEOUT_TICKS)
+            .is_some_and(|at| this.now >= at + timers::ticks(timers::READ_BATCH_TIMEOUT))
     });
     for node in Vec::from_iter(late.map(|it| it.0)) {
         on_node_lost(host, node);

@@ -1,6 +1,7 @@
 //! Tracks the node that gets the batched reads of each group. A node is used only after it has accepted a probe, and until it refuses
 //! too much, so that few reads pay for two round trips. Does no I/O. Times are in Raft ticks.
 
+use ringfort_cluster::timers;
 use ringfort_cluster::NodeId;
 
 /// A follower has its read lease this long after the first probe.
@@ -9,8 +10,6 @@ const PROBE_TICKS: u64 = 2;
 const DEMOTED_TICKS: u64 = 100;
 /// After the leader has failed too, reads are not batched for this long.
 pub(super) const PAUSE_TICKS: u64 = 20;
-/// An unused route ends before its follower gives up the lease.
-const IDLE_TICKS_MAX: u64 = 100;
 /// A refusal outweighs this many answers.
 const REFUSAL_COST: u16 = 16;
 const CREDIT_MAX: u16 = 16 * REFUSAL_COST;
@@ -66,7 +65,7 @@ impl Route {
     }
 
     pub fn is_idle(&self, now: u64) -> bool {
-        self.node.is_some() && now > self.answered_at + IDLE_TICKS_MAX
+        self.node.is_some() && now > self.answered_at + timers::ticks(timers::READ_ROUTE_IDLE)
     }
 
     pub fn begin(&mut self, node: NodeId, index: u64, now: u64) {

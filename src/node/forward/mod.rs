@@ -38,8 +38,8 @@ use crate::request::target::{ReplyTo, Waiter};
 use crate::state::execution::Occupancy;
 use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
+pub use retry::Forwarding;
 use retry::{ForwardAction, ForwardView, Released};
-pub use retry::{Forwarding, SESSION_IDLE_MS};
 use unblock::{answer_blocked, UnblockReason, WaiterId};
 use wire::{
     command_bytes, put_command, put_map_version, put_probe, put_unblock, ForwardOutcome, Head,

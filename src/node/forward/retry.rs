@@ -43,7 +43,6 @@ use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::state::execution::Occupancy;
-pub use session::SESSION_IDLE_MS;
 pub(super) use splits::Released;
 
 /// Limit on one worker's held and in-flight commands. Further commands are rejected.

@@ -5,15 +5,12 @@
 
 use std::collections::VecDeque;
 
+use ringfort_cluster::timers;
 use ringfort_commands::internal::{staged, two_phase};
 use ringfort_commands::{tally, Call};
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::{Databases, Timestamp, TransactionId};
 
-/// Less than the age at which a record becomes an orphan.
-const LATE_MS: u64 = 400;
-/// As long as an orphaned commit record.
-const KEPT_MS: u64 = 8_000;
 /// These also bound the extra work while all transactions are slow.
 const COUNT_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;
@@ -33,12 +30,17 @@ impl LateReplies {
     /// To be called before a transaction step is applied.
     pub fn before_step(&mut self, databases: &mut Databases, step: &Call) {
         let age_ms = |at: Timestamp| step.now.0.saturating_sub(at.0);
-        while self.0.front().is_some_and(|it| age_ms(it.at) > KEPT_MS) {
+        while self
+            .0
+            .front()
+            .is_some_and(|it| age_ms(it.at) > timers::ms(timers::LATE_REPLIES_KEPT))
+        {
             self.0.pop_front();
         }
         let commits = step.arg(0) == b"RF.FINISH" && step.arg(2) == b"1";
         let is_late = |id: &TransactionId| {
-            staged::staged_at(databases, *id).is_some_and(|at| age_ms(at) >= LATE_MS)
+            staged::staged_at(databases, *id)
+                .is_some_and(|at| age_ms(at) >= timers::ms(timers::LATE_FINISH))
         };
         let Some(id) = two_phase::id_of(&step.args).filter(|id| commits && is_late(id)) else {
             return;

@@ -7,7 +7,7 @@ pub mod reservations;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
-use ringfort_cluster::{Index, Monotonic};
+use ringfort_cluster::{timers, Index, Monotonic};
 use ringfort_commands::internal::exclusive::{changes_databases, LOCK_ALL};
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
@@ -37,8 +37,6 @@ pub const WAITING: &[u8] = b"WAITING";
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";
 
-/// How long a command may wait for locks.
-pub(super) const WAIT_US_MAX: u64 = 10_000_000;
 /// Bytes of commands that may wait for the locks of one group.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// What a waiting command costs in addition to its arguments.
@@ -595,7 +593,8 @@ impl Locks {
         self.release_if(|id, hold| {
             let is_unused = !hold.is_bound || hold.log_end.is_some_and(|end| is_over(id, end));
             // Otherwise no transaction would get to the end of a long queue with all its locks.
-            let wait_us = u64::from(hold.waits_elsewhere && !hold.is_bound) * WAIT_US_MAX;
+            let wait_us =
+                u64::from(hold.waits_elsewhere && !hold.is_bound) * timers::us(timers::LOCK_WAIT);
             now.since_us(hold.since) > us_max + wait_us + hold.keys.len() as u64 * KEY_HELD_US
                 && !hold.is_running_here()
                 && is_unused

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use ringfort_cluster::timers;
 use ringfort_cluster::Monotonic;
 use ringfort_commands::internal::exclusive::{LIST, PROBE};
 use ringfort_commands::internal::sessions::SESSION;
@@ -17,7 +18,7 @@ use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
 use super::commits::RecentCommits;
 use super::locks::reservations::{Ticket, RESERVE};
 use super::locks::{
-    caller_of, is_exclusive, key_of, Admission, Locks, LOST, RUNNING, TAKEN, WAITING, WAIT_US_MAX,
+    caller_of, is_exclusive, key_of, Admission, Locks, LOST, RUNNING, TAKEN, WAITING,
 };
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
@@ -32,8 +33,6 @@ const RENEWED: &str = "RF.RENEWED the step needs no reply";
 const NO_ID: &str = "ERR invalid transaction id";
 const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
 
-/// After this long, locks that nothing depends on expire, unless their coordinator renews them.
-const LOCKED_US_MAX: u64 = 5_000_000;
 /// Bytes of unapplied entries that are searched for a key.
 const SEARCHED_BYTES_MAX: usize = 64 << 10;
 
@@ -195,10 +194,10 @@ impl GroupReplica {
         if self.writes.is_empty() {
             locks.proposed(self.replica.last_index());
         }
-        locks.expire(now, LOCKED_US_MAX, |id, end| {
+        locks.expire(now, timers::us(timers::LOCK_EXPIRY), |id, end| {
             self.applied.0 >= end && self.databases.txn_record(id).is_none()
         });
-        locks.take_overdue(now, WAIT_US_MAX)
+        locks.take_overdue(now, timers::us(timers::LOCK_WAIT))
     }
 
     /// Whether no transaction has written these keys after a log index. They must not be locked.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_cluster::{timers, Monotonic, NodeId};
 
 use crate::os::lock::Lock;
 
@@ -13,8 +13,6 @@ use crate::os::lock::Lock;
 pub const RECOVERY_US: u64 = 10_000_000;
 /// After this long it is only [recovering](Impairment::Recovering).
 const ACUTE_US: u64 = 2_500_000;
-/// Another node's report is valid for this long. It is repeated several times a second.
-const REPORT_US: u64 = 3_000_000;
 
 /// Ordered by severity, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
@@ -96,7 +94,7 @@ impl Impairments {
     pub fn heard(&self, node: NodeId, impairment: Option<Impairment>, now: Monotonic) {
         let peers = &mut self.0.locked().peers;
         peers.remove(&node);
-        peers.extend(impairment.map(|it| (node, (it, now.plus_us(REPORT_US)))));
+        peers.extend(impairment.map(|it| (node, (it, now.plus(timers::IMPAIRMENT_VALID)))));
     }
 
     pub fn of_peers(&self, now: Monotonic) -> BTreeMap<NodeId, Impairment> {

@@ -3,7 +3,7 @@
 
 use ringfort_cluster::entry::{ChildGroup, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::Message;
-use ringfort_cluster::{Index, MapVersion, Monotonic, Term};
+use ringfort_cluster::{timers, Index, MapVersion, Monotonic, Term};
 use ringfort_controller::RegroupProgress;
 
 use super::{leadership, RaftHost, RaftParts};
@@ -11,8 +11,6 @@ use crate::context::Context;
 use crate::group::split::SplitChild;
 use crate::recovery::{child_replica, ChildDisposition};
 
-/// Messages wait this long for a parent that makes no progress. The leader then sends a snapshot.
-const EARLY_US_MAX: u64 = 5_000_000;
 const EARLY_MESSAGES_MAX: usize = 64;
 
 /// What becomes of the child's data if the group at `place` applies this split now.
@@ -94,7 +92,7 @@ pub(super) fn hold_early(
     let is_splitting = cx.groups[source].delayed_split().is_some();
     let early = cx.groups[place].early_messages();
     let (since, messages) = early.get_or_insert((now, Vec::new()));
-    if !is_splitting && now.since_us(*since) > EARLY_US_MAX {
+    if !is_splitting && now.since(*since) > timers::CHILD_WAIT {
         messages.clear();
         return Some(message);
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::{codec, Monotonic, NodeId};
+use ringfort_cluster::{codec, timers, Monotonic, NodeId};
 
 use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
 use super::{liveness, RaftParts};
@@ -18,8 +18,6 @@ const STALL_US_MAX: u64 = 700_000;
 const STALLS_US_MAX: u64 = 1_500_000;
 /// A longer stall is logged: the worker may have lost leaderships.
 const LOGGED_STALL_US: u64 = 700_000;
-/// An impaired node repeats its report at this interval.
-const REPEAT_US: u64 = 250_000;
 /// A peer without a link is checked after one to two of these intervals.
 const UNLINKED_US: u64 = 2_000_000;
 
@@ -226,7 +224,9 @@ fn report_impairment(parts: &mut RaftParts, now: Monotonic) {
         parts.cx.shared.impairment(),
         &mut parts.raft.conditions.reported,
     );
-    if impairment != reported.0 || impairment.is_some() && now.since_us(reported.1) >= REPEAT_US {
+    if impairment != reported.0
+        || impairment.is_some() && now.since(reported.1) >= timers::IMPAIRMENT_REPEAT
+    {
         *reported = (impairment, now);
         let peers = peers_of(parts.cx);
         send(parts, ReportKind::Notice, &peers);

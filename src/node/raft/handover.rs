@@ -7,17 +7,13 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::replica::TransferError;
-use ringfort_cluster::{Monotonic, NodeId, ReplicaId, Term};
+use ringfort_cluster::{timers, Monotonic, NodeId, ReplicaId, Term};
 use ringfort_controller::{self as controller, Order, OrderRefused};
 
 use super::{is_replicated, leadership, RaftDriver, RaftHost, RaftParts};
 use crate::group::standing::{GroupStanding, Ordered};
 use crate::group::GroupReplica;
 use crate::membership::impairment::Impairment;
-
-/// How long an ordered transfer waits for the group to drain before it is abandoned. Together with
-/// the transfer's own timeout, this is less than the time that commands wait for a leader.
-const DRAIN_US_MAX: u64 = 500_000;
 
 impl Ordered {
     /// Whether the transfer has completed, failed or timed out. `term` is the term in which this
@@ -235,7 +231,7 @@ pub(super) fn accept_order(
     let cx = host.cx_mut();
     cx.groups[place].standing.ordered = Some(Box::new(Ordered {
         order: order.clone(),
-        until: cx.refresh_monotonic().plus_us(DRAIN_US_MAX),
+        until: cx.refresh_monotonic().plus(timers::TRANSFER_DRAIN),
         has_begun: false,
     }));
     leadership::refresh(host, place);
@@ -335,7 +331,7 @@ mod tests {
         };
         Ordered {
             order,
-            until: Monotonic(DRAIN_US_MAX),
+            until: Monotonic(timers::us(timers::TRANSFER_DRAIN)),
             has_begun,
         }
     }
@@ -343,14 +339,22 @@ mod tests {
     #[test]
     fn a_group_that_does_not_drain_in_time_accepts_commands_again() {
         let (leads, waits) = (Some(Term(3)), ordered(false));
-        assert!(!waits.is_over(leads, false, Monotonic(DRAIN_US_MAX - 1)));
-        assert!(waits.is_over(leads, false, Monotonic(DRAIN_US_MAX)));
+        assert!(!waits.is_over(
+            leads,
+            false,
+            Monotonic(timers::us(timers::TRANSFER_DRAIN) - 1)
+        ));
+        assert!(waits.is_over(leads, false, Monotonic(timers::us(timers::TRANSFER_DRAIN))));
     }
 
     #[test]
     fn a_started_transfer_is_not_bound_by_the_drain_timeout() {
         let (leads, begun) = (Some(Term(3)), ordered(true));
-        assert!(!begun.is_over(leads, true, Monotonic(2 * DRAIN_US_MAX)));
+        assert!(!begun.is_over(
+            leads,
+            true,
+            Monotonic(2 * timers::us(timers::TRANSFER_DRAIN))
+        ));
         assert!(begun.is_over(leads, false, Monotonic(0)));
     }
 

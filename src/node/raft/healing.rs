@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use ringfort_cluster::heal::{meta, MetaStatus, NodeLease};
 use ringfort_cluster::replica::Force;
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{Config, Epoch, Monotonic, Replica, Restored, Term};
+use ringfort_cluster::{timers, Config, Epoch, Monotonic, Replica, Restored, Term};
 use ringfort_settings::Durability;
 use ringfort_store::{Databases, Limits};
 
@@ -15,9 +15,6 @@ use super::meta::local_group;
 use super::{leadership, replicas, RaftHost, RaftParts};
 use crate::context::Context;
 use crate::group::GroupReplica;
-
-/// A command that outlasts the lease lets it expire on every node. This is enough time for all of them to get new ones.
-const RENEWAL_US: u64 = 1_500_000;
 
 /// The self-healing state of one worker.
 pub struct Healing {
@@ -67,7 +64,9 @@ impl Healing {
 
     /// Whether this replica's timeouts stand still, so that a leader does not step down just before its node gets a new lease.
     pub(super) fn awaits_renewal(&self, group: &GroupReplica, now: Monotonic) -> bool {
-        self.fences(group) && group.replica.is_leader() && now < self.fenced_at.plus_us(RENEWAL_US)
+        self.fences(group)
+            && group.replica.is_leader()
+            && now < self.fenced_at.plus(timers::NODE_LEASE_RENEWAL)
     }
 
     /// The epoch since which this worker serves only under a lease, if it does.

@@ -3,7 +3,7 @@
 
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::{is_append, Message};
-use ringfort_cluster::{Index, Monotonic, SlotSet, Term};
+use ringfort_cluster::{timers, Index, Monotonic, SlotSet, Term};
 use ringfort_controller::{JoinStage, RegroupProgress};
 use ringfort_store::Timestamp;
 
@@ -13,8 +13,6 @@ use crate::group::join::HeldJoin;
 use crate::group::time::SLEW_MS_MAX;
 use crate::snapshot::writer::WorkerSnapshots;
 
-/// Messages wait this long for the source to freeze. A snapshot of the target then takes the place of the join.
-const HELD_US_MAX: u64 = 3_000_000;
 const HELD_MESSAGES_MAX: usize = 64;
 
 /// The place of the source of the pending join, if it is on this worker, and the entry that freezes it.
@@ -177,8 +175,8 @@ pub(crate) fn release(host: &mut impl RaftHost, place: usize) {
     let now = cx.refresh_monotonic();
     let (local, joins) = (&mut cx.groups[place], &cx.shared.joins);
     let is_ready = |held: &HeldJoin| joins.frozen(held.source, held.version).is_some();
-    let Some(held) =
-        (local.held_join()).take_if(|it| is_ready(it) || now.since_us(it.since) > HELD_US_MAX)
+    let Some(held) = (local.held_join())
+        .take_if(|it| is_ready(it) || now.since(it.since) > timers::JOIN_FOLLOWER_WAIT)
     else {
         return;
     };

@@ -3,26 +3,13 @@
 //! A node that has missed heartbeats is probed on a path that bypasses its workers
 //! (`peer::probe`). The replicas decide what follows from the result (`Replica::note_busy`, `Replica::note_executing`).
 
-use ringfort_cluster::replica::BUSY_US_MAX;
-use ringfort_cluster::{codec, Monotonic, NodeId};
+use ringfort_cluster::{codec, timers, Monotonic, NodeId};
 
 use super::{is_replicated, RaftDriver, RaftParts};
 use crate::context::Context;
 use crate::group::GroupReplica;
 use crate::state::execution::ExecutionReport;
 
-/// More than two heartbeat intervals, and less than half an election timeout.
-const SILENT_US: u64 = 220_000;
-/// The same while the pings between idle workers are all the traffic.
-const IDLE_SILENT_US: u64 = 350_000;
-/// A probe excuses a node's leaders and locks only during this much silence. Its worker is stalled
-/// then, and clients of other nodes must not wait for it.
-const EXCUSED_SILENCE_US_MAX: u64 = 650_000;
-/// How long a successful probe counts.
-const PROBE_US: u64 = 500_000;
-/// How long the meta group waits for a leader that executes a command. With node leases it is so short that these are renewed in time.
-const META_WAIT_US: u64 = 5_000_000;
-const LEASED_META_WAIT_US: u64 = 2_000_000;
 /// A link is loaded if this many bytes are queued on it, or arrive within [`LOAD_WINDOW_US`]. The
 /// heartbeats of one group then queue behind the entries of others.
 const LOADED_BYTES: usize = 1 << 20;
@@ -47,7 +34,9 @@ struct Contact {
 
 impl Contact {
     fn discount(&mut self, us: u64, now: Monotonic) {
-        let silent_us = now.since_us(self.heard_at).saturating_sub(IDLE_SILENT_US);
+        let silent_us = now
+            .since_us(self.heard_at)
+            .saturating_sub(timers::us(timers::IDLE_PEER_SILENCE));
         self.heard_at = self.heard_at.plus_us(us.min(silent_us));
     }
 }
@@ -89,17 +78,22 @@ impl NodeContacts {
     }
 
     pub(super) fn silent(&mut self, now: Monotonic, is_idle: bool) -> Vec<NodeId> {
-        let limit_us = if is_idle { IDLE_SILENT_US } else { SILENT_US };
+        let limit_us = if is_idle {
+            timers::us(timers::IDLE_PEER_SILENCE)
+        } else {
+            timers::us(timers::PEER_SILENCE)
+        };
         let silence_us = |contact: &Contact| now.since_us(contact.heard_at);
         // A longer silence is no longer excused as being busy.
-        self.0.retain(|contact| silence_us(contact) < BUSY_US_MAX);
+        self.0
+            .retain(|contact| silence_us(contact) < timers::us(timers::BUSY_MAX));
         let silent = self.0.iter().filter(|it| silence_us(it) >= limit_us);
         silent.map(|contact| contact.node).collect()
     }
 
     /// The live nodes whose link is loaded in either direction.
     fn loaded(&self, now: Monotonic, has_backlog: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let is_recent = |at: Monotonic| now.since_us(at) < SILENT_US;
+        let is_recent = |at: Monotonic| now.since(at) < timers::PEER_SILENCE;
         let loaded = self.0.iter().filter(|it| {
             is_recent(it.heard_at) && (it.loaded_at.is_some_and(is_recent) || has_backlog(it.node))
         });
@@ -136,11 +130,11 @@ pub fn node_has_answered(raft: &mut RaftDriver, cx: &mut Context, node: NodeId, 
     let (topology, mut blocks_meta) = (cx.shared.topology.current(), false);
     let meta_wait_us = match topology.leases_since() {
         Some(_) if topology.has_short_leases() => 0,
-        Some(_) => LEASED_META_WAIT_US,
-        None => META_WAIT_US,
+        Some(_) => timers::us(timers::BUSY_META_LEADER_WITH_LEASES),
+        None => timers::us(timers::BUSY_META_LEADER),
     };
     if let Some(contact) = raft.contacts.0.iter_mut().find(|it| it.node == node) {
-        contact.discount(BUSY_US_MAX, now);
+        contact.discount(timers::us(timers::BUSY_MAX), now);
         blocks_meta = now.since_us(*contact.executing_since.get_or_insert(now)) >= meta_wait_us;
     }
     for place in 0..cx.groups.len() {
@@ -171,9 +165,9 @@ pub fn node_has_answered(raft: &mut RaftDriver, cx: &mut Context, node: NodeId, 
 fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
     let now = cx.refresh_monotonic();
     let contact = raft.contacts.0.iter_mut().find(|it| it.node == node);
-    let contact = contact.filter(|it| now.since_us(it.heard_at) < EXCUSED_SILENCE_US_MAX);
+    let contact = contact.filter(|it| now.since(it.heard_at) < timers::EXCUSED_SILENCE);
     let is_excused = contact
-        .map(|it| it.excused_until = now.plus_us(PROBE_US))
+        .map(|it| it.excused_until = now.plus(timers::PROBE_VALID))
         .is_some();
     let waits =
         |it: &&mut GroupReplica| is_replicated(it) && (is_excused || it.replica.is_leader());

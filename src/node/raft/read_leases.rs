@@ -1,6 +1,7 @@
 //! Decides whether a worker's followers want read leases at all. Each group then weighs its own
 //! reads against its writes (`group/leased_reads.rs`).
 
+use ringfort_cluster::timers;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::Monotonic;
 
@@ -8,9 +9,6 @@ use super::RaftParts;
 use crate::capability::Capability;
 use crate::group::GroupReplica;
 
-/// Leases are kept for this long after the last read. One read counts for all groups, because a
-/// client that reads one key is about to read others.
-const IDLE_US_MAX: u64 = 10_000_000;
 /// Idle groups are searched for reads at most this often while leases are kept anyway.
 const SEARCH_INTERVAL_US: u64 = 1_000_000;
 
@@ -26,7 +24,8 @@ pub(super) struct Readers {
 
 pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
     let readers = &mut raft.readers;
-    let is_due = readers.expected_until <= now.plus_us(IDLE_US_MAX - SEARCH_INTERVAL_US);
+    let is_due = readers.expected_until
+        <= now.plus_us(timers::us(timers::READ_LEASES_IDLE) - SEARCH_INTERVAL_US);
     let mut has_reads = cx.active_groups().any(GroupReplica::has_follower_reads);
     if !has_reads
         && is_due
@@ -38,7 +37,7 @@ pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
         }
     }
     if has_reads {
-        readers.expected_until = now.plus_us(IDLE_US_MAX);
+        readers.expected_until = now.plus(timers::READ_LEASES_IDLE);
     }
     // A node that is about to stop must not leave writes waiting for it.
     let is_useful = now < readers.expected_until

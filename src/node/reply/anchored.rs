@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 
 use super::io::Forwarded;
 use crate::request::target::{ConnKey, Seq};
+use ringfort_cluster::timers;
 
 /// Beyond this, a worker forwards further reads.
 const BYTES_MAX: usize = 16 << 20;
 /// What a read counts towards that limit in addition to its arguments.
 const OVERHEAD_BYTES: usize = 256;
-/// Reads fail if the local replica has not applied their committed anchor after this many ticks.
-const TICKS_MAX: u32 = 100;
 
 pub(crate) const NOT_REACHED: &str =
     "TRYAGAIN this node's replica has not applied the earlier writes of the pipeline";
@@ -33,7 +32,7 @@ pub(crate) struct AnchoredReads {
 struct Run {
     reads: Vec<Forwarded>,
     /// Since its anchor is known to be committed.
-    ticks: Option<u32>,
+    ticks: Option<u64>,
 }
 
 fn cost(read: &Forwarded) -> usize {
@@ -103,7 +102,8 @@ impl AnchoredReads {
         let mut overdue = Vec::new();
         for (&token, run) in &mut self.runs {
             run.ticks = run.ticks.map(|ticks| ticks + 1);
-            overdue.extend((run.ticks > Some(TICKS_MAX)).then_some(token));
+            overdue
+                .extend((run.ticks > Some(timers::ticks(timers::ANCHOR_TIMEOUT))).then_some(token));
         }
         for token in overdue {
             self.fail(token, NOT_REACHED.into());
@@ -164,7 +164,7 @@ mod tests {
         reads.on_reply(1, b"-CLUSTERDOWN no leader\r\n");
         assert_eq!(error(&mut reads).as_deref(), Some("CLUSTERDOWN no leader"));
         reads.on_reply(2, b"+OK\r\n");
-        (0..TICKS_MAX).for_each(|_| reads.tick());
+        (0..timers::ticks(timers::ANCHOR_TIMEOUT)).for_each(|_| reads.tick());
         assert_eq!(error(&mut reads), None);
         reads.tick();
         assert_eq!(error(&mut reads).as_deref(), Some(NOT_REACHED));

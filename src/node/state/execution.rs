@@ -6,15 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use bincode::{Decode, Encode};
-use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, ReplicaId, Term};
+use ringfort_cluster::{timers, GroupId, Index, Monotonic, NodeId, ReplicaId, Term};
 
 use crate::os::clock::{monotonic_clock, tick_counter};
 use crate::os::lock::Lock;
 
 /// Shorter executions cause no timeout.
 const LONG_US: u64 = 100_000;
-/// How long another node's report counts.
-const REPORT_US: u64 = 500_000;
 
 /// The entry that a replica is applying, which is therefore committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -87,7 +85,7 @@ impl Executions {
     }
 
     pub(crate) fn heard(&self, node: NodeId, report: &ExecutionReport, now: Monotonic) {
-        let (mut others, until) = (self.others.locked(), now.plus_us(REPORT_US));
+        let (mut others, until) = (self.others.locked(), now.plus(timers::PROBE_VALID));
         others.retain(|_, it| now < it.0);
         others.insert(node, (until, report.scripts));
         self.others_until.fetch_max(until.0, Relaxed);

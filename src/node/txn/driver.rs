@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
-use ringfort_cluster::{GroupId, MapVersion, Monotonic};
+use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::exclusive::listing_of;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
@@ -19,7 +19,7 @@ use super::contention::Contention;
 use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
 use super::local_copy::{self, LocalCopies};
 use super::offload::{is_heavy, Inputs, Work, Worked};
-use super::orphans::{Orphans, OUTCOME_KNOWN_US};
+use super::orphans::Orphans;
 use super::pipeline::Pipelines;
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::{execute_locked, lock_more, take_listed};
@@ -407,12 +407,14 @@ pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
     }
 }
 
-/// Renews the locks of the transactions that are taking long, once for every two calls.
+/// Renews the locks of the transactions that are taking long. To be called every [`timers::LOCK_CHECK`].
 pub(super) fn renew_locks(host: &mut impl TxnHost) {
     let mut steps = Vec::new();
     for running in host.transactions().running.values_mut() {
         running.age += 1;
-        if running.age % 2 == 0 {
+        if running.age % (timers::cycles(timers::LOCK_RENEWAL) / timers::cycles(timers::LOCK_CHECK))
+            == 0
+        {
             steps.append(&mut running.coordinator.renewals());
         }
     }
@@ -465,7 +467,7 @@ fn after_abort(
         }
         CoordinatorAction::Unknown => return fail(request, UNKNOWN),
         CoordinatorAction::RetryIfRecent
-            if now.since_us(attempt.commit_sent_at) >= OUTCOME_KNOWN_US =>
+            if now.since(attempt.commit_sent_at) >= timers::OUTCOME_KNOWN =>
         {
             return fail(request, UNKNOWN);
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{GroupId, Index, Monotonic};
+use ringfort_cluster::{timers, GroupId, Index, Monotonic};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
 use super::TxnHost;
@@ -13,9 +13,6 @@ use crate::group::wanted::Bounds;
 use crate::request::target::ReplyTo;
 
 const BEHIND: &[u8] = b"-TRYAGAIN the local replica is behind\r\n";
-
-/// How long locks are held for a replica to catch up. The leader then has to send the values.
-const WAIT_US_MAX: u64 = 500_000;
 
 /// The steps that wait for a worker's replicas.
 #[derive(Default)]
@@ -47,7 +44,7 @@ pub(super) fn start(host: &mut impl TxnHost, group: GroupId, args: OwnedArgs, ta
         group,
         args,
         target,
-        until: host.cx().monotonic().plus_us(WAIT_US_MAX),
+        until: host.cx().monotonic().plus(timers::LOCAL_COPY_WAIT),
     };
     host.task(host.cx().worker_of(group), move |there| {
         let (transactions, cx) = there.transactions_and_cx();

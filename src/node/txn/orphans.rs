@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_cluster::timers;
 use ringfort_cluster::GroupId;
 use ringfort_store::{TransactionId, TxnRecord};
 
@@ -10,23 +11,6 @@ use super::coordinator::Coordinator;
 use super::driver::{self, RunningTransaction, Transactions};
 use super::{steps, TxnHost};
 use crate::group::GroupReplica;
-
-/// The interval between two scans for orphans.
-pub const SCAN_MS: u64 = 100;
-/// The interval at which locks expire and waiting RF.FORGET steps are sent.
-pub const CLEAN_UP_MS: u64 = 500;
-/// A prepare or stage record is an orphan after this many scans. Keys wait for it, so it is retried often.
-const PREPARED_SCANS_MIN: u32 = 6;
-const PREPARED_RETRY_SCANS: u32 = 10;
-/// A new leader waits only this many scans, because the keys have already waited for the election.
-const INHERITED_SCANS_MIN: u32 = 2;
-/// A commit record is an orphan only after this many: for as long as its coordinator may send
-/// RF.OUTCOME or RF.RESOLVE, a missing record must mean that there was no commit.
-const COMMITTED_SCANS_MIN: u32 = 70;
-const COMMITTED_RETRY_SCANS: u32 = 40;
-/// For this long after sending RF.COMMIT or RF.STAGE, a coordinator can rely on that.
-pub(super) const OUTCOME_KNOWN_US: u64 = 4_000_000;
-const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOME_KNOWN_US * 3 / 2);
 
 /// The number of scans that have seen each record, by group and transaction.
 pub(super) type Orphans = BTreeMap<(GroupId, TransactionId), u32>;
@@ -36,7 +20,8 @@ impl Transactions {
     pub(crate) fn inherit_records(&mut self, group: &GroupReplica) {
         for (id, record) in group.databases.txn_records() {
             if !matches!(record, TxnRecord::Committed { .. }) {
-                let scans = PREPARED_SCANS_MIN - INHERITED_SCANS_MIN;
+                let scans = timers::cycles(timers::PREPARED_ORPHAN)
+                    - timers::cycles(timers::INHERITED_ORPHAN);
                 self.orphans.insert((group.id, id), scans);
             }
         }
@@ -53,8 +38,14 @@ impl Transactions {
                 let scans = before.get(&(group.id, id)).unwrap_or(&0) + 1;
                 self.orphans.insert((group.id, id), scans);
                 let (min, retry) = match record {
-                    TxnRecord::Committed { .. } => (COMMITTED_SCANS_MIN, COMMITTED_RETRY_SCANS),
-                    _ => (PREPARED_SCANS_MIN, PREPARED_RETRY_SCANS),
+                    TxnRecord::Committed { .. } => (
+                        timers::cycles(timers::COMMITTED_ORPHAN),
+                        timers::cycles(timers::COMMITTED_ORPHAN_RETRY),
+                    ),
+                    _ => (
+                        timers::cycles(timers::PREPARED_ORPHAN),
+                        timers::cycles(timers::PREPARED_ORPHAN_RETRY),
+                    ),
                 };
                 let is_due = scans >= min && (scans - min) % retry == 0;
                 // A transaction that is coordinated here is merely slow.
@@ -69,7 +60,7 @@ impl Transactions {
     }
 }
 
-/// Drops old commit records, renews the locks that are in use, and expires stale ones. To be called every [`CLEAN_UP_MS`].
+/// Drops old commit records, renews the locks that are in use, and expires stale ones. To be called every [`timers::LOCK_CHECK`].
 pub(crate) fn clean_up(host: &mut impl TxnHost) {
     while let Some((&group, _)) = host.transactions().forgets.first_key_value() {
         driver::send_forgets(host, group);
@@ -84,7 +75,7 @@ pub(crate) fn clean_up(host: &mut impl TxnHost) {
     }
 }
 
-/// Takes over orphans. To be called every [`SCAN_MS`].
+/// Takes over orphans. To be called once per cycle.
 pub(crate) fn recover(host: &mut impl TxnHost) {
     let (transactions, cx) = host.transactions_and_cx();
     for (group, id, record) in transactions.find_orphans(cx.active_groups().filter(|it| it.leads()))

@@ -4,6 +4,7 @@ use crate::capability::Capability;
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 use crate::group::GroupReplica;
+use ringfort_cluster::timers;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::expire_args;
@@ -15,7 +16,6 @@ use ringfort_store::{Limits, Timestamp};
 
 use super::shard_totals::publish_own_sizes;
 use super::Worker;
-use crate::forward::SESSION_IDLE_MS;
 use crate::memory::budgets::enforce;
 use crate::notify;
 use crate::os::clock::measure_wall_clock;
@@ -24,18 +24,15 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::txn::orphans;
 
-/// The interval between cycles, as with Redis' default `hz` of 10.
-pub const CYCLE_MS: u64 = 100;
-const _: () = assert!(CYCLE_MS == orphans::SCAN_MS);
 /// Statistics are published at this interval in cycles, and on request.
 const STATS_CYCLES: u32 = 5;
 /// With `maxmemory`, they are published on every cycle while one group in this many is active.
 const ACTIVE_PART: usize = 8;
-const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
+const SECOND_CYCLES: u32 = timers::cycles(std::time::Duration::from_secs(1));
 const SWEEP_CYCLES: u32 = SECOND_CYCLES * SWEEP_SECONDS as u32;
 
 impl Worker {
-    /// Call every [`CYCLE_MS`].
+    /// Call every [`timers::CYCLE`].
     pub fn cycle(&mut self) {
         self.cx.refresh_clock();
         self.cx.clock.cycles = self.cx.clock.cycles.wrapping_add(1);
@@ -89,7 +86,7 @@ impl Worker {
             .cx
             .clock
             .cycles
-            .is_multiple_of((orphans::CLEAN_UP_MS / CYCLE_MS) as u32)
+            .is_multiple_of(timers::cycles(timers::LOCK_CHECK))
         {
             orphans::clean_up(self);
         }
@@ -144,7 +141,7 @@ impl Worker {
         for at in 0..self.cx.active.places().len() {
             let group = &self.cx.groups[self.cx.active.places()[at]];
             let (id, now) = (group.id, group.read_clock(self.cx.now()));
-            let time = Timestamp(now.0.saturating_sub(SESSION_IDLE_MS));
+            let time = Timestamp(now.0.saturating_sub(timers::ms(timers::SESSION_IDLE)));
             let uploads = group.databases.abandoned_uploads(now);
             if group.leads() && group.databases.sessions.has_unused_since(time) {
                 self.propose_own(&expire_args(time), 0, id);
@@ -169,7 +166,7 @@ impl Worker {
     fn follow_clock(&mut self) {
         let now = self.cx.now();
         let since_ms = now.0.saturating_sub(self.cx.clock.followed_at.0);
-        if since_ms < CYCLE_MS / 2 {
+        if since_ms < timers::ms(timers::CYCLE) / 2 {
             return;
         }
         self.cx.clock.followed_at = now;

@@ -2,7 +2,7 @@
 //! applies the entries.
 
 use ringfort_cluster::entry::RegroupEntry;
-use ringfort_cluster::{GroupId, MapVersion, Monotonic};
+use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::staged::{ABORTED, FORGOTTEN};
 use ringfort_commands::internal::two_phase;
 use ringfort_store::Databases;
@@ -14,8 +14,6 @@ use crate::raft::{joins, leadership};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
-/// A source is kept this long after its join, so that other nodes can still settle their sessions with it.
-const RETIRE_AFTER_US: u64 = 15_000_000;
 /// The target takes a snapshot once no group has joined it for this long. Joins come in series.
 const SAVE_AFTER_US: u64 = 2_000_000;
 
@@ -76,7 +74,7 @@ impl Worker {
     pub(super) fn unused_group(&self) -> Option<GroupId> {
         let sources = self.splits.joins.sources.iter();
         let old = sources.filter(|it| {
-            self.cx.monotonic().since_us(it.1) >= RETIRE_AFTER_US || planted!(RetiredAtOnce)
+            self.cx.monotonic().since(it.1) >= timers::JOINED_SOURCE_KEPT || planted!(RetiredAtOnce)
         });
         let mut groups = old
             .map(|it| &self.cx.groups[self.cx.place(it.0)])

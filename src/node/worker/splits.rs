@@ -5,7 +5,7 @@
 //! [adopts](super::group_map) the new map in one step, between two turns.
 
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
-use ringfort_cluster::{HardState, Index, MapVersion, Monotonic, SlotSet, Stamp};
+use ringfort_cluster::{timers, HardState, Index, MapVersion, Monotonic, SlotSet, Stamp};
 use ringfort_controller::{JoinStage, RegroupProgress};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
@@ -25,9 +25,6 @@ const SLICE_KEYS: usize = 4096;
 /// every attempt that fails.
 const DRAIN_US_MIN: u64 = 40_000;
 const DRAIN_US_MAX: u64 = 1_280_000;
-
-/// A division or join waits at most this long for the commands that were planned before it.
-const IN_FLIGHT_US_MAX: u64 = 5_000_000;
 
 #[derive(Default)]
 pub(super) struct Splits {
@@ -81,7 +78,7 @@ impl Worker {
 
     fn forget_answered(&mut self) {
         let (cx, blocking, splits) = (&self.cx, &self.blocking, &mut self.splits);
-        if cx.monotonic().since_us(splits.announced_at) >= IN_FLIGHT_US_MAX {
+        if cx.monotonic().since(splits.announced_at) >= timers::REGROUP_IN_FLIGHT {
             splits.in_flight = Vec::new();
         }
         splits.in_flight.retain(|&(conn, next)| {

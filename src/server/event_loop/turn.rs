@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringfort_cluster::timers;
 use ringfort_cluster::NodeId;
 use ringfort_control_plane::service::MetaService;
 use ringfort_node::multikey::{key_walks, many_keys};
 use ringfort_node::os::tasks::{abort_all, next_period, sleep_period, spawn_local};
 use ringfort_node::peer::{ControlHandler, LocalNode};
 use ringfort_node::Local;
-use ringfort_node::{ConnKey, PendingIo, CYCLE_MS};
+use ringfort_node::{ConnKey, PendingIo};
 use tokio::sync::{mpsc, Notify};
 
 use super::balance;
@@ -251,8 +252,7 @@ async fn clock(local: Rc<ClientThread>, peers: Option<Rc<WorkerPeers>>) {
         };
         if is_due {
             // A pause is not made up for with a burst of cycles.
-            due.as_mut()
-                .reset(next_period(Duration::from_millis(CYCLE_MS)));
+            due.as_mut().reset(next_period(timers::CYCLE));
             run_cycle(&local, peers.as_deref());
         }
         let mut worker = local.worker.lock();

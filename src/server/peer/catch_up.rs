@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use ringfort_cluster::timers;
 use ringfort_cluster::GroupId;
 use ringfort_node::os::allocator::begin_worker_memory;
 use ringfort_node::os::background::{step_back, FAR};
@@ -31,9 +32,6 @@ const SENDING_MAX: usize = 2;
 /// The limit for those on which a quorum depends. They must not wait for slow moves.
 const URGENT_SENDING_MAX: usize = 2 * SENDING_MAX;
 const CHUNK_BYTES: usize = 512 << 10;
-/// The limit for a whole transfer. The replica gives up a little later
-/// (`Config::snapshot_timeout_us`).
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(590);
 /// How often a sender checks whether its snapshot has been written, or has become urgent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a receiver checks for memory to load a snapshot.
@@ -101,7 +99,7 @@ fn snapshot_files(local: &Local) -> SnapshotFiles {
 async fn send(state: Rc<CatchUp>, wanted: WantedSnapshot, permit: SnapshotPermit) {
     let local = &state.local;
     let began = Instant::now();
-    let result = timeout(TRANSFER_TIMEOUT, transfer(&state, &wanted))
+    let result = timeout(timers::SNAPSHOT_TRANSFER, transfer(&state, &wanted))
         .await
         .unwrap_or_else(|_| Err("the transfer timed out".into()));
     let (held, to) = (wanted.group, wanted.to);
@@ -179,7 +177,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         offset += chunk.len() as u64;
         pace.keep(local, wanted, offset, chunk.len() as u64).await?;
     }
-    let answer = stream.finish(TRANSFER_TIMEOUT).await;
+    let answer = stream.finish(timers::SNAPSHOT_TRANSFER).await;
     let answer = answer.map_err(|error| error.to_string())?;
     match SnapshotAnswer::decode(&answer).map_err(|error| error.to_string())? {
         SnapshotAnswer::TakenIn | SnapshotAnswer::NotNeeded => Ok(offset),
@@ -303,7 +301,7 @@ pub(crate) fn snapshot_handler(state: &Rc<CatchUp>) -> SnapshotHandler {
 
 async fn receive(state: Rc<CatchUp>, mut stream: StreamReceiver) {
     let node = stream.from.node;
-    let taken = timeout(TRANSFER_TIMEOUT, take(&state, &mut stream)).await;
+    let taken = timeout(timers::SNAPSHOT_TRANSFER, take(&state, &mut stream)).await;
     let answer = match taken {
         Ok(Ok(answer)) => answer,
         Ok(Err(reason)) => SnapshotAnswer::refused(reason),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringfort_cluster::{codec, NodeId};
+use ringfort_cluster::{codec, timers, NodeId};
 use ringfort_node::peer::links_table::LinkName;
 use ringfort_node::peer::{
     probe, AcceptedPeer, Channel, ControlHandler, LocalNode, PeerHandler, PeerServer, PeerWorker,
@@ -21,9 +21,6 @@ use ringfort_node::{forward, forward_link, planted};
 use super::catch_up::{self, CatchUp};
 use ringfort_node::os::tasks::{next_period, spawn_local};
 use ringfort_node::Local;
-
-/// The Raft tick interval: `Config::tick_us`.
-const TICK: Duration = Duration::from_millis(50);
 
 /// The pause between liveness probes of a silent node.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -286,7 +283,7 @@ async fn ticks(peers: Rc<WorkerPeers>) {
     loop {
         tokio::time::sleep_until(due).await;
         // Invariant 6: ticks missed during a pause are not replayed.
-        due = next_period(TICK);
+        due = next_period(timers::TICK);
         if let Some(relays) = peers.links.follow_routes().filter(|_| local.number == 0) {
             local.shared.links.set_relays(relays);
         }

@@ -2,7 +2,7 @@
 
 use super::several::{answer, leader_with};
 use super::*;
-use crate::replica::BUSY_US_MAX;
+use crate::timers;
 
 /// The most that a follower waits before it stands for election.
 const ELECTION_TICKS_MAX: u64 = 30;
@@ -56,7 +56,7 @@ fn nobody_stands_against_a_leader_that_is_merely_busy_for_a_while() {
     );
     // It is there, and never says anything again.
     let stood = stands_after(|_| true);
-    let wait_ticks = BUSY_US_MAX / TICK_US;
+    let wait_ticks = timers::us(timers::BUSY_MAX) / TICK_US;
     assert!(
         (wait_ticks..wait_ticks + 2 * ELECTION_TICKS_MAX).contains(&stood),
         "{stood}"
@@ -81,7 +81,7 @@ fn a_leader_whose_followers_are_merely_busy_stays_for_a_while() {
         })
     };
     assert!(ends_after(false).unwrap() <= ELECTION_TICKS_MAX);
-    let wait_ticks = BUSY_US_MAX / TICK_US;
+    let wait_ticks = timers::us(timers::BUSY_MAX) / TICK_US;
     let ended = ends_after(true).unwrap();
     assert!(
         (wait_ticks..wait_ticks + ELECTION_TICKS_MAX).contains(&ended),

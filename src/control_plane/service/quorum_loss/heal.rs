@@ -13,7 +13,7 @@ use ringfort_cluster::heal::{
 };
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, GroupId, NodeId, ObservedClock};
+use ringfort_cluster::{timers, Epoch, GroupId, NodeId, ObservedClock};
 use ringfort_node::os::tasks::{join_all, sleep_period, spawn_local};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
@@ -26,8 +26,6 @@ use crate::service::ControlPlane;
 use crate::wire::{ControlRequest, Response};
 
 const CHECK_IN_POLL: Duration = Duration::from_millis(200);
-/// The interval between check-ins, unless the topology changes or leases are short.
-const CHECK_IN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A promise is synced to disk.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -89,7 +87,7 @@ impl ControlPlane {
                     || topology.groups.iter().any(|place| place.has_lost_replica()));
             unwanted_at = (!is_wanted).then_some(topology.epoch);
             let is_due = last_granted.is_none_or(|(at, last)| {
-                at.elapsed() >= CHECK_IN_INTERVAL
+                at.elapsed() >= timers::CHECK_IN
                     || last.follows < topology.epoch
                     || topology.has_short_leases()
             });

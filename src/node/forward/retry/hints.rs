@@ -1,7 +1,7 @@
 //! Chooses the node for a group's commands. Without a local replica, that follows the hints in the
 //! refusals of other nodes.
 
-use ringfort_cluster::{GroupId, NodeId};
+use ringfort_cluster::{timers, GroupId, NodeId};
 
 use super::{ForwardView, Forwarding, Sent};
 
@@ -10,8 +10,6 @@ const REDIRECTS_PER_TICK: u32 = 3;
 /// The workers of a node may refuse commands slightly out of order. This many ticks after a
 /// refusal, the earlier commands count as accepted.
 const REFUSAL_TICKS: u64 = 2;
-/// Commands that are still not refused this many ticks after the last refusal are in doubt.
-const UNREFUSED_TICKS: u64 = 6;
 /// For this long a leader that was replaced while it was silent is the last guess. If it stays
 /// silent, its link is down by then.
 const AVOIDED_TICKS: u64 = 60;
@@ -126,7 +124,11 @@ impl Forwarding {
         };
         let since = &mut hint.awaits_refusal_since;
         *since = is_expected.then(|| since.unwrap_or(ticks));
-        if since.take_if(|it| ticks >= *it + UNREFUSED_TICKS).is_some() && view.has_sessions() {
+        if since
+            .take_if(|it| ticks >= *it + timers::ticks(timers::REFUSALS_OVER))
+            .is_some()
+            && view.has_sessions()
+        {
             self.doubt(group, view);
         }
         is_expected

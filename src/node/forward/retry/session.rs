@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_cluster::timers;
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::acknowledge_args;
 use ringfort_protocol::replies::is_null;
@@ -14,10 +15,6 @@ use crate::forward::wire::Head;
 use crate::os::scaled;
 use crate::request::identity::{SessionRequest, SEQUENCE_MAX, SEQUENCE_PER_MS};
 
-/// A group drops a session that has not been used for this long.
-pub const SESSION_IDLE_MS: u64 = 300_000;
-/// A session is used this often while one of its commands is blocked.
-const KEEP_ALIVE_MS: u64 = SESSION_IDLE_MS / 5;
 /// Sequence numbers are consecutive until they are this far behind the wall clock.
 const SEQUENCE_LAG_MS: u64 = 1000;
 
@@ -140,7 +137,9 @@ impl Forwarding {
         };
         let due = all.filter(is_due).map(|it| (it, none_needed(it)));
         let mut due: BTreeMap<GroupId, Needed> = due.collect();
-        let kept_alive_ms = view.wall_ms().saturating_sub(KEEP_ALIVE_MS);
+        let kept_alive_ms = view
+            .wall_ms()
+            .saturating_sub(timers::ms(timers::SESSION_KEEP_ALIVE));
         for sent in self.sent.values().filter(|_| only.is_none()) {
             let group = sent.held.group();
             let is_old = |sequence| sequence / SEQUENCE_PER_MS < kept_alive_ms;

@@ -2,12 +2,11 @@
 //! left meanwhile, and an element that is popped for a closed connection is lost. Between two ticks
 //! the node reads its sockets, and so cancels these commands.
 
+use ringfort_cluster::timers;
 use ringfort_cluster::Monotonic;
 
 use super::{ForwardView, Forwarding, Held};
 
-/// A longer gap between two ticks is a stall: other nodes may have given up on this one.
-const STALL_US: u64 = 400_000;
 /// The first of them may come at once.
 const DELAY_TICKS: u64 = 2;
 
@@ -27,7 +26,8 @@ impl Stall {
     }
 
     fn is_late(&self, now: Monotonic) -> bool {
-        self.ticked_at.is_some_and(|at| now.since_us(at) > STALL_US)
+        self.ticked_at
+            .is_some_and(|at| now.since(at) > timers::STALL)
     }
 }
 

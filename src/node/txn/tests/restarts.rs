@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, GroupId, MapVersion};
+use ringfort_cluster::{timers, Epoch, GroupId, MapVersion};
 use ringfort_commands::internal::staged::StageHead;
 use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
 use ringfort_protocol::OwnedArgs;
@@ -66,7 +66,7 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
 
     restart_group_1(worker, restarted_at);
     worker.cx.active.wake_all();
-    for _ in 0..1000 / orphans::SCAN_MS {
+    for _ in 0..timers::cycles(std::time::Duration::from_secs(1)) {
         orphans::recover(worker);
         run_turns(worker, 10);
     }

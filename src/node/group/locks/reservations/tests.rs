@@ -1,11 +1,11 @@
 //! Transactions that reserve and wait at several lock tables, with their steps in any order.
 
+use ringfort_cluster::timers;
 use ringfort_cluster::GroupId;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 
 use super::*;
-use crate::group::locks::WAIT_US_MAX;
 use crate::request::target::{ReplyTo, Waiter};
 
 const NOW: Monotonic = Monotonic(0);
@@ -140,7 +140,10 @@ fn a_lock_outlasts_the_wait_at_another_group() {
     step(&mut locks, 1, "key", None);
     step(&mut locks, 1, "key", Some(Ticket(1)));
     locks.take_ready(NOW);
-    for (after_us, is_held) in [(WAIT_US_MAX, true), (WAIT_US_MAX + 2 * LOCKED_US, false)] {
+    for (after_us, is_held) in [
+        (timers::us(timers::LOCK_WAIT), true),
+        (timers::us(timers::LOCK_WAIT) + 2 * LOCKED_US, false),
+    ] {
         locks.expire(NOW.plus_us(after_us), LOCKED_US, |_, _| true);
         assert_eq!(locks.holds(id(1)), is_held);
     }
