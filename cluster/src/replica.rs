@@ -102,7 +102,7 @@ pub const MESSAGES_HELD_MAX: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Too much is uncommitted, or a write or leadership transfer is in progress. Retry soon.
-    #[error("the shard is busy")]
+    #[error("the group is busy")]
     Busy,
     /// This replica is not the leader.
     #[error("this replica does not lead the group")]

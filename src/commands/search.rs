@@ -191,7 +191,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: POSITION,
-        summary: "Returns a log index and a time that cover all acknowledged writes of a shard.",
+        summary: "Returns a log index and a time that cover all acknowledged writes of a group.",
         arity: Arity::Exact(1),
         run: Run::Leader,
         ..INTERNAL
@@ -199,7 +199,7 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: SEARCH_PART,
         complexity: "Depends on the query",
-        summary: "Runs a search on the documents of one shard.",
+        summary: "Runs a search on the documents of one group.",
         run: Run::Group,
         ..INTERNAL
     },

@@ -301,6 +301,6 @@ impl ControlPlane {
 enum GroupQueryError {
     #[error("there is no group {0}")]
     NoSuchShard(GroupId),
-    #[error("the shard's worker thread did not respond in time")]
+    #[error("the group's worker thread did not respond in time")]
     TimedOut,
 }

@@ -43,7 +43,7 @@ pub struct SnapshotMeta {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error(
-        "snapshot {} is corrupt at byte {offset}: {what}; restore the directory from a backup, or start once with --accept-data-loss to continue without this shard's data", path.display()
+        "snapshot {} is corrupt at byte {offset}: {what}; restore the directory from a backup, or start once with --accept-data-loss to continue without this group's data", path.display()
     )]
     Damaged {
         path: PathBuf,

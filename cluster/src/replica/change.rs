@@ -26,7 +26,7 @@ pub enum TransferError {
     #[error("this replica does not lead the group")]
     NotLeader,
     /// A write is in progress. Retry soon.
-    #[error("the shard is busy")]
+    #[error("the group is busy")]
     Busy,
     /// One transfer at a time.
     #[error("a leadership transfer to replica {0} is already in progress")]

@@ -295,7 +295,7 @@ pub enum ReplicaStartError {
         last: Index,
     },
     /// The membership has no voter, a duplicate member, or a member with id 0.
-    #[error("invalid shard membership: {0}")]
+    #[error("invalid group membership: {0}")]
     Membership(String),
     /// `raft` refuses the settings.
     #[error("invalid replica settings: {0}")]

@@ -256,7 +256,7 @@ fn counted_ids<D: Decoder>(decoder: &mut D) -> Result<Vec<ReplicaId>, DecodeErro
 
 fn ids<D: Decoder>(decoder: &mut D, count: u64) -> Result<Vec<ReplicaId>, DecodeError> {
     if count > MEMBERS_MAX as u64 {
-        return Err(DecodeError::Other("more members than a shard can have"));
+        return Err(DecodeError::Other("more members than a group can have"));
     }
     (0..count)
         .map(|_| u64::decode(decoder).map(ReplicaId))
@@ -385,7 +385,7 @@ pub enum ChangeError {
     #[error("this replica does not lead the group")]
     NotLeader,
     /// A write or leadership transfer is in progress, or too much is uncommitted. Retry soon.
-    #[error("the shard is busy")]
+    #[error("the group is busy")]
     Busy,
     /// The leader has not applied an entry of its own term: try again soon.
     #[error("the leader is too new to change the membership")]
@@ -400,10 +400,10 @@ pub enum ChangeError {
     #[error("no replica replacement is in progress")]
     NotJoint,
     /// The id is in use. Ids are never reused (invariant 7).
-    #[error("replica {0} belongs to the shard already")]
+    #[error("replica {0} belongs to the group already")]
     Duplicate(ReplicaId),
     /// Not a member.
-    #[error("replica {0} does not belong to the shard")]
+    #[error("replica {0} does not belong to the group")]
     Unknown(ReplicaId),
     /// Only learners are promoted and removed.
     #[error("replica {0} is not a learner: demote it first")]
@@ -412,7 +412,7 @@ pub enum ChangeError {
     #[error("replica {0} is not a voter")]
     NotVoter(ReplicaId),
     /// A leader cannot demote or remove itself.
-    #[error("replica {0} leads the shard: transfer the leadership first")]
+    #[error("replica {0} leads the group: transfer the leadership first")]
     Leader(ReplicaId),
     /// The group would have no voter left.
     #[error("replica {0} is the last voter")]
@@ -430,7 +430,7 @@ pub enum ChangeError {
     )]
     BeforeLog { matched: Index, first: Index },
     /// [`MEMBERS_MAX`].
-    #[error("a shard has at most {MEMBERS_MAX} replicas")]
+    #[error("a group has at most {MEMBERS_MAX} replicas")]
     TooMany,
     /// The same replica in both lists, or twice in one.
     #[error("replica {0} is listed twice")]

@@ -109,7 +109,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "COUNTKEYSINSLOT",
-        complexity: "O(N), N: keys in the shard of the slot",
+        complexity: "O(N), N: keys in the Raft group of the slot",
         summary: "Counts the keys of a slot on this node.",
         arity: Arity::Exact(3),
         args: &[SLOT],
@@ -135,7 +135,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "FAILOVER",
-        summary: "Not supported: each shard elects its leader automatically.",
+        summary: "Not supported: each Raft group elects its leader automatically.",
         arity: Arity::AtLeast(2),
         args: &[Arg::one_of(
             "options",
@@ -164,7 +164,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "GETKEYSINSLOT",
-        complexity: "O(N), N: keys in the shard of the slot",
+        complexity: "O(N), N: keys in the Raft group of the slot",
         summary: "Lists keys of a slot on this node.",
         arity: Arity::Exact(4),
         args: &[SLOT, Arg::int("count")],

@@ -26,7 +26,7 @@ use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandRe
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.STAGE",
-        summary: "Votes for a transaction, which commits if all its shards do.",
+        summary: "Votes for a transaction, which commits if all its groups do.",
         arity: Arity::AtLeast(3),
         semantics: VERSIONS_SINCE,
         run: Run::Databases(stage),
@@ -34,7 +34,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "RF.RESOLVE",
-        summary: "Returns a shard's vote on a transaction; if it has not voted, it never will.",
+        summary: "Returns a group's vote on a transaction; if it has not voted, it never will.",
         arity: Arity::Exact(3),
         semantics: VERSIONS_SINCE,
         run: Run::Databases(resolve),

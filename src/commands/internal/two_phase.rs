@@ -26,7 +26,7 @@ pub(super) const STEP: Command = Command {
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.LOCK",
-        summary: "Locks keys of a shard for a transaction and returns their values.",
+        summary: "Locks keys of a group for a transaction and returns their values.",
         arity: Arity::AtLeast(5),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
@@ -44,7 +44,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "RF.RELEASE",
-        summary: "Releases a transaction's locks on a shard; returns whether they were still held.",
+        summary: "Releases a transaction's locks on a group; returns whether they were still held.",
         arity: Arity::Exact(2),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
@@ -61,7 +61,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "RF.PREPARE",
-        summary: "Prepares the effects of a transaction that another shard decides.",
+        summary: "Prepares the effects of a transaction that another group decides.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(prepare),
         ..STEP
@@ -75,7 +75,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "RF.COMMIT",
-        summary: "Commits a transaction and applies its effects on this shard.",
+        summary: "Commits a transaction and applies its effects on this group.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(commit),
         ..STEP
@@ -89,7 +89,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "RF.FORGET",
-        summary: "Forgets that a transaction was committed: all shards have applied it.",
+        summary: "Forgets that a transaction was committed: all groups have applied it.",
         arity: Arity::Exact(2),
         run: Run::Databases(forget),
         ..STEP

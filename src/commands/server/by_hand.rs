@@ -27,7 +27,7 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "FAILOVER",
         since: "6.2.0",
-        summary: "Not supported: each shard elects its leader automatically.",
+        summary: "Not supported: each Raft group elects its leader automatically.",
         arity: Arity::AtLeast(1),
         run: Run::Session(failover),
         ..BY_OPERATORS
@@ -113,7 +113,7 @@ const MODULE: &[Command] = &[
 
 fn failover(_: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     Err(CommandError::new(
-        "ERR FAILOVER not allowed in cluster mode. ringfort elects shard leaders automatically; to move leadership off a node, stop it with SHUTDOWN",
+        "ERR FAILOVER not allowed in cluster mode. ringfort elects leaders automatically; to move leadership off a node, stop it with SHUTDOWN",
     ))
 }
 

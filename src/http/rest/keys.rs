@@ -234,7 +234,7 @@ impl KeyReader<'_> {
         async move {
             let reply = timeout(REPLY_LIMIT, reply).await;
             let reply =
-                reply.map_err(|_| HttpRefusal::unavailable("the key's shard did not respond"))?;
+                reply.map_err(|_| HttpRefusal::unavailable("the key's group did not respond"))?;
             match reply.strip_prefix(b"-") {
                 Some(error) if error.starts_with(b"WRONGTYPE") => Err(changed()),
                 Some(error) => Err(HttpRefusal::unavailable(

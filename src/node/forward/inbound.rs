@@ -16,7 +16,7 @@ use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
 const INVALID: &str =
-    "ERR the shard's leader cannot run the forwarded command; check that all nodes run the same version";
+    "ERR the group's leader cannot run the forwarded command; check that all nodes run the same version";
 
 /// Returns the command if it may run on this node. Otherwise answers it. `map_version` is that of
 /// the map by which it was routed.

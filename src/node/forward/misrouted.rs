@@ -16,7 +16,7 @@ use crate::request::target::{ReplyTo, Waiter};
 pub const MISROUTED: &[u8] = b"-TRYAGAIN\r\n\x01misrouted";
 
 pub const SPLIT_APART: &str =
-    "TRYAGAIN the shard was split while the command was waiting; the command was not applied";
+    "TRYAGAIN the group was divided or joined while the command was waiting; the command was not applied";
 
 /// Whether a command for `group` has to be routed again.
 #[inline]

@@ -62,16 +62,16 @@ const PROBE: u64 = 1;
 const FIRST_NUMBER: u64 = 1 << 62;
 
 const UNKNOWN: &str =
-    "UNKNOWN the shard's leader became unreachable; the command may or may not have been applied";
+    "UNKNOWN the group's leader became unreachable; the command may or may not have been applied";
 const OVERTAKEN: &str =
-    "TRYAGAIN the shard's leader became unreachable, and a later write to the key may have been applied";
+    "TRYAGAIN the group's leader became unreachable, and a later write to the key may have been applied";
 const REFUSAL_LOST: &str =
-    "TRYAGAIN the shard's leader became unreachable after a later write; the command was not applied";
+    "TRYAGAIN the group's leader became unreachable after a later write; the command was not applied";
 const NO_LEADER: &str =
-    "CLUSTERDOWN the shard has no reachable leader; the command was not applied";
+    "CLUSTERDOWN the group has no reachable leader; the command was not applied";
 const TOO_MANY: &str =
     "BUSY too many commands are waiting for other nodes; the command was not applied";
-const TOO_LARGE: &str = "ERR the command is too large to forward to the shard's leader";
+const TOO_LARGE: &str = "ERR the command is too large to forward to the group's leader";
 
 /// What the worker knows about leaders and links.
 pub trait ForwardView {

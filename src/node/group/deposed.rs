@@ -18,10 +18,10 @@ use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
 /// The reply to commands that were proposed by a leader that has since been deposed.
-pub(crate) const LEADER_LOST: &[u8] = b"-UNKNOWN the shard's leader was lost while the command was under way: it may have been applied or not\r\n";
+pub(crate) const LEADER_LOST: &[u8] = b"-UNKNOWN the group's leader was lost while the command was under way: it may have been applied or not\r\n";
 /// The reply to commands that will not be applied here, and cannot be sent elsewhere.
 pub(crate) const NOT_PROPOSED: &[u8] =
-    b"-TRYAGAIN the shard's leader has changed; the command was not applied\r\n";
+    b"-TRYAGAIN the group's leader has changed; the command was not applied\r\n";
 
 /// A replica that waits to see what becomes of the entries that it proposed as the leader.
 #[derive(Clone, Copy)]

@@ -11,7 +11,7 @@ use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
 
 /// Every group has a reply buffer, so only a small one is kept.
 const SCRATCH_BYTES_KEPT: usize = 32 << 10;
-const DIVIDED: &[u8] = b"-TRYAGAIN the shard was split while the read was waiting\r\n";
+const DIVIDED: &[u8] = b"-TRYAGAIN the group was divided while the read was waiting\r\n";
 
 impl GroupReplica {
     pub(super) fn run_reads(&mut self, turn: &InFlight, replies: &mut impl ReplySink) {

@@ -82,13 +82,13 @@ const SYMPTOMS: [(ServerError, &str, &str, &str); 4] = [
     (
         ServerError::TryAgain,
         "TRYAGAIN",
-        "shard leaders keep changing",
+        "group leaders keep changing",
         "Look for a node that is overloaded or restarts, and check the network between the nodes.",
     ),
     (
         ServerError::Unknown,
         "UNKNOWN",
-        "shard leaders are lost while commands are in flight",
+        "group leaders are lost while commands are in flight",
         "Look for a node that is overloaded or restarts, and check the network between the nodes.",
     ),
     (

@@ -237,7 +237,7 @@ fn parse_step(reply: &[u8]) -> Result<Page<'_>, String> {
     let cursor = reader.bulk().and_then(|digits| parse_cursor(digits).ok());
     match cursor.zip(reader.array()) {
         Some((cursor, count)) => Ok((cursor, reader.rest(), count)),
-        None => Err("ERR invalid SCAN reply from a shard; expected a cursor and keys".into()),
+        None => Err("ERR invalid SCAN reply from a group; expected a cursor and keys".into()),
     }
 }
 

@@ -137,7 +137,7 @@ impl PartTargets {
     }
 }
 
-pub const PARTLY_APPLIED: &[u8] = b"-UNKNOWN the command was applied in some shards but failed in others; check its keys or retry it\r\n";
+pub const PARTLY_APPLIED: &[u8] = b"-UNKNOWN the command was applied in some groups but failed in others; check its keys or retry it\r\n";
 
 /// A split command whose parts are in flight.
 pub struct Collector {
@@ -505,8 +505,8 @@ mod tests {
     fn a_partly_applied_write_is_not_reported_as_rejected() {
         let sum = || Join::Merge(Merge::Sum);
         let refused: &[u8] =
-            b"-CLUSTERDOWN nobody leads the shard at the moment; the command was not applied\r\n";
-        let unknown: &[u8] = b"-UNKNOWN the shard's leader was lost\r\n";
+            b"-CLUSTERDOWN nobody leads the group at the moment; the command was not applied\r\n";
+        let unknown: &[u8] = b"-UNKNOWN the group's leader was lost\r\n";
         let reply_to = |parts: &[&[u8]]| joined_of(sum(), true, parts);
         for parts in [[b":1\r\n", refused], [refused, b":1\r\n"]] {
             let answer = reply_to(&parts);

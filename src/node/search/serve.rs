@@ -22,9 +22,9 @@ use crate::request::target::ReplyTo;
 /// How long a search waits for this replica to reach the leader's position.
 const CATCH_UP_US_MAX: u64 = 50_000;
 
-const NO_REPLICA: &str = "the shard has moved";
+const NO_REPLICA: &str = "the group has moved";
 const LAGGING: &str = "the replica has not caught up";
-const REGROUPED: &str = "the shard is being split or joined";
+const REGROUPED: &str = "the group is being divided or joined";
 const REDEFINED: &str = "the definition of the index has not reached all nodes";
 
 /// Gets the outcome, on any thread. If it is dropped instead, the node is overloaded or stopping.

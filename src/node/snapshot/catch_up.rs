@@ -48,7 +48,7 @@ impl WantedSnapshot {
     pub fn check_useful(&self, cx: &Context) -> Result<(), &'static str> {
         let leader = self
             .leader(cx)
-            .ok_or("this node no longer leads the shard")?;
+            .ok_or("this node no longer leads the group")?;
         match leader.membership().contains(self.request.to) {
             true => Ok(()),
             false => Err("the replica was removed from the group"),

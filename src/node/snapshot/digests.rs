@@ -100,14 +100,14 @@ impl WorkerSnapshots {
     pub fn answer_digest(&mut self, cx: &mut Context, request: DigestRequest) -> DigestAnswer {
         let is_data_group = cx.reader.map.knows(request.group);
         let Some(place) = cx.held_place(request.group).filter(|_| is_data_group) else {
-            return DigestAnswer::failed("this node has no replica of the shard");
+            return DigestAnswer::failed("this node has no replica of the group");
         };
         let (group, token) = (&mut cx.groups[place], request.token);
         let is_snapshotting = self.is_running_at(place);
         let known = self.digests.by_place.get_mut(&place);
         match (request.ask, known.filter(|known| known.token == token)) {
             (DigestAsk::Mark, _) if !group.leads() => {
-                DigestAnswer::busy("this node does not lead the shard")
+                DigestAnswer::busy("this node does not lead the group")
             }
             (DigestAsk::Mark, _) => {
                 propose_mark(cx, place, token).map_or_else(DigestAnswer::busy, DigestAnswer::Marked)
@@ -143,11 +143,11 @@ impl Digests {
         is_busy: bool,
     ) -> DigestAnswer {
         if self.is_open_at(place) {
-            return DigestAnswer::busy("the shard is already being compared");
+            return DigestAnswer::busy("the group is already being compared");
         } else if is_busy {
-            return DigestAnswer::busy("a snapshot of the shard is being written");
+            return DigestAnswer::busy("a snapshot of the group is being written");
         } else if self.open() >= OPEN_MAX {
-            return DigestAnswer::busy("too many shards are being compared");
+            return DigestAnswer::busy("too many groups are being compared");
         }
         group.standing.awaited = Awaited::Mark(token);
         let comparison = Comparison {

@@ -169,7 +169,7 @@ impl WorkerSnapshots {
     pub(crate) fn interrupt(&mut self, cx: &mut Context, place: usize) {
         let was_running = self.is_running_at(place);
         self.cancel(place, &cx.shared);
-        (self.digests).cancel(place, &mut cx.groups[place], "the shard was split");
+        (self.digests).cancel(place, &mut cx.groups[place], "the group was divided");
         if was_running {
             self.queue(cx, place);
         }

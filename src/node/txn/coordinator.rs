@@ -29,7 +29,7 @@ use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
 pub(super) use locking::COPY;
 
-pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a shard of the transaction; the command may or may not have been applied\r\n";
+pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a group of the transaction; the command may or may not have been applied\r\n";
 
 /// How often a group is queried before the client is told that the outcome is unknown.
 const QUERIES_MAX: u32 = 3;

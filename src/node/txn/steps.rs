@@ -15,10 +15,10 @@ use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 
-const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
+const NOT_HERE: &str = "TRYAGAIN the group's leader has changed; the command was not applied";
 /// Not [`LOST`]: the transaction may have locked keys since the restart, and has to release them.
-const RESTARTED: &str = "TRYAGAIN the shard has restarted empty; the command was not applied";
-const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its shards is unreachable; the command was not applied";
+const RESTARTED: &str = "TRYAGAIN the group has restarted empty; the command was not applied";
+const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its groups is unreachable; the command was not applied";
 
 /// Steps with a higher [cost](super::coordinator::Coordinator::cost) are queued. All at once they
 /// could exceed what may wait for the log, or stall the worker.

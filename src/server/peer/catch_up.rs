@@ -141,7 +141,7 @@ async fn send(state: Rc<CatchUp>, wanted: WantedSnapshot, permit: SnapshotPermit
 async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, String> {
     let local = &state.local;
     let header = wanted.header(&local.worker.lock().cx);
-    let header = header.ok_or("this node no longer leads the shard")?;
+    let header = header.ok_or("this node no longer leads the group")?;
 
     let address = state.links.address(wanted.to);
     let address = address.ok_or("the node's address is unknown")?;
@@ -339,7 +339,7 @@ impl Receiving {
         let newest = self.state.receiving.borrow();
         match newest.get(&self.group) == Some(&self.number) {
             true => Ok(()),
-            false => Err("superseded by another transfer of this shard".into()),
+            false => Err("superseded by another transfer of this group".into()),
         }
     }
 }

@@ -217,7 +217,7 @@ pub static DIRECTIVES: &[Directive] = &[
     explained(&["daemonize"], &["no"], "ringfort always runs in the foreground; use systemd or another service manager"),
     explained(&["import-mode"], &["no"], "keys expire and are evicted as usual; `ringfort import` needs no special mode"),
     explained(&["loadmodule"], &[], "modules are not loaded, and their commands are missing"),
-    explained(&["min-replicas-to-write", "min-slaves-to-write"], &["0"], "every write is acknowledged by a quorum of its shard's replicas"),
+    explained(&["min-replicas-to-write", "min-slaves-to-write"], &["0"], "every write is acknowledged by a quorum of its group's replicas"),
     explained(&["rdma-port"], &["0"], "RDMA is not supported"),
     explained(&["stop-writes-on-bgsave-error"], &["yes"], "writes are refused while the log cannot be written"),
     explained(&["supervised"], &["no", "auto", "systemd"], "only systemd is notified of readiness, if the unit has Type=notify"),

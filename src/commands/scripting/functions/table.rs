@@ -54,7 +54,7 @@ pub static COMMANDS: &[Command] = &[
         since: "7.2.0",
         family: CommandFamily::Scripting,
         complexity: "O(N), N: size of the code",
-        summary: "Stores the code of a library or a script on a shard for subsequent calls.",
+        summary: "Stores the code of a library or a script on a group for subsequent calls.",
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::INTERNAL),
         run: Run::Databases(stored_code::keep_code),

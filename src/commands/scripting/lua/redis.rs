@@ -507,8 +507,9 @@ fn check_keys(
     }
     if is_scattered {
         return Err(CommandError::new(format!(
-            "ERR '{}' works on the keys of all shards, of which a script sees one: call it outside of the script",
-            command.full_name
+            "ERR '{}' works on the keys of all {}s, of which a script sees one: call it outside of the script",
+            command.full_name,
+            group_in_errors(call)
         )));
     }
     if databases.holds_all_keys() {
@@ -543,9 +544,19 @@ fn check_keys(
     match missing.first() {
         None => Ok(()),
         Some(key) => Err(CommandError::new(format!(
-            "ERR the script uses the key '{}', which lives in another shard: declare it in KEYS",
-            String::from_utf8_lossy(key)
+            "ERR the script uses the key '{}', which lives in another {}: declare it in KEYS",
+            String::from_utf8_lossy(key),
+            group_in_errors(call)
         ))),
+    }
+}
+
+/// A script can store an error's text, so that depends on the semantics version.
+fn group_in_errors(call: &Call) -> &'static str {
+    const GROUP_IN_ERRORS_SINCE: u16 = 11;
+    match call.semantics >= GROUP_IN_ERRORS_SINCE {
+        true => "Raft group",
+        false => "shard",
     }
 }
 

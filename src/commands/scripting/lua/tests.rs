@@ -373,7 +373,7 @@ fn a_key_that_may_not_be_here_is_an_error_and_not_absent() {
     };
     assert_eq!(get("here:1"), "$-1");
     assert!(get("there").starts_with(
-        "-ERR the script uses the key 'there', which lives in another shard: declare it in KEYS"
+        "-ERR the script uses the key 'there', which lives in another Raft group: declare it in KEYS"
     ));
     let mut run = |script: &str| eval(&mut group, script, &[]);
     assert!(run("return redis.call('mget','here','there')").contains("'there'"));

@@ -234,7 +234,7 @@ impl Comparison<'_> {
             why = match self.ask(node, DigestAsk::Mark).await {
                 Ok(DigestAnswer::Marked(index)) => return Ok(index),
                 Ok(DigestAnswer::Busy(reason) | DigestAnswer::Failed(reason)) | Err(reason) => {
-                    format!("cannot find the leader of the shard: {reason}")
+                    format!("cannot find the leader of the group: {reason}")
                 }
                 Ok(other) => format!("unexpected response from node {node}: {other:?}"),
             };

@@ -17,7 +17,7 @@ impl Coordinator {
     pub(super) fn sealer(&self) -> Option<usize> {
         let group = self.sealed_at?;
         let at = self.participants.iter().position(|it| it.group == group);
-        Some(at.expect("a delegated write has a key in the shard that it was sent to"))
+        Some(at.expect("a delegated write has a key in the group that it was sent to"))
     }
 
     /// The group whose locks are about to end with RF.SEAL, while the other groups keep theirs.

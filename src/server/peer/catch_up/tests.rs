@@ -341,7 +341,7 @@ fn a_transfer_ends_with_the_term_in_which_it_began() {
         assert_eq!(pace.keep(&leader.local, &wanted, 1, 1).await, Ok(()));
         wanted.request.term.0 -= 1;
         let kept = pace.keep(&leader.local, &wanted, 2, 1).await;
-        assert_eq!(kept, Err("this node no longer leads the shard"));
+        assert_eq!(kept, Err("this node no longer leads the group"));
     });
 }
 
