@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::{GroupId, SlotSet};
+use ringfort_node::capability::Capability;
 use ringfort_node::peer::{self, DialTarget, CONTROL_BYTES_MAX};
 use ringfort_node::search::serve::answer_as_replica;
 use ringfort_node::search::{CursorAnswer, CursorRequest, Outcome, ReplicaRequest, Request};
@@ -21,7 +22,7 @@ pub(crate) const OVERLOADED: &str = "too many searches are running";
 
 /// The other nodes that are up and have a replica of the group, if they can be asked.
 pub fn other_replicas(shared: &Shared, group: GroupId) -> Vec<Node> {
-    if shared.topology.semantics() < ReplicaRequest::SEMANTICS {
+    if !Capability::REPLICA_SEARCH.is_in(shared.topology.semantics()) {
         return Vec::new();
     }
     let (topology, view) = (shared.topology.current(), shared.view.current());

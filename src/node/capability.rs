@@ -1,8 +1,8 @@
-//! What the nodes of older releases cannot do. Only this module compares semantics versions: the rest of the node asks for a
+//! What the nodes of older releases cannot do. The node, its control plane and its server compare no semantics versions: they ask for a
 //! capability by its name. [Upgrade and rollback](../../docs/rollback.md) lists the version of each release.
 
 use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
-use ringfort_cluster::{meta, topology};
+use ringfort_cluster::{heal, meta, topology, SPLITS_SINCE};
 use ringfort_commands::internal::{self, exclusive, sessions, uploads};
 use ringfort_commands::scripting::{supervised, ScriptCaller};
 use ringfort_commands::transactions::{confined, guards};
@@ -127,4 +127,33 @@ impl Capability {
     pub const STREAMED_SEARCH: Self = Self::since(search::EXTENDED_SINCE);
     /// The topology has the nodes' replica ports.
     pub const REPLICA_PORTS: Self = Self::since(11);
+    /// A follower on another node answers its part of a search.
+    pub const REPLICA_SEARCH: Self = Self::since(10);
+    /// A cursor of a search remembers which keys matched when it was opened.
+    pub const CURSOR_MEMBERS: Self = Self::since(ringfort_search::format::MEMBERS_SINCE);
+
+    // The control plane.
+
+    /// Nodes check in with the meta leader, and hold node leases.
+    pub const NODE_LEASES: Self = Self::since(heal::HEAL_SEMANTICS as u16);
+    /// The meta leader tells the time.
+    pub const CLOCK_READINGS: Self = Self::since(3);
+    /// Nodes answer the requests of the dashboard.
+    pub const DASHBOARD: Self = Self::since(3);
+    /// Nodes report the figures and the keys of their caches.
+    pub const CACHE_FIGURES: Self = Self::since(8);
+    /// Nodes serve a health report.
+    pub const HEALTH_REPORTS: Self = Self::since(8);
+    /// Shards can be split, and nodes sample their requests for that.
+    pub const SHARD_SPLITS: Self = Self::since(SPLITS_SINCE);
+    /// A node's report has its clients' traffic.
+    pub const TRAFFIC_REPORTS: Self = Self::since(ringfort_controller::LEADER_POLICY_SINCE as u16);
+    /// A node's report has the sizes and loads of its groups.
+    pub const USAGE_REPORTS: Self = Self::since(ringfort_controller::USAGE_SINCE as u16);
+    /// A node's report may list only the groups that have changed.
+    pub const DELTA_REPORTS: Self = Self::since(ringfort_controller::DELTAS_SINCE as u16);
+    /// A change of metadata leaves a receipt, so that it can be retried.
+    pub const RECEIPTS: Self = Self::since(topology::RECEIPTS_SINCE as u16);
+    /// Nodes confirm the log positions of their groups.
+    pub const POSITIONS: Self = Self::since(11);
 }

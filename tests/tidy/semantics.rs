@@ -54,10 +54,14 @@ fn one_module_of_the_node_compares_versions() {
         let line = line.replace(['(', ')'], "");
         let operators = ["<", ">", "<=", ">=", "==", "!="];
         line.contains("_SINCE")
-            || (operators.iter()).any(|it| line.contains(&format!("semantics {it} ")))
+            || (operators.iter())
+                .any(|it| line.replace("()", "").contains(&format!("semantics {it} ")))
     };
     let (tree, mut complaints) = (SourceTree::read(), Vec::new());
-    let is_checked = |path: &str| path.starts_with("src/node/") && path != "src/node/capability.rs";
+    let is_checked = |path: &str| {
+        let crates = ["src/node/", "src/control_plane/", "src/server/"];
+        crates.iter().any(|it| path.starts_with(it)) && path != "src/node/capability.rs"
+    };
     for source in tree
         .sources
         .iter()

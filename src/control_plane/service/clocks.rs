@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::{Monotonic, NodeId, Term};
 use ringfort_controller::{ClockReading, Controller, CLOCKS_MIN};
+use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::{sleep_period, spawn_local};
 use ringfort_node::raft::meta;
 use ringfort_node::{measure_wall_clock, wall_clock_us};
@@ -23,8 +24,6 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 const FIRST_TIMEOUT: Duration = Duration::from_millis(1500);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(700);
-/// The first semantics version that supports the clock request.
-const SUPPORTED_SINCE: u32 = 3;
 
 /// This node's offset from a meta leader's clock.
 struct Measurement {
@@ -56,7 +55,8 @@ impl ControlPlane {
         let (check, mut last) = (&self.shared.clock_check, None);
         let topology = self.topology();
         check.set_pending(
-            topology.nodes.len() >= CLOCKS_MIN && topology.semantics >= SUPPORTED_SINCE,
+            topology.nodes.len() >= CLOCKS_MIN
+                && Capability::CLOCK_READINGS.is_in(topology.semantics),
         );
         drop(topology);
         let shared = self.shared.clone();
@@ -109,7 +109,7 @@ impl ControlPlane {
     async fn compare_with_leader(&self, last: &mut Option<Measurement>, wall_ahead_ms: i64) {
         let topology = self.topology();
         let leader = self.leader().and_then(|id| topology.nodes.get(&id));
-        let leader = leader.filter(|leader| leader.semantics >= SUPPORTED_SINCE);
+        let leader = leader.filter(|leader| Capability::CLOCK_READINGS.is_in(leader.semantics));
         let Some(leader) = leader.map(|leader| leader.id) else {
             return;
         };

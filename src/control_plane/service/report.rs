@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
-use ringfort_controller::{
-    NodeReport, ReportLists, DELTAS_SINCE, LEADER_POLICY_SINCE, USAGE_SINCE,
-};
+use ringfort_controller::{NodeReport, ReportLists};
+use ringfort_node::capability::Capability;
 
 use super::rpc::{encode, CallError};
 use super::ControlPlane;
@@ -68,8 +67,9 @@ impl ControlPlane {
     async fn send_report(&self, reporter: &mut Reporter) {
         let report = self.own_report();
         let semantics = self.topology().semantics;
-        let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
-        let usage = (semantics >= USAGE_SINCE).then(|| self.usage.borrow().clone());
+        let traffic = (Capability::TRAFFIC_REPORTS.is_in(semantics)).then(|| self.traffic.get());
+        let usage =
+            (Capability::USAGE_REPORTS.is_in(semantics)).then(|| self.usage.borrow().clone());
         if self.is_leader() {
             if self.has_meta_lease() {
                 self.note_accepted();
@@ -118,7 +118,8 @@ impl ControlPlane {
         whole: &ControlRequest,
         reporter: &mut Reporter,
     ) -> Result<Response, CallError> {
-        let may_shorten = self.topology().semantics >= DELTAS_SINCE && self.leader() == Some(node);
+        let may_shorten = Capability::DELTA_REPORTS.is_in(self.topology().semantics)
+            && self.leader() == Some(node);
         let mut last = reporter.last.take().filter(|last| last.leader == node);
         loop {
             let mut request = whole.clone();

@@ -3,8 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ringfort_cluster::{ShardId, SPLITS_SINCE};
+use ringfort_cluster::ShardId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SampledKey};
+use ringfort_node::capability::Capability;
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
@@ -28,7 +29,7 @@ impl ControlPlane {
         let mut keys = self.sample_own_requests(slots.clone()).await;
         let slots = (*slots.start(), *slots.end());
         let request = OperatorRequest::SampleRequests { slots };
-        let answers = self.broadcast(request, SPLITS_SINCE.into(), REQUESTS_TIMEOUT);
+        let answers = self.broadcast(request, Capability::SHARD_SPLITS, REQUESTS_TIMEOUT);
         for (node, answer) in answers.await {
             match answer {
                 Ok(OperatorAnswer::Sample(more)) => keys.extend(more),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use ringfort_cluster::topology::MASTERS_SINCE;
 use ringfort_cluster::{NodeId, Topology};
+use ringfort_node::capability::Capability;
 use ringfort_node::membership::view;
 use ringfort_node::monotonic_clock;
 use ringfort_node::notify::on_slot_map_change;
@@ -32,7 +32,8 @@ impl ControlPlane {
         self.shared.links.set_down(&down);
         let mut next = view::of_topology(&topology, &leaders, self.me(), &down, &unfit);
         let (shown, due) = (self.shared.view.current(), self.slot_map_changes_at.take());
-        let is_change = topology.semantics >= MASTERS_SINCE.into() && !next.has_masters_of(&shown);
+        let is_change =
+            Capability::SLOT_MASTERS.is_in(topology.semantics) && !next.has_masters_of(&shown);
         if is_change && due.is_none_or(|it| Instant::now() < it) {
             self.slot_map_changes_at
                 .set(due.or(Some(Instant::now() + SWITCH_DELAY)));

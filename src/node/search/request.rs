@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::capability::Capability;
 use bincode::config::{standard, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
 use ringfort_cluster::{GroupId, SlotSet};
@@ -78,14 +79,11 @@ pub struct ReplicaRequest {
 }
 
 impl ReplicaRequest {
-    /// Nodes know this request from this semantics version on.
-    pub const SEMANTICS: u16 = 10;
-
     pub fn new(request: &Request, group: GroupId, slots: SlotSet) -> Self {
         Self {
             group,
             database: request.database,
-            wire: WireRequest::encode(request, slots, Self::SEMANTICS),
+            wire: WireRequest::encode(request, slots, Capability::REPLICA_SEARCH.semantics()),
         }
     }
 }

@@ -21,11 +21,7 @@ impl ControlPlane {
     pub(super) async fn run_on_other_nodes(&self, command: &[Packed]) -> OperatorAnswer {
         let command = command.to_vec();
         let request = OperatorRequest::NodeClients { command };
-        let answers = self.broadcast(
-            request,
-            Capability::CLUSTER_VALUES.semantics().into(),
-            NODE_TIMEOUT,
-        );
+        let answers = self.broadcast(request, Capability::CLUSTER_VALUES, NODE_TIMEOUT);
         let replies = answers.await.into_iter().map(|(node, answer)| {
             let reply = answer.and_then(|answer| match answer {
                 OperatorAnswer::NodeClients(reply) => Ok(reply),

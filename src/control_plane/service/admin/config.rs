@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use ringfort_cluster::meta::PAIRS_SINCE;
 use ringfort_cluster::topology::REPLICAS_MAX;
 use ringfort_cluster::Epoch;
 use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
@@ -30,11 +29,7 @@ impl ControlPlane {
                 false => find_live(pattern).map_err(not_found)?.name,
             };
         let request = OperatorRequest::NodeSettings;
-        let answers = self.broadcast(
-            request,
-            Capability::CLUSTER_VALUES.semantics().into(),
-            NODE_TIMEOUT,
-        );
+        let answers = self.broadcast(request, Capability::CLUSTER_VALUES, NODE_TIMEOUT);
         let others = (answers.await.into_iter()).map(|(node, answer)| match answer {
             Ok(OperatorAnswer::NodeSettings(settings)) => (node, Some(settings)),
             _ => (node, None),
@@ -80,7 +75,7 @@ impl ControlPlane {
             .filter(|it| (1..=REPLICAS_MAX).contains(it));
         let count = count
             .ok_or_else(|| invalid(format!("setting 'replicas' must be 1 to {REPLICAS_MAX}")))?;
-        if self.topology().semantics < PAIRS_SINCE {
+        if !Capability::PAIRS.is_in(self.topology().semantics) {
             return Err(conflict(
                 "the number of replicas can be changed only when all nodes run this version",
             ));

@@ -3,20 +3,23 @@
 use std::time::Duration;
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, PositionsView};
+use ringfort_node::capability::Capability;
 use ringfort_node::Worker;
 
 use crate::service::ControlPlane;
 
-/// The first semantics version whose nodes confirm their positions.
-const POSITIONS_SINCE: u32 = 11;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlPlane {
     pub(super) async fn positions(&self) -> PositionsView {
-        if self.topology().semantics < POSITIONS_SINCE {
+        if !Capability::POSITIONS.is_in(self.topology().semantics) {
             return PositionsView::default();
         }
-        let others = self.broadcast(OperatorRequest::NodePositions, POSITIONS_SINCE, TIMEOUT);
+        let others = self.broadcast(
+            OperatorRequest::NodePositions,
+            Capability::POSITIONS,
+            TIMEOUT,
+        );
         let (mut all, others) = tokio::join!(self.own_positions(), others);
         for (_, answer) in others {
             if let Ok(OperatorAnswer::Positions(theirs)) = answer {

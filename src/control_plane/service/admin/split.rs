@@ -5,9 +5,10 @@ use std::time::Duration;
 use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot::SplitError;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{ShardId, Slot, Split, SLOTS, SPLITS_SINCE};
+use ringfort_cluster::{ShardId, Slot, Split, SLOTS};
 use ringfort_controller::{middle_slot, Skew};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SplitView};
+use ringfort_node::capability::Capability;
 use tokio::time::{sleep, Instant};
 
 use super::{conflict, find_shard, invalid, unknown_outcome, OperatorResult};
@@ -24,7 +25,7 @@ const SAMPLED_BYTES_MIN: u64 = 1 << 20;
 impl ControlPlane {
     /// Runs on the node that received the request, which then routes by the new slot map.
     pub(super) async fn split(&self, shard: u32, at: Option<u16>) -> OperatorResult {
-        let supports = |semantics: u32| semantics >= u32::from(SPLITS_SINCE);
+        let supports = |semantics: u32| Capability::SHARD_SPLITS.is_in(semantics);
         let topology = self.topology();
         if !topology.nodes.values().all(|node| supports(node.semantics)) {
             return Err(conflict(MetaError::SplitsUnsupported.to_string()));

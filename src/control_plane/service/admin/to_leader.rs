@@ -6,9 +6,10 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use ringfort_cluster::topology::{ChangeId, RECEIPTS_SINCE};
+use ringfort_cluster::topology::ChangeId;
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Refusal};
+use ringfort_node::capability::Capability;
 use ringfort_node::monotonic_clock;
 use tokio::time::{sleep, Instant};
 
@@ -88,13 +89,15 @@ impl ControlPlane {
 
     fn first_attempt(&self, request: &OperatorRequest) -> Option<Attempt> {
         let topology = self.topology();
-        (leaves_receipt(request) && topology.semantics >= RECEIPTS_SINCE).then(|| Attempt {
-            id: ChangeId {
-                // Every `RandomState` has its own keys.
-                number: RandomState::new().hash_one(self.me()),
-                after: topology.epoch,
-            },
-            is_repeat: false,
+        (leaves_receipt(request) && Capability::RECEIPTS.is_in(topology.semantics)).then(|| {
+            Attempt {
+                id: ChangeId {
+                    // Every `RandomState` has its own keys.
+                    number: RandomState::new().hash_one(self.me()),
+                    after: topology.epoch,
+                },
+                is_repeat: false,
+            }
         })
     }
 

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::heal::meta::{self, MetaVerdict};
-use ringfort_cluster::heal::{
-    CheckIn, HealAnswer, HealRequest, MetaStatus, ResetPolicy, HEAL_SEMANTICS,
-};
+use ringfort_cluster::heal::{CheckIn, HealAnswer, HealRequest, MetaStatus, ResetPolicy};
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{timers, Epoch, GroupId, NodeId, ObservedClock};
+use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::{join_all, sleep_period, spawn_local};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
@@ -91,7 +90,7 @@ impl ControlPlane {
                     || last.follows < topology.epoch
                     || topology.has_short_leases()
             });
-            if !is_wanted || !is_due || topology.semantics < HEAL_SEMANTICS {
+            if !is_wanted || !is_due || !Capability::NODE_LEASES.is_in(topology.semantics) {
                 continue;
             }
             let mut check_in = self.own_check_in().await;

@@ -6,14 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfort_node::api::{DashboardView, NodeActivity, OperatorAnswer, OperatorRequest};
+use ringfort_node::capability::Capability;
 use tokio::sync::Notify;
 use tokio::time::{timeout, Instant};
 
 use crate::service::admin::OperatorResult;
 use crate::service::ControlPlane;
 
-/// The first semantics version that supports the dashboard and activity requests.
-const SUPPORTED_SINCE: u32 = 3;
 /// Older activity is refreshed in the background.
 const REFRESH_AFTER: Duration = Duration::from_secs(3);
 /// With older activity, a request waits for the refresh, up to `REFRESH_WAIT`.
@@ -50,7 +49,7 @@ impl ControlPlane {
     pub(crate) async fn dashboard(&self) -> OperatorAnswer {
         let topology = self.topology();
         let leader = self.leader().and_then(|id| topology.nodes.get(&id));
-        if leader.is_none_or(|leader| leader.semantics >= SUPPORTED_SINCE) {
+        if leader.is_none_or(|leader| Capability::DASHBOARD.is_in(leader.semantics)) {
             return self.ask_leader(&OperatorRequest::Dashboard).await;
         }
         // An older leader can provide everything but the activity.
@@ -94,7 +93,11 @@ impl ControlPlane {
         loop {
             self.activity.wanted.notified().await;
             let mut nodes = vec![self.own_activity().await];
-            let answers = self.broadcast(OperatorRequest::Activity, SUPPORTED_SINCE, NODE_TIMEOUT);
+            let answers = self.broadcast(
+                OperatorRequest::Activity,
+                Capability::DASHBOARD,
+                NODE_TIMEOUT,
+            );
             for (node, answer) in answers.await {
                 match answer {
                     Ok(OperatorAnswer::Activity(activity)) => nodes.push(activity),

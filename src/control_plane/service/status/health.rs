@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use ringfort_cluster::topology::Node;
 use ringfort_node::api::HealthReport;
+use ringfort_node::capability::Capability;
 use ringfort_node::health::{health_report, HealthMonitor};
 use ringfort_node::os::tasks::{join_bounded, sleep_period};
 use ringfort_node::peer::{fetch_health, DialTarget, ProbeError};
 use ringfort_node::Shared;
 use tokio::time::{sleep, Instant};
 
-/// The first semantics version whose nodes serve a health report.
-pub(super) const HEALTH_SINCE: u32 = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A node with a critical problem compares itself with this many others, this often.
 const COMPARED_NODES_MAX: usize = 8;
@@ -101,7 +100,11 @@ async fn probe(shared: &Shared, node: &Node) -> HealthProbe {
     let view = shared.view.current();
     let known = view.node(node.id.to_string().as_bytes());
     let is_up = known.is_some_and(|known| known.is_up) && shared.links.has(node.id);
-    let Some(home) = shared.home.get().filter(|_| node.semantics >= HEALTH_SINCE) else {
+    let Some(home) = shared
+        .home
+        .get()
+        .filter(|_| Capability::HEALTH_REPORTS.is_in(node.semantics))
+    else {
         return HealthProbe::NoReport { is_up };
     };
     let target = DialTarget {

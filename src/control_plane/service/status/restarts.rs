@@ -3,8 +3,9 @@
 
 use ringfort_cluster::topology::Node;
 use ringfort_node::api::{ClusterView, NodeState};
+use ringfort_node::capability::Capability;
 
-use super::health::{HealthProbe, HEALTH_SINCE};
+use super::health::HealthProbe;
 use crate::service::admin::names::display_name;
 
 /// For this long after a process has ended, the leaders of its groups may report it as in sync.
@@ -21,7 +22,9 @@ pub(super) fn find(probes: &[(Node, HealthProbe)], view: &ClusterView) -> Vec<(S
         let id = node.id.to_string();
         up.clone().find(|it| it.id == id)?;
         let state = match probe {
-            HealthProbe::NoReport { .. } if node.semantics < HEALTH_SINCE => return None,
+            HealthProbe::NoReport { .. } if !Capability::HEALTH_REPORTS.is_in(node.semantics) => {
+                return None
+            }
             HealthProbe::NoReport { .. } => "is starting",
             HealthProbe::Failed(_) => "does not respond",
             HealthProbe::Report(report) if !report.is_serving => "is starting or stopping",

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_control_plane::replica_search;
+use ringfort_node::capability::Capability;
 use ringfort_node::{steady_clock, CommandError};
 use ringfort_protocol::Reply;
-use ringfort_search::format::{EXTENDED_SINCE, MEMBERS_SINCE};
 use ringfort_search::{
     CursorAnswer, CursorCall, CursorOwner, CursorPage, CursorRequest, Members, Pass, Query, Result,
     Table, CROWDED, TIMED_OUT, TOO_LARGE,
@@ -23,8 +23,8 @@ impl Search<'_> {
     /// Returns the reply with the first page.
     pub(super) async fn open_cursor(&self, table: Table) -> Result<Vec<u8>> {
         let (shared, owner) = (self.local.shared.clone(), self.owner(1));
-        let member_bytes =
-            (table.member_bytes()).filter(|_| shared.topology.semantics() >= MEMBERS_SINCE);
+        let member_bytes = (table.member_bytes())
+            .filter(|_| Capability::CURSOR_MEMBERS.is_in(shared.topology.semantics()));
         let members = match member_bytes {
             Some(bytes) => self.members(&table.query, bytes).await?,
             None => None,
@@ -188,7 +188,7 @@ impl Search<'_> {
                     })
                     .await?,
                 )
-            } else if shared.topology.semantics() >= EXTENDED_SINCE {
+            } else if Capability::STREAMED_SEARCH.is_in(shared.topology.semantics()) {
                 replica_search::ask_cursor(shared, node, request, self.deadline(None)).await
             } else {
                 continue;

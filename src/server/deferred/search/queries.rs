@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use ringfort_node::capability::Capability;
 use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_protocol::Reply;
-use ringfort_search::format::EXTENDED_SINCE;
 use ringfort_search::{
     Account, Budget, Definition, Part, Pass, Query, Result, Statistics, Table, CROWDED,
 };
@@ -89,7 +89,7 @@ impl Search<'_> {
 
     /// The result of this pass, or of one that needs less memory.
     pub(super) async fn find(&self, query: &Arc<Query>, mut pass: Pass) -> Result<Table> {
-        if self.local.shared.topology.semantics() < EXTENDED_SINCE {
+        if !Capability::STREAMED_SEARCH.is_in(self.local.shared.topology.semantics()) {
             pass = Pass::Unreduced;
         }
         loop {
