@@ -1,4 +1,4 @@
-//! The only module that calls the `bincode` encoder and decoder. Every encoded value starts with a version byte, so
+//! Wraps the `bincode` encoder and decoder. Every encoded value starts with a version byte, so
 //! that the encoding can be replaced. Decoding is bounded and never panics.
 //!
 //! Integers are fixed-width and little-endian, so a value without collections always has the same length.

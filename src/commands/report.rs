@@ -43,6 +43,8 @@ pub struct InfoReport {
     /// Databases that were read or had keys evicted, ascending.
     pub database_counts: Vec<(u16, DatabaseCounts)>,
     pub workers: Vec<WorkerReport>,
+    /// The name of each path through the node, and the commands that have taken it.
+    pub paths: Vec<(&'static str, u64)>,
     pub moves: MovesReport,
     pub clock: ClockReport,
     pub pubsub: PubSubReport,

@@ -219,6 +219,11 @@ impl Host for FakeHost {
         self.order(format!("active expire {on}"));
     }
 
+    fn set_shortcut(&self, name: &[u8], on: bool) -> bool {
+        self.order(format!("{} {on}", name.escape_ascii()));
+        true
+    }
+
     fn change_replication_id(&self) {
         self.order("change replication id");
     }

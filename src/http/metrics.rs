@@ -98,6 +98,7 @@ impl Collector for Page {
         self.encode_memory_limits(&mut page)?;
         self.encode_budgets(&mut page)?;
         self.encode_commands(&mut page)?;
+        self.encode_paths(&mut page)?;
         self.encode_databases(&mut page)?;
         self.encode_database_caches(&mut page)?;
         self.encode_console(&mut page)?;
@@ -194,6 +195,13 @@ impl Page {
             help,
             budgets,
         )
+    }
+
+    fn encode_paths(&self, page: &mut Writer) -> fmt::Result {
+        let paths = self.report.paths.iter();
+        let counts = paths.map(|(name, count)| ([("path", name.to_string())], *count as f64));
+        let help = "Commands that have taken a path through this node; one can take several";
+        page.family("ringfort_command_paths", MetricKind::Counter, help, counts)
     }
 
     fn encode_commands(&self, page: &mut Writer) -> fmt::Result {

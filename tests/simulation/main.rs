@@ -36,6 +36,7 @@ mod users;
 use bugs::Bug;
 use campaign::{Kind, Runner, Summary};
 use plan::Fault;
+use ringfort_node::metrics::paths::Path;
 
 /// Seeds of an ordinary test run.
 const SEEDS: u64 = 100;
@@ -112,8 +113,6 @@ const MUST_HAPPEN: &[&str] = &[
     "Division",
     "GroupJoin",
     "reused places",
-    "MGETs merged",
-    "reads batched",
     "MGETs batched",
     "batched reads withdrawn",
     "keys listed by slot map",
@@ -194,7 +193,10 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
     let kind = chosen_bugs().map_or(Kind::Ordinary, |bugs| Kind::With(bugs[0]));
     if let Some(summary) = run_seeds(kind, SEEDS, "scripts/sim.sh 1") {
         let faults = Fault::DRAWN.iter().map(|fault| format!("{fault:?}"));
-        for name in faults.chain(MUST_HAPPEN.iter().map(|it| it.to_string())) {
+        // A simulated node always has peers.
+        let paths = Path::ALL.iter().filter(|it| **it != Path::UnpackedExec);
+        let names = MUST_HAPPEN.iter().copied().chain(paths.map(|it| it.name()));
+        for name in faults.chain(names.map(String::from)) {
             assert!(summary.totals.get(&name) > Some(&0), "{name}: none");
         }
     }

@@ -105,6 +105,10 @@ impl SimNode {
         system.forces_two_phase_commit.set(is_forced);
         system.ages_groups.set(context.plan.ages_groups);
         system.sends_in_parts.set(context.plan.sends_in_parts);
+        if context.plan.drops_shortcuts {
+            let bits = context.rng.next_u64();
+            system.disabled_shortcuts.set((bits & bits >> 32) as u32);
+        }
         context.probe.state().logs.remove(&machine);
         self.process = Some(Process::start(machine, system, self.clock, flags));
     }

@@ -164,6 +164,8 @@ pub struct Plan {
     pub ages_groups: bool,
     /// Most writes are uploaded in parts, and most entries are sent in fragments.
     pub sends_in_parts: bool,
+    /// Each process starts without a random quarter of the shortcuts, which must not change any result.
+    pub drops_shortcuts: bool,
     /// String keys that are checked for linearizability.
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
@@ -345,6 +347,7 @@ impl Plan {
             sharing: Sharing::Never,
             ages_groups: false,
             sends_in_parts: false,
+            drops_shortcuts: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             replicas: VOTERS,
@@ -384,6 +387,7 @@ impl Plan {
             plan.draw_accidents();
             plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
                 || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
+            plan.drops_shortcuts = SimRng::new(seed ^ 0x5C07).one_in(5);
         }
         if bug.is_none_or(Bug::needs_rude_clients_or_slow_scripts) {
             plan.draw_mishaps(&mut SimRng::new(seed ^ 0x2DE0));
@@ -663,6 +667,7 @@ impl Plan {
             changes_replicas: false,
             ages_groups: false,
             sends_in_parts: false,
+            drops_shortcuts: false,
             faults: Vec::new(),
             founders: VOTERS,
             spares: 1,

@@ -118,6 +118,9 @@ pub trait Host {
     /// Enables or disables active expiry, which removes expired keys before they are accessed.
     fn set_active_expire(&self, on: bool);
 
+    /// Enables or disables a shortcut of the request path. Returns false if there is none of this name.
+    fn set_shortcut(&self, name: &[u8], on: bool) -> bool;
+
     /// Generates a new `master_replid`.
     fn change_replication_id(&self);
 

@@ -375,11 +375,12 @@ impl<'a> PreparedStep<'a> {
         let mut spans = vec![(0, 0); EFFECTS_AT];
         let mut at = 0;
         while let Some(len) = bytes.get(at..).and_then(|rest| rest.first_chunk()) {
-            let end = at + 4 + u32::from_le_bytes(*len) as usize;
+            let start = at + WORD_LENGTH_BYTES;
+            let end = start + u32::from_le_bytes(*len) as usize;
             if end > bytes.len() {
                 break;
             }
-            spans.push((at as u32 + 4, end as u32));
+            spans.push((start as u32, end as u32));
             at = end;
         }
         Self { bytes, spans }

@@ -43,6 +43,14 @@ fn set_active_expire(host: &dyn Host, call: &Call, reply: &mut Reply) -> Command
     Ok(())
 }
 
+fn shortcut(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
+    if !host.set_shortcut(call.arg(2), call.int(3)? != 0) {
+        return Err(CommandError::new("ERR no such shortcut"));
+    }
+    reply.ok();
+    Ok(())
+}
+
 fn change_repl_id(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     host.change_replication_id();
     reply.ok();

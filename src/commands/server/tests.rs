@@ -484,6 +484,7 @@ fn debug_orders_reach_the_node() {
         "DEBUG SLEEP -1",
         "DEBUG SLEEP inf",
         "DEBUG SET-ACTIVE-EXPIRE 0",
+        "DEBUG SHORTCUT local_read 0",
         "DEBUG CHANGE-REPL-ID",
         "DEBUG QUICKLIST-PACKED-THRESHOLD 100b",
         "DEBUG LOG hello",
@@ -494,7 +495,11 @@ fn debug_orders_reach_the_node() {
     assert_eq!(connection.orders()[..4], asleep);
     assert_eq!(
         connection.orders()[4..],
-        ["active expire false", "change replication id"]
+        [
+            "active expire false",
+            "local_read false",
+            "change replication id"
+        ]
     );
     assert_eq!(connection.run("DEBUG STRINGMATCH-LEN a* abc"), ":1");
     assert_eq!(connection.run("DEBUG STRINGMATCH-LEN b* abc"), ":0");

@@ -13,6 +13,7 @@ use super::wire::{self, Kind, ReadHead};
 use super::{route, BatchHost};
 use crate::context::Context;
 use crate::group::KeyToRead;
+use crate::metrics::paths::Path;
 use crate::multikey::joined::ONE_ELEMENT;
 use crate::multikey::many_keys::{prefetch, KeyLookup, LocalKeys};
 use crate::multikey::merged_reads::MergedReads;
@@ -194,7 +195,9 @@ impl Mgets {
         }
         pending.missing -= 1;
         if pending.missing == 0 {
-            crate::os::reached("MGETs batched", pending.reads.is_some().into());
+            let reads = pending.reads.as_ref().map_or(0, |it| it.targets.len());
+            cx.io.stats.count_path(Path::BatchedRead, reads);
+            crate::os::reached("MGETs batched", reads);
             self.credit.count(true);
             self.pending.remove(number as usize).answer(cx);
         }

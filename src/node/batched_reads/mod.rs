@@ -21,12 +21,13 @@ use ringfort_store::Rng;
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::forward::ForwardHost;
-use crate::multikey::merged_reads::MERGED_KEYS_MAX;
+use crate::metrics::paths::Path;
 use crate::multikey::MultiKeyHost;
 use crate::os::reached;
 use crate::peer::Channel;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
+use crate::reply::sequencer::MERGED_KEYS_MAX;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
@@ -67,13 +68,13 @@ pub(crate) struct BatchedReads {
 }
 
 /// Batches a command with one key of this worker, if it can. Otherwise withdraws what that command must not overtake, and returns false.
-/// `keeps_order`: the connection records the slots of its commands.
+/// `is_sequenced`: the connection records the slots of its commands.
 #[inline(never)]
 pub(crate) fn take(
     host: &mut impl BatchHost,
     call: &ClientCall,
     prepared: &PreparedCommand,
-    keeps_order: bool,
+    is_sequenced: bool,
 ) -> bool {
     let (invocation, conn, slot) = (&call.invocation, call.conn, prepared.slot);
     let (command, place, (this, cx)) = (
@@ -81,26 +82,29 @@ pub(crate) fn take(
         usize::from(prepared.group_place),
         host.batched_reads(),
     );
+    let (order, at) = (cx.order(), cx.io.outbox(conn).replies());
     let is_eligible = command.reads_named_keys
         && command.is_simple
-        && keeps_order
+        && is_sequenced
         && !cx.groups[place].standing.is_held
         && this.admits(cx, invocation, 1)
         && wire::fits(&invocation.args)
-        && cx.io.outbox(conn).may_batch(slot);
+        && cx.io.outbox(conn).sequencer.may_batch(order, at, slot);
     let database = invocation.database;
     let Some(node) = is_eligible
         .then(|| route(host, place, database, &invocation.args))
         .flatten()
     else {
-        if host.cx_mut().io.outbox(conn).has_batched(Some(slot)) && !planted!(BatchedReadOvertaken)
-        {
+        let sequencer = &host.cx_mut().io.outbox(conn).sequencer;
+        if sequencer.has_batched(at, Some(slot)) && !planted!(BatchedReadOvertaken) {
             withdraw(host, conn.key(), |it| it == slot);
         }
         return false;
     };
     let (this, cx) = host.batched_reads();
-    let seq = cx.io.outbox(conn).reserve_batched(slot, call.wanted);
+    let outbox = cx.io.outbox(conn);
+    let seq = outbox.reserve(call.wanted);
+    outbox.sequencer.note_batched(outbox.replies(), seq, slot);
     let asker = Asker::Client {
         conn: conn.key(),
         seq,
@@ -132,19 +136,16 @@ pub(crate) fn make_way(
     command: &Registered,
     args: &Args,
 ) {
-    let Some(outbox) = host
-        .cx()
-        .io
-        .outbox_of(conn)
-        .filter(|it| it.has_batched(None))
-    else {
+    let outbox = host.cx().io.outbox_of(conn);
+    let has_batched = |slot| outbox.is_some_and(|it| it.sequencer.has_batched(it.replies(), slot));
+    if !has_batched(None) {
         return;
-    };
+    }
     let names_its_keys = command.is_simple || matches!(command.command.spread, Spread::ByKey(_));
     let mut may_overtake = !names_its_keys || args.len() > MERGED_KEYS_MAX;
     if !may_overtake {
         for_each_key(command.command, args, |at, _| {
-            may_overtake |= outbox.has_batched(Some(slot_of(args.at(at)).0))
+            may_overtake |= has_batched(Some(slot_of(args.at(at)).0))
         });
     }
     if may_overtake {
@@ -174,11 +175,11 @@ fn send_withdrawn(host: &mut impl BatchHost) {
         std::mem::take(&mut this.mgets.refused),
     );
     reached("batched reads withdrawn", commands.len() + mgets.len());
-    let was_held = std::mem::replace(&mut cx.turn.is_held, true);
-    commands.iter().for_each(|it| host.run_forwarded(it));
-    mgets.into_iter().for_each(|it| it.send_to_leaders(host));
-    let cx = host.cx_mut();
-    (cx.turn.is_held, cx.flush_wanted) = (was_held, true);
+    cx.flush_wanted = true;
+    host.within_turn(|host| {
+        commands.iter().for_each(|it| host.run_forwarded(it));
+        mgets.into_iter().for_each(|it| it.send_to_leaders(host));
+    });
 }
 
 /// The node for a read of the group at `place`. The read also serves as a probe for a better one.
@@ -356,8 +357,7 @@ impl BatchedReads {
         self.batches.bytes + self.batches.expected_bytes(self.batches.reads + reads)
             < self.bytes_max
             && !call.caller.untouched
-            && !cx.io.is_one_group
-            && !cx.is_order_strict()
+            && cx.allows(Path::BatchedRead)
     }
 
     /// The caller must then call [`send_withdrawn`]. `select` must not leave behind a later read of a connection's slot.
@@ -383,7 +383,9 @@ impl BatchedReads {
                                 (conn, seq),
                             ));
                             wire::mark_withdrawn(&mut batch.request, read.at as usize);
-                            cx.io.note_withdrawn(conn, seq, slot);
+                            if let Some(outbox) = cx.io.outbox_if_open(conn) {
+                                outbox.sequencer.note_withdrawn(seq, slot);
+                            }
                         }
                     }
                 }
@@ -433,7 +435,7 @@ impl BatchedReads {
                 cx.io.finish_read(&command, WaitingReply::copy_of(reply), answer.number);
             }
             (Asker::Client { conn, seq, command, .. }, Some(reply)) => {
-                reached("reads batched", 1);
+                cx.count(Path::BatchedRead);
                 cx.io.stats.called_often(command.into(), 1, answer.number);
                 cx.io.fill(conn, seq, reply);
             }

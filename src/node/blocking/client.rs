@@ -13,12 +13,12 @@ use super::{Blocking, BlockingHost};
 use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::multikey::copy_run::CopyRun;
-use crate::multikey::scratch;
-use crate::multikey::spread::{send_parts, split_and_join, target_groups, TargetGroups};
+use crate::multikey::{planner, scratch, spread};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
-use crate::request::target::{ConnKey, ReplyTo, Waiter};
+use crate::request::plan::Plan;
+use crate::request::target::{ConnKey, ReplyTo};
 
 /// A connection whose command is blocked.
 pub(super) struct BlockedClient {
@@ -73,8 +73,7 @@ impl Blocking {
     ) -> Result<Option<u64>, CommandError> {
         let call = invocation.call(cx.now());
         if waits.kind == BlockingType::Stream {
-            let groups = target_groups(cx, invocation);
-            check(&call, matches!(groups, TargetGroups::Several))?;
+            check(&call, planner::by_keys(cx, invocation) == Plan::Split)?;
         } else {
             let empty = || scratch::empty_databases(cx, None);
             let databases = self.scratch.get_or_insert_with(empty);
@@ -127,8 +126,8 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
 fn start_waiting(worker: &mut impl BlockingHost, client: BlockedClient, invocation: &Invocation) {
     let (conn, target, has_timed_out) = (client.conn, client.call.target, client.has_timed_out);
     let (blocking, cx) = worker.blocking();
-    let location = match target_groups(cx, invocation) {
-        TargetGroups::One(group) => {
+    let location = match planner::by_keys(cx, invocation) {
+        Plan::Group(group) => {
             Location::Group(group, WaiterId::of(&target).expect("a client can block"))
         }
         _ => {
@@ -150,20 +149,14 @@ fn start_waiting(worker: &mut impl BlockingHost, client: BlockedClient, invocati
 }
 
 /// `$` means a stream's last ID as of now, however often the command runs again.
-fn resolve_last_ids<W: BlockingHost>(worker: &mut W, client: BlockedClient, query: &OwnedArgs) {
+fn resolve_last_ids(worker: &mut impl BlockingHost, client: BlockedClient, query: &OwnedArgs) {
     let (conn, target, database) = (client.conn, client.call.target, client.call.database);
     let (blocking, cx) = worker.blocking();
     blocking.add_client(cx, client);
-    let (shared, here) = (cx.shared.clone(), cx.number);
-    let callback = cx.io.call_back(Box::new(move |reply| {
-        let reply = reply.to_vec();
-        shared.task_as(here, move |there: &mut W| {
-            on_last_ids(there, conn, target, &reply)
-        });
-    }));
+    let callback =
+        worker.call_back_later(move |worker, reply| on_last_ids(worker, conn, target, &reply));
     let query = Invocation::internal(query.as_args(), database);
-    let (parts, join) = split_and_join(&query, Merge::InKeyOrder, |key| cx.group_of(key));
-    send_parts(worker, &query, parts, join, callback);
+    spread::by_key(worker, &query, Merge::InKeyOrder, callback);
 }
 
 fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, reply: &[u8]) {
@@ -190,15 +183,14 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
         unblock_client(worker, conn, reason);
     }
     recheck_permissions(worker, conn);
-    worker.cx_mut().flush_wanted = true;
 }
 
 /// Starts a command again whose group has split, and which has taken nothing.
 pub fn restart(worker: &mut impl BlockingHost, target: ReplyTo) {
-    let Waiter::Client { conn, uses, .. } = target.waiter else {
+    let Some((conn, _)) = target.waiter.client() else {
         return;
     };
-    let client = worker.blocking().0.client(ConnKey { place: conn, uses });
+    let client = worker.blocking().0.client(conn);
     let reason = match client.map(|it| (it.unblocked, it)) {
         Some((None, client)) => {
             let call = Forwarded::new(&client.call.invocation(), GroupId(0), target);

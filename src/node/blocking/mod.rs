@@ -25,7 +25,7 @@ use ringfort_cluster::{GroupId, GroupMap, Monotonic};
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::internal::uploads::uploaded_command;
-use ringfort_commands::{for_each_key, KeyFlags, Spread};
+use ringfort_commands::{for_each_key, KeyFlags};
 use ringfort_durability::DiskWorker;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
@@ -33,7 +33,7 @@ use ringfort_store::Databases;
 use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::forward::{self, ForwardHost};
-use crate::multikey::{gather, spread, MultiKeyHost};
+use crate::multikey::{planner, MultiKeyHost};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
@@ -184,7 +184,10 @@ pub fn after_write(
 #[cold]
 pub fn serve_ready(worker: &mut impl BlockingHost) {
     // A turn is already ending, and everything that runs here belongs in one entry.
-    let was_held = std::mem::replace(&mut worker.cx_mut().turn.is_held, true);
+    worker.within_turn(serve_all);
+}
+
+fn serve_all(worker: &mut impl BlockingHost) {
     for (number, reply) in std::mem::take(&mut worker.cx_mut().io.queues.retry_replies) {
         match multi_group::is_multi_group(number) {
             true => with_multi_group(worker, |waits| waits.on_reply(number, reply)),
@@ -202,7 +205,6 @@ pub fn serve_ready(worker: &mut impl BlockingHost) {
         with_waiters(worker, |waiters, cx| waiters.serve(&key, cx));
     }
     with_waiters(worker, Waiters::end_timed_out);
-    worker.cx_mut().turn.is_held = was_held;
 }
 
 /// To be called once per cycle.
@@ -324,10 +326,8 @@ fn run_multi_group_actions(worker: &mut impl BlockingHost) {
                     waiter: Waiter::Blocked(number),
                     ..call.target
                 };
-                match call.command.command.spread {
-                    Spread::EachStream => spread::each_stream(worker, &call.invocation(), target),
-                    _ => gather::run_for(worker, &call.invocation(), target),
-                }
+                let plan = planner::between_groups(worker.cx(), &call.invocation());
+                planner::send(worker, &call.invocation(), plan, target);
             }
             MultiGroupAction::RunLater(number) => {
                 after_turn(worker, here, number, MultiGroupWaits::try_run);

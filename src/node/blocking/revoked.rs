@@ -11,14 +11,10 @@ use ringfort_protocol::Reply;
 use crate::context::Context;
 use crate::os::clock::{steady_clock, wall_clock};
 use crate::reply::io::Forwarded;
-use crate::request::target::{ConnKey, Waiter};
 
 /// If the user may not run `call`, logs and counts the denial and returns the error reply.
 pub(super) fn deny(call: &Forwarded, users: &Users, cx: &Context) -> Option<Vec<u8>> {
-    let Waiter::Client { conn, uses, .. } = call.target.waiter else {
-        return None;
-    };
-    let client = cx.io.client(ConnKey { place: conn, uses })?;
+    let client = cx.io.client(call.target.waiter.client()?.0)?;
     let (command, args) = (call.command, call.args.as_args());
     // If the user was deleted, the connection is being closed anyway.
     let user = users.find(&client.user_name())?;

@@ -3,7 +3,7 @@
 //! is still there.
 
 /// A connection's index in its worker's table. `uses` distinguishes it from earlier occupants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnKey {
     pub place: u32,
     pub uses: u32,

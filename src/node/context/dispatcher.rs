@@ -61,6 +61,14 @@ pub trait Dispatcher: Sized + 'static {
     /// Whether `maxmemory` and the quotas admit a write that may grow `database`.
     fn admits_growth(&mut self, database: u16) -> bool;
 
+    /// Runs `act` without ending the turn: because the turn is already ending, or so that its commands share a log record.
+    #[inline(always)]
+    fn within_turn(&mut self, act: impl FnOnce(&mut Self)) {
+        let was_held = std::mem::replace(&mut self.cx_mut().turn.is_held, true);
+        act(self);
+        self.cx_mut().turn.is_held = was_held;
+    }
+
     /// Runs `task` on a worker: at once if it is this one, otherwise after this turn.
     fn task(&mut self, worker: u16, task: impl FnOnce(&mut Self) + Send + 'static) {
         if worker == self.cx().number {
@@ -74,6 +82,22 @@ pub trait Dispatcher: Sized + 'static {
         let cx = self.cx_mut();
         cx.io.outgoing[usize::from(worker)].push(Message::Task(Task::new(task)));
         cx.flush_wanted = true;
+    }
+
+    /// A target whose reply `then` gets on this worker, after the turn in which it arrives.
+    fn call_back_later(
+        &mut self,
+        then: impl FnOnce(&mut Self, Vec<u8>) + Send + 'static,
+    ) -> ReplyTo {
+        let cx = self.cx_mut();
+        let (shared, worker) = (cx.shared.clone(), cx.number);
+        cx.io.call_back(Box::new(move |reply| {
+            let reply = reply.to_vec();
+            shared.task_as(worker, move |host: &mut Self| {
+                host.cx_mut().flush_wanted = true;
+                then(host, reply);
+            });
+        }))
     }
 
     /// Runs `task` on every worker, including this one.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{slot_of, GroupId, GroupNumber, Index, Monotonic};
 use ringfort_protocol::{Proto, ProtocolError, Reply};
-use ringfort_settings::{LiveView, PipelineOrder};
+use ringfort_settings::LiveView;
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
 use crate::capability::Capability;
@@ -21,8 +21,10 @@ use crate::clients::OpenConn;
 use crate::group::GroupReplica;
 use crate::membership::group_numbers::group_of_file;
 use crate::membership::view::ViewReader;
+use crate::metrics::paths::Path;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
+use crate::reply::sequencer::Order;
 use crate::request::reader::RequestReader;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::state::execution::ExecutionTimer;
@@ -112,21 +114,30 @@ impl Context {
         capability.is_in(self.semantics())
     }
 
-    /// Whether the plain port has to behave as with one group, although there are several.
+    /// Whether a shortcut is switched on.
     #[inline(always)]
-    pub(crate) fn acts_as_one_group(&self) -> bool {
-        !self.io.is_one_group
-            && self.shared.topology.is_fully_replicated()
-            && !planted!(DividedGroupReordered)
+    pub(crate) fn allows(&self, shortcut: Path) -> bool {
+        self.shared.shortcuts.allow(shortcut)
     }
 
-    /// Whether every command waits for its connection's earlier ones in other groups.
+    /// Counts a command that takes a path.
     #[inline(always)]
-    pub(crate) fn is_order_strict(&self) -> bool {
-        self.live.pipeline_order == PipelineOrder::Strict || self.acts_as_one_group()
+    pub(crate) fn count(&self, path: Path) {
+        self.io.stats.count_path(path, 1);
     }
 
-    /// The index in `shards` of a group of this worker.
+    /// The order that plain connections have to keep.
+    #[inline(always)]
+    pub(crate) fn order(&self) -> Order {
+        let is_fully_replicated = self.shared.topology.is_fully_replicated();
+        Order::new(
+            self.live.pipeline_order,
+            self.io.is_one_group,
+            is_fully_replicated,
+        )
+    }
+
+    /// The index in `groups` of a group of this worker.
     #[inline]
     pub fn place(&self, group: GroupId) -> usize {
         self.reader.place(group)

@@ -9,9 +9,8 @@ use ringfort_store::BegunLookup;
 
 use crate::context::Context;
 use crate::group::{answer_up_to, PendingCommand, ReplySink};
-use crate::multikey::many_keys::{self, KeyLookup};
-use crate::multikey::spread::{KeyPlace, KeyPlaces};
-use crate::request::invocation::{ClientCall, Invocation};
+use crate::metrics::paths::Path;
+use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
 /// Answers a no-op, unless a write that is not applied yet may affect it. False if it has not.
@@ -26,12 +25,13 @@ pub(crate) fn answer_target(
         true => !cx.groups[place].may_create_keys(),
         false => cx.groups[place].is_quiescent(),
     };
-    if !is_unaffected_by_pending_writes {
+    if !is_unaffected_by_pending_writes || !cx.allows(Path::NoOpWrite) {
         return false;
     }
     let mut out = cx.io.buffers.take();
     let is_noop = write_reply(cx, invocation, place, key, &mut out);
     if is_noop {
+        cx.count(Path::NoOpWrite);
         let pending = PendingCommand::read(target, invocation.command, invocation.database);
         cx.io.reply(&pending, &invocation.args, &out);
         // Nothing was written, so nothing else would end the turn that sends the reply.
@@ -79,42 +79,6 @@ fn write_reply(
     let (hits, misses, _) = empty.take_counts();
     cx.io.stats.count_lookups(database, (hits, misses));
     true
-}
-
-/// For DEL and UNLINK: the keys that exist or that a pending write may create, sorted by group. If
-/// there are none, answers the command.
-pub(crate) fn present_keys(
-    cx: &mut Context,
-    call: &ClientCall,
-    keys: &mut [KeyLookup],
-) -> Option<KeyPlaces> {
-    const NONE: &[u8] = b":0\r\n";
-    let (args, database) = (&call.invocation.args, call.invocation.database);
-    let mut present = KeyPlaces::new();
-    for number in 0..keys.len() {
-        many_keys::prefetch(cx, database, keys, number);
-        let KeyLookup { place, at, begun } = keys[number];
-        let (group, key) = (&mut cx.groups[place], args.at(at));
-        if group.may_create_keys() || group.databases.keyspace(database).stores(begun.hash, key) {
-            let (group, at) = (group.id, at as u32);
-            present.push(KeyPlace { group, at });
-        }
-    }
-    if !present.is_empty() {
-        present.sort_unstable();
-        return Some(present);
-    }
-    let outbox = cx.io.outbox(call.conn);
-    if outbox.is_waiting() {
-        let target = cx.io.target_of(call);
-        let pending = PendingCommand::read(target, call.invocation.command, database);
-        cx.io.reply(&pending, args, NONE);
-    } else {
-        let mark = outbox.out.len();
-        outbox.out.extend_from_slice(NONE);
-        cx.io.end_reply(call, mark);
-    }
-    None
 }
 
 #[cfg(test)]
@@ -231,9 +195,8 @@ mod tests {
         alone.stop();
     }
 
-    /// A pipeline of DELs, each of keys of which some are there.
     #[test]
-    fn del_proposes_only_keys_that_exist() {
+    fn del_proposes_only_the_parts_that_have_existing_keys() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::with_two_groups(dir.path(), "none");
         let worker = &mut alone.worker;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringfort_cluster::MapVersion;
 use ringfort_commands::{Flags, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs};
-use ringfort_settings::{LiveView, PipelineOrder};
+use ringfort_settings::LiveView;
 use ringfort_store::{with_shared_lookups, Rng, Timestamp};
 
 use super::fast_path::FastPath;
@@ -19,11 +19,13 @@ use crate::forward::Forwarding;
 use crate::group::{GroupReplica, KeyToRead};
 use crate::membership::view::ViewReader;
 use crate::metrics::hot_keys::HotKeySampler;
+use crate::metrics::paths::Path;
 use crate::metrics::slowlog::Slow;
 use crate::metrics::stats::WorkerStats;
 use crate::raft::healing::Healing;
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
 use crate::reply::io::{ticks_of, BriefCalls, Connection, Slice, SLICE_NS};
+use crate::reply::sequencer::Order;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::look_ahead::{first_steps, look_up};
@@ -91,7 +93,7 @@ impl ReadView<'_> {
         part: &mut PipelinePart,
         thread: &mut ReadingThread,
     ) -> usize {
-        let Some(path) = thread.fast_path(requester) else {
+        let Some(path) = thread.fast_path(requester, Path::LocalRead) else {
             return 0;
         };
         let first = part.requests.first();
@@ -107,6 +109,7 @@ impl ReadView<'_> {
         let (ran, lookups) = with_shared_lookups(|| self.run_each(&path, requester, part, thread));
         let counts = (lookups.hits, lookups.misses);
         thread.stats.count_lookups(database, counts);
+        thread.stats.count_path(Path::LocalRead, ran);
         ran
     }
 
@@ -287,13 +290,14 @@ impl ReadingThread {
 
     /// The order that a connection's commands have to keep. None if all keep theirs anyway.
     #[inline]
-    pub(crate) fn pipeline_order(&mut self, map_version: MapVersion) -> Option<PipelineOrder> {
+    pub(crate) fn order(&mut self, map_version: MapVersion) -> Option<Order> {
         self.live.refresh();
-        let topology = &self.shared.topology;
-        let order = match topology.is_fully_replicated() && !topology.is_undivided_in(map_version) {
-            true => PipelineOrder::Strict,
-            false => self.live.pipeline_order,
-        };
+        let (topology, setting) = (&self.shared.topology, self.live.pipeline_order);
+        let order = Order::new(
+            setting,
+            topology.is_undivided_in(map_version),
+            topology.is_fully_replicated(),
+        );
         (self.shared.leadership.is_distributed()).then_some(order)
     }
 
@@ -331,9 +335,10 @@ impl ReadingThread {
     /// The fast path for a connection's simple commands, unless they must be paused, monitored or
     /// checked again.
     #[inline]
-    pub(crate) fn fast_path(&mut self, requester: &Requester) -> Option<FastPath> {
+    pub(crate) fn fast_path(&mut self, requester: &Requester, shortcut: Path) -> Option<FastPath> {
         let (shared, session) = (&self.shared, &*requester.session);
-        let is_plain = !session.is_items
+        let is_plain = shared.shortcuts.allow(shortcut)
+            && !session.is_items
             && !session.is_changed
             && !requester.client.is_closing()
             && session.users_version == self.users.version(shared.user_sources())

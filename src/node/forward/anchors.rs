@@ -8,9 +8,10 @@ use ringfort_protocol::OwnedArgs;
 use super::ForwardHost;
 use crate::capability::Capability;
 use crate::context::Context;
+use crate::metrics::paths::Path;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
-use crate::request::target::{ConnKey, ReplyTo, Seq, Waiter};
+use crate::request::target::{ReplyTo, Waiter};
 
 /// Takes a command that cannot run on this replica now, if it is a read that can wait for an anchor.
 pub fn take(
@@ -19,18 +20,25 @@ pub fn take(
     group: GroupId,
     target: ReplyTo,
 ) -> bool {
-    let cx = worker.cx_mut();
-    let Some((conn, seq)) = position_of(cx, &target) else {
+    let (order, cx) = (worker.cx().order(), worker.cx_mut());
+    let Some(((outbox, seq), (conn, _))) = cx.io.outbox_for(&target).zip(target.waiter.client())
+    else {
         return false;
     };
-    let is_anchored = !call.command.is_write && may_anchor(cx, call, group, (conn, seq));
-    let may_be_followed = is_anchored || call.command.is_write;
-    if let Some(outbox) = cx.io.outbox_if_open(conn).filter(|_| may_be_followed) {
-        outbox.order.anchorable = Some(seq.0 + 1);
+    let is_anchored = !call.command.is_write
+        && outbox.sequencer.may_anchor(order, outbox.replies(), seq)
+        && may_anchor(cx, call, group);
+    if let Some(outbox) = cx
+        .io
+        .outbox_if_open(conn)
+        .filter(|_| is_anchored || call.command.is_write)
+    {
+        outbox.sequencer.note_logged(order, seq);
     }
     if !is_anchored {
         return false;
     }
+    cx.count(Path::AnchoredRead);
     let (read, token) = (Forwarded::new(call, group, target), cx.rng.next_u64());
     if cx.io.anchored.add((conn, seq), read, token) {
         let args = OwnedArgs::new([ANCHOR.as_bytes(), &token.to_le_bytes()]);
@@ -44,29 +52,8 @@ pub fn take(
     true
 }
 
-/// The open connection of this worker that has sent a command to the only group, and its reply.
-fn position_of(cx: &Context, target: &ReplyTo) -> Option<(ConnKey, Seq)> {
-    let Waiter::Client {
-        conn, uses, seq, ..
-    } = target.waiter
-    else {
-        return None;
-    };
-    let conn = ConnKey { place: conn, uses };
-    let is_own = cx.io.is_one_group && target.worker == cx.number;
-    (is_own && cx.io.outbox_of(conn).is_some()).then_some((conn, seq))
-}
-
-fn may_anchor(
-    cx: &Context,
-    call: &Invocation,
-    group: GroupId,
-    (conn, seq): (ConnKey, Seq),
-) -> bool {
-    // A read that was sent to the leader may be repeated, so no anchor may follow it directly.
-    let follows_write = (cx.io.outbox_of(conn))
-        .is_some_and(|it| it.order.anchorable == Some(seq.0) && it.first_unanswered() < seq.0);
-    if !follows_write || !call.command.reads_named_keys || !is_loggable_read(call.command) {
+fn may_anchor(cx: &Context, call: &Invocation, group: GroupId) -> bool {
+    if !call.command.reads_named_keys || !is_loggable_read(call.command) {
         return false;
     }
     let replica = &cx.groups[cx.place(group)];
@@ -76,6 +63,7 @@ fn may_anchor(
         && !cx.events.misses
         && cx.log.write_error.is_none()
         && cx.has(Capability::ANCHORS)
+        && cx.allows(Path::AnchoredRead)
         && cx.io.anchored.has_room()
 }
 

@@ -28,6 +28,7 @@ use ringfort_protocol::OwnedArgs;
 
 use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
+use crate::metrics::paths::Path;
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
@@ -191,6 +192,7 @@ pub fn submit(
         return;
     }
     let (forwarding, links) = worker.forwarding();
+    links.cx.count(Path::Forwarded);
     forwarding.send_or_hold(invocation, group, target, &links);
     run_actions(worker);
 }
@@ -225,10 +227,7 @@ pub fn tick(worker: &mut impl ForwardHost) {
 #[inline]
 pub fn deliver_settlements(worker: &mut impl ForwardHost) {
     while let Some((request, reply)) = worker.cx_mut().io.queues.settlements.pop() {
-        // This turn is already ending.
-        let was_held = std::mem::replace(&mut worker.cx_mut().turn.is_held, true);
-        on_reply(worker, request, &reply);
-        worker.cx_mut().turn.is_held = was_held;
+        worker.within_turn(|worker| on_reply(worker, request, &reply));
     }
 }
 
@@ -267,7 +266,7 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
 /// Routes the commands that were held during a split by the new map.
 #[cold]
 fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
-    let is_strict = worker.cx().is_order_strict();
+    let order = worker.cx().order();
     // By connection: the groups and the commands of its writes.
     let mut writes = BTreeMap::new();
     for Released {
@@ -285,13 +284,14 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
             });
             let earlier: &mut Vec<_> = writes.entry((target.worker, conn, uses)).or_default();
             let overtakes = |&(of, id): &(GroupId, usize)| {
-                of != group && (is_strict || call.command.signals && id != call.command.id)
+                of != group && order.counts_as_signal(call.command.signals && id != call.command.id)
             };
             if earlier.iter().any(overtakes) && !call.command.may_wait {
                 worker.cx_mut().complete_error(target, SPLIT_APART);
                 continue;
             }
-            if (call.command.is_write || is_strict) && !earlier.contains(&(group, call.command.id))
+            if order.counts_as_write(call.command.is_write)
+                && !earlier.contains(&(group, call.command.id))
             {
                 earlier.push((group, call.command.id));
             }

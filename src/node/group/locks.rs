@@ -630,7 +630,7 @@ fn locker(command: &Forwarded) -> Option<TransactionId> {
 }
 
 /// The sender of a write, as far as a leader can tell: all connections of a remote worker are one.
-/// A pipeline sends a signal right after its writes to the same group (`reply/order.rs`). If one of
+/// A pipeline sends a signal right after its writes to the same group (`reply/sequencer.rs`). If one of
 /// these waits for a lock, a change of leader would let a reader see the signal without it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Writer {

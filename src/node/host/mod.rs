@@ -25,6 +25,7 @@ use ringfort_store::Timestamp;
 
 use crate::auth::users::UsersReader;
 use crate::forward::unblock::UnblockReason;
+use crate::metrics::paths::Path;
 use crate::notify::{pubsub::PubSub, tracking::Caches, Notifier};
 use crate::os::clock::{steady_clock, wall_clock, wall_clock_us};
 use crate::request::target::ConnKey;
@@ -217,6 +218,13 @@ impl Host for NodeHost {
 
     fn set_active_expire(&self, on: bool) {
         self.shared.active_expire.store(on, Relaxed);
+    }
+
+    fn set_shortcut(&self, name: &[u8], on: bool) -> bool {
+        let shortcut = Path::shortcuts().find(|it| it.name().as_bytes().eq_ignore_ascii_case(name));
+        shortcut
+            .inspect(|it| self.shared.shortcuts.set(*it, on))
+            .is_some()
     }
 
     fn change_replication_id(&self) {

@@ -8,6 +8,7 @@ pub(crate) mod key_census;
 pub(crate) mod key_load;
 pub mod key_sample;
 pub(crate) mod memory_peak;
+pub mod paths;
 pub(crate) mod rates;
 mod recent_keys;
 pub mod report;

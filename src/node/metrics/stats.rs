@@ -16,6 +16,7 @@ use ringfort_store::{freed_elsewhere, FreedElsewhere};
 
 use super::cache_counters::{CacheCounters, CacheCounts};
 use super::database_counters::{counts_since, DatabaseCounters};
+use super::paths::Path;
 use super::rates::RateMeter;
 use super::worker_health::WorkerHealth;
 use crate::metrics::write_times::{RecentWrites, WriteTimes};
@@ -117,6 +118,7 @@ pub struct WorkerStats {
     pub copies_behind: Counter,
     pub shards_with_one_copy: Counter,
     pub elections: Counter,
+    paths: [Counter; Path::ALL.len()],
     pub transactions: Counter,
     pub transaction_conflicts: Counter,
     pub group_divisions: Counter,
@@ -211,6 +213,12 @@ impl WorkerStats {
             commands: internal.into_iter().map(of_command).collect(),
             ..Self::default()
         })
+    }
+
+    #[inline(always)]
+    pub fn count_path(&self, path: Path, commands: usize) {
+        self.paths[path as usize].add(commands as u64);
+        crate::os::reached(path.name(), commands);
     }
 
     /// Counts data commands that a client of this node has sent. `commands` includes `writes`.
@@ -465,6 +473,11 @@ impl NodeStats {
     /// One figure, added up over the workers: `stats.sum(|worker| &worker.log_bytes)`.
     pub fn sum(&self, stat: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.all().map(|worker| stat(worker).get()).sum()
+    }
+
+    /// The commands that have taken a path.
+    pub fn path_count(&self, path: Path) -> u64 {
+        self.sum(|it| &it.paths[path as usize])
     }
 
     /// A number that grows whenever a command arrives or runs, on any thread.

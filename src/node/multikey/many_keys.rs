@@ -7,7 +7,7 @@ use std::iter::Enumerate;
 use std::vec::IntoIter;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::{Call, Merge};
+use ringfort_commands::{Call, Merge, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{hash_key, BegunLookup};
 use smallvec::SmallVec;
@@ -15,8 +15,9 @@ use smallvec::SmallVec;
 use super::joined::Joined;
 use super::spread::{split_and_join, split_shape};
 use super::{snapshot_reads, MultiKeyHost};
-use crate::context::{Context, Dispatcher, LocalRead};
+use crate::context::{Context, Dispatcher};
 use crate::group::KeyToRead;
+use crate::metrics::paths::Path;
 use crate::offload::{self, large_reads, OffloadHost};
 use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
 use crate::reply::deferred::LargeRead;
@@ -52,26 +53,17 @@ impl KeyLookup {
         Self { place, at, begun }
     }
 
-    /// The argument `at`, if that key may be read here and now. Only the leader may decide from that
-    /// what a write does.
+    /// The argument `at`, if that key may be read here and now.
     #[inline]
     pub(crate) fn readable(host: &impl Dispatcher, call: &Invocation, at: usize) -> Option<Self> {
         let (cx, name) = (host.cx(), call.args.at(at));
-        let group = cx.group_of(name);
-        let lookup = Self::new(cx, cx.place_here(group)?, at, name);
-        let (database, hash) = (call.database, lookup.begun.hash);
-        let is_readable = match call.command.is_write {
-            true => host.local_read(lookup.place, group) == LocalRead::Now,
-            false => host.may_read_key(
-                lookup.place,
-                KeyToRead {
-                    database,
-                    name,
-                    hash,
-                },
-            ),
+        let lookup = Self::new(cx, cx.place_here(cx.group_of(name))?, at, name);
+        let key = KeyToRead {
+            database: call.database,
+            name,
+            hash: lookup.begun.hash,
         };
-        is_readable.then_some(lookup)
+        host.may_read_key(lookup.place, key).then_some(lookup)
     }
 }
 
@@ -84,41 +76,43 @@ pub(crate) fn prefetch(cx: &Context, database: u16, keys: &mut [KeyLookup], numb
     });
 }
 
-/// MSET does not qualify: it is one atomic write of all its keys.
+/// How the replies are merged, if all arguments are independent keys. MSET does not qualify: it is one atomic write.
 #[inline]
-fn has_independent_keys(invocation: &Invocation, merge: Merge) -> bool {
-    (!invocation.command.is_write || merge == Merge::Sum) && split_shape(invocation) == (1, 1)
+fn independent_keys(invocation: &Invocation) -> Option<Merge> {
+    let Spread::ByKey(merge) = invocation.command.command.spread else {
+        return None;
+    };
+    let is_independent = !invocation.command.is_write || merge == Merge::Sum;
+    (is_independent && split_shape(invocation) == (1, 1)).then_some(merge)
 }
 
 /// Whether the command must run with [`run_in_batches`].
 #[inline]
-pub(crate) fn needs_batches(invocation: &Invocation, merge: Merge) -> bool {
-    invocation.args.len() > KEYS_PER_TURN_MAX && has_independent_keys(invocation, merge)
+pub(crate) fn needs_batches(invocation: &Invocation) -> bool {
+    invocation.args.len() > KEYS_PER_TURN_MAX && independent_keys(invocation).is_some()
 }
 
-/// Whether a command that does not [need batches](needs_batches) can look at all its keys here and
-/// now. If so, they are in `keys`, which is an out-parameter because it is too large to move.
+/// Answers a read of independent keys, if the local replicas may answer all of them now. Returns false otherwise.
 #[inline]
-pub(crate) fn find_local_keys(
-    host: &impl Dispatcher,
-    call: &ClientCall,
-    merge: Merge,
-    keys: &mut LocalKeys,
-) -> bool {
-    let (cx, invocation) = (host.cx(), &call.invocation);
-    let may_run_now = match invocation.command.is_write {
-        // Key-miss events need the command to run on its groups.
-        true => !(cx.events.misses || cx.io.is_one_group && cx.io.is_waiting(call.conn.key())),
-        false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn.key()),
+pub(crate) fn try_local_keys(host: &mut impl OffloadHost, call: &ClientCall) -> bool {
+    let (cx, invocation, mut keys) = (host.cx(), &call.invocation, LocalKeys::new());
+    let Some(merge) = independent_keys(invocation).filter(|_| !invocation.command.is_write) else {
+        return false;
     };
     let add = |at| KeyLookup::readable(host, invocation, at).map(|key| keys.push(key));
-    may_run_now
-        && has_independent_keys(invocation, merge)
-        && (1..invocation.args.len()).try_for_each(add).is_some()
+    let is_local = invocation.args.len() <= KEYS_PER_TURN_MAX
+        && !invocation.caller.untouched
+        && !cx.io.is_waiting(call.conn.key())
+        && cx.allows(Path::LocalKeys)
+        && (1..invocation.args.len()).try_for_each(add).is_some();
+    if is_local {
+        cx.count(Path::LocalKeys);
+        read_local_keys(host, call, merge, &mut keys);
+    }
+    is_local
 }
 
-/// Answers a read for which [`find_local_keys`] has succeeded.
-pub(crate) fn read_local_keys(
+fn read_local_keys(
     host: &mut impl OffloadHost,
     call: &ClientCall,
     merge: Merge,
@@ -223,11 +217,16 @@ impl BatchedCommands {
 
 /// Starts a command with very many keys. Its connection waits for the reply.
 #[cold]
-pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, merge: Merge) {
+pub(super) fn run_in_batches<H: MultiKeyHost>(
+    host: &mut H,
+    call: &Invocation,
+    merge: Merge,
+    target: ReplyTo,
+) {
     let cx = host.cx_mut();
-    let (target, map) = (cx.io.target_of(call), cx.reader.map.clone());
+    let map = cx.reader.map.clone();
     cx.io.hold_next(&target);
-    let is_snapshot = snapshot_reads::applies_to(cx, call.invocation.command);
+    let is_snapshot = snapshot_reads::applies_to(cx, call.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {
         let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key));
         let (command, database) = (invocation.command, invocation.database);
@@ -249,10 +248,10 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
             host.cx_mut().flush_wanted = true;
         }
     };
-    if call.invocation.args.len() <= INLINE_SPLIT_KEYS_MAX {
-        return split(&call.invocation, target)(host);
+    if call.args.len() <= INLINE_SPLIT_KEYS_MAX {
+        return split(call, target)(host);
     }
-    let whole = Forwarded::new(&call.invocation, GroupId(0), target);
+    let whole = Forwarded::new(call, GroupId(0), target);
     offload::spawn(host, move || split(&whole.invocation(), whole.target));
 }
 

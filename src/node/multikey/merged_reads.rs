@@ -2,26 +2,26 @@
 //! is read at one moment, so none returns an older value than the one before it.
 
 use ringfort_protocol::replies::ReplyReader;
-use ringfort_protocol::{OwnedArgs, Reply};
+use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use smallvec::SmallVec;
 
 use super::{snapshot_reads, MultiKeyHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
-use crate::reply::io::{Message, Task};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
-/// The keys of the MGETs that run as one.
-pub(crate) const MERGED_KEYS_MAX: usize = 1000;
-
-/// Whether a command may be merged with its like. That keeps no order between different keys.
-pub(crate) fn may_merge(cx: &Context, call: &Invocation) -> bool {
-    call.command.command.name == "MGET"
-        && snapshot_reads::applies_to(cx, call.command)
-        && !cx.is_order_strict()
-        && !cx.io.is_one_group
+/// What MGETs must have in common to run as one. `None` for any other command.
+pub(crate) fn merge_class(cx: &Context, call: &Invocation) -> Option<u32> {
+    let (database, caller) = (u32::from(call.database), call.caller);
+    (call.command.command.name == "MGET" && snapshot_reads::applies_to(cx, call.command)).then(
+        || {
+            database << 2
+                | u32::from(caller.proto == Proto::Resp3) << 1
+                | u32::from(caller.untouched)
+        },
+    )
 }
 
 /// One or more MGETs as one.
@@ -33,10 +33,9 @@ pub struct MergedReads {
 }
 
 impl MergedReads {
-    /// The reads must agree in their database and their client's options.
+    /// The reads must have the same [`merge_class`].
     pub fn of(reads: &[(Invocation, ReplyTo)]) -> Self {
         let (first, all) = (&reads[0].0, reads.iter().map(|it| it.0.args));
-        crate::os::reached("MGETs merged", reads.len() - 1);
         let (count, bytes) = all.clone().fold((0, 0), |sum, it| {
             (sum.0 + it.len(), sum.1 + it.payload_bytes())
         });
@@ -54,19 +53,12 @@ impl MergedReads {
         Invocation::for_reply(&self.targets[0].0, self.line.borrowed(), self.database)
     }
 
-    pub fn send_to_leaders<H: MultiKeyHost>(self, host: &mut H) {
-        let (cx, targets, mut whole) = (host.cx_mut(), self.targets.clone(), self.targets[0].0);
+    pub fn send_to_leaders(self, host: &mut impl MultiKeyHost) {
+        let (targets, mut whole) = (self.targets.clone(), self.targets[0].0);
         if targets.len() > 1 {
-            cx.io
-                .stats
-                .called_often(self.line.command.id, targets.len() as u64 - 1, 0);
-            let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
-            let callback = cx.io.call_back(Box::new(move |reply| {
-                let reply = reply.to_vec();
-                let task =
-                    Task::new(move |host: &mut H| distribute(host.cx_mut(), &targets, &reply));
-                shared.inboxes[worker].send(&mut vec![Message::Task(task)]);
-            }));
+            (host.cx().io.stats).called_often(self.line.command.id, targets.len() as u64 - 1, 0);
+            let callback = host
+                .call_back_later(move |host, reply| distribute(host.cx_mut(), &targets, &reply));
             whole.waiter = callback.waiter;
         }
         snapshot_reads::start(host, &self.invocation(), whole);
@@ -88,5 +80,4 @@ fn distribute(cx: &mut Context, targets: &[(ReplyTo, usize)], whole: &[u8]) {
         }
     }
     cx.io.buffers.give_back(out);
-    cx.flush_wanted = true;
 }

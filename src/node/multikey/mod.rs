@@ -1,8 +1,6 @@
-//! Multi-group commands that need no locks. [`spread`] splits a command into one part per group;
-//! [`gather`] runs it on copies of its keys; `scan`, `random_key`, [`key_walks`] and `slots` cover
-//! the whole keyspace. [`many_keys`] has the fast paths for local keys.
-//!
-//! Each entry point has a predicate without side effects, so that the caller chooses the path.
+//! Commands with several keys or none. [`planner`] decides how they run. [`spread`] splits a command into one part per group;
+//! [`gather`] runs it on copies of its keys; `scan`, `random_key`, [`key_walks`] and `slots` cover the whole keyspace.
+//! [`many_keys`] has the shortcut for local keys.
 
 pub(crate) mod copy_run;
 pub(crate) mod cost;
@@ -14,6 +12,7 @@ pub mod key_walks;
 pub mod many_keys;
 pub(crate) mod merged_reads;
 mod own_slots;
+pub(crate) mod planner;
 pub(crate) mod random_key;
 pub(crate) mod scan;
 pub(crate) mod scratch;

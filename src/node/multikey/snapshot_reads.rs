@@ -91,14 +91,12 @@ pub(super) fn wrap(
 #[inline]
 pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
     if !host.cx().io.queues.refused_reads.is_empty() {
-        repeat_all(host);
+        host.within_turn(repeat_all);
     }
 }
 
 #[cold]
 fn repeat_all(host: &mut impl MultiKeyHost) {
-    // This turn is already ending.
-    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
         host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
         read.tries += 1;
@@ -109,8 +107,7 @@ fn repeat_all(host: &mut impl MultiKeyHost) {
             false => host.run_as_transaction(&call, read.request.target),
         }
     }
-    let cx = host.cx_mut();
-    (cx.turn.is_held, cx.flush_wanted) = (was_held, true);
+    host.cx_mut().flush_wanted = true;
 }
 
 /// At the leader, once the keys of an RF.AFTER are not locked: the read to run, or None if the call

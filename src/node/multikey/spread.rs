@@ -1,121 +1,76 @@
 //! Splits a command into one part per group, by key or by broadcast. A [`Collector`] merges the
 //! replies.
 
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::exclusive::covers_databases;
-use ringfort_commands::{for_each_key, streams, Begin, Find, Flags, Merge, Registered};
+use ringfort_commands::{for_each_key, streams, Begin, Find, Merge, Spread};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
 
-use super::{scratch, snapshot_reads, MultiKeyHost};
+use super::{many_keys, scratch, snapshot_reads, MultiKeyHost};
 use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::SPLIT_APART;
+use crate::metrics::paths::Path;
 use crate::reply::collector::{Collector, Join, PartTargets};
-use crate::reply::io::Forwarded;
-use crate::reply::io::{Message, RoundsTime, Task};
+use crate::reply::io::{Forwarded, RoundsTime};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
-/// The groups that hold the keys of a command.
-#[derive(Clone, Copy)]
-pub enum TargetGroups {
-    None,
-    One(GroupId),
-    Several,
-}
-
-impl TargetGroups {
-    /// Where a script with these declared keys runs. A sole group has every key that it may use.
-    pub(crate) fn for_script(self, cx: &Context) -> Self {
-        match (self, cx.reader.fine_map.sole()) {
-            (Self::None, Some(sole)) => Self::One(sole),
-            _ => self,
-        }
-    }
-}
-
 /// A key's group and argument index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KeyPlace {
-    pub group: GroupId,
-    pub at: u32,
+struct KeyPlace {
+    group: GroupId,
+    at: u32,
 }
 
-pub(crate) type KeyPlaces = SmallVec<[KeyPlace; 16]>;
+type KeyPlaces = SmallVec<[KeyPlace; 16]>;
 type Spans = SmallVec<[Span; 32]>;
 
-/// Keys that a split is about to separate count as being in several groups.
-#[inline]
-pub(crate) fn target_groups(cx: &Context, invocation: &Invocation) -> TargetGroups {
-    let (map, fine_map) = (&cx.reader.map, &cx.reader.fine_map);
-    match groups_by(fine_map, invocation) {
-        TargetGroups::One(group) if !map.knows(group) => groups_by(map, invocation),
-        groups => groups,
-    }
-}
-
-#[inline]
-pub(crate) fn groups_by(map: &GroupMap, invocation: &Invocation) -> TargetGroups {
-    let mut groups = TargetGroups::None;
-    for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let group = || map.group_of_key(invocation.args.at(at));
-        match groups {
-            TargetGroups::None => groups = TargetGroups::One(group()),
-            TargetGroups::One(first) if first != group() => groups = TargetGroups::Several,
-            _ => {}
+/// Carries out `Plan::Split`.
+pub(crate) fn in_parts(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
+    host.cx().count(Path::Split);
+    match call.command.command.spread {
+        Spread::ByKey(merge) if many_keys::needs_batches(call) => {
+            many_keys::run_in_batches(host, call, merge, target);
         }
-    });
-    groups
+        Spread::ByKey(_) if snapshot_reads::applies_to(host.cx(), call.command) => {
+            snapshot_reads::start(host, call, target);
+        }
+        Spread::ByKey(merge) => by_key(host, call, merge, target),
+        _ => each_stream(host, call, target),
+    }
 }
 
 /// Sends each group the command with only that group's keys.
-pub(crate) fn by_key<D: MultiKeyHost>(host: &mut D, call: &ClientCall, merge: Merge) {
-    let (cx, invocation) = (host.cx_mut(), &call.invocation);
-    let (first, step) = split_shape(invocation);
-    // A key without all its arguments (MSET a 1 b).
-    if (invocation.args.len() - first) % step != 0 {
-        let text = ringfort_commands::wrong_arity(invocation.command);
-        return cx.answer_error(call.conn, call.wanted, &text);
-    }
-    if snapshot_reads::applies_to(cx, invocation.command) {
-        let target = cx.io.target_of(call);
-        return snapshot_reads::start(host, invocation, target);
-    }
-    let keys = keys_by_group(invocation, |key| cx.group_of(key));
-    by_places(host, call, &keys, merge, D::send);
-}
-
-/// Like [`by_key`], for a subset of the keys, sorted by group. `send` delivers each part.
-pub(crate) fn by_places<D: Dispatcher>(
-    host: &mut D,
-    call: &ClientCall,
-    keys: &[KeyPlace],
-    merge: Merge,
-    send: impl Fn(&mut D, &Invocation, GroupId, ReplyTo),
-) {
-    let (cx, invocation) = (host.cx_mut(), &call.invocation);
-    let mut spans = Spans::new();
-    let parts = keys.chunk_by(same_group).count();
-    if parts == 1 {
-        let (part, target) = (part_of(invocation, keys, &mut spans), cx.io.target_of(call));
-        return send(host, &part, keys[0].group, target);
-    }
-    let targets = collect_for(cx, call, join_of(invocation, keys, merge), parts);
-    // The parts of one turn share a log record.
-    cx.turn.is_held = true;
-    for (number, keys) in keys.chunk_by(same_group).enumerate() {
-        let part = part_of(invocation, keys, &mut spans);
-        send(host, &part, keys[0].group, targets.of(number));
-    }
-    host.cx_mut().turn.is_held = false;
+pub(crate) fn by_key(host: &mut impl Dispatcher, call: &Invocation, merge: Merge, target: ReplyTo) {
+    let (cx, mut spans) = (host.cx_mut(), Spans::new());
+    let keys = keys_by_group(call, |key| cx.group_of(key));
+    let parts = keys.chunk_by(same_group);
+    let targets = collect(
+        cx,
+        call,
+        join_of(call, &keys, merge),
+        parts.clone().count(),
+        target,
+    );
+    host.within_turn(|host| {
+        for (number, keys) in parts.enumerate() {
+            host.send(
+                &part_of(call, keys, &mut spans),
+                keys[0].group,
+                targets.of(number),
+            );
+        }
+    });
+    host.cx_mut().flush_wanted = true;
 }
 
 /// Reads each stream of an XREAD or XREADGROUP separately.
-pub(crate) fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
+fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
     let group = |args: Args| host.cx().group_of(args.at(args.len() - 2));
     let parts = streams::split_by_stream(&invocation.args).into_iter();
     let parts = parts.map(|args| (group(args.as_args()), args)).collect();
@@ -130,14 +85,16 @@ pub(crate) fn send_parts(
     join: Join,
     target: ReplyTo,
 ) {
-    let collector = Collector::new(target, join, invocation.command.is_write, parts.len());
-    let targets = host.cx_mut().io.collect(collector, target.caller());
-    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
-    for (number, (group, args)) in parts.iter().enumerate() {
-        let part = invocation.with_args(args.as_args());
-        host.send(&part, *group, targets.of(number));
-    }
-    host.cx_mut().turn.is_held = was_held;
+    let targets = collect(host.cx_mut(), invocation, join, parts.len(), target);
+    host.within_turn(|host| {
+        for (number, (group, args)) in parts.iter().enumerate() {
+            host.send(
+                &invocation.with_args(args.as_args()),
+                *group,
+                targets.of(number),
+            );
+        }
+    });
     host.cx_mut().flush_wanted = true;
 }
 
@@ -152,17 +109,6 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
         && cx.has(Capability::EXCLUSIVE_TRANSACTIONS)
-}
-
-/// Whether a command such as DEL or MGET has to be a transaction, instead of one part for each group.
-#[inline]
-pub(crate) fn is_indivisible(cx: &Context, command: &Registered) -> bool {
-    // As a flush does, a delete has to pass a full log.
-    let frees_log = command.is_write && cx.log.write_error.is_some();
-    cx.acts_as_one_group()
-        && cx.turn.is_distributed
-        && !command.command.flags.has(Flags::INTERNAL)
-        && !frees_log
 }
 
 /// Runs the command on every group.
@@ -191,12 +137,19 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
             merge,
         );
     }
-    let targets = collect_for(host.cx_mut(), call, Join::Merge(merge), groups.len());
-    host.cx_mut().turn.is_held = true;
-    for (number, group) in groups.into_iter().enumerate() {
-        host.send(&call.invocation, group, targets.of(number));
-    }
-    host.cx_mut().turn.is_held = false;
+    let target = host.cx_mut().io.target_of(call);
+    let targets = collect(
+        host.cx_mut(),
+        invocation,
+        Join::Merge(merge),
+        groups.len(),
+        target,
+    );
+    host.within_turn(|host| {
+        for (number, group) in groups.into_iter().enumerate() {
+            host.send(invocation, group, targets.of(number));
+        }
+    });
 }
 
 /// A join mixes the keys that a command has covered with those that it has not, so the command is then repeated. Its
@@ -209,7 +162,7 @@ fn everywhere_until_joined<D: Dispatcher>(
     merge: Merge,
 ) {
     let cx = host.cx_mut();
-    let (shared, worker, version) = (cx.shared.clone(), cx.number, cx.reader.map.version());
+    let version = cx.reader.map.version();
     let (groups, again) = (
         groups_for(cx, caller),
         Forwarded::new(&request.invocation(), GroupId(0), request.target),
@@ -217,17 +170,12 @@ fn everywhere_until_joined<D: Dispatcher>(
     if groups.is_empty() {
         return cx.complete_error(request.target, SPLIT_APART);
     }
-    let whole = cx.io.call_back(Box::new(move |reply| {
-        let reply = reply.to_vec();
-        let task = Task::new(move |host: &mut D| {
-            host.cx_mut().flush_wanted = true;
-            match reply.starts_with(b"-") && host.cx().reader.map.has_join_since(version) {
-                true => everywhere_until_joined(host, again, caller, merge),
-                false => host.cx_mut().io.complete(again.target, &reply),
-            }
-        });
-        shared.inboxes[usize::from(worker)].send(&mut vec![Message::Task(task)]);
-    }));
+    let whole = host.call_back_later(move |host, reply| {
+        match reply.starts_with(b"-") && host.cx().reader.map.has_join_since(version) {
+            true => everywhere_until_joined(host, again, caller, merge),
+            false => host.cx_mut().io.complete(again.target, &reply),
+        }
+    });
     let parts = groups
         .into_iter()
         .map(|group| (group, OwnedArgs::clone(&request.args)))
@@ -271,19 +219,11 @@ pub(super) fn await_replies<D: Dispatcher>(
     time: RoundsTime,
     then: impl FnOnce(&mut D, Result<&[&[u8]], &[u8]>) + Send + 'static,
 ) -> PartTargets {
-    let cx = host.cx_mut();
-    let (shared, worker) = (cx.shared.clone(), usize::from(cx.number));
-    let whole = cx.io.call_back(Box::new(move |reply| {
-        let reply = reply.to_vec();
-        let task = Task::new(move |host: &mut D| {
-            host.cx_mut().flush_wanted = true;
-            then(host, strings(&reply).as_deref().ok_or(&reply));
-        });
-        shared.inboxes[worker].send(&mut vec![Message::Task(task)]);
-    }));
+    let whole =
+        host.call_back_later(|host, reply| then(host, strings(&reply).as_deref().ok_or(&reply)));
     let mut collector = Collector::new(whole, Join::Each, false, parts);
     collector.time.rounds = Some(time);
-    cx.io.collect(collector, Caller::default())
+    host.cx_mut().io.collect(collector, Caller::default())
 }
 
 /// Runs DBSIZE on one group.
@@ -298,10 +238,16 @@ pub(super) fn send_dbsize(
     host.send(&invocation, group, target);
 }
 
-fn collect_for(cx: &mut Context, call: &ClientCall, join: Join, parts: usize) -> PartTargets {
-    let (target, writes) = (cx.io.target_of(call), call.invocation.command.is_write);
-    let collector = Collector::new(target, join, writes, parts);
-    cx.io.collect(collector, call.invocation.caller)
+/// Registers the collector of a command's parts.
+fn collect(
+    cx: &mut Context,
+    call: &Invocation,
+    join: Join,
+    parts: usize,
+    target: ReplyTo,
+) -> PartTargets {
+    let collector = Collector::new(target, join, call.command.is_write, parts);
+    cx.io.collect(collector, target.caller())
 }
 
 fn same_group(a: &KeyPlace, b: &KeyPlace) -> bool {

@@ -98,12 +98,8 @@ fn send<H: OffloadHost>(
     args: OwnedArgs,
     (database, client): (u16, ReplyTo),
 ) {
-    let cx = host.cx_mut();
-    let (shared, worker) = (cx.shared.clone(), cx.number);
-    let callback = cx.io.call_back(Box::new(move |reply| {
-        let reply = reply.to_vec();
-        shared.task_as(worker, move |host: &mut H| on_reply(host, id, reply));
-    }));
+    let callback = host.call_back_later(move |host, reply| on_reply(host, id, reply));
+    let cx = host.cx();
     let command = Forwarded {
         group: cx.group_of(args.as_args().at(1)),
         database,

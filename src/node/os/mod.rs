@@ -70,6 +70,15 @@ pub fn ages_groups() -> bool {
     false
 }
 
+/// One bit for each shortcut that the simulator switches off on this node.
+pub(crate) fn disabled_shortcuts() -> u32 {
+    #[cfg(feature = "testing")]
+    if let Some(bits) = simulated::with(|machine| machine.disabled_shortcuts.get()) {
+        return bits;
+    }
+    0
+}
+
 /// The size from which something is sent in parts. The simulator can lower it to that of its ordinary commands.
 #[inline(always)]
 pub(crate) fn large_size(bytes: usize) -> usize {

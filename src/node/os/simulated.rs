@@ -34,6 +34,8 @@ pub struct Machine {
     pub ages_groups: Cell<bool>,
     /// It treats most writes and entries as large ones.
     pub sends_in_parts: Cell<bool>,
+    /// One bit for each shortcut that its node starts without.
+    pub disabled_shortcuts: Cell<u32>,
     pub(super) boot_id: String,
     pub(super) monotonic_us: Cell<u64>,
     pub(super) wall_us: Cell<u64>,
@@ -52,6 +54,7 @@ impl Machine {
             forces_two_phase_commit: Cell::new(false),
             ages_groups: Cell::new(false),
             sends_in_parts: Cell::new(false),
+            disabled_shortcuts: Cell::new(0),
             boot_id,
             monotonic_us: Cell::new(0),
             wall_us: Cell::new(0),

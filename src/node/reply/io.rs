@@ -4,12 +4,13 @@
 
 mod brief_calls;
 mod counting;
+mod deferring;
 mod events;
 mod messages;
 mod reply_buffers;
 mod slow_routing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, MapVersion};
@@ -20,9 +21,9 @@ use slab::Slab;
 use super::anchored::AnchoredReads;
 use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
-use super::order::CommandOrder;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
+use super::sequencer::Order;
 use crate::clients::{Client, ConnTable, OpenConn};
 use crate::metrics::slowlog::{Slow, TimedCommand};
 use crate::metrics::stats::WorkerStats;
@@ -54,8 +55,10 @@ pub struct ReplyRouter {
     redirected: Vec<(ConnKey, Seq, u64)>,
     /// Addresses and names of clients that closed with a command in flight, newest first.
     departed: VecDeque<(ConnKey, String, Vec<u8>)>,
-    /// Closed connections with deferred commands, and how many replies they have yet to get.
-    lingering: Vec<(ConnKey, usize)>,
+    /// The connections with deferred commands, open or closed.
+    deferring: BTreeSet<ConnKey>,
+    /// The closed ones among them.
+    lingering: BTreeMap<ConnKey, Outbox>,
     /// A log index that each of these groups is known to have applied.
     pub(crate) seen_indexes: BTreeMap<GroupId, u64>,
     pub buffers: ReplyBuffers,
@@ -163,7 +166,8 @@ impl ReplyRouter {
             connections: ConnTable::new(),
             redirected: Vec::new(),
             departed: VecDeque::new(),
-            lingering: Vec::new(),
+            deferring: BTreeSet::new(),
+            lingering: BTreeMap::new(),
             seen_indexes: BTreeMap::new(),
             buffers: ReplyBuffers::default(),
             pending_io: vec![PendingIo::default()],
@@ -208,14 +212,13 @@ impl ReplyRouter {
 
     /// Unregisters a connection and returns its unsent output. Later replies to it are dropped.
     pub fn close(&mut self, conn: OpenConn) -> Outbox {
-        let (conn, closed) = (conn.key(), self.connections.close(conn));
-        let order = &closed.outbox.order;
+        let (conn, mut closed) = (conn.key(), self.connections.close(conn));
         if closed.outbox.is_waiting() {
             self.remember_departed(conn, &closed.client);
         }
-        if (order.has_deferred || order.has_messages) && !order.drops_deferred {
+        if closed.outbox.sequencer.has_deferred() {
             // Its commands were received, so they run, and in order.
-            self.lingering.push((conn, closed.outbox.unanswered()));
+            self.lingering.insert(conn, closed.outbox.take_sequencer());
         }
         closed.outbox
     }
@@ -246,17 +249,11 @@ impl ReplyRouter {
     /// Whether a connection's command must not take effect before its unanswered ones, whatever their keys.
     #[inline]
     pub(crate) fn follows_others(&self, target: &ReplyTo) -> bool {
-        let Waiter::Client {
-            conn, uses, seq, ..
-        } = target.waiter
-        else {
-            return target.waiter.is_one_group();
+        let is_first = |(conn, seq): (ConnKey, Seq)| {
+            target.worker == self.worker
+                && (self.outbox_of(conn)).is_some_and(|it| it.first_unanswered() == seq.0)
         };
-        let is_first = || {
-            (self.outbox_of(ConnKey { place: conn, uses }))
-                .is_some_and(|it| it.first_unanswered() == seq.0)
-        };
-        target.waiter.is_one_group() && !(target.worker == self.worker && is_first())
+        target.waiter.is_one_group() && !target.waiter.client().is_some_and(is_first)
     }
 
     /// Who waits for a command, or for the one of which it is a part, as far as this worker knows.
@@ -268,14 +265,6 @@ impl ReplyRouter {
             _ => None,
         };
         whole.map_or(target.waiter, |it| self.waiter_of_whole(&it.target))
-    }
-
-    /// See [`Outbox::may_read`].
-    #[inline(always)]
-    pub(crate) fn may_read(&self, conn: ConnKey, slot: u16) -> bool {
-        let may_overtake = !self.is_one_group || planted!(OneGroupReordered);
-        (self.outbox_of(conn))
-            .is_none_or(|it| !it.is_waiting() || may_overtake && it.may_read(slot))
     }
 
     /// The client of a connection, unless it has been closed.
@@ -401,42 +390,26 @@ impl ReplyRouter {
         }
     }
 
-    /// The outbox that gets this reply, if it belongs to an open connection of this worker.
-    fn local_outbox(&mut self, target: &ReplyTo) -> Option<&mut Outbox> {
-        match target.waiter {
-            Waiter::Client { conn, uses, .. } if target.worker == self.worker => {
-                self.outbox_if_open(ConnKey { place: conn, uses })
-            }
-            _ => None,
-        }
+    /// The outbox that gets this reply, if it belongs to an open connection of this worker, and the reply's position.
+    pub(crate) fn outbox_for(&mut self, target: &ReplyTo) -> Option<(&mut Outbox, Seq)> {
+        let (conn, seq) = target
+            .waiter
+            .client()
+            .filter(|_| target.worker == self.worker)?;
+        Some((self.outbox_if_open(conn)?, seq))
     }
 
     /// Delays the connection's next command until this reply has arrived.
     pub(crate) fn hold_next(&mut self, target: &ReplyTo) {
-        if let Some(outbox) = self.local_outbox(target) {
-            outbox.sequencing.waits = true;
+        if let Some((outbox, _)) = self.outbox_for(target) {
+            outbox.sequencer.holds_next = true;
         }
     }
 
-    /// Records what a connection, open or closed, still has deferred.
-    pub(crate) fn set_deferred(&mut self, conn: ConnKey, commands: bool, messages: bool) {
-        match self.outbox_if_open(conn) {
-            Some(it) => (it.order.has_deferred, it.order.has_messages) = (commands, messages),
-            None => self
-                .lingering
-                .retain(|it| it.0 != conn || commands || messages),
-        }
-    }
-
-    /// A group is about to split, so no signal may rely on its order any more. With `is_strict`, the reads in flight count as
-    /// writes from now on.
-    pub(crate) fn forget_groups_of_writes(&mut self, is_strict: bool) {
+    /// See [`Sequencer::note_division`](super::sequencer::Sequencer::note_division).
+    pub(crate) fn note_division(&mut self, order: Order) {
         for Connection { outbox, .. } in self.connections.values_mut() {
-            outbox.order.forget_group();
-            if is_strict && outbox.is_waiting() {
-                let (answered, last) = (outbox.first_unanswered(), Seq(outbox.next_place().0 - 1));
-                outbox.order.note_write(answered, last, 0, None);
-            }
+            outbox.sequencer.note_division(order, outbox.replies());
         }
     }
 
@@ -449,52 +422,18 @@ impl ReplyRouter {
         waiting.map(|(conn, it)| (conn, it.outbox.next_place()))
     }
 
-    /// See [`Outbox::note_withdrawn`].
-    pub(crate) fn note_withdrawn(&mut self, conn: ConnKey, seq: Seq, slot: u16) {
-        if let Some(outbox) = self.outbox_if_open(conn) {
-            outbox.note_withdrawn(seq, slot);
-        }
-    }
-
-    pub(crate) fn set_order(&mut self, conn: ConnKey, order: CommandOrder) {
-        if let Some(outbox) = self.outbox_if_open(conn) {
-            outbox.order = order;
-        }
-    }
-
-    /// How many replies a connection with deferred commands has yet to get, even if it is closed. 0
-    /// if these commands are to be dropped.
-    pub(crate) fn missing_replies(&self, conn: ConnKey) -> usize {
-        let lingering = || self.lingering.iter().find(|it| it.0 == conn);
-        match self.outbox_of(conn) {
-            Some(outbox) => outbox.unanswered(),
-            None => lingering().map_or(0, |it| it.1),
-        }
-    }
-
-    #[cold]
-    fn drop_reply(&mut self, conn: ConnKey) {
-        if let Some((_, missing)) = self.lingering.iter_mut().find(|it| it.0 == conn) {
-            // Writes that were still staged at the disconnect are not counted.
-            *missing = missing.saturating_sub(1);
-        }
-    }
-
     /// Whether it keeps anything for replies besides the outboxes of open connections.
     #[cfg(feature = "testing")]
     pub(crate) fn expects_replies(&self) -> bool {
-        !(self.lingering.is_empty() && self.redirected.is_empty() && self.collectors.is_empty())
+        !(self.deferring.is_empty()
+            && self.lingering.is_empty()
+            && self.redirected.is_empty()
+            && self.collectors.is_empty())
     }
 
     /// Treats the reply for a client as the reply to a retry of the blocked command `number`.
     pub(crate) fn redirect(&mut self, waiter: Waiter, number: u64) {
-        if let Waiter::Client {
-            conn, uses, seq, ..
-        } = waiter
-        {
-            let conn = ConnKey { place: conn, uses };
-            self.redirected.push((conn, seq, number));
-        }
+        (self.redirected).extend(waiter.client().map(|(conn, seq)| (conn, seq, number)));
     }
 
     /// Whether a connection is closed instead of getting this reply, which says that the outcome
@@ -558,7 +497,7 @@ impl ReplyRouter {
             ) if self.redirected.is_empty() => {
                 let conn = ConnKey { place: conn, uses };
                 let Some(outbox) = self.outbox_if_open(conn) else {
-                    return self.drop_reply(conn);
+                    return self.drop_reply(conn, seq);
                 };
                 outbox.fill_with(seq, reply);
                 self.touch(conn);
@@ -580,9 +519,8 @@ impl ReplyRouter {
                 }
                 match self.hangs_up(reply) {
                     true => {
-                        match self.outbox_if_open(conn) {
-                            Some(outbox) => outbox.order.drops_deferred = true,
-                            None => self.lingering.retain(|it| it.0 != conn),
+                        if let Some(outbox) = self.open_or_lingering(conn) {
+                            outbox.sequencer.is_abandoned = true;
                         }
                         self.hang_up(conn);
                     }
@@ -660,7 +598,7 @@ impl ReplyRouter {
     #[inline]
     pub(crate) fn fill(&mut self, conn: ConnKey, seq: Seq, reply: &[u8]) {
         let Some(outbox) = self.outbox_if_open(conn) else {
-            return self.drop_reply(conn);
+            return self.drop_reply(conn, seq);
         };
         outbox.fill(seq, reply);
         self.touch(conn);

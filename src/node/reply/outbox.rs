@@ -1,16 +1,17 @@
 //! The replies of one connection, in request order. Knows no sockets: the server writes
 //! [`Outbox::backlog`] and then [`Outbox::out`].
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::Monotonic;
+use ringfort_commands::scripting::ScriptText;
 use ringfort_store::word;
-use std::collections::VecDeque;
 
 use slab::Slab;
 
 use super::backlog::ReplyBacklog;
-use super::in_flight::SlotsInFlight;
-use super::order::{CommandOrder, Footprint};
+use super::io::Forwarded;
 use super::pieces::{WaitingReply, SHARED_BYTES_MIN};
+use super::sequencer::{Order, Release, Replies, Sequencer};
+use crate::request::plan::Plan;
 use crate::request::target::Seq;
 
 /// The longest reply that is stored inline in a slot. Replies that wait for an earlier one are
@@ -26,11 +27,6 @@ struct Slot {
     /// The next seven bytes. The top byte holds the length, or one of the states below.
     rest: u64,
 }
-
-/// A large reply affects this many later commands.
-const LARGE_REPLY_REMEMBERED: u64 = 1024;
-/// The batched reads of one connection, which its other commands have to search.
-const BATCHED_MAX: usize = 1024;
 
 const STATE_SHIFT: u32 = 56;
 /// Answered slots are removed in bulk: when none is waiting, or when there are this many.
@@ -76,24 +72,22 @@ impl Slot {
     }
 }
 
-/// How the last dispatched command constrains the next one of its connection.
-#[derive(Clone, Copy, Default)]
-pub struct Sequencing {
-    /// The next command must wait for this one's reply.
-    pub waits: bool,
+/// A command that its connection's sequencer holds back.
+pub(crate) struct DeferredCommand {
+    /// Its `group` is unused.
+    pub call: Forwarded,
+    pub plan: Plan,
+    /// Until when it may wait for its groups to have leaders, on the wait clock.
+    pub deadline: Monotonic,
+    /// It may take so long that it cannot share a transaction.
+    pub is_slow: bool,
+    /// The script that it names by digest.
+    pub text: Option<ScriptText>,
 }
 
 #[derive(Default)]
 pub struct Outbox {
-    pub sequencing: Sequencing,
-    pub(crate) order: CommandOrder,
-    in_flight: SlotsInFlight,
-    /// The reply numbers and slots of its batched reads, oldest first. Some may be answered.
-    batched: VecDeque<(u64, u16)>,
-    /// It has sent an MGET over several groups.
-    has_split_read: bool,
-    /// Replies before this number are expected to be large, because an earlier one was.
-    large_until: u64,
+    pub(crate) sequencer: Sequencer<DeferredCommand>,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -143,7 +137,7 @@ impl Outbox {
 
     /// Whether the connection is being closed in place of an UNKNOWN reply.
     pub fn has_unknown_outcome(&self) -> bool {
-        self.order.drops_deferred
+        self.sequencer.is_abandoned
     }
 
     pub fn is_composing(&self) -> bool {
@@ -184,125 +178,45 @@ impl Outbox {
         }
     }
 
-    /// The number of commands whose replies have not arrived.
-    pub(super) fn unanswered(&self) -> usize {
-        let waiting = self.slots[self.answered..].iter();
-        waiting.filter(|slot| !slot.is_ready()).count()
-    }
-
-    /// See [`CommandOrder::is_constrained`].
-    #[inline]
-    pub(crate) fn is_ordered(&mut self) -> bool {
-        self.order.is_constrained(self.first_unanswered())
-    }
-
-    /// Whether the next command must wait for earlier ones.
-    pub(crate) fn must_wait(&mut self, next: &Footprint) -> bool {
-        self.order.must_wait(self.first_unanswered(), next)
-    }
-
-    /// Whether the next command must wait for an earlier write if it runs in a transaction.
-    pub(crate) fn must_wait_in_transaction(&self, next: &Footprint) -> bool {
-        next.is_write
-            && self.order.has_plain_writes(self.first_unanswered())
-            && (next.has_unknown_keys || !next.slots.iter().all(|slot| self.may_read(*slot)))
-    }
-
-    /// Records an MGET over several groups. Returns whether it follows no command in flight, and the earlier ones had small replies.
-    pub(crate) fn begins_small_reads(&mut self) -> bool {
-        std::mem::replace(&mut self.has_split_read, true)
-            && !self.expects_large_replies()
-            && !self.is_waiting()
-    }
-
-    pub(crate) fn expects_large_replies(&self) -> bool {
-        self.next_place().0 < self.large_until
-    }
-
-    /// Whether a read of this hash slot follows nothing but batched reads, and is likely to have a small reply.
-    #[inline]
-    pub(crate) fn may_batch(&mut self, slot: u16) -> bool {
-        let answered = self.first_unanswered();
-        while self.batched.front().is_some_and(|it| it.0 < answered) {
-            self.batched.pop_front();
-        }
-        let read = || Footprint {
-            slots: [slot].into_iter().collect(),
-            ..Footprint::default()
-        };
-        self.batched.len() < BATCHED_MAX
-            && !self.expects_large_replies()
-            && (!self.is_waiting()
-                || self.may_read(slot) && !(self.is_ordered() && self.must_wait(&read())))
-    }
-
-    /// [`Outbox::reserve`] for a batched read.
-    #[inline]
-    pub(crate) fn reserve_batched(&mut self, slot: u16, wanted: bool) -> Seq {
-        let seq = self.reserve(wanted);
-        self.note_slot(seq, None);
-        self.batched.push_back((seq.0, slot));
-        seq
-    }
-
-    /// Whether a batched read of this hash slot, or of any, may be unanswered.
-    #[inline]
-    pub(crate) fn has_batched(&self, slot: Option<u16>) -> bool {
-        let mut open = self
-            .batched
-            .iter()
-            .rev()
-            .take_while(|it| it.0 >= self.first_unanswered());
-        open.any(|it| slot.is_none_or(|slot| slot == it.1))
-    }
-
-    /// A batched read takes the general path instead.
-    pub(super) fn note_withdrawn(&mut self, seq: Seq, slot: u16) {
-        if let Ok(at) = self.batched.binary_search(&(seq.0, slot)) {
-            self.batched.remove(at);
-        }
-        self.in_flight.add(seq.0, slot);
-    }
-
-    /// Records the next command, which is sent now.
-    pub(crate) fn note(&mut self, next: &Footprint) {
-        (self.order).note(self.first_unanswered(), self.next_place(), next);
-    }
-
-    pub(crate) fn note_deferred(&mut self, next: &Footprint) {
-        (self.order).note_deferred(self.first_unanswered(), self.next_place(), next);
-    }
-
-    /// Records the next command as a write that is like no other.
-    pub(crate) fn note_write(&mut self) {
-        (self.order).note_write(self.first_unanswered(), self.next_place(), 0, None);
-    }
-
-    /// See [`CommandOrder::try_write`].
+    /// Its progress, for its sequencer.
     #[inline(always)]
-    pub(crate) fn try_write(&mut self, tag: u32, group: GroupId, signals: bool) -> bool {
-        (self.order).try_write(
-            self.first_unanswered(),
-            self.next_place(),
-            tag,
-            group,
-            signals,
-        )
+    pub(crate) fn replies(&self) -> Replies {
+        Replies {
+            answered: self.first_unanswered(),
+            next: self.next_place(),
+        }
     }
 
-    /// Whether a read of this hash slot may run before the unanswered commands, of which there must be some.
-    #[inline(always)]
-    pub(crate) fn may_read(&self, slot: u16) -> bool {
-        let next = self.next_place().0;
-        self.in_flight.is_free(self.first_unanswered(), next, slot)
-    }
-
-    /// Records the hash slot of a command that has just been dispatched, if it has reserved the
-    /// reply `seq`. Without a slot, it has already run.
+    /// See [`Sequencer::is_constrained`].
     #[inline]
+    pub(crate) fn is_constrained(&mut self) -> bool {
+        self.sequencer.is_constrained(self.replies())
+    }
+
+    /// See [`Sequencer::note_slot`].
+    #[inline(always)]
     pub(crate) fn note_slot(&mut self, seq: Seq, slot: Option<u16>) {
-        if self.is_waiting() && self.next_place().0 == seq.0 + 1 {
-            self.in_flight.record(self.first_unanswered(), seq.0, slot);
+        self.sequencer.note_slot(self.replies(), seq, slot);
+    }
+
+    /// See [`Sequencer::release`].
+    pub(super) fn release(&mut self, order: Order) -> Option<Release<DeferredCommand>> {
+        let (at, open) = (self.replies(), &self.slots[self.answered..]);
+        let unanswered = || open.iter().filter(|slot| !slot.is_ready()).count();
+        self.sequencer.release(order, at, unanswered)
+    }
+
+    /// Takes the sequencer of a connection that is being closed, in an outbox that discards all replies.
+    pub(super) fn take_sequencer(&mut self) -> Self {
+        let discard = |slot: &Slot| match slot.is_ready() {
+            true => Slot::short(b""),
+            false => Slot::of_state(UNWANTED),
+        };
+        Self {
+            sequencer: std::mem::take(&mut self.sequencer),
+            slots: self.slots[self.answered..].iter().map(discard).collect(),
+            head: self.head + self.answered as u64,
+            ..Self::default()
         }
     }
 
@@ -431,10 +345,8 @@ impl Outbox {
     /// Like [`Outbox::fill`], without copying a large reply.
     pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
         let index = (seq.0 - self.head) as usize;
-        let is_large = matches!(reply, WaitingReply::Large(_));
-        self.order.has_large_replies |= is_large;
-        if is_large {
-            self.large_until = self.next_place().0 + LARGE_REPLY_REMEMBERED;
+        if matches!(reply, WaitingReply::Large(_)) {
+            self.sequencer.note_large_reply(self.replies());
         }
         if self.slots[index].state() == UNWANTED {
             self.fill(seq, b"");

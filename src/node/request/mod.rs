@@ -6,6 +6,7 @@ pub(crate) mod invocation;
 pub mod line;
 pub(crate) mod locations;
 pub(crate) mod look_ahead;
+pub(crate) mod plan;
 pub(crate) mod reader;
 pub(crate) mod rewrite;
 pub mod target;

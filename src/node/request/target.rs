@@ -9,7 +9,7 @@ pub use crate::clients::ConnKey;
 use crate::metrics::slowlog::ReportFrom;
 
 /// The position of a reply in its connection's request order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seq(pub u64);
 
 /// Who waits for the result of a command.
@@ -62,6 +62,17 @@ pub enum Waiter {
 impl Waiter {
     pub fn is_nobody(&self) -> bool {
         matches!(self, Waiter::Nobody | Waiter::Eviction)
+    }
+
+    /// The connection that waits, and the position of its reply.
+    #[inline(always)]
+    pub fn client(&self) -> Option<(ConnKey, Seq)> {
+        match *self {
+            Waiter::Client {
+                conn, uses, seq, ..
+            } => Some((ConnKey { place: conn, uses }, seq)),
+            _ => None,
+        }
     }
 
     /// The request of another node that has a session.

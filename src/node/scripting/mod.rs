@@ -11,17 +11,12 @@ pub(crate) mod speculation;
 
 use std::sync::Arc;
 
-use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::Functions;
 
-use crate::request::invocation::ClientCall;
 use crate::txn::TxnHost;
 
 /// What scripts need from the worker.
 pub trait ScriptHost: TxnHost {
     /// The function libraries of the newest topology.
     fn functions(&self) -> Arc<Functions>;
-
-    /// Runs a client's command on one group.
-    fn run_on(&mut self, call: &ClientCall, group: GroupId);
 }

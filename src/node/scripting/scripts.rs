@@ -10,10 +10,11 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use super::ScriptHost;
 use crate::capability::Capability;
 use crate::clients::OpenConn;
+use crate::metrics::paths::Path;
 use crate::multikey::gathered::named_keys;
-use crate::multikey::spread::{target_groups, TargetGroups};
-use crate::multikey::{gather, scratch};
+use crate::multikey::{gather, planner};
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::plan::Plan;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ReplyTo;
 use crate::txn::multi::{is_script, script_to_fetch, OOM};
@@ -31,19 +32,20 @@ enum Defer {
 /// Runs a call of EVAL, FCALL or one of their variants.
 pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCall) {
     let invocation = &call.invocation;
-    let groups = target_groups(host.cx(), invocation);
-    let defer = match groups {
-        TargetGroups::Several => Defer::Always,
+    let plan = planner::by_keys(host.cx(), invocation);
+    let defer = match plan {
+        Plan::Atomic => Defer::Always,
         // Later commands of the connection would overtake it.
         _ if !invocation.caller.is_last => Defer::Never,
         _ => Defer::BeforeItWrites,
     };
     let mut prepared = prepare(host, session, invocation, defer);
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
-    let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, groups));
+    let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, plan));
     let mut call = *call;
     call.invocation.caller.reads_alone = runs_locally;
     let call = &call;
+    (host.cx().io.stats).count_path(Path::LocalScript, runs_locally.into());
     if (finds_keys || runs_locally) && defer != Defer::Always {
         prepared = prepare(host, session, invocation, Defer::Always);
     }
@@ -68,28 +70,22 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     if runs_locally {
         return gather::run(host, call);
     }
-    cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
-    let groups = groups.for_script(cx);
-    if !matches!(groups, TargetGroups::None) && pipeline::is_kept(cx, session) {
-        let predictor = &host.transactions().predictor;
-        let facts = ScriptFacts {
-            is_slow: script.sha.is_some_and(|sha| predictor.takes_long(&sha)),
-            ..ScriptFacts::default()
-        };
-        if pipeline::defers(host, call, facts) {
-            return;
-        }
+    cx.io.outbox(call.conn).sequencer.holds_next |= script.may_be_put_off;
+    let predictor = &host.transactions().predictor;
+    let facts = ScriptFacts {
+        is_slow: script.sha.is_some_and(|sha| predictor.takes_long(&sha)),
+        ..ScriptFacts::default()
+    };
+    if plan != Plan::NoKeys && pipeline::takes(host, session, call, plan, facts) {
+        return;
     }
-    let cx = host.cx_mut();
-    match groups {
+    match plan {
         // It must join the turn: only there is the reply of a deferred script intercepted.
-        TargetGroups::One(group) if script.may_be_put_off && !script.is_write => {
-            let target = cx.io.target_of(call);
+        Plan::Group(group) if script.may_be_put_off && !script.is_write => {
+            let target = host.cx_mut().io.target_of(call);
             host.send(&call.invocation, group, target);
         }
-        TargetGroups::One(group) => host.run_on(call, group),
-        TargetGroups::None => scratch::run_without_keys(host, call),
-        TargetGroups::Several => gather::run(host, call),
+        plan => host.execute(call, plan),
     }
 }
 
@@ -111,19 +107,21 @@ fn reads_locally(
     host: &impl ScriptHost,
     call: &ClientCall,
     script: &PreparedEval,
-    groups: TargetGroups,
+    plan: Plan,
 ) -> bool {
     let (cx, caller) = (host.cx(), call.invocation.caller);
-    let has_shortcut = match groups {
-        TargetGroups::One(group) => script.names_its_keys && cx.shared.leadership.leads(group),
-        TargetGroups::None => script.names_its_keys,
-        TargetGroups::Several => false,
-    };
+    let has_shortcut = script.names_its_keys
+        && match plan {
+            _ if declares_no_keys(&call.invocation) => true,
+            Plan::Group(group) => cx.shared.leadership.leads(group),
+            plan => plan == Plan::NoKeys,
+        };
     let is_eligible = !script.is_write && !has_shortcut && !caller.is_cluster;
     let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
     let invocation = call.invocation.with_args(args);
     is_eligible
         && cx.turn.is_distributed
+ && cx.allows(Path::LocalScript)
         // Copies would bring back the limits on undeclared keys, which the only group does not have.
         && (script.names_its_keys || cx.reader.fine_map.sole().is_none())
         && !cx.io.is_waiting(call.conn.key())
@@ -140,21 +138,23 @@ fn run_with_undeclared_keys(
     let (transactions, cx) = host.transactions_and_cx();
     let predictor = &mut transactions.predictor;
     let args = (script.args).unwrap_or_else(|| OwnedArgs::copy_of(&call.invocation.args));
-    let usual = (script.sha).and_then(|sha| predictor.with_usual_keys(&sha, &args.as_args()));
+    let known = script.sha.filter(|_| cx.allows(Path::PredictedKeys));
+    let usual = known.and_then(|sha| predictor.with_usual_keys(&sha, &args.as_args()));
+    (cx.io.stats).count_path(Path::PredictedKeys, usual.is_some().into());
     let args = usual.unwrap_or(args);
     let call = &call.with_args(args.as_args());
-    if pipeline::is_kept(cx, session) && !call.invocation.caller.reads_alone {
+    if pipeline::is_sequenced(cx, session) && !call.invocation.caller.reads_alone {
         let facts = ScriptFacts {
             finds_keys: true,
             is_slow: script.sha.is_none_or(|sha| predictor.takes_long(&sha)),
             text: script.text,
         };
         // It may need a transaction, and is therefore always deferred.
-        pipeline::defers(host, call, facts);
+        pipeline::takes(host, session, call, Plan::Atomic, facts);
         return;
     }
     // The cluster port defers nothing, so the next command would overtake it.
-    cx.io.outbox(call.conn).sequencing.waits |= session.is_cluster;
+    cx.io.outbox(call.conn).sequencer.holds_next |= session.is_cluster;
     let whole = script.text.map(|text| text.put_into(&call.invocation.args));
     let args = whole
         .as_ref()

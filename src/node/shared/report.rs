@@ -12,6 +12,7 @@ use ringfort_store::Timestamp;
 use super::Shared;
 use crate::api::CacheView;
 use crate::metrics::cache_history::{CacheReading, NodeGauges};
+use crate::metrics::paths::Path;
 use crate::os::allocator::allocator_memory;
 use crate::os::clock::{monotonic_clock, steady_clock, wall_ahead_ms, wall_clock};
 use crate::os::lock::Lock;
@@ -109,6 +110,10 @@ impl Shared {
             own_databases: self.stats.own_databases(),
             database_counts: self.stats.database_counts(),
             workers: self.stats.worker_reports(),
+            paths: (Path::ALL
+                .iter()
+                .map(|it| (it.name(), self.stats.path_count(*it))))
+            .collect(),
             pubsub: self.interests.report(),
             tracking: TrackingReport {
                 clients: self.stats.sum(|worker| &worker.tracking.clients),

@@ -40,6 +40,7 @@ use crate::membership::serving::Readiness;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::Versioned;
 use crate::membership::view::ViewCell;
+use crate::metrics::paths::Shortcuts;
 use crate::metrics::slowlog::SlowLogs;
 use crate::metrics::stats::NodeStats;
 use crate::metrics::worker_health::ServerError;
@@ -105,6 +106,7 @@ pub struct NodeState {
     /// Workers that are writing a large log record in the background.
     pub large_records: AtomicUsize,
     pub active_expire: AtomicBool,
+    pub shortcuts: Shortcuts,
     pub(crate) compression: CompressionOutcomes,
     pub(super) readers: ThreadPool,
 
@@ -155,6 +157,7 @@ impl NodeState {
             snapshots: SnapshotStatus::new(identity.started),
             large_records: AtomicUsize::new(0),
             active_expire: AtomicBool::new(true),
+            shortcuts: Shortcuts::default(),
             compression: CompressionOutcomes::default(),
             readers: ThreadPool::fifo("ringfort-read", workers, READS_QUEUED_MAX),
             scripts,

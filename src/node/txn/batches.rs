@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, HashMap};
 use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_protocol::Proto;
 
-use super::request::{Claim, TransactionRequest};
+use super::request::{weight, Claim, TransactionRequest};
 use super::{driver, TxnHost};
+use crate::reply::sequencer::WEIGHT_MAX;
 
 /// After this long a batch starts even though its keys are claimed: a group of the transaction that
 /// claims them may have no leader.
 const WAIT_US_MAX: u64 = 200_000;
 
-/// The [weight](TransactionRequest::weight) of a batch. Other clients wait while it runs.
-pub(super) const WEIGHT_MAX: usize = 1024;
+/// The [weight](super::request::weight) of a batch of MSETs. Other batches have at most that of one connection's deferred commands.
 const MSETS_WEIGHT_MAX: usize = 16 * WEIGHT_MAX;
 /// All MSETs claim this in place of their keys, so one batch of them runs at a time.
 const MSET_CLAIM: Claim = Claim {
@@ -81,7 +81,7 @@ impl Batches {
     /// Adds requests to a batch with a common key, or to a new one.
     fn add(&mut self, mut members: Vec<TransactionRequest>, now: Monotonic) {
         let kind = Kind::of(&members);
-        let weight: usize = members.iter().map(|it| it.weight()).sum();
+        let weight: usize = members.iter().map(|it| weight(&it.invocation())).sum();
         if kind.mset.is_some() {
             members[0].claims = vec![MSET_CLAIM];
         }

@@ -13,6 +13,7 @@ use super::request::{Claim, TransactionRequest};
 use super::{batches, driver, TxnHost};
 use crate::capability::Capability;
 use crate::context::Context;
+use crate::metrics::paths::Path;
 use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -114,7 +115,8 @@ impl Contention {
     /// The group whose leader should coordinate the requests, unless that is this worker.
     fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
-        let may_leave = !self.hot.is_empty() && cx.has(Capability::ALL);
+        let may_leave =
+            !self.hot.is_empty() && cx.has(Capability::ALL) && cx.allows(Path::Delegated);
         // A slow script must be able to leave its batch, which a delegated one would not be.
         let is_whole = members.len() == 1 || !members.iter().any(|it| it.runs_scripts);
         if !may_leave || !is_whole || !members.iter().all(|it| it.may_delegate) {
@@ -140,6 +142,7 @@ pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) 
     let Some(group) = transactions.contention.coordinator_of(cx, &members) else {
         return batches::add(host, members);
     };
+    cx.io.stats.count_path(Path::Delegated, members.len());
     let mut request = TransactionRequest::batch(members);
     let mut args = request.with_texts();
     args.extend_front(["RF.DELEGATE"]);

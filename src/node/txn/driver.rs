@@ -20,7 +20,6 @@ use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, U
 use super::local_copy::{self, LocalCopies};
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::Orphans;
-use super::pipeline::Pipelines;
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::{execute_locked, lock_more, take_listed};
 use super::steps::LargeStep;
@@ -62,7 +61,6 @@ pub struct Transactions {
     pub(super) running: BTreeMap<u32, RunningTransaction>,
     /// Each attempt gets a new number, so that a late reply cannot reach the wrong one.
     pub(super) last_number: u32,
-    pub(super) pipelines: Pipelines,
     pub(super) contention: Contention,
     pub(crate) batches: Batches,
     pub(super) copies: LocalCopies,
@@ -90,16 +88,13 @@ impl Transactions {
     /// Whether nothing waits for the end of a turn.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.locked.is_empty()
-            && self.copies.is_empty()
-            && self.pipelines.is_empty()
-            && self.batches.is_empty()
+        self.locked.is_empty() && self.copies.is_empty() && self.batches.is_empty()
     }
 
-    /// Whether it coordinates nothing, and has deferred no command.
+    /// Whether it coordinates nothing.
     #[cfg(feature = "testing")]
     pub(crate) fn is_empty(&self) -> bool {
-        self.running.is_empty() && self.pipelines.is_empty() && self.batches.is_empty()
+        self.running.is_empty() && self.batches.is_empty()
     }
 
     /// The queue needs no bound of its own: a connection has at most one such job in flight.

@@ -8,6 +8,7 @@ use ringfort_protocol::Reply;
 
 use super::TxnHost;
 use crate::clients::OpenConn;
+use crate::metrics::paths::Path;
 use crate::request::caller::Caller;
 
 /// Runs an EXEC whose reply is wanted. Returns false, having done nothing, if it cannot.
@@ -24,6 +25,7 @@ pub(super) fn run(
         && !session.subscribed.is_any()
         && !(session.is_limited || session.is_cluster);
     if !is_plain
+        || !cx.allows(Path::UnpackedExec)
         || cx.turn.is_distributed
         || cx.log.write_error.is_some()
         || host.offload().is_behind(cx)
@@ -40,6 +42,7 @@ pub(super) fn run(
         return false;
     }
     let (caller, cx) = (Caller::of(session), host.cx_mut());
+    cx.count(Path::UnpackedExec);
     let mut header = cx.io.buffers.take();
     Reply::new(&mut header, caller.proto).array(queue.len());
     cx.answer(conn, true, &header);

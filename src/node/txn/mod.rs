@@ -1,7 +1,7 @@
 //! Transactions: MULTI/EXEC, and atomic commit for commands whose keys are on several workers or
 //! nodes.
 //!
-//! A client's request passes through `pipeline`, which keeps its connection's order, `contention`,
+//! A client's request passes through `pipeline`, which asks its connection's sequencer, `contention`,
 //! which may send it to another node, and `batches`, where it joins others on the same keys.
 //! `coordinator` is the protocol, as a pure state machine. [`driver`] runs the coordinators of a
 //! worker and sends their steps to the groups like any other command, so a step finds the leader
@@ -33,7 +33,8 @@ use crate::context::Context;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::Forwarded;
-use crate::request::invocation::Invocation;
+use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::plan::Plan;
 use crate::request::target::ReplyTo;
 use driver::Transactions;
 use offload::{Work, Worked};
@@ -60,6 +61,9 @@ pub trait TxnHost: MultiKeyHost {
     /// Sends commands that were accepted here, but have not run, to their group's next leader.
     fn take_back(&mut self, commands: Vec<Forwarded>);
 
+    /// Carries out the plan of a client's command now. It must not be `Node`, `Script` or `Blocking`.
+    fn execute(&mut self, call: &ClientCall, plan: Plan);
+
     /// Runs a PUBLISH that has waited for earlier commands.
     fn publish(&mut self, call: &Forwarded);
 }
@@ -78,19 +82,20 @@ pub(crate) fn transact(host: &mut impl TxnHost, invocation: &Invocation, target:
 /// the end of each turn. Returns false if there was nothing to do.
 #[inline]
 pub(crate) fn end_turn(host: &mut impl TxnHost) -> bool {
-    if host.cx().io.queues.step_replies.is_empty() && host.transactions().is_idle() {
+    let (transactions, cx) = host.transactions_and_cx();
+    if cx.io.queues.step_replies.is_empty() && !cx.io.has_deferred() && transactions.is_idle() {
         return false;
     }
     // This turn is already ending: new commands belong to the next one.
-    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
-    local_copy::resume(host);
-    deliver_replies(host);
-    steps::release_unlocked(host);
+    host.within_turn(|host| {
+        local_copy::resume(host);
+        deliver_replies(host);
+        steps::release_unlocked(host);
+    });
     let (transactions, cx) = host.transactions_and_cx();
-    cx.turn.is_held = was_held;
     cx.flush_wanted |= !cx.io.queues.step_replies.is_empty()
         || transactions.batches.next_due(0, cx.monotonic()).is_some()
-        || pipeline::has_due(&transactions.pipelines, cx);
+        || cx.io.has_due();
     true
 }
 

@@ -20,10 +20,12 @@ use super::{exec_in_turn, large_exec, TxnHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::multikey::planner::{self, may_read_more};
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
+use crate::request::plan::Plan;
 use crate::request::rewrite::rewritten;
 
 pub(crate) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -54,8 +56,8 @@ pub trait ExecHost: TxnHost {
         args: Args,
     ) -> Vec<u8>;
 
-    /// Routes a command by its keys. `finds_keys`: its scripts may use undeclared ones.
-    fn route(&mut self, session: &Session, call: &ClientCall, finds_keys: bool);
+    /// Plans and runs a command that is no script, does not block, and follows no other in flight.
+    fn run_now(&mut self, call: &ClientCall);
 
     /// Admits and runs a command as if the client had just sent it.
     fn dispatch_step(
@@ -263,9 +265,12 @@ fn run_packed(
         finds_keys: may_find_keys(&args),
         ..ScriptFacts::default()
     };
-    let finds_keys = scripts.finds_keys;
-    if !pipeline::is_kept(host.cx(), session) || !pipeline::defers(host, &call, scripts) {
-        host.route(session, &call, finds_keys);
+    let plan = match scripts.finds_keys {
+        true => Plan::Atomic,
+        false => planner::plan_data(host.cx(), &call.invocation),
+    };
+    if !pipeline::takes(host, session, &call, plan, scripts) {
+        host.execute(&call, plan);
     }
 }
 
@@ -307,8 +312,7 @@ pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: &OpenCon
     let args = OwnedArgs::new(std::iter::once(&b"RF.STATE"[..]).chain(unseen));
     let args = args.as_args();
     if args.len() > 1 {
-        let call = ClientCall::of(session, conn, args);
-        host.route(session, &call, false);
+        host.run_now(&ClientCall::of(session, conn, args));
     }
 }
 
@@ -324,12 +328,6 @@ pub(crate) fn script_to_fetch(cx: &Context, command: &Registered, args: &Args) -
         return None;
     }
     missing_script(command, args, &cx.shared.scripts).filter(|_| cx.shared.shares_scripts())
-}
-
-/// Whether a call reads keys that come from patterns instead of its arguments.
-#[inline]
-pub(crate) fn may_read_more(command: &Registered, args: &Args) -> bool {
-    command.command.more_keys.is_some() && args.from(2).any(|arg| arg.contains(&b'*'))
 }
 
 /// Whether a command works on exactly the keys that it names. Scripts are prepared separately.

@@ -17,6 +17,7 @@ use crate::capability::Capability;
 use crate::context::Context;
 use crate::group::values::LockOptions;
 use crate::group::wanted;
+use crate::metrics::paths::Path;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::exec_parts::split_exec;
 use crate::multikey::gathered::named_keys;
@@ -53,13 +54,15 @@ pub(super) fn start(
     request: &mut TransactionRequest,
 ) -> (Coordinator, Vec<Step>) {
     let cluster = Cluster::of(cx);
-    let sealed_at = request.sealed_at(cx);
+    let (sealed_at, commands) = (request.sealed_at(cx), request.callers().len());
+    let count = |path| cx.io.stats.count_path(path, commands);
     let may_forward = !request.is_blind_write() && sealed_at.is_none();
     let confined = may_forward
         .then(|| confine(transactions, cx, request))
         .flatten();
     request.is_confined = confined.is_some();
     if let Some((group, command)) = confined {
+        count(Path::ConfinedScript);
         return Coordinator::forward(id, group, command);
     }
     let mut coordinator = match by_commands(cx, id, request) {
@@ -73,11 +76,12 @@ pub(super) fn start(
                 request.keys = named_keys(&request.invocation());
             }
             let participants = participants(transactions, cx, request, request.keys_to_fetch());
-            let has_replicas =
-                (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.group));
+            let is_optimistic = request.may_run_unlocked()
+                && cx.allows(Path::Optimistic)
+                && (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.group));
             let protocol = match cluster.has_versions {
                 true if request.has_found_many() => Protocol::TwoPhase,
-                true if has_replicas && request.may_run_unlocked() => Protocol::Optimistic,
+                true if is_optimistic => Protocol::Optimistic,
                 true => Protocol::Parallel,
                 false => Protocol::TwoPhase,
             };
@@ -88,12 +92,27 @@ pub(super) fn start(
         coordinator.make_exclusive(&cluster.map, listings(&request.args.as_args()));
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
-    coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
+    coordinator.releases_readers =
+        request.names_unwritten_keys() && sealed_at.is_none() && cx.allows(Path::ReleasedReaders);
     coordinator.may_reserve |= cx.has(Capability::RESERVATIONS);
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
     let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
-    let waits_for_all = coordinator.may_reserve && has_failed_twice
-        || (transactions.contention).expects_conflict(request, cx.monotonic());
+    let expects_conflict = cx.allows(Path::QueuedMset)
+        && (transactions.contention).expects_conflict(request, cx.monotonic());
+    let waits_for_all = coordinator.may_reserve && has_failed_twice || expects_conflict;
+    for (path, is_taken) in [
+        (Path::Transaction, true),
+        (
+            Path::Optimistic,
+            coordinator.protocol == Protocol::Optimistic,
+        ),
+        (Path::ReleasedReaders, coordinator.may_release_readers()),
+        (Path::QueuedMset, expects_conflict),
+    ] {
+        if is_taken {
+            count(path);
+        }
+    }
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.group);
         participant.is_contended |= request.contended.contains(&participant.group) || waits_for_all;
@@ -114,6 +133,7 @@ fn confine(
         && request.may_run_unlocked()
         && !request.is_exclusive
         && cx.has(Capability::CONFINED_SCRIPTS)
+        && cx.allows(Path::ConfinedScript)
         && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) == group)
         && request
             .scripts()

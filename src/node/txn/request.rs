@@ -23,11 +23,12 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::hash_key;
 
 use super::coordinator::CoordinatorAction;
-use super::multi::may_read_more;
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::planner::may_read_more;
+use crate::reply::io::Forwarded;
 use crate::request::identity::tag_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, Resolved};
@@ -117,13 +118,23 @@ impl Deref for TransactionRequest {
 
 impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
-        let (command, line) = (call.command, call.line.copied());
-        let mut request = Self::owning(line, call.database, target, cx.wait_deadline());
+        Self::of(
+            cx,
+            Forwarded::new(call, GroupId(0), target),
+            cx.wait_deadline(),
+        )
+    }
+
+    /// Does not copy the arguments.
+    pub(super) fn of(cx: &Context, call: Forwarded, retry_until: Monotonic) -> Self {
+        let is_batchable = is_batchable(cx, &call.invocation());
+        let mut request = Self::owning(call.line, call.database, call.target, retry_until);
         request.note_listings(cx.semantics());
-        request.is_batchable = !request.is_exclusive && is_batchable(call);
-        if request.is_batchable && !request.is_blind_write() {
-            for_each_key(command.command, &call.args, |at, _| {
-                let key = call.args.at(at);
+        request.is_batchable = is_batchable;
+        if is_batchable && !request.is_blind_write() {
+            let args = request.line.args.as_args();
+            for_each_key(request.command.command, &args, |at, _| {
+                let key = args.at(at);
                 let (hash, group) = (hash_key((0, 0), key), cx.group_of(key));
                 request.claims.push(Claim { hash, group });
             });
@@ -143,7 +154,7 @@ impl TransactionRequest {
         Self {
             is_exclusive,
             // Computed once: there may be a million arguments.
-            runs_scripts: spec.is_scripting() || holds_scripts(spec, &line.args.as_args()),
+            runs_scripts: runs_scripts(line.command, &line.args.as_args()),
             only_database: (!is_exclusive
                 && needs_one_database(spec, database, &line.args.as_args()))
             .then_some(database),
@@ -323,15 +334,6 @@ impl TransactionRequest {
         is_blind_write(self.command, &self.args.as_args())
     }
 
-    /// How much of a batch it takes, in small commands.
-    pub(super) fn weight(&self) -> usize {
-        let commands = if self.runs_scripts { SCRIPT_WEIGHT } else { 1 };
-        let args = self.args.as_args();
-        commands
-            .max(args.payload_bytes() / WEIGHT_BYTES)
-            .max(args.len() / WEIGHT_ARGS)
-    }
-
     /// Whether it may run on copies that are validated when it commits.
     pub(super) fn may_run_unlocked(&self) -> bool {
         let is_small = self.is_batchable || !self.members.is_empty();
@@ -426,12 +428,7 @@ impl TransactionRequest {
 
     /// Makes it exclusive if its scripts list a whole database.
     pub(super) fn note_listings(&mut self, semantics: u16) {
-        if self.runs_scripts
-            && Capability::EXCLUSIVE_TRANSACTIONS.is_in(semantics)
-            && scripting::whole_listings(&self.args.as_args())
-                .next()
-                .is_some()
-        {
+        if self.runs_scripts && lists_database(semantics, &self.args.as_args()) {
             (self.is_exclusive, self.only_database) = (true, None);
         }
     }
@@ -527,11 +524,35 @@ impl TransactionRequest {
     }
 }
 
+/// Whether the scripts of a call list a whole database, for which all groups are locked.
+fn lists_database(semantics: u16, args: &Args) -> bool {
+    Capability::EXCLUSIVE_TRANSACTIONS.is_in(semantics)
+        && scripting::whole_listings(args).next().is_some()
+}
+
+fn runs_scripts(command: &Registered, args: &Args) -> bool {
+    command.command.is_scripting() || holds_scripts(command.command, args)
+}
+
+/// How much of a batch a command takes, in small commands.
+pub(super) fn weight(call: &Invocation) -> usize {
+    let commands = if runs_scripts(call.command, &call.args) {
+        SCRIPT_WEIGHT
+    } else {
+        1
+    };
+    commands
+        .max(call.args.payload_bytes() / WEIGHT_BYTES)
+        .max(call.args.len() / WEIGHT_ARGS)
+}
+
 /// Whether a command behaves within an RF.EXEC as it does alone, and is small.
-fn is_batchable(call: &Invocation) -> bool {
+pub(super) fn is_batchable(cx: &Context, call: &Invocation) -> bool {
     let (command, args) = (call.command.command, &call.args);
     args.len() <= BATCHED_ARGS_MAX
         && args.payload_bytes() <= BATCHED_BYTES_MAX
+        && !is_exclusive(command, args)
+        && !(runs_scripts(call.command, args) && lists_database(cx.semantics(), args))
         // A failed guard would fail the whole batch.
         && !has_guards(command, args)
         && !matches!(command.run, Run::Meta)

@@ -3,7 +3,7 @@
 //!
 //! - Keys that can be predicted from the elements of a list are locked before the script runs.
 //! - A script that uses other keys continues as if they were missing. Most are, because it is about
-//!   to create them, and then its result stands.
+//!   to create them, and then its result stands. Another run could draw other names.
 //! - Otherwise it runs again.
 
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
@@ -21,6 +21,7 @@ use super::timing::time_run;
 use super::{plan, TxnHost};
 use crate::capability::Capability;
 use crate::context::Context;
+use crate::metrics::paths::Path;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{database_range, GatheredOutcome};
 use crate::multikey::scratch::{self, Executed};
@@ -55,7 +56,8 @@ pub(super) fn execute_locked(
     }
     if request.runs_scripts && !std::mem::replace(&mut running.has_predicted, true) {
         let keys = predict_keys(&transactions.predictor, request, &values).into();
-        if can_lock_more(cx, &keys) {
+        if can_lock_more(cx, &keys) && cx.allows(Path::PredictedKeys) {
+            cx.count(Path::PredictedKeys);
             running.inputs = Inputs::of(values, now);
             return Some(lock_more(transactions, cx, running, request, &keys));
         }

@@ -49,7 +49,7 @@ impl UncheckedCall<'_> {
         match (check, self.command) {
             (SessionCheck::Replies, _) => self.wanted = is_reply_wanted(session, args),
             (SessionCheck::Order, command) => {
-                session.is_ordered = cx.io.outbox(conn).is_ordered();
+                session.is_ordered = cx.io.outbox(conn).is_constrained();
                 let runs_now = |it: &&Registered| !it.runs_on_groups && session.queue.is_none();
                 let command = command.filter(runs_now).map(|it| it.full_name.as_str());
                 if session.is_ordered && command.is_some_and(|it| !OVERTAKING.contains(&it)) {

@@ -5,24 +5,27 @@ use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_commands::search::SEARCH_PART;
 use ringfort_commands::transactions::confined::EXEC_CONFINED;
-use ringfort_commands::{streams, Flags, Merge, Pending, Registered, Run, Session};
+use ringfort_commands::{streams, Flags, Pending, Registered, Run, Session, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};
 
 use super::Worker;
 use crate::context::{Context, Dispatcher, LocalRead};
-use crate::dispatch::local_read::{local_read, may_read_key};
-use crate::dispatch::plan::{plan, plan_by_keys, plan_on_group, Paths, Plan};
+use crate::dispatch::local_read::{
+    local_read, may_read_key, reader_of_group, reader_of_key, Reader,
+};
 use crate::dispatch::{noop_writes, observe};
 use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
 use crate::group::{KeyToRead, PendingCommand, ReplySink};
+use crate::metrics::paths::Path;
 use crate::multikey::cost::has_many_keys;
-use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
-use crate::multikey::{gather, random_key, scan, scratch, snapshot_reads, spread};
+use crate::multikey::many_keys::{self, KeyLookup};
+use crate::multikey::{gather, planner, random_key, scan, scratch, snapshot_reads, spread};
 use crate::offload::large_reads;
 use crate::reply::io::{Forwarded, Message};
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::plan::Plan;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::scripting::scripts;
@@ -48,168 +51,168 @@ impl Worker {
             self.cx.io.stats.rejected(command.id);
             return self.cx.answer_error(call.conn, call.wanted, OOM);
         }
-        if self.concerns_batches(prepared)
-            && batched_reads::take(self, call, prepared, pipeline::is_kept(&self.cx, session))
-        {
-            return;
-        }
-        let mut keys = LocalKeys::new();
-        let plan = plan(self, call, prepared, self.paths(), &mut keys);
         match prepared.group().filter(|_| command.runs_on_groups) {
-            Some(group) => {
-                session.wrote |= u64::from(command.is_write) * group.bit();
-                let is_kept = pipeline::is_kept(&self.cx, session);
-                let seq = (is_kept || session.is_cluster)
-                    .then(|| self.cx.io.outbox(call.conn).next_place());
-                let is_deferred =
-                    is_kept && pipeline::defers_simple(self, session, call, prepared.slot);
-                if !is_deferred {
-                    self.execute_on_group(plan, call, prepared.key());
-                }
-                if let Some(seq) = seq {
-                    let has_run = !is_deferred && matches!(plan, Plan::Read { .. });
-                    let slot = (!has_run).then_some(prepared.slot);
-                    self.cx.io.outbox(call.conn).note_slot(seq, slot);
-                }
-            }
-            None => self.run_without_single_key(plan, session, *call, &mut keys),
+            Some(group) => self.run_on_one_key(session, call, prepared, group),
+            None => self.plan_and_run(session, *call),
         }
     }
 
-    /// Keeps the session's records for a command that has no key or several, and runs it.
-    #[inline(never)]
-    fn run_without_single_key(
+    /// Runs a command whose plan is `Plan::Group(group)`, because it has one key.
+    #[inline(always)]
+    fn run_on_one_key(
         &mut self,
-        plan: Plan,
         session: &mut Session,
-        call: ClientCall,
-        keys: &mut LocalKeys,
+        call: &ClientCall,
+        prepared: &PreparedCommand,
+        group: GroupId,
     ) {
-        let (command, call) = (call.invocation.command, &call);
+        let is_sequenced = pipeline::is_sequenced(&self.cx, session);
+        if self.concerns_batches(prepared)
+            && batched_reads::take(self, call, prepared, is_sequenced)
+        {
+            return;
+        }
+        let reader = reader_of_key(self, call, prepared);
+        session.wrote |= u64::from(call.invocation.command.is_write) * group.bit();
+        let seq =
+            (is_sequenced || session.is_cluster).then(|| self.cx.io.outbox(call.conn).next_place());
+        let is_deferred =
+            is_sequenced && pipeline::takes_simple(self, session, call, (group, prepared.slot));
+        if !is_deferred {
+            self.execute_on_group(call, group, reader, prepared.key());
+        }
+        if let Some(seq) = seq {
+            let has_run = !is_deferred && matches!(reader, Some(Reader::Here(_)));
+            self.cx
+                .io
+                .outbox(call.conn)
+                .note_slot(seq, (!has_run).then_some(prepared.slot));
+        }
+    }
+
+    /// Runs a command that has no key or several. It takes `call` by value so that the single-key path need not keep it in memory.
+    #[inline(never)]
+    fn plan_and_run(&mut self, session: &mut Session, call: ClientCall) {
+        let (invocation, call) = (&call.invocation, &call);
+        if many_keys::try_local_keys(self, call) {
+            return pipeline::update_session(&mut self.cx, session, call.conn);
+        }
+        let plan = planner::plan(&self.cx, invocation);
         if plan == Plan::Node {
             return self.run_on_node(session, call);
         }
-        if command.is_write {
+        if invocation.command.is_write {
             session.wrote = u64::MAX;
         }
-        let is_script = command.command.is_scripting();
-        if is_script && scripts::misses_code(self, session, &call.invocation) {
+        if plan == Plan::Script && scripts::misses_code(self, session, invocation) {
             session.wants_pending = call.wanted;
             return;
         }
-        let is_ordered = pipeline::is_kept(&self.cx, session);
         let can_be_deferred = match plan {
-            Plan::Script => !scripts::declares_no_keys(&call.invocation),
-            Plan::Atomic => !has_many_keys(&call.invocation),
-            plan => plan.is_on_named_keys(),
+            Plan::Group(_) => true,
+            Plan::Split => !many_keys::needs_batches(invocation),
+            Plan::Atomic => !has_many_keys(invocation),
+            Plan::Script => !scripts::declares_no_keys(invocation),
+            Plan::Node | Plan::Blocking | Plan::NoKeys | Plan::Keyspace => false,
         };
         let must_wait = match plan {
             _ if can_be_deferred => false,
             // It may use the keys of any earlier command.
             Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn.key()),
-            _ => is_ordered && pipeline::must_wait(&mut self.cx, call),
+            _ => {
+                pipeline::is_sequenced(&self.cx, session)
+                    && pipeline::must_wait(&mut self.cx, call, plan)
+            }
         };
         if must_wait {
             return session.run_later(call.wanted);
         }
         match plan {
-            Plan::Broadcast(_) if self.flushes_indexes(session, &call.invocation) => {
-                let args = OwnedArgs::copy_of(&call.invocation.args);
-                session.pending = Some(Pending::FlushWithIndexes(call.invocation.database, args));
+            Plan::Script => scripts::run(self, session, call),
+            Plan::Blocking if blocking::begin(self, session, call) => {}
+            Plan::Blocking => self.run_now(call),
+            Plan::Keyspace if self.flushes_indexes(session, invocation) => {
+                let args = OwnedArgs::copy_of(&invocation.args);
+                session.pending = Some(Pending::FlushWithIndexes(invocation.database, args));
                 session.wants_pending = call.wanted;
             }
-            Plan::Blocking if blocking::begin(self, session, call) => {}
-            Plan::Blocking => self.route(session, call),
-            // A script is deferred once it is prepared. These reads have nothing to wait for.
-            Plan::Script | Plan::ReadKeys(_) => {
-                self.execute_by_keys(plan, session, call, keys);
-            }
-            _ if is_ordered
-                && can_be_deferred
-                && pipeline::defers(self, call, ScriptFacts::default()) => {}
-            Plan::Split(_) if is_ordered && self.paths() == Paths::All && self.batch_mget(call) => {
-            }
-            plan => self.execute_by_keys(plan, session, call, keys),
+            Plan::Keyspace => self.run_on_keyspace(session, call),
+            _ if can_be_deferred
+                && pipeline::takes(self, session, call, plan, ScriptFacts::default()) => {}
+            _ => self.execute(call, plan),
         }
         pipeline::update_session(&mut self.cx, session, call.conn);
     }
 
-    /// Plans and runs a command by its keys alone: it neither blocks nor is deferred.
-    pub(crate) fn route(&mut self, session: &Session, call: &ClientCall) {
-        let mut keys = LocalKeys::new();
-        let plan = plan_by_keys(self, *call, self.paths(), &mut keys);
-        self.execute_by_keys(plan, session, call, &mut keys);
+    /// Plans and runs a command on named keys that is no script, does not block, and is not deferred.
+    pub(crate) fn run_now(&mut self, call: &ClientCall) {
+        if !many_keys::try_local_keys(self, call) {
+            self.execute(call, planner::plan_data(&self.cx, &call.invocation));
+        }
     }
 
-    /// Plans and runs a command whose keys are all in `group`.
-    pub(crate) fn route_to_group(&mut self, call: &ClientCall, group: GroupId) {
-        let plan = plan_on_group(self, call, group, self.paths());
-        self.execute_on_group(plan, call, None);
+    /// Carries out `Plan::Keyspace`.
+    pub(super) fn run_on_keyspace(&mut self, session: &Session, call: &ClientCall) {
+        match call.invocation.command.command.spread {
+            Spread::Everywhere(merge) => {
+                observe::audit_flush(&self.cx, session, &call.invocation);
+                spread::everywhere(self, call, merge);
+            }
+            Spread::Cursor => scan::rounds::run(self, call),
+            _ => random_key::run(self, call),
+        }
     }
 
-    /// Carries out a plan from [`plan_by_keys`].
-    fn execute_by_keys(
-        &mut self,
-        plan: Plan,
-        session: &Session,
-        call: &ClientCall,
-        keys: &mut LocalKeys,
-    ) {
-        #[cfg(test)]
-        self.plans.push(plan);
+    /// Carries out the plan of a command on named keys.
+    pub(crate) fn execute(&mut self, call: &ClientCall, plan: Plan) {
         let invocation = &call.invocation;
         match plan {
-            Plan::Script => scripts::run(self, session, call),
             Plan::NoKeys => scratch::run_without_keys(self, call),
-            Plan::Split(merge) => spread::by_key(self, call, merge),
-            Plan::SplitInBatches(merge) => many_keys::run_in_batches(self, call, merge),
-            Plan::EachStream => {
+            Plan::Group(group) => {
+                self.execute_on_group(call, group, reader_of_group(self, call, group), None)
+            }
+            Plan::Atomic => gather::run(self, call),
+            Plan::Split if invocation.command.command.spread == Spread::EachStream => {
                 if let Err(error) = streams::check(&invocation.call(self.cx.now()), true) {
                     return self.cx.answer_error(call.conn, call.wanted, error.text());
                 }
                 let target = self.cx.io.target_of(call);
                 self.cx.io.hold_next(&target);
-                spread::each_stream(self, invocation, target);
+                planner::send(self, invocation, plan, target);
             }
-            Plan::Broadcast(merge) => {
-                observe::audit_flush(&self.cx, session, invocation);
-                spread::everywhere(self, call, merge);
+            plan => {
+                let target = self.cx.io.target_of(call);
+                planner::send(self, invocation, plan, target);
             }
-            Plan::Scan => scan::rounds::run(self, call),
-            Plan::RandomKey => random_key::run(self, call),
-            Plan::Atomic => gather::run(self, call),
-            Plan::ReadKeys(merge) => many_keys::read_local_keys(self, call, merge, keys),
-            Plan::DeleteKeys => {
-                if let Some(present) = noop_writes::present_keys(&mut self.cx, call, keys) {
-                    spread::by_places(self, call, &present, Merge::Sum, Self::send_delete);
-                }
-            }
-            plan => self.execute_on_group(plan, call, None),
         }
     }
 
-    /// Carries out a plan for one group. `key` is the command's only key, if its lookup has begun.
+    /// `key` is the command's only key, if its lookup has begun.
     #[inline(always)]
-    fn execute_on_group(&mut self, plan: Plan, call: &ClientCall, key: Option<BegunLookup>) {
-        #[cfg(test)]
-        self.plans.push(plan);
-        match plan {
-            Plan::Read { place } => self.read(call, place, key),
-            Plan::ReadOnWorker(group) => self.read_on_worker(call, group),
-            Plan::Group(group) => {
+    fn execute_on_group(
+        &mut self,
+        call: &ClientCall,
+        group: GroupId,
+        reader: Option<Reader>,
+        key: Option<BegunLookup>,
+    ) {
+        match reader {
+            Some(Reader::Here(place)) => self.read(call, place, key),
+            Some(Reader::OtherWorker) => self.read_on_worker(call, group),
+            None => {
                 let target = self.cx.io.target_of(call);
                 match key {
                     Some(_) => self.ask(&call.invocation, group, key, target),
                     None => self.send(&call.invocation, group, target),
                 }
             }
-            _ => unreachable!("not a plan for one shard"),
         }
     }
 
     #[inline(always)]
     fn read(&mut self, call: &ClientCall, place: usize, key: Option<BegunLookup>) {
         let (cx, invocation) = (&mut self.cx, &call.invocation);
+        cx.count(Path::LocalRead);
         if cx.io.outbox(call.conn).is_waiting() {
             let target = cx.io.target_of(call);
             return self.read_for(invocation, place, key, target);
@@ -259,19 +262,13 @@ impl Worker {
         self.task(self.cx.worker_of(group), move |there| {
             let (invocation, at) = (request.invocation(), request.command.single_key);
             match at.and_then(|at| KeyLookup::readable(there, &invocation, at)) {
-                Some(key) => there.read_for(&invocation, key.place, None, request.target),
+                Some(key) => {
+                    there.cx.count(Path::LocalRead);
+                    there.read_for(&invocation, key.place, None, request.target);
+                }
                 None => there.run_forwarded(&request),
             }
         });
-    }
-
-    /// [`Dispatcher::send`] for a DEL of keys that are known to exist: it skips the no-op check.
-    fn send_delete(&mut self, invocation: &Invocation, group: GroupId, target: ReplyTo) {
-        let place = self.cx.place(group);
-        match self.accepts_writes_at_once(place, group) {
-            true => self.join_turn(invocation, place, None, target),
-            false => self.send(invocation, group, target),
-        }
     }
 
     /// Whether a write only has to be appended to the group's entry: the group is led here, and
@@ -344,6 +341,7 @@ impl Worker {
         let id = self.identity_of(command, &target);
         let was_idle = self.cx.groups[place].is_idle();
         self.cx.io.stats.changes.add(u64::from(command.is_write));
+        self.cx.count(Path::Leader);
         let group = &mut self.cx.groups[place];
         let added = if command.is_special && command.command.name == "RF.AFTER" {
             self.cx.flush_wanted = true;
@@ -382,14 +380,6 @@ impl Worker {
         let request = waiter.session_request()?;
         is_recorded(command).then(|| request.id())
     }
-
-    #[inline(always)]
-    fn paths(&self) -> Paths {
-        #[cfg(test)]
-        return self.paths;
-        #[cfg(not(test))]
-        Paths::All
-    }
 }
 
 impl Dispatcher for Worker {
@@ -425,7 +415,7 @@ impl Dispatcher for Worker {
         cx.flush_wanted = true;
     }
 
-    /// The general path: every command for a group passes here, unless a fast path has run it.
+    /// The general path: every command for a group passes here, unless a shortcut has run it.
     fn ask(
         &mut self,
         invocation: &Invocation,
@@ -455,11 +445,10 @@ impl Dispatcher for Worker {
             return;
         }
         let is_noop = invocation.args.len() >= command.may_idle_from
-            && self.paths() == Paths::All
             // If a reply without a record is lost, its write looks as if it had yet to run.
             && (self.identity_of(command, &target).is_none() || planted!(NoOpNotLogged))
             && !self.cx.io.follows_others(&target)
-&& self.local_read(place, group) == LocalRead::Now
+            && self.local_read(place, group) == LocalRead::Now
             && noop_writes::answer_target(&mut self.cx, invocation, place, key, target);
         if !is_noop {
             self.join_turn(invocation, place, key, target);

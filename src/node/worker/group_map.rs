@@ -3,7 +3,7 @@
 
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{GroupId, GroupMap, MapVersion};
-use ringfort_commands::{for_each_key, Merge, Spread};
+use ringfort_commands::{for_each_key, Spread};
 use ringfort_protocol::OwnedArgs;
 
 use super::Worker;
@@ -11,11 +11,12 @@ use crate::blocking;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
-use crate::multikey::spread::{each_stream, groups_by, send_parts, split_and_join, TargetGroups};
-use crate::multikey::{scan, snapshot_reads};
+use crate::multikey::spread::send_parts;
+use crate::multikey::{planner, scan, snapshot_reads};
 use crate::raft::leadership;
 use crate::reply::collector::{Join, NEWER};
 use crate::request::invocation::Invocation;
+use crate::request::plan::Plan;
 use crate::request::target::{ReplyTo, Waiter};
 
 impl Worker {
@@ -53,9 +54,8 @@ impl Worker {
             self.raft.retry_topology();
         }
         if self.cx.reader.fine_map.version() != old.fine_map.version() {
-            let is_strict = self.cx.shared.topology.is_fully_replicated()
-                && self.cx.reader.fine_map.sole().is_none();
-            self.cx.io.forget_groups_of_writes(is_strict);
+            self.cx.io.is_one_group = self.cx.reader.fine_map.sole().is_some();
+            self.cx.io.note_division(self.cx.order());
         }
         if has_split {
             let reader = &self.cx.reader;
@@ -130,11 +130,8 @@ impl Worker {
         let command = call.command.command;
         let is_blocking = command.waits.is_some_and(|it| it.is_wanted(&call.args));
         self.cx.flush_wanted = true;
-        match (
-            target.waiter,
-            groups_by(&self.cx.reader.map, call),
-            command.spread,
-        ) {
+        let plan = planner::by_map(&self.cx.reader.map, call);
+        match (target.waiter, plan, command.spread) {
             (Waiter::Remote { .. }, ..) => inbound::refuse(self, target, group),
             _ if concerns_records(call) && self.cx.is_retired(group) => {
                 self.answer_for_retired(call, target)
@@ -156,8 +153,8 @@ impl Worker {
             }
             // After a join across workers, its connection's later commands could overtake it.
             _ if self.has_left_worker(call, group) => self.cx.complete_error(target, SPLIT_APART),
-            (_, TargetGroups::One(group), _) => self.send(call, group, target),
-            (Waiter::Part { map_version, .. }, TargetGroups::None, Spread::Everywhere(merge)) => {
+            (_, Plan::Group(group), _) => self.send(call, group, target),
+            (Waiter::Part { map_version, .. }, Plan::NoKeys, Spread::Everywhere(merge)) => {
                 let Some(groups) = self.cx.reader.map.successors(group, map_version) else {
                     return self.cx.complete_error(target, SPLIT_APART);
                 };
@@ -169,11 +166,7 @@ impl Worker {
             _ if snapshot_reads::applies_to(&self.cx, call.command) => {
                 self.cx.complete_error(target, SPLIT_APART);
             }
-            (.., Spread::ByKey(merge)) if merge != Merge::Ok => {
-                let (parts, join) = split_and_join(call, merge, |key| self.cx.group_of(key));
-                send_parts(self, call, parts, join, target);
-            }
-            (.., Spread::EachStream) => each_stream(self, call, target),
+            (_, Plan::Split, _) => planner::send(self, call, plan, target),
             // It was planned before this node knew of the split. As a transaction, it could be
             // overtaken by the commands that its connection has sent since.
             _ => self.cx.complete_error(target, SPLIT_APART),

@@ -62,8 +62,6 @@ use crate::context::clock::WorkerClock;
 use crate::context::log::WorkerLog;
 use crate::context::turn::WorkerTurn;
 use crate::context::Context;
-#[cfg(test)]
-use crate::dispatch::plan::{Paths, Plan};
 use crate::forward::peer_outbox::PeerOutbox;
 use crate::membership::view::ViewReader;
 use crate::memory::budgets::LogShares;
@@ -115,11 +113,6 @@ pub struct Worker {
     pub(super) transactions: Transactions,
     pub sampler: sampling::Sampler,
     search: WorkerSearch,
-    /// Tests switch the fast paths off, and check which plans have run.
-    #[cfg(test)]
-    pub(crate) paths: Paths,
-    #[cfg(test)]
-    pub(crate) plans: Vec<Plan>,
 }
 
 /// The inputs of [`Worker::start`].
@@ -195,10 +188,6 @@ impl Worker {
             known_sizes: Default::default(),
             feeds: WorkerFeeds::default(),
             sampler: sampling::Sampler::new(HotKeySampler::new(parts.seed, hash_seed), key_load),
-            #[cfg(test)]
-            paths: Paths::All,
-            #[cfg(test)]
-            plans: Vec::new(),
         }
     }
 

@@ -22,14 +22,11 @@ impl Worker {
         let flags = command.command.flags;
         if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn.key()) {
             // A subscriber's own messages have to follow the reply.
-            let may_defer = pipeline::is_kept(&self.cx, session)
-                && !self.cx.is_order_strict()
-                && !session.subscribed.is_any();
-            if !may_defer || command.full_name != "publish" {
-                return session.run_later(call.wanted);
+            let may_defer = command.full_name == "publish" && !session.subscribed.is_any();
+            if !may_defer || !pipeline::takes_message(&mut self.cx, session, call) {
+                session.run_later(call.wanted);
             }
-            pipeline::defer_message(self, call);
-            return pipeline::update_session(&mut self.cx, session, call.conn);
+            return;
         }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));
@@ -88,7 +85,7 @@ impl Worker {
         let result = match command.command.run {
             Run::Session(run) => run(session, &self.host, &call, &mut reply),
             Run::Admin(run) => run(&self.host, &call, &mut reply),
-            _ => unreachable!("{} runs on shards", command.full_name),
+            _ => unreachable!("{} runs on groups", command.full_name),
         };
         if let Err(error) = result {
             reply.rewind(0);

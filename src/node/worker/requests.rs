@@ -10,7 +10,6 @@ use crate::batched_reads;
 use crate::clients::{Client, OpenConn};
 use crate::dispatch::fast_path::FastPath;
 use crate::notify::monitor::report_command;
-use crate::reply::outbox::Sequencing;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
@@ -134,7 +133,7 @@ impl Worker {
         mut caller: Caller,
     ) {
         let args = || Args::new(raw_args.0, raw_args.1);
-        self.cx.io.outbox(conn).sequencing = Sequencing::default();
+        self.cx.io.outbox(conn).sequencer.holds_next = false;
         let command = prepared.command.filter(|command| {
             let flags = command.command.flags;
             !flags.has(Flags::INTERNAL) || session.is_items || flags.has(Flags::RESTORES)

@@ -13,7 +13,7 @@ use crate::group::staged::StagedWrites;
 use crate::metrics::cache_counters::SampledRequest;
 use crate::metrics::hot_keys::HotKeySampler;
 use crate::metrics::key_load::KeyLoadSampler;
-use crate::request::target::{Seq, Waiter};
+use crate::request::target::Seq;
 use crate::request::PipelinePart;
 
 /// Further keys of a sampled request are ignored.
@@ -122,14 +122,11 @@ impl Sampler {
         while let Some((at, weight)) = self.timed.picked.pop() {
             let (write, args) = writes.get(at);
             let request = self.note(cx, write.command, &args, write.database(), weight);
-            if let Waiter::Client {
-                conn, uses, seq, ..
-            } = write.target.waiter
-            {
+            if let Some((conn, seq)) = write.target.waiter.client() {
                 self.timed.wait_for(TimedRequest {
                     request,
                     began_ns,
-                    conn: ConnKey { place: conn, uses },
+                    conn,
                     end: Seq(seq.0 + 1),
                 });
             }

@@ -47,6 +47,6 @@ impl Worker {
     pub fn flush_keys(&mut self, session: &Session, conn: &OpenConn, database: u16, args: Args) {
         let mut call = ClientCall::of(session, conn, args);
         call.invocation.database = database;
-        self.route(session, &call);
+        self.run_on_keyspace(session, &call);
     }
 }

@@ -3,7 +3,6 @@
 //! join its group's turn takes the general path, write by write.
 
 use ringfort_cluster::MapVersion;
-use ringfort_settings::PipelineOrder;
 
 use super::Worker;
 use crate::clients::ConnKey;
@@ -11,6 +10,7 @@ use crate::context::{Context, Dispatcher};
 use crate::dispatch::shared_reads::{ReadingThread, Requester};
 use crate::group::staged::StagedWrites;
 use crate::memory::eviction::driver::has_room;
+use crate::metrics::paths::Path;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::reader::{PreparedCommand, RequestReader};
@@ -85,7 +85,7 @@ impl ThreadTurn {
         from: usize,
         thread: &mut ReadingThread,
     ) -> usize {
-        let Some(path) = thread.fast_path(requester) else {
+        let Some(path) = thread.fast_path(requester, Path::StagedWrite) else {
             return 0;
         };
         let Some(first) = part.requests.get(from) else {
@@ -98,7 +98,7 @@ impl ThreadTurn {
         }
         thread.begin(requester.slice);
         let order = thread
-            .pipeline_order(self.map_version)
+            .order(self.map_version)
             .filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
@@ -115,9 +115,8 @@ impl ThreadTurn {
                 seq: Seq(run | (at - from) as u64),
                 is_one_group: false,
             };
-            let is_ordered =
-                order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
-            if !prepared.is_simple_write() || is_ordered {
+            let is_signal = order.is_some_and(|it| it.counts_as_signal(invocation.command.signals));
+            if !prepared.is_simple_write() || is_signal {
                 return false;
             }
             // A write that takes the general path is compressed there.
@@ -222,22 +221,15 @@ impl ThreadTurn {
                 && (worker.batched_reads.is_empty() || !worker.batched_reads.has_route(place));
             if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].join(writes)) {
                 worker.cx.io.stats.changes.add(count as u64);
+                worker.cx.io.stats.count_path(Path::StagedWrite, count);
                 worker.mark_dirty(place, was_idle, bytes);
                 continue;
             }
             self.backoff[place] = BACKOFF_WRITES;
             for at in 0..writes.len() {
                 let (write, args) = writes.get(at);
-                if let Waiter::Client {
-                    conn: place, uses, ..
-                } = write.target.waiter
-                {
-                    crate::batched_reads::make_way(
-                        worker,
-                        ConnKey { place, uses },
-                        write.command,
-                        &args,
-                    );
+                if let Some((conn, _)) = write.target.waiter.client() {
+                    crate::batched_reads::make_way(worker, conn, write.command, &args);
                 }
                 if let Some(write) = Forwarded::again(write, &args, group) {
                     worker.run_forwarded(&write);
@@ -248,17 +240,19 @@ impl ThreadTurn {
     }
 }
 
-/// Reserves `count` replies of a connection, unless it is closed. Returns the first one's number.
+/// Reserves `count` replies of a connection, unless it is closed and forgotten. Returns the first one's number.
 fn reserve_replies(cx: &mut Context, conn: ConnKey, count: u32) -> u64 {
     cx.io.lend_buffer(conn);
-    let Some(outbox) = cx.io.outbox_if_open(conn) else {
+    let Some(outbox) = cx.io.open_or_lingering(conn) else {
         return 0;
     };
     let first = outbox.next_place().0;
     for _ in 1..count {
         outbox.reserve(true);
     }
-    outbox.note_write();
+    outbox
+        .sequencer
+        .note_writes(outbox.replies(), outbox.next_place());
     outbox.reserve(true);
     first
 }

@@ -2,4 +2,5 @@
 
 pub(crate) mod forward_link;
 pub(crate) mod offloaded_reads;
+mod shortcuts;
 mod start;

@@ -13,9 +13,9 @@ use ringfort_protocol::{Args, Reply};
 use super::Worker;
 use crate::context::Context;
 use crate::dispatch::observe;
-use crate::multikey::gather;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::plan::Plan;
 use crate::request::target::ReplyTo;
 use crate::scripting::{scripts, speculation, ScriptHost};
 use crate::txn::driver::Transactions;
@@ -43,6 +43,10 @@ impl TxnHost for Worker {
 
     fn take_back(&mut self, commands: Vec<Forwarded>) {
         crate::forward::take_back(self, commands);
+    }
+
+    fn execute(&mut self, call: &ClientCall, plan: Plan) {
+        Worker::execute(self, call, plan);
     }
 
     fn publish(&mut self, call: &Forwarded) {
@@ -89,11 +93,8 @@ impl ExecHost for Worker {
         Worker::run_on_session(self, session, command, args)
     }
 
-    fn route(&mut self, session: &Session, call: &ClientCall, finds_keys: bool) {
-        match finds_keys {
-            true => gather::run(self, call),
-            false => Worker::route(self, session, call),
-        }
+    fn run_now(&mut self, call: &ClientCall) {
+        Worker::run_now(self, call);
     }
 
     fn dispatch_step(
@@ -121,9 +122,5 @@ impl ExecHost for Worker {
 impl ScriptHost for Worker {
     fn functions(&self) -> Arc<Functions> {
         self.host.functions()
-    }
-
-    fn run_on(&mut self, call: &ClientCall, group: GroupId) {
-        self.route_to_group(call, group);
     }
 }

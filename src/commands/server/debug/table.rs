@@ -126,6 +126,14 @@ pub const DEBUG: Command = Command {
             ..SUBCOMMAND
         },
         Command {
+            name: "SHORTCUT",
+            summary: "Enables or disables a shortcut of the request path on this node.",
+            arity: Arity::Exact(4),
+            args: &[Arg::string("name"), Arg::string("0|1")],
+            run: Run::Admin(super::shortcut),
+            ..SUBCOMMAND
+        },
+        Command {
             name: "SLEEP",
             summary: "Stops the worker of this connection for some seconds.",
             arity: Arity::Exact(3),

@@ -107,11 +107,11 @@ fn evict(host: &mut impl MemoryHost) {
 }
 
 fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, group: GroupId) {
-    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
-    for args in commands {
-        host.propose_eviction(args, database, group);
-    }
-    host.cx_mut().turn.is_held = was_held;
+    host.within_turn(|host| {
+        for args in commands {
+            host.propose_eviction(args, database, group);
+        }
+    });
 }
 
 /// Passes a message from another node to the worker of its group. False if it is malformed.

@@ -69,6 +69,13 @@ impl Coordinator {
         self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
     }
 
+    /// Whether it has so many participants that it releases some early if it writes to only one.
+    pub fn may_release_readers(&self) -> bool {
+        self.releases_readers
+            && self.protocol == Protocol::Parallel
+            && self.participants.len() > STAGED_READERS_MAX + 1
+    }
+
     /// Commits a command that has run on locked keys and has effects.
     pub(super) fn stage_writers(&mut self) -> Vec<Step> {
         let readers = self.participants.iter().filter(|it| it.effects.is_empty());

@@ -17,12 +17,13 @@ use ringfort_protocol::OwnedArgs;
 
 use super::worker::start_shared;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::planner::may_read_more;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
+use crate::request::plan::Plan;
 use crate::request::rewrite::rewritten;
 use crate::testing::{take_replies, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
-use crate::txn::multi::may_read_more;
 
 type Line = CommandLine<OwnedArgs>;
 
@@ -181,7 +182,7 @@ impl Node {
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
         let call = ClientCall::of(&client.session, &client.conn, args.as_args());
-        worker.route_to_group(&call, GroupId(0));
+        worker.execute(&call, Plan::Group(GroupId(0)));
     }
 
     /// The replies since the last call.

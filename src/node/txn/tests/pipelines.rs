@@ -122,9 +122,9 @@ fn a_command_on_other_keys_does_not_wait_for_a_transaction() {
     it.send(&mut client, "MSET Ax 1 Bx 1");
     pipeline::release(it.worker());
     it.send(&mut client, "SET plain 1");
-    assert!(it.worker().transactions.pipelines.is_empty());
+    assert!(!it.worker().cx.io.has_deferred());
     it.send(&mut client, "GET Ax");
-    assert!(!it.worker().transactions.pipelines.is_empty());
+    assert!(it.worker().cx.io.has_deferred());
     finish(it.worker());
     assert_eq!(client.heard(it.worker()), "+OK +OK $1 1 ");
 }
@@ -142,7 +142,7 @@ fn a_transaction_waits_for_an_earlier_write_of_its_slots() {
         let mut client = it.client();
         it.send(&mut client, lines);
         pipeline::release(it.worker());
-        let is_deferred = !it.worker().transactions.pipelines.is_empty();
+        let is_deferred = it.worker().cx.io.has_deferred();
         assert_eq!(is_deferred, waits, "{lines}");
         assert!(it.ask(&mut client, "GET Ax").ends_with("$1 2 "), "{lines}");
     }
@@ -172,11 +172,10 @@ fn deferred_commands_run_although_their_client_has_gone() {
         &mut client,
         "SET Adata 1; LPUSH Bqueue job; PUBLISH news one",
     );
-    let conn = client.conn.key();
     it.worker().cx.io.close(client.conn);
     finish(it.worker());
     assert_eq!(it.ask(&mut other, "LLEN Bqueue"), ":1 ");
-    assert_eq!(it.worker().cx.io.missing_replies(conn), 0);
+    assert!(!it.worker().cx.io.has_deferred());
 }
 
 /// Regression: a transaction copied and logged every value that it changed.

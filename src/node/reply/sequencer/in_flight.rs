@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 const COMMANDS_MAX: usize = 128;
 
 #[derive(Default)]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct SlotsInFlight {
     /// Reply numbers and slots, oldest first.
     commands: VecDeque<(u64, u16)>,

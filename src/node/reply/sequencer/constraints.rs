@@ -11,34 +11,17 @@
 
 use std::collections::VecDeque;
 
-use smallvec::SmallVec;
-
 use ringfort_cluster::GroupId;
 
+use super::Footprint;
 use crate::request::target::Seq;
 
 /// Beyond this many comparisons, a command is assumed to share a slot.
 const COMPARISONS_MAX: usize = 8192;
 
-/// What matters about a command for its order.
 #[derive(Default)]
-pub struct Footprint {
-    pub is_write: bool,
-    /// Other clients may take it as a sign that the earlier writes are done.
-    pub signals: bool,
-    /// Equal for the commands of a run; 0 is equal to nothing.
-    pub tag: u32,
-    /// The group to which it goes as a whole.
-    pub group: Option<GroupId>,
-    pub slots: SmallVec<[u16; 8]>,
-    /// It may use keys of any slot.
-    pub has_unknown_keys: bool,
-    /// It may be retried, after later commands have reached its groups.
-    pub may_repeat: bool,
-}
-
-#[derive(Default)]
-pub struct CommandOrder {
+#[cfg_attr(test, derive(Clone, Hash))]
+pub(super) struct Constraints {
     /// The number after that of the last write.
     writes_end: u64,
     /// The same for the writes that were sent by themselves, outside any transaction.
@@ -50,36 +33,25 @@ pub struct CommandOrder {
     unknown_keys_end: u64,
     /// The slots of commands that are deferred or may be repeated, oldest first.
     slots: VecDeque<UsedSlot>,
-    /// Commands, or calls of PUBLISH, wait in `txn::pipeline`.
-    pub has_deferred: bool,
-    pub has_messages: bool,
-    /// A large reply has arrived since the first of them was deferred.
-    pub has_large_replies: bool,
-    /// The connection is closed in place of an UNKNOWN reply, as if the server had crashed.
-    pub drops_deferred: bool,
-    /// The number after that of the last forwarded write or anchored read (`forward/anchors.rs`).
-    pub anchorable: Option<u64>,
 }
 
+#[cfg_attr(test, derive(Clone, Hash))]
 struct UsedSlot {
     seq: Seq,
     slot: u16,
 }
 
-impl CommandOrder {
+impl Constraints {
     /// Whether even a command that sends no signal may have to wait.
     #[inline]
-    pub fn is_constrained(&mut self, answered: u64) -> bool {
+    pub fn are_active(&mut self, answered: u64) -> bool {
         while self.slots.front().is_some_and(|it| it.seq.0 < answered) {
             self.slots.pop_front();
             if self.slots.is_empty() {
                 self.slots.shrink_to(16);
             }
         }
-        !self.slots.is_empty()
-            || self.unknown_keys_end > answered
-            || self.has_deferred
-            || self.has_messages
+        !self.slots.is_empty() || self.unknown_keys_end > answered
     }
 
     #[inline(always)]
@@ -90,7 +62,8 @@ impl CommandOrder {
             || planted!(SignalOvertakes)
     }
 
-    pub fn must_wait(&mut self, answered: u64, command: &Footprint) -> bool {
+    /// `has_deferred`: the connection has deferred commands or messages.
+    pub fn must_wait(&mut self, answered: u64, command: &Footprint, has_deferred: bool) -> bool {
         if planted!(ReadOvertakesRead) && !command.is_write && self.writes_end <= answered {
             return false;
         }
@@ -102,7 +75,9 @@ impl CommandOrder {
                 || order.slots.iter().any(is_shared)
         };
         command.signals && !self.may_signal(answered, command.tag, command.group)
-            || self.is_constrained(answered) && conflicts(self) && !planted!(TransactionOvertaken)
+            || (self.are_active(answered) || has_deferred)
+                && conflicts(self)
+                && !planted!(TransactionOvertaken)
     }
 
     /// Whether a write that was sent outside any transaction has no reply yet.
@@ -133,7 +108,6 @@ impl CommandOrder {
             self.note_write(answered, seq, command.tag, None);
         }
         self.note_slots(seq, command);
-        self.has_deferred = true;
     }
 
     fn note_slots(&mut self, seq: Seq, command: &Footprint) {
@@ -152,7 +126,7 @@ impl CommandOrder {
         self.writes_end = seq.0 + 1;
     }
 
-    /// Records a write to one group, unless it has to wait. The order must not be constrained.
+    /// Records a write to one group, unless it has to wait. No constraint may be active.
     #[inline(always)]
     pub fn try_write(
         &mut self,
@@ -189,21 +163,21 @@ mod tests {
     #[test]
     fn a_signal_waits_for_earlier_writes_unless_it_continues_a_run_or_shares_their_group() {
         let (set, push) = (1, 2);
-        let mut order = CommandOrder::default();
+        let mut order = Constraints::default();
         order.note(0, Seq(0), &write(set, 10, false));
-        assert!(!order.must_wait(0, &write(set, 20, false)));
-        assert!(!order.must_wait(0, &write(push, 11, true)));
-        assert!(order.must_wait(0, &write(push, 20, true)));
-        assert!(!order.must_wait(1, &write(push, 20, true)));
+        assert!(!order.must_wait(0, &write(set, 20, false), false));
+        assert!(!order.must_wait(0, &write(push, 11, true), false));
+        assert!(order.must_wait(0, &write(push, 20, true), false));
+        assert!(!order.must_wait(1, &write(push, 20, true), false));
         order.note(1, Seq(1), &write(push, 20, true));
-        assert!(!order.must_wait(1, &write(push, 30, true)));
+        assert!(!order.must_wait(1, &write(push, 30, true), false));
         order.note(1, Seq(2), &write(set, 30, false));
-        assert!(order.must_wait(1, &write(push, 30, true)));
+        assert!(order.must_wait(1, &write(push, 30, true), false));
     }
 
     #[test]
     fn a_command_waits_for_a_transaction_only_if_they_share_a_slot() {
-        let mut order = CommandOrder::default();
+        let mut order = Constraints::default();
         let mut transaction = write(0, 10, false);
         transaction.may_repeat = true;
         order.note(0, Seq(0), &transaction);
@@ -211,11 +185,11 @@ mod tests {
             is_write: false,
             ..write(3, slot, false)
         };
-        assert!(order.must_wait(0, &read(10)) && !order.must_wait(0, &read(11)));
-        assert!(!order.must_wait(1, &read(10)) && !order.is_constrained(1));
+        assert!(order.must_wait(0, &read(10), false) && !order.must_wait(0, &read(11), false));
+        assert!(!order.must_wait(1, &read(10), false) && !order.are_active(1));
         transaction.has_unknown_keys = true;
         order.note(1, Seq(1), &transaction);
-        assert!(order.must_wait(1, &read(11)) && !order.must_wait(2, &read(11)));
+        assert!(order.must_wait(1, &read(11), false) && !order.must_wait(2, &read(11), false));
     }
 
     /// Regression: a GET overtook an MGET that had to be repeated, and returned an older value.
@@ -226,12 +200,15 @@ mod tests {
             may_repeat,
             ..write(3, slot, false)
         };
-        let mut order = CommandOrder::default();
+        let mut order = Constraints::default();
         order.note(0, Seq(0), &read(10, false));
-        assert!(!order.must_wait(0, &read(10, false)));
+        assert!(!order.must_wait(0, &read(10, false), false));
         order.note(0, Seq(1), &read(10, true));
         order.note_deferred(0, Seq(2), &read(20, false));
-        assert!(order.must_wait(0, &read(10, false)) && order.must_wait(0, &read(20, false)));
-        assert!(!order.must_wait(0, &read(30, false)));
+        assert!(
+            order.must_wait(0, &read(10, false), false)
+                && order.must_wait(0, &read(20, false), false)
+        );
+        assert!(!order.must_wait(0, &read(30, false), false));
     }
 }

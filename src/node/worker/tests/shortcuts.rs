@@ -1,13 +1,9 @@
-//! The fast paths must not be observable: the same commands give the same replies and the same
+//! The shortcuts must not be observable: the same commands give the same replies and the same
 //! data with and without them.
-
-use std::collections::HashSet;
-use std::mem::discriminant;
-use std::path::Path;
 
 use ringfort_store::Rng;
 
-use super::*;
+use crate::metrics::paths::Path;
 use crate::testing::{settle, Alone, FakeClient};
 use crate::Worker;
 
@@ -38,16 +34,16 @@ fn run(worker: &mut Worker, client: &mut FakeClient, mut lines: &[&str]) -> Stri
     client.heard(worker)
 }
 
-/// The replies to random pipelines, ending with a digest of the data, and the plans that ran.
+/// The replies to random pipelines, ending with a digest of the data, and the shortcuts that were taken.
 fn play(
-    start: fn(&Path, &str) -> Alone,
+    start: fn(&std::path::Path, &str) -> Alone,
     seed: u64,
-    paths: Paths,
-) -> (Vec<(String, String)>, Vec<Plan>) {
+    has_shortcuts: bool,
+) -> (Vec<(String, String)>, Vec<Path>) {
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::new(seed));
     let mut alone = start(dir.path(), "none");
     let worker = &mut alone.worker;
-    worker.paths = paths;
+    Path::shortcuts().for_each(|it| worker.cx.shared.shortcuts.set(it, has_shortcuts));
     let mut client = FakeClient::of(worker);
     let mut pipeline = || {
         (0..=rng.below(4))
@@ -60,30 +56,26 @@ fn play(
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         (lines.join("; "), run(worker, &mut client, &lines))
     });
-    let played = (replies.collect(), std::mem::take(&mut worker.plans));
+    let replies = replies.collect();
+    let taken = Path::shortcuts().filter(|it| worker.cx.shared.stats.path_count(*it) > 0);
+    let played = (replies, taken.collect());
     alone.stop();
     played
 }
 
 #[test]
 #[ignore = "slow"]
-fn fast_paths_give_the_replies_and_the_data_of_the_general_paths() {
-    let fast_plans = [
-        Plan::Read { place: 0 },
-        Plan::ReadKeys(Merge::Sum),
-        Plan::DeleteKeys,
-    ];
-    let kinds = |plans: &[Plan]| plans.iter().map(discriminant).collect::<HashSet<_>>();
+fn shortcuts_give_the_replies_and_the_data_of_the_general_paths() {
     for (start, seed) in [Alone::start, Alone::with_two_groups]
         .into_iter()
         .flat_map(|it| (1..=4).map(move |seed| (it, seed)))
     {
-        let (fast, with) = play(start, seed, Paths::All);
-        let (general, without) = play(start, seed, Paths::General);
+        let (fast, with) = play(start, seed, true);
+        let (general, without) = play(start, seed, false);
         for (fast, general) in fast.iter().zip(&general) {
             assert_eq!(fast, general, "seed {seed}");
         }
-        assert!(kinds(&with).is_superset(&kinds(&fast_plans)));
-        assert!(kinds(&without).is_disjoint(&kinds(&fast_plans)));
+        assert_eq!(with, [Path::LocalRead, Path::LocalKeys, Path::NoOpWrite]);
+        assert_eq!(without, []);
     }
 }
