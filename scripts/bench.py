@@ -24,6 +24,8 @@ import server as servers
 from harness import tools
 from harness.bench_rows import filled, guarded, peers, plain_port
 from harness.bench_rows.multi_load import MultiLoad
+from harness.cluster import Cluster
+from harness.errors import Failed
 from resp import Client, ProtocolError, ReplyError, encode
 from subscribers import Subscribers
 
@@ -97,7 +99,7 @@ def _spread(samples, digits):
 
 def benchmark(server, arguments, ended=lambda: None):
     """One run of redis-benchmark; returns (requests per second, CPU seconds of the server until `ended` returns)."""
-    is_cluster = getattr(server, "cluster", False)
+    is_cluster = getattr(server, "is_cluster_port", False)
     # In a cluster it gives each node's keys a hash tag of their own: all together are to be as many as one Redis gets.
     keys = KEYSPACE // len(server.members) if is_cluster else KEYSPACE
     command = [os.environ.get("REDIS_BENCHMARK", "redis-benchmark"), "-p", str(server.port), "--csv",
@@ -288,18 +290,18 @@ def run_cluster(options, table, rows):
     """Three nodes against a redis with two replicas, every process counted; a cluster client sends to the leaders."""
     sets = [int(row[1:]) for row in rows if row[1:].isdigit()]
     if sets:
-        pair = [groups.redis_replicated(options.dir), groups.ringfort_cluster(options.dir, extra=groups.MANY_LEADERS)]
+        pair = [Cluster.redis(options.dir, servers.redis_binary(), 2), Cluster.ringfort(options.dir, flags=groups.MANY_LEADERS).use_cluster_port()]
         with_servers(pair, lambda: [
             measure(options, table, pair, "set", pipeline, CLUSTER_LIMITS[f"c{pipeline}"], "three nodes, ") for pipeline in sets
         ])
     if "cget" in rows:
-        pair = [servers.redis(options.dir), groups.ringfort_cluster(options.dir, extra=groups.MANY_LEADERS)]
+        pair = [servers.redis(options.dir), Cluster.ringfort(options.dir, flags=groups.MANY_LEADERS).use_cluster_port()]
         with_servers(pair, lambda: measure_gets(options, table, pair))
     if "cmset" in rows:
-        pair = [groups.redis_replicated(options.dir), groups.plain(groups.ringfort_cluster(options.dir))]
+        pair = [Cluster.redis(options.dir, servers.redis_binary(), 2), Cluster.ringfort(options.dir)]
         with_servers(pair, lambda: measure_msets(options, table, pair))
     if "cpublish" in rows:
-        pair = [servers.redis(options.dir), groups.plain(groups.ringfort_cluster(options.dir))]
+        pair = [servers.redis(options.dir), Cluster.ringfort(options.dir)]
         with_servers(pair, lambda: measure_publishing(options, table, pair))
     plain = [row for row in rows if row in plain_port.ROWS]
     if plain:
@@ -405,7 +407,7 @@ def with_servers(pair, work):
         for server in pair:
             server.start()
         work()
-    except servers.StartError as error:
+    except (Failed, servers.StartError) as error:
         sys.exit(f"bench: {error}")
     finally:
         for server in pair:

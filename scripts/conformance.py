@@ -4,14 +4,14 @@ import os
 import subprocess
 import sys
 
-import groups
 import server as servers
+from harness.cluster import Cluster
 
 
 def main():
     files = sys.argv[1] if len(sys.argv) > 1 else ""
     directory = servers.work_dir("conformance")
-    group = groups.ringfort_cluster(directory, extra=["--enable-debug-command", "yes"])
+    group = Cluster.ringfort(directory, flags=["--enable-debug-command", "yes"])
     try:
         group.start()
         environment = dict(

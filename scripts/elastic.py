@@ -9,13 +9,13 @@ import sys
 import threading
 import time
 
+import fault_nodes
 import groups
 import history
 import operator_api
 import server as servers
 import stalls
 from elastic_load import Load, LoadError
-from fault_nodes import Cluster
 from resp import ProtocolError, ReplyError
 
 # What the cluster must keep, of what it gave before: throughput of any second, and p99.
@@ -59,9 +59,9 @@ class Watch(threading.Thread):
 
     def look(self):
         with self.lock:
-            for node in list(self.run_.cluster.nodes):
+            for node in list(self.run_.cluster.members):
                 try:
-                    now = groups.total(node.metrics(), "ringfort_move_sent_bytes_total")
+                    now = groups.total(groups.metrics(node, timeout=3), "ringfort_move_sent_bytes_total")
                 except (OSError, ValueError, http.client.HTTPException):
                     continue
                 before = self.seen.get(node.number, 0)
@@ -96,29 +96,25 @@ class Run:
     def prepare(self):
         shards = 1 if self.options.one_shard else self.options.shards
         more = [word for pair in self.options.set for word in ("--" + pair.split("=", 1)[0], pair.split("=", 1)[1])]
-        self.cluster = Cluster(self.directory, 3, threads=self.options.threads, shards=shards,
-                               wal=(self.options.wal_segment, self.options.wal_max), durability=self.options.durability, more=more)
+        self.cluster = fault_nodes.cluster_of(self.directory, 3, threads=self.options.threads, shards=shards,
+                                              wal=(self.options.wal_segment, self.options.wal_max), durability=self.options.durability, more=more)
         self.cluster.start()
         deadline = time.monotonic() + FORMING_SECONDS_MAX
-        while sum(node.shards("voting") for node in self.cluster.nodes) < 3 * shards:
+        while sum(node.shards("voting") for node in self.cluster.members) < 3 * shards:
             if time.monotonic() > deadline:
                 raise servers.StartError("the cluster did not form")
             time.sleep(0.2)
         value = self.options.value_bytes
         keys = max(1000, self.options.data // value)
-        self.load = Load(os.environ["ELASTIC_LOAD"], self.directory, [f"127.0.0.1:{self.cluster_port(node)}" for node in self.cluster.nodes],
+        self.load = Load(os.environ["ELASTIC_LOAD"], self.directory, [f"127.0.0.1:{node.cluster_port}" for node in self.cluster.members],
                          seed=self.options.seed, keys=keys, value_bytes=value, shards=shards, get_per_mille=500 if self.options.one_shard else 100)
         self.watch = Watch(self)
         self.watch.start()
         self.load.ask("fill")
         self.say(f"{keys:,} keys of {value} bytes are there, {keys * value / 2**20:,.0f} MiB")
 
-    @staticmethod
-    def cluster_port(node):
-        return node.arguments[node.arguments.index("--cluster-port") + 1]
-
     def view(self):
-        return operator_api.of_any(self.cluster.nodes, "GET", "/v1/cluster")
+        return operator_api.of_any(self.cluster.members, "GET", "/v1/cluster")
 
     def node_view(self, view, node):
         return next((one for one in view["nodes"] if one["http_port"] == node.http_port), None)
@@ -213,7 +209,7 @@ class Run:
         time.sleep(self.random.uniform(0.0, 2.0))
         if ended.is_set():
             self.say("the move was over before anybody was killed")
-        victim = self.random.choice([node for node in self.cluster.nodes if node.running()])
+        victim = self.random.choice([node for node in self.cluster.members if node.running()])
         victim.kill()
         self.kills.append(victim.name)
         self.say(f"{victim.name} was killed")
@@ -227,7 +223,7 @@ class Run:
             self.fail(str(error))
 
     def grow(self):
-        node = self.cluster.add(self.options.durability, self.options.threads)
+        node = fault_nodes.add(self.cluster)
 
         def move():
             node.spawn()
@@ -237,14 +233,14 @@ class Run:
         return self.with_kill(move)
 
     def shrink(self, node=None):
-        node = node or self.cluster.nodes[-1]
+        node = node or self.cluster.members[-1]
 
         # One that was killed comes back to its cluster: it must not have been let go meanwhile.
         seconds = self.with_kill(lambda: self.order("drain" if self.options.kill else "remove", node))
         if self.options.kill:
             self.order("remove", node)
         node.stop()
-        self.cluster.nodes.remove(node)
+        self.cluster.members.remove(node)
         self.gone.append(node)
         return seconds
 
@@ -304,8 +300,8 @@ class Run:
         time.sleep(1.0)
         self.phase("before", self.quiet)
         self.phase("join", self.grow)
-        fourth = self.cluster.nodes[-1]
-        leader = max(self.cluster.nodes, key=lambda node: node.shards("led"))
+        fourth = self.cluster.members[-1]
+        leader = fault_nodes.leader(self.cluster)
         self.phase("leader goes", lambda: self.shrink(leader))
         self.say(f"the joined node holds {fourth.shards('voting')} voters")
         self.phase("after", self.quiet)
@@ -362,7 +358,7 @@ class Run:
         print(f"acknowledged writes lost: {self.lost}" + (f"; killed: {', '.join(self.kills)}" if self.kills else ""))
 
     def panics(self):
-        for node in [*self.cluster.nodes, *self.gone]:
+        for node in [*self.cluster.members, *self.gone]:
             lines = [line.strip() for line in node.log_since(0).splitlines() if "panicked" in line]
             if lines:
                 self.fail(f"{node.name} panicked: {lines[0]}")
@@ -390,7 +386,7 @@ class Run:
         if self.load:
             self.load.kill()
         if self.cluster:
-            self.cluster.close()
+            fault_nodes.close(self.cluster)
 
 
 def size(text):

@@ -13,11 +13,11 @@ import fault_kinds
 import fault_load
 import fault_purses
 import fault_network
+import fault_nodes
 import history
 import server as servers
 import stalls
 from fault_kinds import KINDS
-from fault_nodes import Cluster
 from harness.workloads import fault_filler
 
 WORDS_AT_END_MAX = 12
@@ -83,7 +83,7 @@ class Run:
         if any(kind.network for kind in kinds) and not self.options.no_network and not stand_in:
             self.make_network()
         more = fault_filler.flags(self.options.full_cache) if self.options.full_cache else ()
-        self.cluster = Cluster(self.directory, self.options.nodes, self.network, self.options.durability, self.options.threads, more=more)
+        self.cluster = fault_nodes.cluster_of(self.directory, self.options.nodes, self.network, self.options.durability, self.options.threads, more=more)
         self.kinds = [kind for kind in kinds if self.possible(kind, stand_in)]
         for name, why in self.skipped.items():
             print(f"faults: skipped {name}: {why}", flush=True)
@@ -112,7 +112,7 @@ class Run:
         elif (kind.needs_whole or kind.between) and self.options.nodes < 3:
             why = "needs three nodes"
         elif kind.name == "full-disk":
-            why = self.cluster.small_disk(self.cluster.nodes[-1])
+            why = fault_nodes.small_disk(self.cluster.members[-1])
         elif kind.name == "delay":
             why = self.network.lacks("netem", "netem", "delay", "1ms")
         elif kind.name == "slow-line":
@@ -160,7 +160,7 @@ class Run:
         while True:
             self.revive()
             asked = self.clock.now()
-            why = self.cluster.why_not_answering()
+            why = fault_nodes.why_not_answering(self.cluster)
             if why is None:
                 if self.clock.now() - began > SLOW_SECONDS:
                     words.append(f"all answered, asked at {asked - began:.2f} s, {self.clock.now() - asked:.2f} s")
@@ -169,13 +169,13 @@ class Run:
             if len(words) < WORDS_AT_END_MAX:
                 words.append(f"asked at {asked - began:.2f} s, {self.clock.now() - asked:.2f} s: {why}")
             if self.clock.now() > deadline:
-                self.fail(f"no progress {seconds:.0f} s after all was healed: {why}; {self.cluster.why_not_whole()}")
+                self.fail(f"no progress {seconds:.0f} s after all was healed: {why}; {fault_nodes.why_not_whole(self.cluster)}")
                 return False
             time.sleep(0.1)
 
     def revive(self):
         """A node that ended by itself is a failure; the run goes on with it."""
-        for node in self.cluster.nodes:
+        for node in self.cluster.members:
             if node.wanted and not node.running():
                 self.fail(f"{node.name} ended by itself with {node.process.returncode}:\n{node.log_tail()}")
                 node.spawn()
@@ -188,7 +188,7 @@ class Run:
         deadline = self.clock.now() + self.options.settle_seconds
         while True:
             self.revive()
-            why = self.cluster.why_not_whole()
+            why = fault_nodes.why_not_whole(self.cluster)
             if why is None:
                 return True
             if self.clock.now() > deadline:
@@ -205,13 +205,13 @@ class Run:
 
     def read_back(self):
         """Every node shows every key; the readings are operations like any other."""
-        for number, node in enumerate(self.cluster.nodes):
+        for number, node in enumerate(self.cluster.members):
             why = fault_load.read_back(self.load.pool, node, 1000 + number, self.options.progress_seconds)
             if why:
                 self.fail(why)
 
     def panics(self):
-        for node in self.cluster.nodes:
+        for node in self.cluster.members:
             lines = [line.strip() for line in node.log_since(0).splitlines() if "panicked" in line]
             if lines:
                 self.fail(f"{node.name} panicked {len(lines)} times: {lines[0]}")
@@ -292,10 +292,10 @@ def conclude(run):
 
 def execute(run):
     run.prepare()
-    print(f"faults: {len(run.cluster.nodes)} nodes answer, {time.monotonic() - run.began:.1f} s after their start", flush=True)
-    run.load = fault_load.Load(run.cluster.nodes, run.options.clients, run.options.seed)
-    purses = fault_purses.Purses(run.cluster.nodes, run.options.seed)
-    filler = fault_filler.Filler(run.cluster.nodes, run.options.full_cache, run.options.seed) if run.options.full_cache else None
+    print(f"faults: {len(run.cluster.members)} nodes answer, {time.monotonic() - run.began:.1f} s after their start", flush=True)
+    run.load = fault_load.Load(run.cluster.members, run.options.clients, run.options.seed)
+    purses = fault_purses.Purses(run.cluster.members, run.options.seed)
+    filler = fault_filler.Filler(run.cluster.members, run.options.full_cache, run.options.seed) if run.options.full_cache else None
     if filler:
         filler.start()
     run.load.start()
@@ -366,7 +366,7 @@ def main():
         print(f"faults: {error}", flush=True)
     finally:
         if run.cluster:
-            run.cluster.close()
+            fault_nodes.close(run.cluster)
         if run.network:
             run.network.remove()
         if code == 0 and not options.keep:

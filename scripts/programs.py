@@ -13,6 +13,8 @@ import time
 
 import groups
 import server as servers
+from harness.cluster import Cluster
+from harness.errors import Failed
 
 PROGRAMS = {
     "celery": ["celery_tasks.py"],
@@ -116,7 +118,7 @@ def work(group, programs, to_kill):
 
 def measure(directory):
     """How fast BullMQ is on one Redis, and through one node of the cluster: in turns, as the machine is now faster and now slower."""
-    where = {"one Redis": servers.redis(directory), "three nodes": groups.plain(groups.ringfort_cluster(directory, extra=SETTINGS))}
+    where = {"one Redis": servers.redis(directory), "three nodes": Cluster.ringfort(directory, flags=SETTINGS)}
     rates = {what: [] for what in where}
     environments = {what: servers.clean_environment(PORT=str(server.port), KILLS="0") for what, server in where.items()}
     try:
@@ -170,23 +172,19 @@ def main():
         return
     good = False
     programs = []
-    if options.nodes == 1:
-        group = groups.Group("ringfort", [servers.ringfort(directory)], None, lambda _: None)
-    else:
-        group = groups.ringfort_cluster(directory, options.nodes, extra=SETTINGS)
+    group = Cluster.ringfort(directory, options.nodes, SETTINGS if options.nodes > 1 else [])
     try:
         group.start()
         # Every node but the one that the programs know.
         to_kill = [] if options.no_kills else group.members[1:]
         programs += [Program(name, group.members[0].port, len(to_kill), directory) for name in options.programs]
         good = work(group, programs, to_kill)
-    except (servers.StartError, OSError) as error:
+    except (Failed, servers.StartError, OSError) as error:
         print(f"FAILED {type(error).__name__}: {error}", flush=True)
     finally:
         for program in programs:
             program.end()
-        for member in group.members:
-            member.kill()
+        group.kill(keep_data=True)
         if good:
             servers.remove(directory)
         else:

@@ -10,8 +10,8 @@ import multiprocessing
 import random
 import sys
 import time
-import urllib.request
 
+import groups
 import server as servers
 from resp import encode
 
@@ -62,9 +62,7 @@ def gaps(node, keys, seconds):
 
 
 def snapshots(node):
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics", timeout=30) as page:
-        lines = page.read().decode().splitlines()
-    return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if line.startswith("ringfort_snapshots_total"))
+    return int(groups.total(groups.metrics(node, timeout=30), "ringfort_snapshots_total"))
 
 
 def phase(node, name, keys, seconds, wal_max):

@@ -17,6 +17,9 @@ import groups
 import operator_api
 import server as servers
 import stalls
+from harness.cluster import Cluster
+from harness.errors import Failed
+from harness.waiting import wait_until
 from resp import ProtocolError, ReplyError
 
 PASSWORD = "a password"
@@ -115,16 +118,8 @@ class Program(threading.Thread):
         self.process.wait()
 
 
-class Failed(Exception):
-    """What did not work; the text is the report."""
-
-
 def until(seconds, holds, what):
-    deadline = CLOCK.now() + seconds
-    while not holds():
-        if CLOCK.now() > deadline:
-            raise Failed(f"not within {seconds:.0f} s: {what()}")
-        time.sleep(0.05)
+    wait_until("the next step can begin", holds, seconds, pause_seconds=0.05, details=what, now=CLOCK.now)
 
 
 def led(member):
@@ -134,7 +129,7 @@ def led(member):
 def settle(group):
     def settled():
         try:
-            return groups.settled(group)
+            return groups.settled(group.members)
         except OSError:
             return False
     until(SETTLED_SECONDS_MAX, settled, lambda: "all shards whole and led by all nodes alike")
@@ -242,8 +237,7 @@ def resize(group, programs, directory):
         until(RECOVERY_SECONDS_MAX, lambda: alive(programs) and all(program.wrote_since(since) for program in programs),
               lambda: f"after {what}: " + ", ".join(p.name for p in programs if not p.wrote_since(since)) + " did not write again")
 
-    arguments = group.members[0].arguments
-    added = servers.ringfort(directory, extra=[*FLAGS, "--join", arguments[arguments.index("--join") + 1]])
+    added = servers.ringfort(directory, extra=[*FLAGS, *group.join_flags()])
     try:
         restart(added)
         until(RESIZE_SECONDS_MAX, lambda: groups.total(groups.metrics(added), "ringfort_worker_shards_voting") >= 16, lambda: "shards on the new node")
@@ -333,7 +327,7 @@ def run(group, directory, programs):
 def main():
     """Each argument is the name of a client and, after `=`, the command line of its program; a prefix for its keys is added to it."""
     directory = servers.work_dir("clients")
-    group = groups.ringfort_cluster(directory, NODES, extra=FLAGS)
+    group = Cluster.ringfort(directory, NODES, FLAGS)
     programs = []
     why = None
     try:
@@ -343,8 +337,7 @@ def main():
     finally:
         for program in programs:
             program.end()
-        for member in group.members:
-            member.kill()
+        group.kill(keep_data=True)
     if why:
         sys.exit(f"clients: {why}\nclients: data and logs are kept in {directory}")
     servers.remove(directory)

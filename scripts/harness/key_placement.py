@@ -5,9 +5,9 @@ import random
 import urllib.request
 from typing import Any
 
-import groups
 from fault_nodes import SHARDS, SLOTS, slot
 
+from harness.cluster import Cluster
 from harness.errors import Failed
 from harness.waiting import UNAVAILABLE, wait_until
 
@@ -37,7 +37,7 @@ def shard_leaders(http_address: str) -> list[tuple[int, int, dict[str, Any]]]:
 class Keys:
     """Draws unused key names for a running group. Nodes are numbered as in `group.members`."""
 
-    def __init__(self, group: groups.Group, draw: random.Random) -> None:
+    def __init__(self, group: Cluster, draw: random.Random) -> None:
         self.nodes = len(group.members)
         self._draw = draw
         self._last_shard: dict[int, int] = {}

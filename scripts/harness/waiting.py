@@ -4,7 +4,6 @@ import socket
 import time
 from collections.abc import Callable
 
-import groups
 from resp import ProtocolError, ReplyError
 
 from harness.errors import Failed
@@ -13,17 +12,15 @@ Errors = tuple[type[Exception], ...]
 
 # What a client gets from a server that is starting, stopping or without a leader.
 UNAVAILABLE: Errors = (OSError, ProtocolError, ReplyError)
-# Idle nodes exchange heartbeats, so their CPU time never stands still.
-IDLE_CPU_SHARE = 0.25
 
 
 def wait_until(what: str, holds: Callable[[], object], seconds: float, *, pause_seconds: float = 0.1, retry_on: Errors = (),
-               details: Callable[[], str] = str) -> None:
+               details: Callable[[], str] = str, now: Callable[[], float] = time.monotonic) -> None:
     """Polls until `holds` returns a true value, or raises `Failed` with the last error and `details`, such as a log.
 
-    An exception in `retry_on` counts as a false value. Any other ends the wait at once.
+    An exception in `retry_on` counts as a false value. Any other ends the wait at once. `now` is the clock of the deadline.
     """
-    deadline = time.monotonic() + seconds
+    deadline = now() + seconds
     while True:
         reason = ""
         try:
@@ -31,7 +28,7 @@ def wait_until(what: str, holds: Callable[[], object], seconds: float, *, pause_
                 return
         except retry_on as error:
             reason = f": {error}"
-        if time.monotonic() > deadline:
+        if now() > deadline:
             raise Failed(f"timed out after {seconds:.0f} s waiting until {what}{reason}\n{details()}".strip())
         time.sleep(pause_seconds)
 
@@ -42,16 +39,3 @@ def wait_for_port(port: int, seconds: float = 30.0) -> None:
             return True
 
     wait_until(f"port {port} accepts connections", accepts, seconds, pause_seconds=0.05, retry_on=(OSError,))
-
-
-def wait_until_idle(group: groups.Group, window_seconds: float = 0.2, seconds_max: float = 15.0) -> None:
-    """Returns once the servers have used almost no CPU for one window, or after `seconds_max`.
-
-    Followers have then caught up, and no snapshot is being written.
-    """
-    deadline = time.monotonic() + seconds_max
-    while time.monotonic() < deadline:
-        before = group.cpu_seconds()
-        time.sleep(window_seconds)
-        if group.cpu_seconds() - before < IDLE_CPU_SHARE * window_seconds:
-            return

@@ -11,14 +11,12 @@ import urllib.error
 import urllib.request
 
 import server as servers
+from harness import waiting
+from harness.errors import Failed
 from resp import Client
 
 CHECKS = []
 MIB = 1 << 20
-
-
-class Failed(Exception):
-    """Why a check failed."""
 
 
 class Skipped(Exception):
@@ -93,11 +91,7 @@ def expect_alive(server):
 
 
 def wait_until(condition, seconds, why):
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failed(f"after {seconds:.0f} s: {why() if callable(why) else why}")
-        time.sleep(0.05)
+    waiting.wait_until("the check can go on", condition, seconds, pause_seconds=0.05, details=why if callable(why) else lambda: why)
 
 
 def http_get(server, path):

@@ -14,6 +14,7 @@ from typing import Callable, NamedTuple
 
 import fault_load
 import fault_network
+import fault_nodes
 import operator_api
 import server as servers
 from harness import shard_split
@@ -45,7 +46,7 @@ def kind(name, needs_whole=False, network=False, between=False):
 
 
 def _any(run):
-    return run.random.choice(run.cluster.nodes)
+    return run.random.choice(run.cluster.members)
 
 
 def _kill_and_restart(run, nodes):
@@ -66,7 +67,7 @@ def kill(run):
 
 @kind("kill-leader")
 def kill_leader(run):
-    node = run.cluster.leader()
+    node = fault_nodes.leader(run.cluster)
     led = node.shards("led")
     run.failovers.append(time.monotonic())
     return f"{_kill_and_restart(run, [node])}, which led {led} shards"
@@ -74,13 +75,13 @@ def kill_leader(run):
 
 @kind("kill-two")
 def kill_two(run):
-    return _kill_and_restart(run, run.random.sample(run.cluster.nodes, min(2, len(run.cluster.nodes))))
+    return _kill_and_restart(run, run.random.sample(run.cluster.members, min(2, len(run.cluster.members))))
 
 
 @kind("kill-all")
 def kill_all(run):
     """Acknowledged writes are in the system's cache: the end of every process takes none of them away."""
-    return _kill_and_restart(run, run.cluster.nodes)
+    return _kill_and_restart(run, run.cluster.members)
 
 
 @kind("restart")
@@ -99,7 +100,7 @@ def restart(run):
 def rolling_restart(run):
     """Every node once, each only when the one before has caught up: what an upgrade does. Clients turn to another node."""
     began, before = time.monotonic(), run.load.counts()
-    for node in run.cluster.nodes:
+    for node in run.cluster.members:
         code = node.stop()
         if code != 0:
             run.fail(f"{node.name} ended with {code} after SIGTERM")
@@ -116,7 +117,7 @@ def move(run):
     """Comes back under other ports: still the same node, and all others must find it."""
     node = _any(run)
     node.stop()
-    run.cluster.move(node)
+    fault_nodes.move(run.cluster, node)
     run.hold(0.1, 1.0)
     node.start()
     return f"{node.name} moved to port {node.port}"
@@ -125,7 +126,7 @@ def move(run):
 def _split_point(run):
     """A shard that has several slots, and one at which it can be split."""
     try:
-        shards = operator_api.of_any(run.cluster.nodes, "GET", "/v1/shards")
+        shards = operator_api.of_any(run.cluster.members, "GET", "/v1/shards")
     except (http.client.HTTPException, operator_api.Refused) as error:
         raise servers.StartError(f"the shards cannot be listed: {error}") from error
     shard = run.random.choice([shard for shard in shards if shard["slots"][0] < shard["slots"][1]])
@@ -135,7 +136,7 @@ def _split_point(run):
 @kind("split", needs_whole=True)
 def split(run):
     shard, at = _split_point(run)
-    return shard_split.split(run.cluster.nodes, shard["shard"], at, run.options.settle_seconds)
+    return shard_split.split(run.cluster.members, shard["shard"], at, run.options.settle_seconds)
 
 
 @kind("split-kill", needs_whole=True)
@@ -153,14 +154,14 @@ def split_kill(run):
     seconds = run.hold(0.0, 0.5)
     killed = _kill_and_restart(run, [victim])
     request.join()
-    said = shard_split.split(run.cluster.nodes, shard["shard"], at, run.options.settle_seconds)
+    said = shard_split.split(run.cluster.members, shard["shard"], at, run.options.settle_seconds)
     return f"{killed}, {seconds:.2f} s into a split. {said}"
 
 
 @kind("pause")
 def pause(run):
     """Longer than a lease: whoever led must not answer from its old state when it wakes."""
-    node = run.cluster.leader() if run.random.random() < 0.6 else _any(run)
+    node = fault_nodes.leader(run.cluster) if run.random.random() < 0.6 else _any(run)
     node.process.send_signal(signal.SIGSTOP)
     late = None
     try:
@@ -175,7 +176,7 @@ def pause(run):
 @kind("pause-flapping")
 def pause_flapping(run):
     """Pauses about as long as a lease, one after the other."""
-    node = run.cluster.leader()
+    node = fault_nodes.leader(run.cluster)
     for _ in range(run.random.randint(4, 8)):
         node.process.send_signal(signal.SIGSTOP)
         try:
@@ -247,7 +248,7 @@ def damage_snapshot(run):
 
 @kind("full-disk")
 def full_disk(run):
-    node = next(node for node in run.cluster.nodes if node.disk)
+    node = next(node for node in run.cluster.members if node.disk)
     path = os.path.join(node.disk, "ballast")
     try:
         with open(path, "wb", buffering=0) as ballast:
@@ -287,7 +288,7 @@ def _fill(run, node):
 
 
 def _cut_from_peers(run, node, clients_too):
-    network = run.cluster.network
+    network = run.network
     for other in run.cluster.others(node):
         network.cut_both(node.number, other.number)
     if clients_too:
@@ -297,14 +298,14 @@ def _cut_from_peers(run, node, clients_too):
 def _isolated(run, node, clients_too):
     _cut_from_peers(run, node, clients_too)
     seconds = run.hold(1.5, 7.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{node.name} cut off for {seconds:.1f} s" + (", from clients too" if clients_too else "")
 
 
 @kind("isolate-leader", between=True)
 def isolate_leader(run):
     """Its clients go on talking to it: it must not answer from what may be old."""
-    return _isolated(run, run.cluster.leader(), clients_too=False)
+    return _isolated(run, fault_nodes.leader(run.cluster), clients_too=False)
 
 
 @kind("isolate", network=True)
@@ -315,49 +316,49 @@ def isolate(run):
 @kind("halves", between=True)
 def halves(run):
     """One node here, two there, clients on both sides; then the border moves without a time of peace."""
-    nodes = run.random.sample(run.cluster.nodes, 2)
+    nodes = run.random.sample(run.cluster.members, 2)
     for node in nodes:
-        run.cluster.network.mend()
+        run.network.mend()
         _cut_from_peers(run, node, clients_too=False)
         run.hold(1.5, 4.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{nodes[0].name}, then {nodes[1].name} on a side of its own"
 
 
 @kind("one-way", between=True)
 def one_way(run):
     """What a node sends is lost, what is sent to it arrives; or the other way round."""
-    node = run.cluster.leader() if run.random.random() < 0.6 else _any(run)
+    node = fault_nodes.leader(run.cluster) if run.random.random() < 0.6 else _any(run)
     mute = run.random.random() < 0.5
     peers = run.cluster.others(node)
     if run.random.random() < 0.4:
         peers = [run.random.choice(peers)]
     for other in peers:
         ends = (node.number, other.number) if mute else (other.number, node.number)
-        run.cluster.network.cut(*ends)
+        run.network.cut(*ends)
     seconds = run.hold(1.5, 6.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{node.name} {'unheard by' if mute else 'deaf to'} {len(peers)} others for {seconds:.1f} s"
 
 
 @kind("bridge", between=True)
 def bridge(run):
     """Two nodes do not see each other; the third sees both."""
-    one, other = run.random.sample(run.cluster.nodes, 2)
-    run.cluster.network.cut_both(one.number, other.number)
+    one, other = run.random.sample(run.cluster.members, 2)
+    run.network.cut_both(one.number, other.number)
     seconds = run.hold(2.0, 6.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{one.name} and {other.name} cut from each other for {seconds:.1f} s"
 
 
 @kind("flapping", between=True)
 def flapping(run):
-    node = run.cluster.leader() if run.random.random() < 0.5 else _any(run)
+    node = fault_nodes.leader(run.cluster) if run.random.random() < 0.5 else _any(run)
     rounds = run.random.randint(5, 12)
     for _ in range(rounds):
         _cut_from_peers(run, node, clients_too=False)
         run.hold(0.1, 1.0)
-        run.cluster.network.mend()
+        run.network.mend()
         run.hold(0.05, 0.6)
     return f"{node.name} cut off {rounds} times"
 
@@ -365,30 +366,30 @@ def flapping(run):
 @kind("loss", network=True)
 def loss(run):
     """Short silences in every direction, as bursts of loss."""
-    ends = [node.number for node in run.cluster.nodes] + [fault_network.CLIENTS]
+    ends = [node.number for node in run.cluster.members] + [fault_network.CLIENTS]
     until = time.monotonic() + run.random.uniform(3.0, 7.0)
     while time.monotonic() < until:
-        run.cluster.network.cut(*run.random.sample(ends, 2))
+        run.network.cut(*run.random.sample(ends, 2))
         run.hold(0.01, 0.08)
-        run.cluster.network.mend()
+        run.network.mend()
         run.hold(0.01, 0.2)
     return "bursts of loss everywhere"
 
 
 @kind("slow-line", network=True)
 def slow_line(run):
-    node = run.cluster.leader() if run.random.random() < 0.5 else _any(run)
-    run.cluster.network.slow(node.number)
+    node = fault_nodes.leader(run.cluster) if run.random.random() < 0.5 else _any(run)
+    run.network.slow(node.number)
     seconds = run.hold(3.0, 7.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{node.name} behind {fault_network.SLOW_RATE} for {seconds:.1f} s"
 
 
 @kind("delay", network=True)
 def delay(run):
     milliseconds, percent = run.random.choice(((10, 1), (40, 3), (100, 5), (5, 20)))
-    for node in run.cluster.nodes:
-        run.cluster.network.delay_and_loss(node.number, milliseconds, percent)
+    for node in run.cluster.members:
+        run.network.delay_and_loss(node.number, milliseconds, percent)
     seconds = run.hold(3.0, 8.0)
-    run.cluster.network.mend()
+    run.network.mend()
     return f"{milliseconds} ms and {percent} % loss at every node for {seconds:.1f} s"

@@ -4,17 +4,17 @@ A node's directory holds `data`, or a small tmpfs with `data` in it for the one 
 a namespace of its own; without, all listen on 127.0.0.1.
 """
 
+import functools
 import glob
 import http.client
 import os
 import shutil
 import subprocess
-import time
-import urllib.request
 
 import groups
 import server as servers
-from resp import Client, ProtocolError, ReplyError
+from harness.cluster import Cluster
+from resp import ProtocolError, ReplyError
 
 SHARDS = 64
 SLOTS = 16384
@@ -38,6 +38,7 @@ def slot(key):
     return crc % SLOTS
 
 
+@functools.cache
 def probe_keys():
     """One key for each shard."""
     found, number = {}, 0
@@ -51,17 +52,18 @@ def probe_keys():
 class Node(servers.Server):
     """One server process that may lose its data, and is reached at `host`."""
 
-    def __init__(self, number, directory, data, binary, arguments, host, ports):
-        super().__init__(f"node {number + 1}", binary, arguments, directory, ports["port"], ports.get("http"))
+    def __init__(self, number, directory, data, binary, arguments, host, ports, settings=None):
+        super().__init__(f"node {number + 1}", binary, arguments, directory, ports["port"], ports.get("http"), ports.get("cluster"))
         self.number = number
         self.data = data
         self.host = host
         self.disk = None
+        self.settings = settings
         # Whether the process is meant to run: one that ended by itself is a failure.
         self.wanted = False
 
     def client(self, timeout=5.0):
-        return Client(self.port, host=self.host, timeout=timeout)
+        return super().client(timeout)
 
     def spawn(self, extra=()):
         self.wanted = True
@@ -75,34 +77,15 @@ class Node(servers.Server):
         self.wanted = False
         return super().stop()
 
-    def wait_ready(self, seconds=servers.START_SECONDS_MAX):
-        deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
-            if not self.running():
-                raise servers.StartError(f"{self.name} ended with {self.process.returncode}:\n{self.log_tail()}")
-            try:
-                with self.client() as client:
-                    client.call("PING")
-                    return
-            except (OSError, ProtocolError, ReplyError):
-                time.sleep(0.02)
-        raise servers.StartError(f"{self.name} does not answer after {seconds:.0f} s:\n{self.log_tail()}")
-
     def wipe(self):
         shutil.rmtree(self.data)
-
-    def metrics(self):
-        with urllib.request.urlopen(f"http://{self.host}:{self.http_port}/metrics", timeout=3) as answer:
-            lines = answer.read().decode().splitlines()
-        pairs = (line.rsplit(" ", 1) for line in lines if line and not line.startswith("#"))
-        return {name: float(value) for name, value in pairs}
 
     def shards(self, what):
         """Shards that this node leads (`led`) or votes in (`voting`); 0 when it does not say."""
         if self.http_port is None:
             return 0
         try:
-            return int(groups.total(self.metrics(), f"ringfort_worker_shards_{what}"))
+            return int(groups.total(groups.metrics(self, timeout=3), f"ringfort_worker_shards_{what}"))
         except (OSError, ValueError, http.client.HTTPException):
             return 0
 
@@ -136,128 +119,107 @@ class Node(servers.Server):
         return None
 
 
-class Cluster:
+def cluster_of(directory, count, network=None, durability="everysec", threads=1, shards=SHARDS, wal=(WAL_SEGMENT, WAL_MAX), more=()):
     """All nodes of a run."""
+    if servers.is_redis(servers.ringfort_binary()):
+        return Cluster([_redis(directory)])
+    settings = (durability, threads, ["--shards", str(shards), "--wal-segment-bytes", wal[0], "--wal-max-bytes", wal[1], *more])
+    ports = [{"port": 6379, "cluster": 7379, "peer": 16379, "http": 8379} if network else servers.free_ports() for _ in range(count)]
+    hosts = [network.address(number) if network else "127.0.0.1" for number in range(count)]
+    join = ",".join(f"{host}:{port['peer']}" for host, port in zip(hosts, ports))
+    return Cluster([_ringfort(directory, number, hosts[number], ports[number], join, settings, count, network) for number in range(count)])
 
-    def __init__(self, directory, count, network=None, durability="everysec", threads=1, shards=SHARDS, wal=(WAL_SEGMENT, WAL_MAX), more=()):
-        self.directory = directory
-        self.shards = shards
-        self.wal = wal
-        self.more = more
-        self.network = network
-        self.probes = probe_keys()
-        self.mounted = []
-        self.nodes = []
-        if servers.is_redis(servers.ringfort_binary()):
-            self.nodes.append(self._redis())
-            return
-        ports = [self._ports() for _ in range(count)]
-        hosts = [network.address(number) if network else "127.0.0.1" for number in range(count)]
-        join = ",".join(f"{host}:{port['peer']}" for host, port in zip(hosts, ports))
-        for number in range(count):
-            self.nodes.append(self._ringfort(number, hosts[number], ports[number], join, durability, threads, count))
 
-    def add(self, durability="everysec", threads=1):
-        """One more node on this machine, which joins those that are there."""
-        number = max(node.number for node in self.nodes) + 1
-        join = ",".join(f"{node.host}:{node.arguments[node.arguments.index('--peer-port') + 1]}" for node in self.nodes)
-        node = self._ringfort(number, "127.0.0.1", self._ports(), join, durability, threads, 0)
-        self.nodes.append(node)
-        return node
+def add(cluster):
+    """One more node on this machine, which joins those that are there."""
+    number = max(node.number for node in cluster.members) + 1
+    join = ",".join(f"{node.host}:{node.flag('--peer-port')}" for node in cluster.members)
+    node = _ringfort(os.path.dirname(cluster.directory), number, "127.0.0.1", servers.free_ports(), join, cluster.members[0].settings, 0)
+    cluster.members.append(node)
+    return node
 
-    def _ports(self):
-        if self.network:
-            return {"port": 6379, "cluster": 7379, "peer": 16379, "http": 8379}
-        return {name: servers.free_port() for name in ("port", "cluster", "peer", "http")}
 
-    def _redis(self):
-        """One redis-server stands in, for trying out the run itself."""
-        directory = os.path.join(self.directory, "node-1")
-        data = os.path.join(directory, "data")
-        os.makedirs(data)
-        port = servers.free_port()
-        arguments = ["--port", str(port), "--bind", "127.0.0.1", "--dir", data, "--save", "", "--appendonly", "yes"]
-        return Node(0, directory, data, servers.ringfort_binary(), arguments, "127.0.0.1", {"port": port})
+def _redis(directory):
+    """One redis-server stands in, for trying out the run itself."""
+    directory = os.path.join(directory, "node-1")
+    data = os.path.join(directory, "data")
+    os.makedirs(data)
+    port = servers.free_port()
+    arguments = ["--port", str(port), "--bind", "127.0.0.1", "--dir", data, "--save", "", "--appendonly", "yes"]
+    return Node(0, directory, data, servers.ringfort_binary(), arguments, "127.0.0.1", {"port": port})
 
-    def _ringfort(self, number, host, ports, join, durability, threads, expect):
-        directory = os.path.join(self.directory, f"node-{number + 1}")
-        os.makedirs(directory)
-        data = os.path.join(directory, "data")
-        together = ["--join", join, "--bootstrap-expect", str(expect)] if expect != 1 else []
-        arguments = [
-            "serve", "--bind", host, "--port", str(ports["port"]), "--cluster-port", str(ports["cluster"]),
-            "--http-bind", host, "--http-port", str(ports["http"]), "--peer-bind", host, "--peer-port", str(ports["peer"]),
-            "--announce-host", host, "--cluster-secret", SECRET, *together,
-            "--protected-mode", "no", "--shards", str(self.shards), "--workers", str(threads),
-            "--threads", str(2 * threads), "--threads-min", "2", "--durability", durability,
-            "--wal-segment-bytes", self.wal[0], "--wal-max-bytes", self.wal[1], *servers.sharing(self.more), *self.more, "--dir",
-        ]
-        binary = servers.ringfort_binary()
-        if self.network:
-            inside = self.network.inside(number)
-            binary, arguments = inside[0], [*inside[1:], os.path.abspath(binary), *arguments]
-        return Node(number, directory, data, binary, arguments + [data], host, ports)
 
-    def move(self, node):
-        """Gives a node that is not running other ports. The list to join by is brought up to date, as an operator would: whoever
-        comes back with an empty directory finds the others by nothing else."""
-        ports = {name: servers.free_port() for name in ("port", "cluster-port", "http-port", "peer-port")}
-        peer = node.arguments[node.arguments.index("--peer-port") + 1]
-        for name, port in ports.items():
-            node.arguments[node.arguments.index("--" + name) + 1] = str(port)
-        node.port, node.http_port = ports["port"], ports["http-port"]
-        for other in self.nodes:
-            at = other.arguments.index("--join") + 1
-            members = other.arguments[at].split(",")
-            now = f"{node.host}:{ports['peer-port']}"
-            other.arguments[at] = ",".join(now if member == f"{node.host}:{peer}" else member for member in members)
+def _ringfort(directory, number, host, ports, join, settings, expect, network=None):
+    durability, threads, more = settings
+    directory = os.path.join(directory, f"node-{number + 1}")
+    os.makedirs(directory)
+    data = os.path.join(directory, "data")
+    together = ["--join", join, "--bootstrap-expect", str(expect)] if expect != 1 else []
+    arguments = servers.serve_arguments(host, ports, data, durability, 2 * threads, [
+        "--http-bind", host, "--peer-bind", host, "--announce-host", host, "--cluster-secret", SECRET, *together,
+        "--protected-mode", "no", "--workers", str(threads), "--threads-min", "2", *more,
+    ])
+    binary = servers.ringfort_binary()
+    if network:
+        inside = network.inside(number)
+        binary, arguments = inside[0], [*inside[1:], os.path.abspath(binary), *arguments]
+    return Node(number, directory, data, binary, arguments, host, ports, settings)
 
-    def small_disk(self, node):
-        """Puts a node's data on a small tmpfs, before its first start. Returns None, or why that is impossible."""
-        if os.geteuid() != 0:
-            return "a full disk needs root, to mount a small tmpfs"
-        path = os.path.join(node.directory, "disk")
-        os.makedirs(path)
-        made = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={TMPFS_MIB}m", "tmpfs", path], capture_output=True, text=True)
-        if made.returncode != 0:
-            return f"a full disk cannot be made here: {made.stderr.strip()}"
-        self.mounted.append(path)
-        node.disk = path
-        node.data = os.path.join(path, "data")
-        node.arguments[-1] = node.data
+
+def move(cluster, node):
+    """Gives a node that is not running other ports. The list to join by is brought up to date, as an operator would: whoever
+    comes back with an empty directory finds the others by nothing else."""
+    ports = {name: servers.free_port() for name in ("port", "cluster-port", "http-port", "peer-port")}
+    peer = node.flag("--peer-port")
+    for name, port in ports.items():
+        node.set_flag("--" + name, port)
+    node.port, node.http_port, node.cluster_port = ports["port"], ports["http-port"], ports["cluster-port"]
+    for other in cluster.members:
+        members = other.flag("--join").split(",")
+        now = f"{node.host}:{ports['peer-port']}"
+        other.set_flag("--join", ",".join(now if member == f"{node.host}:{peer}" else member for member in members))
+
+
+def small_disk(node):
+    """Puts a node's data on a small tmpfs, before its first start. Returns None, or why that is impossible."""
+    if os.geteuid() != 0:
+        return "a full disk needs root, to mount a small tmpfs"
+    path = os.path.join(node.directory, "disk")
+    os.makedirs(path)
+    made = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={TMPFS_MIB}m", "tmpfs", path], capture_output=True, text=True)
+    if made.returncode != 0:
+        return f"a full disk cannot be made here: {made.stderr.strip()}"
+    node.disk = path
+    node.data = os.path.join(path, "data")
+    node.set_flag("--dir", node.data)
+    return None
+
+
+def close(cluster):
+    cluster.kill(keep_data=True)
+    for node in cluster.members:
+        if node.disk:
+            subprocess.run(["umount", "-l", node.disk], capture_output=True)
+
+
+def leader(cluster):
+    """The node that leads most shards."""
+    return max(cluster.members, key=lambda node: node.shards("led"))
+
+
+def why_not_answering(cluster):
+    for node in cluster.members:
+        why = node.why_not_answering(probe_keys())
+        if why:
+            return why
+    return None
+
+
+def why_not_whole(cluster):
+    """None when every shard has its voters on all nodes again."""
+    if len(cluster.members) == 1:
         return None
-
-    def start(self):
-        for node in self.nodes:
-            node.spawn()
-        for node in self.nodes:
-            node.wait_ready()
-
-    def close(self):
-        for node in self.nodes:
-            node.kill()
-        for path in self.mounted:
-            subprocess.run(["umount", "-l", path], capture_output=True)
-
-    def leader(self):
-        """The node that leads most shards."""
-        return max(self.nodes, key=lambda node: node.shards("led"))
-
-    def others(self, node):
-        return [other for other in self.nodes if other is not node]
-
-    def why_not_answering(self):
-        for node in self.nodes:
-            why = node.why_not_answering(self.probes)
-            if why:
-                return why
-        return None
-
-    def why_not_whole(self):
-        """None when every shard has its voters on all nodes again."""
-        if len(self.nodes) == 1:
-            return None
-        led = sum(node.shards("led") for node in self.nodes)
-        voting = [node.shards("voting") for node in self.nodes]
-        whole = led >= SHARDS and all(count == led for count in voting)
-        return None if whole else f"{led} shards are led; the nodes vote in {', '.join(map(str, voting))}"
+    led = sum(node.shards("led") for node in cluster.members)
+    voting = [node.shards("voting") for node in cluster.members]
+    whole = led >= SHARDS and all(count == led for count in voting)
+    return None if whole else f"{led} shards are led; the nodes vote in {', '.join(map(str, voting))}"

@@ -110,7 +110,7 @@ class Server:
             if self.process.poll() is not None:
                 raise StartError(f"{self.name} ended with {self.process.returncode}:\n{self.log_tail()}")
             try:
-                with Client(self.port, timeout=5) as client:
+                with self.client(timeout=5) as client:
                     client.call("PING")
                     return
             except ReplyError as error:
@@ -141,7 +141,13 @@ class Server:
         return self.process is not None and self.process.poll() is None
 
     def client(self, timeout=30.0):
-        return Client(self.port, timeout=timeout)
+        return Client(self.port, host=self.host, timeout=timeout)
+
+    def flag(self, name):
+        return self.arguments[self.arguments.index(name) + 1]
+
+    def set_flag(self, name, value):
+        self.arguments[self.arguments.index(name) + 1] = str(value)
 
     def cpu_seconds(self):
         """User and system time of the whole process, all threads, ended ones included.
@@ -198,16 +204,25 @@ def ringfort(directory, durability="everysec", threads=1, extra=(), data_dir=Non
         return redis(directory, appendonly=durability != "none",
                      appendfsync="always" if durability == "always" else "everysec", extra=extra)
     directory = _own(directory, "ringfort")
-    port, http_port, cluster_port = free_port(), free_port(), free_port()
+    ports = free_ports()
+    arguments = serve_arguments("127.0.0.1", ports, data_dir or directory, durability, threads, extra)
+    return Server("ringfort", binary, arguments, directory, ports["port"], ports["http"], ports["cluster"])
+
+
+def free_ports():
+    return {name: free_port() for name in ("port", "cluster", "peer", "http")}
+
+
+def serve_arguments(host, ports, data_dir, durability, threads, extra):
     arguments = [
-        "serve", "--port", str(port), "--bind", "127.0.0.1", "--http-port", str(http_port),
-        "--cluster-port", str(cluster_port),
-        "--dir", data_dir or directory, "--threads", str(threads), "--durability", durability, *sharing(extra), *extra,
+        "serve", "--port", str(ports["port"]), "--bind", host, "--http-port", str(ports["http"]),
+        "--cluster-port", str(ports["cluster"]),
+        "--dir", data_dir, "--threads", str(threads), "--durability", durability, *sharing(extra), *extra,
     ]
     # Not the one that follows the port: somebody else may have drawn that.
     if "--peer-port" not in extra:
-        arguments += ["--peer-port", str(free_port())]
-    return Server("ringfort", binary, arguments, directory, port, http_port, cluster_port)
+        arguments += ["--peer-port", str(ports["peer"])]
+    return arguments
 
 
 def _own(directory, name):

@@ -71,9 +71,7 @@ def run(directory: str, names: Sequence[str], rounds: int, seconds: float, add_r
     program = tools.redis_8()
     if not program:
         sys.exit("bench: the rows for the plain port need Redis 8.8; name its redis-server in REDIS8_SERVER")
-    redis = groups.redis_replicated(directory, NODES - 1)
-    for member in redis.members:
-        member.binary = program
+    redis = Cluster.redis(directory, program, NODES - 1)
     try:
         with running(redis):
             for name in names:
@@ -88,7 +86,7 @@ def run(directory: str, names: Sequence[str], rounds: int, seconds: float, add_r
         sys.exit(f"bench: {error}")
 
 
-def gather_leaders(cluster: groups.Group, write: Callable[[], object]) -> None:
+def gather_leaders(cluster: Cluster, write: Callable[[], object]) -> None:
     """Repeats `write`, which writes through the first node, until that node leads every shard."""
     with cluster.client() as client:
         if client.call("CONFIG", "GET", "leaders-follow-writes")[1:] != [b"yes"]:
@@ -103,7 +101,7 @@ def gather_leaders(cluster: groups.Group, write: Callable[[], object]) -> None:
         write()
 
 
-def _measure(row: Row, redis: groups.Group, cluster: groups.Group, rounds: int, seconds: float, add_row: AddRow) -> None:
+def _measure(row: Row, redis: Cluster, cluster: Cluster, rounds: int, seconds: float, add_row: AddRow) -> None:
     send = _Mix(row.pipeline).send if row.workload == "mix" else _Benchmark(row).send
     nodes = NODES if row.is_spread else 1
     ours = _Side(cluster, [member.port for member in cluster.members[:nodes]], send)
@@ -123,7 +121,7 @@ def _measure(row: Row, redis: groups.Group, cluster: groups.Group, rounds: int, 
 class _Side:
     """One of the two deployments, and its samples. `send` takes ports and a number of commands, and returns how many were answered."""
 
-    def __init__(self, group: groups.Group, ports: list[int], send: Callable[[list[int], int], int]) -> None:
+    def __init__(self, group: Cluster, ports: list[int], send: Callable[[list[int], int], int]) -> None:
         self.group = group
         self.ports = ports
         self.send = send
@@ -154,7 +152,7 @@ def _key(number: int) -> bytes:
     return b"key:%012d" % number
 
 
-def _fill(group: groups.Group) -> None:
+def _fill(group: Cluster) -> None:
     """Writes every key. A cluster gets them through all nodes in turn, so that its leaders stay where they are."""
     members = group.members if group.name == "ringfort" else group.members[:1]
     with contextlib.ExitStack() as stack:

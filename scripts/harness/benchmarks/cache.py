@@ -30,10 +30,10 @@ from functools import partial
 from typing import TypeVar
 
 import bench
-import groups
 from resp import ProtocolError, ReplyError
 
 import server as servers
+from harness.cluster import Cluster
 from harness.errors import Failed, UsageError
 from harness.workloads import cache_scenarios as scenarios
 from harness.workloads.cache_replay import Outcome, Pace, Trace, replay
@@ -205,7 +205,7 @@ def part_resident(run: Run) -> None:
         run.row([shift.name, shift.policy, kind], partial(judge, future))
 
 
-def evicted_keys(group: groups.Group) -> int:
+def evicted_keys(group: Cluster) -> int:
     total = 0
     for member in group.members:
         with member.client() as client:
@@ -213,7 +213,7 @@ def evicted_keys(group: groups.Group) -> int:
     return total
 
 
-def cpu_per_set(group: groups.Group, is_full: bool) -> float:
+def cpu_per_set(group: Cluster, is_full: bool) -> float:
     """CPU microseconds per SET of all processes of a cache. Checks that it evicts if, and only if, it is meant to be full."""
     if not is_full:
         with group.client() as client:
@@ -232,9 +232,9 @@ def part_cpu(run: Run) -> None:
     def judge(ours: Setup, other: Setup, limit: float | None) -> tuple[list[str], bool]:
         """Without a limit the figure is only shown, and is that of a cluster-aware client."""
         with run.launcher.run(ours) as first, run.launcher.run(other) as second:
-            if limit:
-                groups.plain(first)
-                groups.plain(second)
+            if not limit:
+                first.use_cluster_port()
+                second.use_cluster_port()
             sides = [(first, True), (second, other.memory == CPU_MEMORY)]
             for group, _ in sides * 3:
                 bench.benchmark(group, CPU_LOAD)

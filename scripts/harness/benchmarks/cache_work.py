@@ -16,16 +16,14 @@ import statistics
 import threading
 from collections.abc import Callable, Sequence
 
-import groups
 from resp import Client, encode
 
-from harness import tools
 from harness.benchmarks.complexity import check
-from harness.cluster import Cluster, balanced, redis_server, running
+from harness.cluster import Cluster, balanced, running, wait_until_idle
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
-from harness.waiting import wait_until, wait_until_idle
+from harness.waiting import wait_until
 
 SHORT_DEFAULTS = {"keys": 60_000}
 SETTINGS = ("--profile", "cache", "--maxmemory", "2gb")
@@ -41,19 +39,7 @@ FLUSHES = {
 Command = Sequence[str | bytes | int]
 
 
-def redis_with_replicas(directory: str) -> Cluster:
-    program = tools.need_redis_8()
-    first = redis_server(directory, "redis 8", program, ["--repl-diskless-sync-delay", "0"])
-    replicas = [redis_server(directory, "redis 8", program, ["--replicaof", first.host, str(first.port)]) for _ in range(2)]
-
-    def are_online() -> bool:
-        with first.client() as client:
-            return bool(client.call("INFO", "replication").count(b"state=online") == len(replicas))
-
-    return Cluster([first, *replicas], lambda: wait_until("the replicas are online", are_online, 30))
-
-
-def cpu_seconds(group: groups.Group, work: Callable[[], object]) -> float:
+def cpu_seconds(group: Cluster, work: Callable[[], object]) -> float:
     wait_until_idle(group)
     before = group.cpu_seconds()
     work()
@@ -157,7 +143,7 @@ def run(options: argparse.Namespace, directory: str) -> int:
             for script in FLUSHES.values():
                 flush_beside_saves(cluster, script, options.keys)
         return 0
-    with running(redis_with_replicas(directory)) as cluster:
+    with running(Cluster.redis_8(directory, replicas=2)) as cluster:
         of_redis = measure(cluster, options)
     missed = 0
     print_head("CPU time", "nodes", "ringfort", "Redis", "ratio", "")

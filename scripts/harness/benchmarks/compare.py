@@ -18,13 +18,14 @@ import groups
 import server as servers
 from harness import tools
 from harness.bench_rows import peers, plain_port
+from harness.cluster import Cluster, redis_server
 from harness.errors import Failed
 from harness.flags import positive
 from harness.fresh_memory import use_memory
 from harness.report import print_head
 
 SHORT_DEFAULTS = {"rounds": 1, "seconds": 0.1}
-# A `Server`, or a `Group` of them.
+# A `Server`, or a `Cluster` of them.
 Deployment = Any
 
 
@@ -42,7 +43,7 @@ class Workload:
     def run(self, deployment: Deployment, requests: int) -> tuple[float, float]:
         """Returns requests per second, and microseconds of CPU time per request."""
         # In cluster mode redis-benchmark draws that many keys for each node.
-        keys = self.keys // len(deployment.members) if getattr(deployment, "cluster", False) else self.keys
+        keys = self.keys // len(deployment.members) if getattr(deployment, "is_cluster_port", False) else self.keys
         words = ["-t", self.test, "-P", self.pipeline, "-d", self.value_bytes, "-r", keys, "-n", requests]
         if self.test == "set":
             use_memory(min(requests * (self.value_bytes + peers.MEMORY_BYTES), 1 << 30))
@@ -79,14 +80,8 @@ def print_row(title: str, figures: list[float], digits: int) -> None:
     print(f"| {title} | {' | '.join(cells)} | {figures[-1] / min(figures[:-1]):.2f} |", flush=True)
 
 
-def with_program(deployment: Deployment, program: str) -> Deployment:
-    for member in getattr(deployment, "members", [deployment]):
-        member.binary = program
-    return deployment
-
-
 def one_node(directory: str, programs: list[str], options: argparse.Namespace) -> None:
-    deployments = [with_program(servers.redis(directory), program) for program in programs]
+    deployments = [redis_server(directory, "redis", program) for program in programs]
     deployments.append(servers.ringfort(directory, threads=0))
 
     def work() -> None:
@@ -103,11 +98,11 @@ def one_node(directory: str, programs: list[str], options: argparse.Namespace) -
 
 def three_nodes(directory: str, programs: list[str], options: argparse.Namespace) -> None:
     def beside_peers(cluster: Deployment) -> list[Deployment]:
-        return [*(with_program(groups.redis_replicated(directory), program) for program in programs), cluster]
+        return [*(Cluster.redis(directory, program, 2) for program in programs), cluster]
 
-    direct = beside_peers(groups.ringfort_cluster(directory, extra=groups.MANY_LEADERS))
+    direct = beside_peers(Cluster.ringfort(directory, flags=groups.MANY_LEADERS).use_cluster_port())
     bench.with_servers(direct, lambda: measure("three nodes, cluster client", direct, SMALL, options))
-    plain = beside_peers(groups.plain(groups.ringfort_cluster(directory)))
+    plain = beside_peers(Cluster.ringfort(directory))
     bench.with_servers(plain, lambda: measure("three nodes, plain port", plain, SMALL + LARGE, options, is_plain_port=True))
 
 

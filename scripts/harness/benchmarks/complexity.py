@@ -23,12 +23,11 @@ import groups
 from resp import ReplyError, encode
 
 import server as servers
-from harness.cluster import Cluster, running
+from harness.cluster import Cluster, running, wait_until_idle
 from harness.errors import Failed, UsageError
 from harness.flags import positive
 from harness.key_placement import Keys
 from harness.report import print_head, print_row, verdict
-from harness.waiting import wait_until_idle
 from harness.workloads.complexity_rows import MOVE, RENAME_ACROSS_SHARDS, VALUES, WHOLE_DATABASE, WHOLE_STRING, Command, Value, member
 
 SMALL = 10
@@ -90,7 +89,7 @@ class Result:
 class Bench:
     """Fills and measures one running deployment."""
 
-    def __init__(self, group: groups.Group, options: argparse.Namespace, deadline: float, errors: list[str]) -> None:
+    def __init__(self, group: Cluster, options: argparse.Namespace, deadline: float, errors: list[str]) -> None:
         self.group = group
         self.options = options
         self.deadline = deadline

@@ -19,10 +19,9 @@ import groups
 from resp import Client
 
 from harness.benchmarks.complexity import check
-from harness.cluster import Cluster, running
+from harness.cluster import Cluster, running, wait_until_idle
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
-from harness.waiting import wait_until_idle
 from server import Server
 
 FACTOR = 10

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from harness import tools
-from harness.benchmarks.cache_work import cpu_seconds, redis_with_replicas
+from harness.benchmarks.cache_work import cpu_seconds
 from harness.cluster import Cluster, Memcached, running
 from harness.errors import Failed
 from harness.flags import positive
@@ -90,7 +90,7 @@ def compare_with_redis(options: argparse.Namespace, directory: str) -> None:
     memory = options.megabytes * MIB
     print_head("three nodes", "value", "Redis, µs", "ringfort, µs", "ratio", "p99 of Redis, ms", "p99 of ringfort, ms")
     nodes = Cluster.ringfort(directory, 3, ["--profile", "cache", "--maxmemory", str(memory)], durability="none")
-    with running(redis_with_replicas(directory)) as redis, running(nodes):
+    with running(Cluster.redis_8(directory, replicas=2)) as redis, running(nodes):
         for member in redis.members:
             redis.call(member, "CONFIG", "SET", "maxmemory", memory, "maxmemory-policy", "allkeys-lru")
         systems = [(redis, [redis.port] * 3), (nodes, [member.port for member in nodes.members])]

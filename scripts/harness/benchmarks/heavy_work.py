@@ -21,11 +21,11 @@ from resp import Client, ReplyError, encode
 
 from harness.benchmarks import cache_work
 from harness.benchmarks.complexity import check
-from harness.cluster import Cluster, balanced, running
+from harness.cluster import Cluster, balanced, running, wait_until_idle
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
-from harness.waiting import UNAVAILABLE, wait_until_idle
+from harness.waiting import UNAVAILABLE
 from server import Server
 
 WAIT_RATIO_MAX = 1.5
@@ -188,7 +188,7 @@ def run(options: argparse.Namespace, directory: str) -> int:
     def longest_wait(outcomes: list[Outcome]) -> float:
         return statistics.median(max(outcome.waits) for outcome in outcomes)
 
-    with running(cache_work.redis_with_replicas(directory)) as cluster:
+    with running(Cluster.redis_8(directory, replicas=2)) as cluster:
         of_redis = {row: longest_wait(samples(cluster, cluster.members[:1], row)) for row in options.rows}
     missed = 0
     print_head("work", "nodes", "errors", "elections", "new terms", "longest wait, s", "on Redis", "")

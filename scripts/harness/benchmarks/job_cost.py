@@ -14,7 +14,7 @@ import subprocess
 import groups
 
 import server as servers
-from harness.benchmarks import cache_work, queues
+from harness.benchmarks import queues
 from harness.cluster import Cluster, balanced, running
 from harness.errors import Failed
 from harness.flags import positive
@@ -81,7 +81,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int:
     with contextlib.ExitStack() as stack:
-        clusters = [cache_work.redis_with_replicas(directory), *(balanced(directory, nodes) for nodes in options.nodes)]
+        clusters = [Cluster.redis_8(directory, replicas=2), *(balanced(directory, nodes) for nodes in options.nodes)]
         for cluster in clusters:
             stack.enter_context(running(cluster))
         print_head("library", "nodes", "CPU per job, us", "on Redis", "ratio", "bytes logged", "")

@@ -20,15 +20,13 @@ import statistics
 import subprocess
 from dataclasses import dataclass, field
 
-import groups
 
 import server as servers
 from harness import tools
-from harness.cluster import Cluster, running
+from harness.cluster import Cluster, running, wait_until_idle
 from harness.errors import Failed, UsageError
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
-from harness.waiting import wait_until_idle
 
 SHORT_DEFAULTS = {"backlog": 1000, "rounds": 1}
 PROGRAMS = tools.SCRIPTS / "programs"
@@ -46,7 +44,7 @@ RUNNING_JOBS_MAX = 100
 class Queue:
     """A deployment of its own with one queue."""
 
-    group: groups.Group
+    group: Cluster
     backlog: int
     rates: list[float] = field(default_factory=list)
 

@@ -92,7 +92,7 @@ class Resizing:
                 run_ringfort("node", "drain", f"{member.host}:{member.port}", "--no-wait", *self.http)
             return None
         plan = re.search(r"(\d+) replicas", run_ringfort("plan", "add", "--count", str(nodes - len(members)), *self.http).stdout)
-        join = next(pair for pair in itertools.pairwise(self.first.arguments) if pair[0] == "--join")
+        join = self.cluster.join_flags()
         while len(members) < nodes:
             members.append(servers.ringfort(self.directory, "none", extra=[*FLAGS, *join]))
             self.give_zone(members[-1])

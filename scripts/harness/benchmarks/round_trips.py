@@ -45,7 +45,7 @@ INCR_UNDECLARED = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[
 class Probe:
     """A client of one node. Each workload takes the leaders of its keys, runs once on new keys, and returns the seconds it took."""
 
-    def __init__(self, group: groups.Group, relay: DelayRelay, relayed_port: int, seed: int) -> None:
+    def __init__(self, group: Cluster, relay: DelayRelay, relayed_port: int, seed: int) -> None:
         self.group = group
         self.relay = relay
         self.relayed_port = relayed_port

@@ -10,10 +10,9 @@ import statistics
 import subprocess
 import time
 
-import groups
 
 from harness import tools
-from harness.cluster import Cluster, running
+from harness.cluster import Cluster, process_of, running
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
@@ -43,10 +42,10 @@ def sent_bytes(pids: list[int]) -> list[int]:
     return list(totals.values())
 
 
-def idle_cost(group: groups.Group, seconds: float) -> tuple[float, float]:
+def idle_cost(group: Cluster, seconds: float) -> tuple[float, float]:
     """Percent of a core and bytes sent per second, of the node with the most."""
     time.sleep(SETTLE_SECONDS)
-    pids = [member.process.pid for member in group.members]
+    pids = [process_of(member).pid for member in group.members]
     sent, cpu, began = sent_bytes(pids), [member.cpu_seconds() for member in group.members], time.monotonic()
     time.sleep(seconds)
     cpu_used = max(member.cpu_seconds() - before for member, before in zip(group.members, cpu, strict=True))
@@ -55,7 +54,7 @@ def idle_cost(group: groups.Group, seconds: float) -> tuple[float, float]:
     return 100 * cpu_used / elapsed, bytes_used / elapsed
 
 
-def set_cost(group: groups.Group) -> float:
+def set_cost(group: Cluster) -> float:
     """Microseconds of CPU time of all nodes per SET. The first run creates the keys, and does not count."""
     command = [os.environ.get("REDIS_BENCHMARK", "redis-benchmark"), "-p", str(group.port), "-t", "set", "-P", "16", "-c", "50"]
     command += ["-n", str(SETS), "-r", "100000", "-d", "64", "-q"]

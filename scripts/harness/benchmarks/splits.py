@@ -23,14 +23,15 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import fault_load
+import fault_nodes
 import history
 import operator_api
 from elastic_load import Load
-from fault_nodes import Cluster, Node
 from resp import ProtocolError, ReplyError
 
 import server as servers
 from harness import shard_split, tools
+from harness.cluster import Cluster
 from harness.errors import Failed, UsageError
 from harness.flags import default_to_new_seed, positive
 from harness.report import print_head, print_row, verdict
@@ -92,23 +93,23 @@ class Run:
     @contextlib.contextmanager
     def cluster(self, name: str, nodes: int, shards: int, *flags: str) -> Iterator[Cluster]:
         directory = os.path.join(self.directory, name)
-        cluster = Cluster(directory, nodes, shards=shards, wal=("16mb", "256mb"), more=flags)
+        cluster = fault_nodes.cluster_of(directory, nodes, shards=shards, wal=("16mb", "256mb"), more=flags)
         try:
             cluster.start()
             if not self.settle(cluster, 0.0):
                 raise Failed(f"the cluster did not form: {describe(cluster)}")
             yield cluster
-            panics = [line for node in cluster.nodes for line in node.log_since(0).splitlines() if "panicked" in line]
+            panics = [line for node in cluster.members for line in node.log_since(0).splitlines() if "panicked" in line]
             if panics:
                 raise Failed(f"a node panicked: {panics[0]}")
         finally:
-            cluster.close()
+            fault_nodes.close(cluster)
 
     @contextlib.contextmanager
     def cluster_client(self, cluster: Cluster, mib: int) -> Iterator[Load]:
         """Fills the cluster and keeps an even load on it."""
-        ports = [f"127.0.0.1:{node.arguments[node.arguments.index('--cluster-port') + 1]}" for node in cluster.nodes]
-        load = Load(self.load_program, cluster.directory, ports, seed=self.options.seed, keys=mib * MIB // VALUE_BYTES,
+        ports = [f"127.0.0.1:{node.cluster_port}" for node in cluster.members]
+        load = Load(self.load_program, os.path.dirname(cluster.directory), ports, seed=self.options.seed, keys=mib * MIB // VALUE_BYTES,
                     value_bytes=VALUE_BYTES, get_per_mille=500, connections=4)
         try:
             load.ask("fill")
@@ -124,7 +125,7 @@ class Run:
         epoch, since = None, 0.0
         while time.monotonic() < deadline:
             view = view_of(cluster)
-            if view is None or not is_calm(view, len(cluster.nodes)) or not goal(view):
+            if view is None or not is_calm(view, len(cluster.members)) or not goal(view):
                 epoch = None
             elif view["epoch"] != epoch:
                 epoch, since = view["epoch"], time.monotonic()
@@ -154,7 +155,7 @@ class Run:
 
 def view_of(cluster: Cluster) -> View | None:
     try:
-        view: View = operator_api.of_any(cluster.nodes, "GET", "/v1/cluster")
+        view: View = operator_api.of_any(cluster.members, "GET", "/v1/cluster")
     except (OSError, http.client.HTTPException, operator_api.Refused):
         return None
     return view
@@ -166,7 +167,7 @@ def is_calm(view: View, nodes: int) -> bool:
 
 
 def describe(cluster: Cluster) -> str:
-    _, out, err = operator_api.command(cluster.nodes, ["status"], 30)
+    _, out, err = operator_api.command(cluster.members, ["status"], 30)
     return f"\n{out}{err}"
 
 
@@ -183,12 +184,12 @@ def is_within(view: View, field: str, tolerance: float) -> bool:
 
 def grow(run: Run) -> None:
     with run.cluster("grow", 3, 4) as cluster, run.cluster_client(cluster, run.scale.grow_mib) as load:
-        plain = fault_load.Load(cluster.nodes, 4, run.options.seed, pause_seconds=0.01)
+        plain = fault_load.Load(cluster.members, 4, run.options.seed, pause_seconds=0.01)
         plain.start()
         try:
             load.ask("phase growth")
-            while len(cluster.nodes) < run.scale.nodes:
-                add_nodes_and_kill_one(run, cluster, min(3, run.scale.nodes - len(cluster.nodes)))
+            while len(cluster.members) < run.scale.nodes:
+                add_nodes_and_kill_one(run, cluster, min(3, run.scale.nodes - len(cluster.members)))
             view = run.settle_near(cluster, lambda it: is_within(it, "leads", LEADS_TOLERANCE) and is_within(it, "data_bytes", DATA_TOLERANCE))
             felt = load.ask("phase end")
         finally:
@@ -196,36 +197,36 @@ def grow(run: Run) -> None:
         run.say(f"at rest with {view['shards']} shards; the cluster client retried {felt['retried']}, and plain clients saw {plain.counts()}")
         for what, field, tolerance in (("leaders", "leads", LEADS_TOLERANCE), ("data", "data_bytes", DATA_TOLERANCE)):
             low, high = against_mean(view, field)
-            run.figure(f"grow: {what} per node against the mean, {len(cluster.nodes)} nodes and {view['shards']} shards", f"{low:.2f} to {high:.2f}",
+            run.figure(f"grow: {what} per node against the mean, {len(cluster.members)} nodes and {view['shards']} shards", f"{low:.2f} to {high:.2f}",
                        f"{1 - tolerance:.2f} to {1 + tolerance:.2f}", is_within(view, field, tolerance))
         errors = [text for worker in plain.workers for text in (worker.fault, *worker.unexpected) if text]
         errors += ["the cluster client gave up on a command"] * felt["gave_up"]
-        errors += filter(None, (fault_load.read_back(plain.pool, node, 1000 + node.number, 60) for node in (cluster.nodes[0], cluster.nodes[-1])))
+        errors += filter(None, (fault_load.read_back(plain.pool, cluster.members[at], 1000 + at, 60) for at in (0, len(cluster.members) - 1)))
         run.require_none("grow: errors that a retry does not cure", errors)
         run.judge("grow", load, {key.name: key.history for key in plain.pool.keys()})  # noqa: SIM118  # A pool is not a dict.
 
 
 def add_nodes_and_kill_one(run: Run, cluster: Cluster, count: int) -> None:
     """The kill comes while shards are splitting and moving."""
-    added = [cluster.add() for _ in range(count)]
+    added = [fault_nodes.add(cluster) for _ in range(count)]
     for node in added:
         node.spawn()
     for node in added:
         node.wait_ready()
     time.sleep(run.random.uniform(0.0, 1.0))
-    victim = run.random.choice(cluster.nodes)
+    victim = run.random.choice(cluster.members)
     victim.kill()
-    run.say(f"{len(cluster.nodes)} nodes; {victim.name} is killed")
+    run.say(f"{len(cluster.members)} nodes; {victim.name} is killed")
     time.sleep(run.random.uniform(0.2, 0.2 + run.scale.calm_seconds / 2))
     victim.start()
-    if not run.settle(cluster, 0.0, lambda view: bool(view["shards"] >= SHARDS_PER_NODE * len(cluster.nodes))):
+    if not run.settle(cluster, 0.0, lambda view: bool(view["shards"] >= SHARDS_PER_NODE * len(cluster.members))):
         raise Failed(f"the cluster does not get its shards: {describe(cluster)}")
 
 
 class Observer(threading.Thread):
     """A plain client of one node, which also watches that node's resident memory."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: servers.Server) -> None:
         super().__init__(daemon=True)
         self.node = node
         self.stopped = threading.Event()
@@ -239,7 +240,7 @@ class Observer(threading.Thread):
             with self.node.client(timeout=30.0) as client:
                 count = 0
                 while not self.stopped.wait(0.002):
-                    key, began = f"observer:{self.node.number}:{count % 64}", time.monotonic()
+                    key, began = f"observer:{self.node.name}:{count % 64}", time.monotonic()
                     replies = client.pipeline([("INCR", key), ("GET", key)])
                     self.wait_seconds_max = max(self.wait_seconds_max, time.monotonic() - began)
                     if any(isinstance(reply, ReplyError) for reply in replies):
@@ -258,12 +259,12 @@ def large(run: Run) -> None:
         time.sleep(run.scale.calm_seconds)
         load.ask("phase before")
         time.sleep(run.scale.calm_seconds)
-        observers = [Observer(node) for node in cluster.nodes]
+        observers = [Observer(node) for node in cluster.members]
         before = load.ask("phase split")
         for observer in observers:
             observer.start()
         try:
-            run.say(shard_split.split(cluster.nodes, 0, None, run.options.settle_seconds))
+            run.say(shard_split.split(cluster.members, 0, None, run.options.settle_seconds))
             # Both halves now write their snapshots.
             time.sleep(2 * run.scale.calm_seconds)
             felt = load.ask("phase end")
@@ -292,7 +293,7 @@ def tags(run: Run) -> None:
         names = [f"tenant-{run.random.getrandbits(32):x}" for _ in range(TAGS)]
         keys = [f"{{{name}}}:{number}" for rank, name in enumerate(names, 1) for number in range(max(1, round(largest / rank)))]
         run.random.shuffle(keys)
-        with cluster.nodes[0].client(timeout=60.0) as client:
+        with cluster.members[0].client(timeout=60.0) as client:
             replies = [reply for at in range(0, len(keys), 64) for reply in client.pipeline([("SET", key, value) for key in keys[at:at + 64]])]
             run.say(f"{len(keys):,} keys with {TAGS} hash tags are written")
             view = run.settle_near(cluster, lambda it: against_mean(it, "data_bytes")[1] <= FULLEST_MAX)

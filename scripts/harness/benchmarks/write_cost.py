@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.benchmarks.cache_work import cpu_seconds, redis_with_replicas
+from harness.benchmarks.cache_work import cpu_seconds
 from harness.cluster import Cluster, balanced, running
 from harness.flags import positive
 from harness.report import print_head, print_row
@@ -46,9 +46,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, directory: str) -> None:
     print_head("µs per command", "nodes", "ringfort", "Redis", "ratio")
     for nodes in (3, 5):
-        with running(redis_with_replicas(directory)) as redis, running(balanced(directory, nodes)) as cluster:
+        with running(Cluster.redis_8(directory, replicas=2)) as redis, running(balanced(directory, nodes)) as cluster:
             systems = ((cluster, [member.port for member in cluster.members]), (redis, [redis.port] * nodes))
             for name, command in WORKLOADS.items():
-                rounds = [[microseconds(*system, command, options.requests) for system in systems] for _ in range(options.rounds)]
+                rounds = [[microseconds(system, ports, command, options.requests) for system, ports in systems] for _ in range(options.rounds)]
                 own, other = (statistics.median(samples) for samples in zip(*rounds, strict=True))
                 print_row(name, str(nodes), f"{own:.1f}", f"{other:.1f}", f"{own / other:.2f}")

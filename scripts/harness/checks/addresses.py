@@ -18,7 +18,7 @@ from functools import partial
 import fault_network
 
 import server as servers
-from harness.cluster import Cluster
+from harness.cluster import Cluster, process_of
 from harness.errors import Failed, UsageError
 from harness.waiting import UNAVAILABLE, wait_until
 
@@ -157,7 +157,7 @@ def loopback_is_refused(hosts: Hosts) -> None:
     cluster = hosts.start("0.0.0.0", extra=["--announce-host", "127.0.0.1"])
     said = "--announce-host is a loopback address"
     # The last one may find nobody any more.
-    expect(cluster, "those that have met have ended", lambda: sum(node.process.poll() not in (None, 0) for node in cluster.members) > 1)
+    expect(cluster, "those that have met have ended", lambda: sum(process_of(node).poll() not in (None, 0) for node in cluster.members) > 1)
     if cluster.log_tail().count(said) < 2:
         raise Failed(f"nobody says what to set\n{cluster.log_tail()}")
 

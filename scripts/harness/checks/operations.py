@@ -12,7 +12,6 @@ Redis 8.8 must find one whole data set in what it restores for several moments. 
 import argparse
 import collections
 import contextlib
-import itertools
 import json
 import random
 import re
@@ -271,7 +270,7 @@ def run_profile(profile: str, options: argparse.Namespace, directory: str) -> fl
     """Returns the longest wait."""
     (durability, flags), vault, draw = PROFILES[profile], f"{directory}/backup-{profile}", random.Random(options.seed)
     with running(Cluster.ringfort(directory, 3, flags, durability=durability)) as cluster:
-        join = next(pair for pair in itertools.pairwise(cluster.members[0].arguments) if pair[0] == "--join")
+        join = cluster.join_flags()
         added = [servers.ringfort(directory, durability, extra=[*flags, *join]) for _ in range(1 if options.short else 3)]
         application, history = Application(list(cluster.members)), []
         with cluster.client() as client:

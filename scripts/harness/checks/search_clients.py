@@ -9,7 +9,7 @@ from pathlib import Path
 
 from harness import tools
 from harness.benchmarks.cache_work import SETTINGS
-from harness.cluster import Cluster, balanced, running
+from harness.cluster import Cluster, balanced, process_of, running
 from harness.errors import Failed
 
 CLIENT_SECONDS_MAX = 300
@@ -39,4 +39,4 @@ def run(options: argparse.Namespace, directory: str) -> None:
             run_all(clients, cluster.members[-1].port, f"on {nodes} nodes" if nodes > 1 else "on one node")
             if nodes > 1:
                 python = {"Python": clients["Python"]}
-                run_all(python, cluster.members[-1].port, f"on {nodes} nodes through a kill", str(cluster.members[0].process.pid))
+                run_all(python, cluster.members[-1].port, f"on {nodes} nodes through a kill", str(process_of(cluster.members[0]).pid))

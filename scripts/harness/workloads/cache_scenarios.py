@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from resp import Client, ReplyError
 
-from harness.cluster import peak_resident_bytes
+from harness.cluster import peak_resident_bytes, process_of
 from harness.errors import Failed
 from harness.workloads.cache_servers import Launcher, Setup, kill_last_node
 
@@ -147,4 +147,4 @@ def resident_after_a_shift(launcher: Launcher, setup: Setup, shift: Shift, settl
     with launcher.run(setup) as group, group.client(timeout=120) as client:
         shift.load(Writer(client, setup), shift.old_size, shift.new_size)
         time.sleep(settle_seconds)
-        return Resident(max(member.rss_bytes() for member in group.members), max(peak_resident_bytes(member.process.pid) for member in group.members))
+        return Resident(max(member.rss_bytes() for member in group.members), max(peak_resident_bytes(process_of(member).pid) for member in group.members))

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import fault_nodes
-import groups
 from resp import ReplyError
 
 import server as servers
@@ -64,7 +63,7 @@ class Launcher:
         self._closed = False
 
     @contextlib.contextmanager
-    def run(self, setup: Setup) -> Iterator[groups.Group]:
+    def run(self, setup: Setup) -> Iterator[Cluster]:
         """An empty cache that is ready for requests. Clients use the plain port of its first member."""
         with self._lock:
             if self._closed:
@@ -92,11 +91,10 @@ class Launcher:
             for member in self._running:
                 member.kill()
 
-    def _make(self, setup: Setup) -> groups.Group:
+    def _make(self, setup: Setup) -> Cluster:
         flags = ["--maxmemory", str(setup.memory), "--maxmemory-policy", setup.policy]
         if setup.kind in (THREE, ONE_DOWN):
-            cluster: groups.Group = groups.ringfort_cluster(self.directory, extra=flags, durability=self.durability)
-            return cluster
+            return Cluster.ringfort(self.directory, flags=flags, durability=self.durability)
         if setup.kind == ONE:
             member = servers.ringfort(self.directory, self.durability, threads=0, extra=flags)
         elif setup.kind == MEMCACHED:
@@ -111,7 +109,7 @@ class Launcher:
         return Memcached(self.directory, self.programs[MEMCACHED], flags)
 
 
-def kill_last_node(group: groups.Group) -> None:
+def kill_last_node(group: Cluster) -> None:
     """Kills the last node, and waits until every shard accepts writes again."""
     group.members[-1].kill()
     deletes = [("DEL", key) for key in fault_nodes.probe_keys()]

@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-import groups
 from resp import encode
 
+from harness.cluster import Cluster
 from harness.errors import Failed
 
 CLIENTS = 50
@@ -44,7 +44,7 @@ class Result:
     get_seconds_max: float
 
 
-def measure(group: groups.Group, form: Form, hot: str, tagged: bool, seconds: float) -> Result:
+def measure(group: Cluster, form: Form, hot: str, tagged: bool, seconds: float) -> Result:
     """`hot` is an unused key. With `tagged`, it is also the hash tag of all other keys."""
     prefix = f"{{{hot}}}:" if tagged else f"{hot}:"
     stop = threading.Event()
@@ -60,7 +60,7 @@ def measure(group: groups.Group, form: Form, hot: str, tagged: bool, seconds: fl
     return Result(len(counts) / elapsed, statistics.median(reader.result()), max(reader.result()))
 
 
-def _write(group: groups.Group, form: Form, hot: str, prefix: str, deadline: float) -> list[int]:
+def _write(group: Cluster, form: Form, hot: str, prefix: str, deadline: float) -> list[int]:
     """Returns the result of each INCR. One event loop serves all clients: fifty threads would cost more CPU than the servers."""
     counts: list[int] = []
     with ExitStack() as stack:
@@ -88,7 +88,7 @@ def _write(group: groups.Group, form: Form, hot: str, prefix: str, deadline: flo
     return counts
 
 
-def _read(group: groups.Group, hot: str, stop: threading.Event) -> list[float]:
+def _read(group: Cluster, hot: str, stop: threading.Event) -> list[float]:
     """Returns the seconds that each GET took."""
     waits: list[float] = []
     last = 0
@@ -103,7 +103,7 @@ def _read(group: groups.Group, hot: str, stop: threading.Event) -> list[float]:
     return waits
 
 
-def _check(group: groups.Group, hot: str, prefix: str, counts: list[int]) -> None:
+def _check(group: Cluster, hot: str, prefix: str, counts: list[int]) -> None:
     total = len(counts)
     if sorted(counts) != list(range(1, total + 1)):
         raise Failed(f"the INCRs of {total} transactions did not return each number from 1 to {total} once")

@@ -5,9 +5,9 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import groups
 from resp import Client
 
+from harness.cluster import Cluster
 from harness.errors import Failed
 
 CLIENTS_PER_NODE = 4
@@ -40,7 +40,7 @@ class _Counters:
         return seconds
 
 
-def measure(group: groups.Group, keys_per_read: int, seconds: float, seed: int) -> list[float]:
+def measure(group: Cluster, keys_per_read: int, seconds: float, seed: int) -> list[float]:
     """Warms up for half of `seconds`, then returns the duration of every read of the next `seconds`."""
     counters, failed = _Counters(f"mix{keys_per_read}"), threading.Event()
     clients = CLIENTS_PER_NODE * len(group.members)

@@ -1,6 +1,5 @@
 """The deployments that `scale_out` compares: ringfort, Redis Cluster, and Redis behind a proxy. Each keeps three copies of a key."""
 
-import itertools
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -64,7 +63,7 @@ def settle(cluster: Cluster, work: Callable[[], object] = lambda: time.sleep(0.0
 
 
 def grow(cluster: Cluster, directory: str, nodes: int, flags: Sequence[str], durability: str) -> None:
-    join = next(pair for pair in itertools.pairwise(cluster.members[0].arguments) if pair[0] == "--join")
+    join = cluster.join_flags()
     while len(cluster.members) < nodes:
         cluster.members.append(servers.ringfort(directory, durability, extra=[*flags, *join]))
         cluster.members[-1].start()

@@ -126,7 +126,7 @@ def started(shape: Shape, directory: str, certs: str) -> Iterator[tuple[Cluster,
     tls.load_cert_chain(os.path.join(certs, "client.crt"), os.path.join(certs, "client.key"))
     # The path of a Unix socket is limited to about 100 bytes, which the work directory may exceed.
     sockets = tempfile.mkdtemp(prefix="rude-")
-    peer_ports = {int(member.arguments[member.arguments.index("--peer-port") + 1]) for member in cluster.members}
+    peer_ports = {int(member.flag("--peer-port")) for member in cluster.members}
     nodes = []
     for number, (member, threads) in enumerate(zip(cluster.members, shape.threads, strict=True)):
         ports = {Port.PLAIN: member.port, Port.CLUSTER: member.cluster_port, Port.HTTP: member.http_port}
