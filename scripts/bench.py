@@ -535,7 +535,7 @@ def describe_machine():
 
 
 def parse_options():
-    parser = argparse.ArgumentParser(prog="bench.sh", description="Compares ringfort with redis-server.")
+    parser = argparse.ArgumentParser(prog="scripts/run bench", description="Compares ringfort with redis-server.")
     parser.add_argument("--quick", action="store_true", help="one short round, 100,000 keys: shows that it runs")
     parser.add_argument("--cluster", action="store_true", help="three nodes against a redis with two replicas: rows " + ", ".join(CLUSTER_ROWS)
                         + "; plain stands for those from get-one-1 on")

@@ -1,4 +1,4 @@
-"""Three nodes, and the conformance files against the first of them. See conformance.sh."""
+"""Three nodes, and the conformance files against the first of them. See `scripts/run conformance --help`."""
 
 import os
 import subprocess

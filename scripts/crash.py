@@ -257,7 +257,7 @@ def main():
             test.server.kill()
             print(f"crash: {mode}: {type(error).__name__}: {error}\n"
                   f"  the data is kept in {test.directory}\n"
-                  f"  again: scripts/crash.sh {kills} {seed}\n{test.server.log_tail()}", flush=True)
+                  f"  again: scripts/run crash {kills} {seed}\n{test.server.log_tail()}", flush=True)
             sys.exit(1)
         servers.remove(test.directory)
 

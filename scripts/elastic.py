@@ -396,7 +396,7 @@ def size(text):
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="elastic.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/run elastic", description=__doc__)
     parser.add_argument("--seconds-per-phase", type=float, default=30, help="at least; a move takes what it takes (default 30)")
     parser.add_argument("--data", type=size, default=1 << 30, help="bytes of all values (default 1gb)")
     parser.add_argument("--value-bytes", type=int, default=1024)
@@ -434,7 +434,7 @@ def main():
         if code == 0 and not options.keep:
             servers.remove(directory)
         else:
-            print(f"elastic: data and logs are in {directory}; again: scripts/elastic.sh --seed {options.seed}")
+            print(f"elastic: data and logs are in {directory}; again: scripts/run elastic --seed {options.seed}")
     sys.exit(code)
 
 

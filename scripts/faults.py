@@ -317,7 +317,7 @@ def execute(run):
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="faults.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/run faults", description=__doc__)
     parser.add_argument("seconds", type=float, nargs="?", help="how long faults are injected (default 180)")
     parser.add_argument("seed", type=int, nargs="?", help="by chance if not given")
     # Destinations of their own: a positional argument that is not there would take back what the flag has set.
@@ -373,7 +373,7 @@ def main():
             servers.remove(directory)
         else:
             print(f"faults: data and logs are kept in {directory}\n"
-                  f"  again: scripts/faults.sh {shlex.join(sys.argv[1:])} --seed {options.seed}", flush=True)
+                  f"  again: scripts/run faults {shlex.join(sys.argv[1:])} --seed {options.seed}", flush=True)
     sys.exit(code)
 
 

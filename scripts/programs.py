@@ -1,4 +1,4 @@
-"""Three nodes, real programs at work through the first, and kills of the others; see scripts/programs.sh.
+"""Three nodes, real programs at work through the first, and kills of the others; see `scripts/run programs --help`.
 
 Each program works until its standard input ends, looks whether all is right, and says what it did: see scripts/programs/common.py.
 """
@@ -31,7 +31,7 @@ PROGRAMS = {
 }
 # The programs make a call again when its connection ends, as where a Redis dies; the error UNKNOWN would be the end of a task or a worker.
 SETTINGS = ["--close-on-unknown", "yes"]
-# Where programs.sh has installed those for Node.js; nowhere without it.
+# Where lib/programs.sh has installed those for Node.js; nowhere without it.
 NODE_PROGRAMS = os.environ.get("NODE_PROGRAMS")
 HERE = os.path.dirname(os.path.abspath(__file__))
 # With `--rate`.
@@ -140,7 +140,7 @@ def measure(directory):
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="programs.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/run programs", description=__doc__)
     parser.add_argument("programs", nargs="*", metavar="PROGRAM", help=f"one of {', '.join(PROGRAMS)}; all without")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--no-kills", action="store_true", help="all nodes stay up")

@@ -1,4 +1,4 @@
-"""Measures how long snapshots hold requests up. Run by scripts/snapshot_pause.sh, which says what it needs.
+"""Measures how long snapshots hold requests up. `scripts/run snapshot_pause --help` says what it needs.
 
 A node of one worker is filled; then one connection asks GET after GET while another process keeps writing, first with
 snapshots held off, then while every shard is written again and again. Whatever the machine itself holds up shows in
@@ -83,7 +83,7 @@ def phase(node, name, keys, seconds, wal_max):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/run snapshot_pause", description=__doc__)
     parser.add_argument("mib", nargs="?", type=int, default=1024, help="data in the node, in MiB (default 1024)")
     parser.add_argument("seconds", nargs="?", type=int, default=20, help="length of each phase (default 20)")
     options = parser.parse_args()

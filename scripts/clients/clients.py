@@ -1,4 +1,4 @@
-"""Starts one ringfort with a password and runs each client's program against it; see scripts/clients.sh."""
+"""Starts one ringfort with a password and runs each client's program against it; see `scripts/run clients --help`."""
 
 import os
 import subprocess

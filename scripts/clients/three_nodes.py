@@ -1,4 +1,4 @@
-"""Three nodes with a password, and many clients' programs at once while leaders are killed, paused and stopped; see scripts/clients_cluster.sh.
+"""Three nodes with a password, and many clients' programs at once while leaders are killed, paused and stopped; see `scripts/run clients_cluster --help`.
 
 Each program does the everyday part, prints `following PREFIX`, and then goes on writing and reading until its standard input ends, with the one client it has:
 `ok N` for each number that was acknowledged and read back, `error TEXT` for a call that failed and is tried again, at last `right N` when all of

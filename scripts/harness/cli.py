@@ -6,6 +6,12 @@ A command is a module of `checks` or `benchmarks`. Its docstring is its help, an
     add_arguments(parser)      optional: adds its own flags
     SHORT_DEFAULTS             optional: the defaults of those flags with --short
     NEEDS_BINARY               optional: False if it does not run ringfort
+
+A command that wraps a `standalone` script takes only --binary of the common flags, and defines these instead:
+
+    SCRIPT                     its path below scripts/
+    main(words)                installs what the script needs, and executes it
+    SCRIPT_HAS_HELP            optional: True if the script lists its own flags at --help
 """
 
 import argparse
@@ -25,7 +31,7 @@ from elastic_load import LoadError
 from resp import ProtocolError, ReplyError
 
 import server as servers
-from harness import benchmarks, checks, flags, tools
+from harness import benchmarks, checks, flags, standalone, tools
 from harness.errors import Failed, UsageError
 
 PACKAGES = {"checks": checks, "benchmarks": benchmarks}
@@ -43,16 +49,13 @@ def main(arguments: list[str]) -> int:
         return 2
     name, *words = arguments
     command = importlib.import_module(commands[name])
-    parser, options = parse(name, command, words)
     # Keeps our lines in order with those of child processes when the output is a file.
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     # An exception unwinds the stack, which stops the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     try:
-        return execute(name, command, options, words)
-    except UsageError as error:
-        parser.error(str(error))
+        return execute_standalone(name, command, words) if hasattr(command, "SCRIPT") else execute(name, command, words)
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
 
@@ -63,11 +66,11 @@ def commands_of(package: ModuleType) -> dict[str, str]:
 
 
 def overview() -> str:
-    lines = ["usage: scripts/run COMMAND [--binary PROGRAM] [--seed N] [--short] [--check] [FLAG...]"]
+    lines = ["usage: scripts/run COMMAND [--binary PROGRAM] [FLAG...]"]
     for title, package in PACKAGES.items():
         lines += ["", f"{title}: {package.__doc__}"]
         lines += [f"  {name:<17}{str(importlib.import_module(module).__doc__).splitlines()[0]}" for name, module in commands_of(package).items()]
-    return "\n".join([*lines, "", "`scripts/run COMMAND --help` describes a command. docs/testing.md also covers the shell scripts in scripts/."])
+    return "\n".join([*lines, "", "`scripts/run COMMAND --help` describes a command. docs/testing.md also covers the scripts that drive cargo."])
 
 
 def parse(name: str, command: ModuleType, words: list[str]) -> tuple[argparse.ArgumentParser, argparse.Namespace]:
@@ -81,15 +84,35 @@ def parse(name: str, command: ModuleType, words: list[str]) -> tuple[argparse.Ar
     return parser, parser.parse_args(words)
 
 
-def execute(name: str, command: ModuleType, options: argparse.Namespace, words: list[str]) -> int:
+def execute_standalone(name: str, command: ModuleType, words: list[str]) -> int:
+    if {"-h", "--help"} & set(words):
+        print(f"{command.__doc__}\nOf the common flags, this command takes --binary PROGRAM.")
+        if getattr(command, "SCRIPT_HAS_HELP", False):
+            print()
+            standalone.execute(command.SCRIPT, ["--help"])
+        return 0
+    parser = argparse.ArgumentParser(prog=f"scripts/run {name}", add_help=False, allow_abbrev=False)
+    parser.add_argument("--binary")
+    options, words = parser.parse_known_args(words)
+    try:
+        tools.use_ringfort(options.binary)
+        command.main(words)
+    except Failed as error:
+        print(f"{name}: FAILED: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def execute(name: str, command: ModuleType, words: list[str]) -> int:
+    parser, options = parse(name, command, words)
     directory, keeps_files = servers.work_dir(name), False
     try:
         if getattr(command, "NEEDS_BINARY", True):
             tools.use_ringfort(options.binary)
         started = time.monotonic()
         missed: int | None = command.run(options, directory)
-    except UsageError:
-        raise
+    except UsageError as error:
+        parser.error(str(error))
     except Exception as error:
         if not isinstance(error, EXPECTED_ERRORS):
             traceback.print_exc()

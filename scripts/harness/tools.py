@@ -46,8 +46,10 @@ def execute(words: Sequence[str | Path], failure: str, cwd: Path | None = None) 
 
 
 def use_ringfort(named: str | None) -> None:
-    """Sets RINGFORT_BIN, which `server` and child processes read. Makes a release build if no program is named."""
-    program = named or os.environ.get("RINGFORT_BIN") or str(_build("--bin", "ringfort") / "ringfort")
+    """Sets RINGFORT_BIN, which `server` and child processes read. The shell scripts find or build the program with the same function."""
+    if named:
+        os.environ["RINGFORT_BIN"] = named
+    (program,) = from_shell("common.sh", "use_ringfort", "RINGFORT_BIN")
     if not (found := shutil.which(program)):
         raise Failed(f"{program} is not a program")
     os.environ["RINGFORT_BIN"] = os.path.abspath(found)
@@ -55,17 +57,15 @@ def use_ringfort(named: str | None) -> None:
 
 def example(package: str, name: str, variable: str) -> str:
     """The program that the environment variable names, or a release build of a package's example."""
-    return os.environ.get(variable) or str(_build("-p", package, "--examples") / "examples" / name)
+    if named := os.environ.get(variable):
+        return named
+    need_cargo()
+    execute(["cargo", "build", "--release", "--quiet", "-p", package, "--examples"], f"the release build of {package} failed", ROOT)
+    return str(TARGET / "release/examples" / name)
 
 
 def elastic_load() -> str:
     return example("elastic-load", "elastic-load", "ELASTIC_LOAD")
-
-
-def _build(*selection: str) -> Path:
-    need_cargo()
-    execute(["cargo", "build", "--release", "--quiet", *selection], f"the release build of {selection[1]} failed", ROOT)
-    return TARGET / "release"
 
 
 def redis_8() -> str | None:
@@ -135,8 +135,13 @@ def npm_install(source: Path, destination: str) -> Path:
     return home
 
 
+def install_clients(redis_tool: str) -> list[str]:
+    """Returns the directory of the clients' sources, that of their installation, and the shell commands for Python and the redis-rs program."""
+    return from_shell("clients.sh", f"prepare_clients {shlex.quote(redis_tool)}", "CLIENTS", "CLIENTS_HOME", "PYTHON_OF_CLIENTS", "REDIS_RS")
+
+
 def from_shell(library: str, call: str, *variables: str) -> list[str]:
-    """Calls an installer of scripts/lib that shell scripts use too, and returns the values that it sets. An unset variable is empty."""
+    """Calls a shell function of scripts/lib, and returns the values that it sets. An unset variable is empty."""
     values = " ".join(f'"${{{variable}:-}}"' for variable in variables)
     script = f'set -euo pipefail; source "$1/common.sh"; source "$1/{library}"; {call} >&2; printf "%s\\n" {values}'
     done = subprocess.run(["bash", "-c", script, "run", SCRIPTS / "lib"], stdout=subprocess.PIPE, text=True, check=False)

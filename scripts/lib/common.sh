@@ -22,12 +22,6 @@ need_python() {
     need python3 "Install Python 3.8 or newer."
 }
 
-need_redis() {
-    need "${REDIS_SERVER:-redis-server}" "On Debian: apt-get install redis-server"
-    need "${REDIS_CLI:-redis-cli}" "On Debian: apt-get install redis-tools"
-    need "${REDIS_BENCHMARK:-redis-benchmark}" "On Debian: apt-get install redis-tools"
-}
-
 # Sets and exports REDIS8_SERVER, a Redis 8.8: where the caller names none it comes from conda-forge, by micromamba, and is kept in target/peers.
 use_redis_8() {
     need_python
@@ -46,16 +40,6 @@ use_ringfort() {
     fi
     command -v "$RINGFORT_BIN" >/dev/null 2>&1 || die "RINGFORT_BIN=$RINGFORT_BIN is not a program"
     export RINGFORT_BIN
-}
-
-# Builds the load of scripts/elastic-load, unless ELASTIC_LOAD names one.
-use_elastic_load() {
-    if [ -z "${ELASTIC_LOAD:-}" ]; then
-        need cargo "See https://rustup.rs"
-        (cd "$ROOT" && cargo build --release --quiet -p elastic-load --examples) || die "the build of the load failed"
-        ELASTIC_LOAD="${CARGO_TARGET_DIR:-$ROOT/target}/release/examples/elastic-load"
-    fi
-    export ELASTIC_LOAD
 }
 
 # checked COMMAND...: the `cargo test` and `cargo build --profile test` of this command use the checked build (see checked_rustc.sh).

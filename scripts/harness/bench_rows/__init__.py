@@ -1,1 +1,1 @@
-"""Rows of scripts/bench.sh, which prints their errors and decides its own exit code."""
+"""Rows of `scripts/run bench`, which prints their errors and decides its own exit code."""

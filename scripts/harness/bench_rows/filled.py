@@ -1,4 +1,4 @@
-"""`scripts/bench.sh --peers --rows memory`: what the same data takes in the memory of ringfort and of Redis 8."""
+"""`scripts/run bench --peers --rows memory`: what the same data takes in the memory of ringfort and of Redis 8."""
 
 import time
 from collections.abc import Callable

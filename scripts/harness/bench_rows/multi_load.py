@@ -1,4 +1,4 @@
-"""Pipelines of `MULTI; SET; SET; EXEC` on keys of different shards, for scripts/bench.sh. redis-benchmark cannot send transactions."""
+"""Pipelines of `MULTI; SET; SET; EXEC` on keys of different shards, for `scripts/run bench`. redis-benchmark cannot send transactions."""
 
 import itertools
 import random

@@ -1,4 +1,4 @@
-"""`scripts/bench.sh --peers`: ringfort as it is started, beside every server of this protocol that the machine can run.
+"""`scripts/run bench --peers`: ringfort as it is started, beside every server of this protocol that the machine can run.
 
 Redis 8 is what REDIS8_SERVER names, or comes from conda-forge; kevy comes from its crate. Both are kept in target/peers. What cannot be had is left out,
 and said. scripts/least-server is no peer: it shows what no server can do without.

@@ -1,4 +1,4 @@
-"""The rows of scripts/bench.sh for plain clients: three nodes through their plain ports, against Redis 8.8 with two replicas."""
+"""The rows of `scripts/run bench` for plain clients: three nodes through their plain ports, against Redis 8.8 with two replicas."""
 
 import contextlib
 import csv

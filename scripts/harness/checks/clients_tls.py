@@ -1,6 +1,6 @@
 """Five clients set and get through TLS on three nodes, with client certificates.
 
-The clients are redis-cli, redis-py, ioredis, redis-rs and valkey-glide, each also in its cluster-aware form. Needs what scripts/clients.sh needs.
+The clients are redis-cli, redis-py, ioredis, redis-rs and valkey-glide, each also in its cluster-aware form. Needs what `scripts/run clients` needs.
 """
 
 import argparse
@@ -29,8 +29,7 @@ def knows_tls_ports(certs: str, cluster_ports: list[int]) -> bool:
 
 def install_clients() -> dict[str, str]:
     """Returns the shell command of each client."""
-    variables = ("CLIENTS", "CLIENTS_HOME", "PYTHON_OF_CLIENTS", "REDIS_RS")
-    sources, home, python, redis_rs = tools.from_shell("clients.sh", 'prepare_clients "${REDIS_CLI:-redis-cli}"', *variables)
+    sources, home, python, redis_rs = tools.install_clients(os.environ.get("REDIS_CLI", "redis-cli"))
     return {
         "redis-cli": f"{sources}/tls_redis_cli.sh",
         "redis-cli -c": f"{sources}/tls_redis_cli.sh -c",

@@ -93,7 +93,7 @@ def install_clients() -> dict[str, list[str]]:
     """Returns the command of each client."""
     tools.execute([tools.need("ruby", "ruby-redis"), "-e", 'require "redis"'], "redis-rb is not installed. On Debian: apt-get install ruby-redis")
     (python,) = tools.from_shell("programs.sh", "install_python_programs", "PYTHON_OF_PROGRAMS")
-    # Not the copy of scripts/clients.sh, which reinstalls it on every run.
+    # Not the copy of `scripts/run clients`, which reinstalls it on every run.
     project = tools.npm_install(tools.SCRIPTS / "clients/ioredis", "sentinel")
     shutil.copy(PROGRAMS / "ioredis.mjs", project)
     libraries = {"redis-py": [python, "redis_py.py"], "ioredis": ["node", str(project / "ioredis.mjs")], "redis-rb": ["ruby", "redis_rb.rb"]}
