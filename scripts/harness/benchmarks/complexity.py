@@ -1,6 +1,6 @@
 """CPU time of commands that Redis documents as O(1) or O(log N), on values of 1,000,000 elements against 10.
 
-Each command runs alone, in MULTI and in a script, the last two with a write to another shard. One client sends one command at a time. On three
+Each command runs alone, in MULTI and in a script, the last two with a write to another group. One client sends one command at a time. On three
 nodes it uses the first, the second leads the value, and the third leads the other keys. The commands are in workloads/complexity_rows.py.
 
 The target is a ratio of at most 2, or Redis' own ratio. --short allows 15, uses no Redis, and leaves out commands on a whole value or database.

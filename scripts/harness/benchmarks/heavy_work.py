@@ -1,5 +1,6 @@
 """What other clients notice while one runs a heavy command.
 
+The heavy work is long scripts, mass expiry and eviction, flushes and large SETs.
 Three and five nodes run beside Redis 8.8 with two replicas. A reader and a writer of small keys are connected to each node.
 Targets: no error, no election, and a longest wait of at most 1.5 times that on Redis.
 """

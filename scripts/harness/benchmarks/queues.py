@@ -5,6 +5,7 @@ The targets with a backlog are 0.5 of Redis, and 0.8 of ringfort with an empty q
 Each library has a program in scripts/programs that reads PORT, BACKLOG and RUN_SECONDS from its environment. It fills the queue in bulk, up to
 BACKLOG jobs plus one for each job that its workers run at a time. A job does nothing but enqueue its successor, so the queue keeps its length
 and the rate includes one enqueue per job. The program prints the jobs per second and the jobs still waiting. With RUN_SECONDS=0 it only fills.
+The workers are 10 Sidekiq threads, 4 RQ processes that do not fork per job, and one BullMQ worker with a concurrency of 50.
 
 Needs Python's venv, Sidekiq (Debian: ruby-sidekiq), Node.js 20 with npm, and the package registries. Redis 8.8 comes from conda-forge through
 micromamba, unless REDIS8_SERVER names it.

@@ -1,7 +1,7 @@
 """What it costs to resize a full cache from three nodes to four, six, nine and seven, against the plan and the least possible.
 
 The cache is filled at three, four and six nodes, so every later layout has room for all keys. `--zones` spreads the nodes over three zones, and
-fills the cache only at three and six nodes.
+fills the cache only at three and six nodes. The figures are copies, evictions, changed masters and groups. It takes four minutes.
 """
 
 import argparse

@@ -4,6 +4,8 @@ Capacity is the number of commands per second of CPU time on the busiest host, l
 Each host has 48 connections that send in rounds. All processes share one core and do not preempt each other, so each finds its requests waiting,
 as it would when saturated. Every reply is checked. The mix has one SET in ten. MGET and MSET have ten keys, with a common hash tag only on the
 cluster port. Before each port is measured, SETs run until the leaders have settled.
+
+The clusters have 3 to 12 nodes, and are founded at that size or grown to it. Needs nutcracker and Redis 8.8.
 """
 
 import argparse

@@ -5,6 +5,8 @@ form from Hugging Face. Computing them takes a few minutes, once. ringfort's CPU
 in this process, at the smallest ef that reaches ringfort's recall.
 
 Writes to keys that no index covers are measured with and without an index in their database.
+
+Needs Python's venv, a C++ compiler and the package registries.
 """
 
 import argparse

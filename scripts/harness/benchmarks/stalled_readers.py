@@ -1,6 +1,6 @@
 """The resident memory of a full cache of three nodes, while 1,000 clients of a follower do not read their replies.
 
-The target is 1.5 x maxmemory + 32 MB on every node. A client that does read must keep getting its replies.
+The target is 1.5 x maxmemory + 32 MB at the peak, on every node and for each protocol. A client that does read must keep getting its replies.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """CPU time of SET, MSET and a script on three and on five nodes, beside Redis 8.8 with two replicas.
 
 Three nodes have one Raft group, and five have several. The clients are spread over the plain ports of all nodes, and use no pipeline.
-All server processes count. The two systems take turns, and each figure is a median.
+All server processes count. The two systems take turns, and each figure is a median. Needs redis-benchmark.
 """
 
 import argparse

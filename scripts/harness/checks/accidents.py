@@ -7,6 +7,7 @@ so there an accident that restarts "all" nodes hits one after the other.
 
 --short runs the name outage and the firewall on a cache, counts a healthy cluster's connections, and draws three more trials from the seed.
 A missed target fails the command. With --no-check, only lost keys and wrong or stale values do.
+A run takes 10 to 20 minutes, or under one with --short.
 
 Needs iproute2, nftables, openssl, and root or user namespaces. Where namespaces cannot be made, it says SKIPPED and exits with 0.
 """

@@ -1,7 +1,7 @@
 """The README's three-host command on unusual networks, with namespaces as hosts.
 
 The networks have no default route, only IPv6, or a default route that leads elsewhere. Every node must be announced where the others reach
-it, and all must find each other again after their addresses have changed at once.
+it, and all must find each other again after their addresses have changed at once. It takes two minutes.
 
 Needs root and `ip` (Debian: iproute2). Where namespaces cannot be made, it says so and exits with 0.
 """

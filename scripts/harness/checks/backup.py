@@ -1,7 +1,7 @@
 """Backups of one node and of three, taken while money moves between keys of all shards.
 
 Redis 8.8 loads what is restored, and no money may be missing or counted twice. The same holds for moments between backups, with a node
-killed meanwhile. With --store, a backup goes to a local object store instead, is pruned, and is restored.
+killed meanwhile. With --store, a backup goes to a local object store instead, is pruned, and is restored. It takes one minute.
 
 Redis 8.8 and SeaweedFS (s3) come from conda-forge through micromamba, unless REDIS8_SERVER and SEAWEEDFS name them. azure installs
 azurite with npm, and google installs gcp-storage-emulator with pip.

@@ -1,6 +1,6 @@
 """The dashboard of real nodes in a real browser: content, actions, keyboard use, wide and narrow, light and dark.
 
-The tests are in scripts/dashboard. Without --short, the images of docs/dashboard.md are regenerated first.
+The tests are in scripts/dashboard, and show 3 and 50 nodes. Without --short, the images of docs/dashboard.md are regenerated first.
 
 Needs Node.js 20 with npm, and Chromium. Environment variables:
   CHROMIUM            another browser

@@ -1,6 +1,7 @@
 """The parts of deploy/ and examples/: container, Kubernetes, packages, proxies, monitoring and a web backend.
 
 Each part has a test.sh, which says what it needs and what this machine cannot do. Most need root and Debian's packages.
+A failed part is not retried.
 """
 
 import argparse

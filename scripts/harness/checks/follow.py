@@ -1,7 +1,7 @@
 """`ringfort import redis://...` replicates from real servers under load and through failures.
 
-Connections break and both sides restart. After --cut-over all data must be equal: Redis 7 into one node, a Redis Cluster of three masters
-into one node, and Redis 8.8 into three nodes.
+Connections break, the importer and a node are killed, and the source restarts. One full sync must suffice, and after --cut-over all data must
+be equal: Redis 7 into one node, a Redis Cluster of three masters into one node, and Redis 8.8 into three nodes. It takes under a minute.
 
 Needs redis-server 7.0 or newer. Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names it.
 """

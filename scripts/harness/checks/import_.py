@@ -1,5 +1,7 @@
 """RDB and AOF files of real servers hold the same data after an import into one node and into three.
 
+The files hold every type and encoding.
+
 Needs redis-server 7.0 or newer. Redis 8.8 and Valkey 9.1 come from conda-forge through micromamba, unless REDIS8_SERVER and VALKEY_SERVER
 name them. If one of these two is not available, it is left out with a message.
 """

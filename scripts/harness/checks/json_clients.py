@@ -1,6 +1,6 @@
 """The JSON and Bloom filter calls of redis-py and node-redis, on three nodes.
 
-Needs Python's venv, Node.js with npm, and the package registries.
+Needs Python's venv, Node.js 20 with npm, and the package registries.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The memcached port, with memcached's clients and load tools, on one node and on three.
+"""The memcached port in text and binary, with memcached's Python, Ruby and PHP clients and load tools, on one node and on three.
 
 The facts in tests/e2e/memcached must hold for a real memcached too, and acknowledged writes must survive killed leaders. --short takes at most
 a minute.

@@ -1,12 +1,12 @@
 """An application runs through a rolling restart, and while three nodes grow to six and the first three are removed.
 
 It publishes data sets with SWAPDB and FLUSHDB (alone, in MULTI and in scripts), reads them at another node, pops jobs with a timeout of 1 ms,
-searches, watches a missing key, and keeps memory full with large values. While there are three nodes, it also relies on the order of pipelines
+searches, calls KEYS, watches a missing key, and keeps memory full with large values. While there are three nodes, it also relies on the order of pipelines
 and on an atomic DEL. Any error reply or wrong result fails the run. A subscriber must get every keyspace event once, and a replica on Redis 8.8
 must apply every increment once, after a single full sync. A continuous backup must have no gap, and
 Redis 8.8 must find one whole data set in what it restores for several moments. It runs once as a store and once as a cache.
 
---short runs as a cache only, restarts one node, and replaces one.
+--short runs as a cache only, restarts one node, and replaces one. It takes one minute instead of six.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """Real Redis servers replicate from one node and from three, under random load, broken connections and kills.
 
 Redis 8.8 and Redis 7 must end with equal data. So must `redis-cli --rdb` and `ringfort import`, and a small reader must see each key's changes
-in order. --short takes under a minute. Each run has a new seed, unless --seed is given.
+in order. It takes two minutes, or under one with --short. Each run has a new seed, unless --seed is given.
 
 Needs redis-server 7.0 or newer, and redis-cli. Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names it.
 """

@@ -3,7 +3,7 @@
 schemathesis looks for contradictions between the OpenAPI document and the node. Without --short it sends ten times as many requests, and the
 CPU time of a request under load is measured too.
 
-Needs Python's venv, Node.js with npm, curl and the package registries; without --short also wrk.
+Needs Python's venv, Node.js 20 with npm, curl and the package registries; without --short also wrk.
 """
 
 import argparse

@@ -6,6 +6,7 @@ Afterwards the nodes must serve, and hold no connection, lock, waiter, subscript
 
 The command fails if a protocol, state or way of leaving was never reached. The seed fixes each client's choices, but not the timing.
 The targets are a million connections in 30 minutes, and no CLUSTERDOWN or similar error for the well-behaved clients of a running node.
+--short takes one minute.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """redisvl, langchain-redis, LangChain.js, LangGraph and redis-om, unchanged, on one node, three and five, and after a node was killed.
 
-Needs Python's venv, Node.js with npm, and the package registries. --short leaves out three nodes.
+Needs Python's venv, Node.js 20 with npm, and the package registries. --short leaves out three nodes.
 """
 
 import argparse
