@@ -3,14 +3,15 @@
 //! answered like reads, without a log entry, unless another node has forwarded them. The caller must
 //! have found a local read to be safe.
 
-use ringfort_commands::{for_each_key, Run};
+use ringfort_commands::{for_each_key, Merge, Run, Spread};
 use ringfort_protocol::Reply;
 use ringfort_store::BegunLookup;
 
-use crate::context::Context;
+use crate::context::{Context, Dispatcher, LocalRead};
 use crate::group::{answer_up_to, PendingCommand, ReplySink};
 use crate::metrics::paths::Path;
-use crate::request::invocation::Invocation;
+use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
+use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
 
 /// Answers a no-op, unless a write that is not applied yet may affect it. False if it has not.
@@ -79,6 +80,44 @@ fn write_reply(
     let (hits, misses, _) = empty.take_counts();
     cx.io.stats.count_lookups(database, (hits, misses));
     true
+}
+
+/// Answers a DEL or UNLINK whose keys are all missing at leaders on this worker, without planning it. False if it has not.
+#[inline]
+pub(crate) fn try_missing_keys(host: &mut impl Dispatcher, call: &ClientCall) -> bool {
+    let (cx, invocation) = (host.cx(), &call.invocation);
+    // Key-miss events come from the group.
+    let is_eligible = invocation.command.is_write
+        && invocation.command.command.spread == Spread::ByKey(Merge::Sum)
+        && !(many_keys::needs_batches(invocation)
+            || cx.io.is_waiting(call.conn.key())
+            || cx.events.misses)
+        && cx.allows(Path::NoOpWrite);
+    let (args, database, mut keys) = (&invocation.args, invocation.database, LocalKeys::new());
+    let add = |at| {
+        let group = cx.reader.map.group_of_key(args.at(at));
+        let place = cx.place_here(group)?;
+        (host.local_read(place, group) == LocalRead::Now)
+            .then(|| keys.push(KeyLookup::new(cx, place, at, args.at(at))))
+    };
+    if !is_eligible || (1..args.len()).try_for_each(add).is_none() {
+        return false;
+    }
+    let cx = host.cx_mut();
+    let are_missing = (0..keys.len()).all(|number| {
+        many_keys::prefetch(cx, database, &mut keys, number);
+        let KeyLookup { place, at, begun } = keys[number];
+        let (group, key) = (&mut cx.groups[place], args.at(at));
+        !group.may_create_keys() && !group.databases.keyspace(database).stores(begun.hash, key)
+    });
+    if are_missing {
+        let out = &mut cx.io.outbox(call.conn).out;
+        let mark = out.len();
+        out.extend_from_slice(b":0\r\n");
+        cx.io.end_reply(call, mark);
+        cx.count(Path::NoOpWrite);
+    }
+    are_missing
 }
 
 #[cfg(test)]

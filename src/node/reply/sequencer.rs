@@ -258,11 +258,6 @@ impl<T> Sequencer<T> {
         queue.commands.push_back(command);
     }
 
-    /// Whether a PUBLISH can wait for the earlier replies without holding up its connection.
-    pub fn may_defer_message(order: Order) -> bool {
-        !order.is_strict
-    }
-
     /// `at` must be from before its reply was reserved.
     pub fn defer_message(&mut self, at: Replies, message: T, weight: usize) {
         self.note_writes(at, at.next);

@@ -1,4 +1,4 @@
-//! The fast path for EXEC on a node with one group and no peers. Commands on single keys join the
+//! The shortcut for EXEC on a node with one group and no peers. Commands on single keys join the
 //! group's turn as they are. Nothing else runs in between, and one log entry holds them all, so the
 //! transaction needs neither to be packed nor to have its replies merged.
 

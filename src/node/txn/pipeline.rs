@@ -1,4 +1,4 @@
-//! Connects clients' commands to their connection's [`Sequencer`]: describes each command to it, and sends those that it releases.
+//! Connects clients' commands to their connection's [sequencer](crate::reply::sequencer): describes each command to it, and sends those that it releases.
 //!
 //! A node with one worker and no peers applies writes in order anyway, and skips all this.
 
@@ -23,9 +23,7 @@ use crate::multikey::spread::needs_all_locks;
 use crate::multikey::{gather, snapshot_reads};
 use crate::reply::io::Forwarded;
 use crate::reply::outbox::DeferredCommand;
-use crate::reply::sequencer::{
-    Admission, Deferred, Footprint, Release, Sequencer, MERGED_KEYS_MAX,
-};
+use crate::reply::sequencer::{Admission, Deferred, Footprint, Release, MERGED_KEYS_MAX};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::plan::Plan;
@@ -120,11 +118,12 @@ pub(crate) fn takes(
         }
     };
     let is_slow = scripts.is_slow || may_take_long(cx, invocation, &footprint.slots);
+    // Without key versions, a transaction would fetch the whole values of plain commands.
+    let may_be_transaction = plan == Plan::Atomic || cx.has(Capability::KEY_VERSIONS);
     let deferred = Deferred {
         seq: at.next,
         is_plain_read: plan != Plan::Atomic && !invocation.command.is_write,
-        // Without key versions, a transaction would fetch the whole values of plain commands.
-        is_batchable: !is_slow && cx.has(Capability::KEY_VERSIONS) && is_batchable(cx, invocation),
+        is_batchable: !is_slow && may_be_transaction && is_batchable(cx, invocation),
         footprint,
         command: DeferredCommand {
             is_slow,
@@ -140,7 +139,7 @@ pub(crate) fn takes(
 
 /// Defers a PUBLISH of a connection that waits for replies. Returns false if the connection has to wait instead.
 pub(crate) fn takes_message(cx: &mut Context, session: &mut Session, call: &ClientCall) -> bool {
-    if !is_sequenced(cx, session) || !Sequencer::<DeferredCommand>::may_defer_message(cx.order()) {
+    if !is_sequenced(cx, session) || !cx.order().defers_messages() {
         return false;
     }
     let at = cx.io.outbox(call.conn).replies();

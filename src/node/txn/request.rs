@@ -549,10 +549,13 @@ pub(super) fn weight(call: &Invocation) -> usize {
 /// Whether a command behaves within an RF.EXEC as it does alone, and is small.
 pub(super) fn is_batchable(cx: &Context, call: &Invocation) -> bool {
     let (command, args) = (call.command.command, &call.args);
+    let locks_all_groups = || {
+        is_exclusive(command, args)
+            || runs_scripts(call.command, args) && lists_database(cx.semantics(), args)
+    };
     args.len() <= BATCHED_ARGS_MAX
         && args.payload_bytes() <= BATCHED_BYTES_MAX
-        && !is_exclusive(command, args)
-        && !(runs_scripts(call.command, args) && lists_database(cx.semantics(), args))
+        && !locks_all_groups()
         // A failed guard would fail the whole batch.
         && !has_guards(command, args)
         && !matches!(command.run, Run::Meta)

@@ -94,7 +94,7 @@ impl Worker {
     #[inline(never)]
     fn plan_and_run(&mut self, session: &mut Session, call: ClientCall) {
         let (invocation, call) = (&call.invocation, &call);
-        if many_keys::try_local_keys(self, call) {
+        if many_keys::try_local_keys(self, call) || noop_writes::try_missing_keys(self, call) {
             return pipeline::update_session(&mut self.cx, session, call.conn);
         }
         let plan = planner::plan(&self.cx, invocation);

@@ -44,6 +44,11 @@ impl Order {
         signals || self.is_strict
     }
 
+    /// Whether later commands may run while a PUBLISH waits for the earlier replies.
+    pub fn defers_messages(self) -> bool {
+        !self.is_strict
+    }
+
     /// Whether reads of different slots may pass each other.
     #[inline(always)]
     pub(super) fn lets_reads_pass(self) -> bool {

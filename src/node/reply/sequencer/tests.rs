@@ -264,7 +264,7 @@ impl World {
                 self.add(command);
                 self.run_now(number)?;
             }
-            Publish if Sequencer::<usize>::may_defer_message(order) => {
+            Publish if order.defers_messages() => {
                 self.add(command);
                 self.sequencer.defer_message(at, number, 1);
             }
