@@ -193,8 +193,9 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
     let kind = chosen_bugs().map_or(Kind::Ordinary, |bugs| Kind::With(bugs[0]));
     if let Some(summary) = run_seeds(kind, SEEDS, "scripts/sim.sh 1") {
         let faults = Fault::DRAWN.iter().map(|fault| format!("{fault:?}"));
-        // A simulated node always has peers.
-        let paths = Path::ALL.iter().filter(|it| **it != Path::UnpackedExec);
+        // A simulated node always has peers, and only a scenario has MSETs that are wide enough.
+        let others = [Path::UnpackedExec, Path::QueuedMset];
+        let paths = Path::ALL.iter().filter(|it| !others.contains(it));
         let names = MUST_HAPPEN.iter().copied().chain(paths.map(|it| it.name()));
         for name in faults.chain(names.map(String::from)) {
             assert!(summary.totals.get(&name) > Some(&0), "{name}: none");

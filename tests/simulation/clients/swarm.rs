@@ -361,7 +361,10 @@ fn encode(route: Route, calls: &[Sample], rng: &mut SimRng) -> Vec<Vec<String>> 
                 "EVALSHA" => String::from_utf8_lossy(&sha1_hex(SCRIPT.as_bytes())).into(),
                 _ => LIBRARY.into(),
             };
-            let head = [runner.into(), script, keys.len().to_string()];
+            // A read-only script may run on any node's replicas. The function does not declare that it only reads.
+            let only_reads = runner != "FCALL" && calls.iter().all(|it| !it.command.is_write);
+            let name = format!("{runner}{}", if only_reads { "_RO" } else { "" });
+            let head = [name, script, keys.len().to_string()];
             vec![head.into_iter().chain(keys).chain(args).collect()]
         }
     };

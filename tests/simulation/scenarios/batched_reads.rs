@@ -147,6 +147,7 @@ fn wide_msets_of_all_nodes_commit_and_are_never_seen_in_part() {
         let total = |name: &str| (0..4).map(|at| cluster.metric(at, name)).sum::<f64>();
         assert!(total("ringfort_transactions_total") >= 160.0);
         assert!(total("ringfort_transaction_conflicts_total") >= 1.0);
+        assert!(total(r#"ringfort_command_paths_total{path="queued_mset"}"#) >= 1.0);
         assert!(total("ringfort_group_divisions_total") >= 3.0);
     });
 }
