@@ -136,9 +136,9 @@ class Cluster:
 Deployment = TypeVar("Deployment", bound=Server | Cluster)
 
 
-def balanced(directory: str, nodes: int, flags: Sequence[str] = (), durability: str = "everysec") -> Cluster:
+def balanced(directory: str, nodes: int, flags: Sequence[str] = (), durability: str = "everysec", relay: Callable[[int], int] | None = None) -> Cluster:
     """A ringfort cluster that is ready when every shard has three voters, and each node has about its share."""
-    members = Cluster.ringfort(directory, nodes, flags, durability=durability).members
+    members = Cluster.ringfort(directory, nodes, flags, durability=durability, relay=relay).members
 
     def is_settled() -> bool:
         figures = [groups.metrics(member) for member in members]
