@@ -201,7 +201,7 @@ settings! {
     IoUring: "io-uring", SettingKind::Bool, "yes", Live, Network, "Send replies to many clients with one system call, if io_uring is available (Linux 6.1 and newer).";
     Threads: "threads", int(0, 1024), "0", Startup, Network, "Maximum number of threads that serve clients, used as load requires; 0: one per core.";
     ThreadsMin: "threads-min", int(1, 1024), "1", Startup, Network, "Threads per worker that always serve clients. More are used when these are busy and CPUs are idle.";
-    Workers: "workers", int(0, 1024), "0", Startup, Network, "Number of workers among which a node divides its shards. Each has its own log and share of the threads, and a slow command blocks only its worker; 0: one per 8 threads.";
+    Workers: "workers", int(0, 1024), "0", Startup, Network, "Number of workers among which a node divides its Raft groups. Each has its own log and share of the threads, and a slow command blocks only its worker; 0: one per 8 threads.";
 
     ClusterPort: "cluster-port", int(0, 65535), "7379", Startup, Cluster, "Port for cluster-aware clients, on the bind addresses; 0: disabled. Defaults to port + 1000.";
     TlsClusterPort: "tls-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port for cluster-aware TLS clients, on the bind addresses; 0: disabled.";
@@ -235,18 +235,18 @@ settings! {
     Masterauth: "masterauth", SettingKind::Secret, "", Live, Cluster, "Password for the replication source; empty: none.";
     Zone: "zone", word(ZONE_BYTES_MAX), "", Startup, Cluster, "Failure domain of this node. Replicas are spread across zones; none: the node is its own failure domain.";
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others. If it is not set, and the cluster was created by this version or a later one, it follows maxmemory.";
-    LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the shard leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
-    LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the shard leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
+    LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
+    LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
     ShareGroups: "share-groups", SettingKind::Bool, "yes", Live, Cluster, "Let shards with the same replicas share one Raft group, which makes replicated writes cheaper. Groups that are shared stay so when this is turned off. CONFIG SET applies to all nodes.";
     AutoSplit: "auto-split", SettingKind::Bool, "yes", Live, Cluster, "Split shards that are too large or too busy, or too few for the nodes. A cluster with one shard is split only by `ringfort shard split`. CONFIG SET applies to all nodes.";
     ShardMaxBytes: "shard-max-bytes", bytes(MIB, ANY), "1gb", Live, Cluster, "Size above which a shard is oversized and is split. A smaller shard is too if it keeps the nodes from being balanced. CONFIG SET applies to all nodes.";
     HotShardOps: "hot-shard-ops", int(1, I32), "2500", Live, Cluster, "Commands per second above which a shard is hot and is split, if it also has more than half of a node's share of the load. CONFIG SET applies to all nodes.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";
-    ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a shard must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
+    ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a Raft group must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
     AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "node", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";
-    PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other shards. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
+    PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other Raft groups. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "Close the connection instead of returning an error when a command's outcome is unknown, as if a Redis server had crashed.";
-    UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
+    UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a Raft group that has no leader.";
     SearchTimeoutMs: "search-timeout", int(1, 3_600_000), "10000", Live, Cluster, "Milliseconds after which FT.SEARCH and FT.AGGREGATE fail, including the wait for an index that is being built.";
     LocalReads: "local-reads", SettingKind::Bool, "yes", Live, Cluster, "Answer linearizable reads from this node's follower replicas, under read leases. Writes then also wait for this node.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "Maximum staleness, in milliseconds, of reads on a READONLY connection.";

@@ -238,10 +238,10 @@ fn a_state_that_cannot_be_is_refused_with_its_reason() {
         ),
         (|r| r.hard_state.commit = Index(21), "does not hold"),
         (|r| r.applied = Index(9), "does not hold"),
-        (|r| r.membership.voters.clear(), "invalid shard membership"),
+        (|r| r.membership.voters.clear(), "invalid group membership"),
         (
             |r| r.membership.learners = vec![ReplicaId(1)],
-            "invalid shard membership",
+            "invalid group membership",
         ),
     ];
     for (number, (damage, reason)) in cases.into_iter().enumerate() {

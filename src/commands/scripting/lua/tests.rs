@@ -381,8 +381,8 @@ fn a_key_that_may_not_be_here_is_an_error_and_not_absent() {
         run("redis.call('lpush','here','x') return redis.call('sort','here','by','w*')")
             .contains("'wx'")
     );
-    assert!(run("return redis.call('dbsize')").contains("works on the keys of all shards"));
-    assert!(run("return redis.call('scan',0)").contains("works on the keys of all shards"));
+    assert!(run("return redis.call('dbsize')").contains("works on the keys of all Raft groups"));
+    assert!(run("return redis.call('scan',0)").contains("works on the keys of all Raft groups"));
 }
 
 /// Calls the function `f` of a library whose code, behind the first line, is this.
