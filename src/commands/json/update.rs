@@ -36,43 +36,60 @@ enum Shifts {
 fn update<R>(
     keyspace: &mut Keyspace,
     (call, path, reply): (&Call, &Path, &Reply),
-    ((kinds, or, shifts), event): (Target, &'static str),
+    (target, event): (Target, &'static str),
     mut change: impl FnMut(&Match, &mut Plan, &mut Selector) -> Result<R, CommandError>,
 ) -> Result<Vec<Option<R>>, CommandError> {
     let document = keyspace
         .peek_as::<Json>(call.arg(1), call.now)?
         .ok_or(NO_KEY)?;
     let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, call, reply));
+    let found = matches(&mut selector, call, path, target)?;
+    let mut results: Vec<_> = found.iter().map(|_| None).collect();
+    let fits = |at: &usize| target.0.contains(&found[*at].value.kind());
+    let targets = (0..found.len()).filter(fits);
+    if call.has_semantics_9() && overlap(targets.clone().map(|at| &found[at])) {
+        let mut draft = Draft::new(document);
+        for at in inner_first(targets.collect(), &found) {
+            results[at] = draft.change(found[at].location.clone(), &mut selector, &mut change)?;
+        }
+        plan = draft.into_plan();
+    } else {
+        for at in targets {
+            results[at] = Some(change(&found[at], &mut plan, &mut selector)?);
+        }
+        plan.sort_inner_first();
+    }
+    plan.commit(keyspace, call, event)?;
+    Ok(results)
+}
+
+/// The matches of `path`, in the order of the reply. The sorts are outside [`update`], which is
+/// compiled once for each command.
+fn matches<'d>(
+    selector: &mut Selector<'d, '_>,
+    call: &Call,
+    path: &Path,
+    (kinds, or, shifts): Target,
+) -> Result<Vec<Match<'d>>, CommandError> {
     let mut found = selector.select(&path.segments)?.into_vec();
-    let fits = |it: &Match| kinds.contains(&it.value.kind());
     if found.len() > 1 && !call.has_semantics_9() {
         let mut seen = std::collections::BTreeSet::new();
         found.retain(|it| seen.insert(it.location.clone()));
     }
-    if path.is_legacy && !found.iter().any(fits) {
+    if path.is_legacy && !found.iter().any(|it| kinds.contains(&it.value.kind())) {
         return Err(path.missing(or));
     }
     if path.is_legacy && call.has_semantics_9() && shifts == Shifts::Elements {
         // The reply is the last result.
         found.sort_by(|a, b| shifting_order(&a.location, &b.location));
     }
-    let mut results: Vec<_> = found.iter().map(|_| None).collect();
-    let targets = found.iter().zip(&mut results).filter(|it| fits(it.0));
-    if call.has_semantics_9() && overlap(found.iter().filter(|it| fits(it))) {
-        let (mut targets, mut draft) = (Vec::from_iter(targets), Draft::new(document));
-        targets.sort_by(|a, b| b.0.location.cmp(&a.0.location));
-        for (old, result) in targets {
-            *result = draft.change(old.location.clone(), &mut selector, &mut change)?;
-        }
-        plan = draft.into_plan();
-    } else {
-        for (old, result) in targets {
-            *result = Some(change(old, &mut plan, &mut selector)?);
-        }
-        plan.changes.sort_by(|a, b| b.0.cmp(&a.0));
-    }
-    plan.commit(keyspace, call, event)?;
-    Ok(results)
+    Ok(found)
+}
+
+/// Sorts indexes of `found` so that a value comes before its container.
+fn inner_first(mut indexes: Vec<usize>, found: &[Match]) -> Vec<usize> {
+    indexes.sort_by_key(|&at| Reverse(&found[at].location));
+    indexes
 }
 
 /// The order in which Redis runs a command that shifts elements: a value before its container,

@@ -45,6 +45,11 @@ impl Plan {
         (self.bytes <= BYTES_MAX).then_some(()).ok_or(error)
     }
 
+    /// Orders the changes so that a value changes before its container.
+    pub fn sort_inner_first(&mut self) {
+        self.changes.sort_by(|a, b| b.0.cmp(&a.0));
+    }
+
     pub fn replace(&mut self, old: &Match, new: Json) -> CommandResult {
         let growth = new.root().text_len().saturating_sub(old.value.text_len());
         self.push(old.location.clone(), Change::Set(new), growth)
