@@ -407,11 +407,14 @@ impl Controller {
         }
     }
 
-    /// The search that the last tick needs, unless a node has only just joined. The node runs one at a time on another thread, and
-    /// proposes the result.
+    /// The search that the last tick needs. The node runs one at a time on another thread, and proposes the result.
+    ///
+    /// After a join it waits for more joins, unless all groups are so small that a second move costs nothing.
     #[must_use]
     pub fn layout_job(&self, now: Monotonic) -> Option<LayoutJob> {
-        if (self.joined_at).is_some_and(|it| now.since_us(it) < MORE_JOINS_US) {
+        let mut groups = self.fresh(now).flat_map(|report| &report.groups);
+        let expects_joins = (self.joined_at).is_some_and(|it| now.since_us(it) < MORE_JOINS_US);
+        if expects_joins && !groups.all(GroupReport::is_small) {
             return None;
         }
         self.decided.as_ref()?.job.clone()

@@ -670,8 +670,8 @@ fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() 
     assert!(topology.groups[0].replicas[&ReplicaId(10)].lost);
 }
 
-#[test]
-fn nodes_that_join_together_get_one_layout() {
+/// Two nodes join a cluster of four, at ticks 1 and 15. Returns the tick and the number of nodes of the first layout.
+fn first_layout_after_two_joins(group_bytes: u64) -> (u64, usize) {
     let others = Vec::from_iter((2..=4).map(node));
     let mut topology = bootstrap::initial_topology(ClusterId(9), 64, 3, node(1), &others).unwrap();
     bootstrap::share_groups(&mut topology, 1);
@@ -685,8 +685,11 @@ fn nodes_that_join_together_get_one_layout() {
         for id in topology.nodes.keys() {
             let groups = topology.places();
             let own = groups.filter(|it| it.1.node_of(ReplicaId(1)) == Some(*id));
-            let own = own.map(|it| led(&topology, it.0)).collect();
-            controller.heard(report(id.0, own), now);
+            let own = own.map(|it| GroupReport {
+                bytes: group_bytes,
+                ..led(&topology, it.0)
+            });
+            controller.heard(report(id.0, own.collect()), now);
             controller.heard_usage(*id, NodeUsage::default());
         }
         controller.tick(now, &topology);
@@ -695,5 +698,16 @@ fn nodes_that_join_together_get_one_layout() {
     let Some((tick, MetaCommand::SetLayout(layout))) = found else {
         panic!("{found:?}");
     };
-    assert_eq!((tick, layout.nodes.len()), (35, 6));
+    (tick, layout.nodes.len())
+}
+
+#[test]
+fn nodes_that_join_together_get_one_layout() {
+    let layout = first_layout_after_two_joins(placement::SMALL_BYTES);
+    assert_eq!(layout, (35, 6));
+}
+
+#[test]
+fn a_cluster_without_data_uses_a_new_node_at_once() {
+    assert_eq!(first_layout_after_two_joins(0), (1, 5));
 }
