@@ -55,7 +55,7 @@ def main(arguments: list[str]) -> int:
     # An exception unwinds the stack, which stops the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     try:
-        return execute_standalone(name, command, words) if hasattr(command, "SCRIPT") else execute(name, command, words)
+        return execute_standalone(name, command, words) if hasattr(command, "main") else execute(name, command, words)
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
 
