@@ -111,7 +111,7 @@ ROWS = [
     Row("optimistic", "a script that writes two keys", lambda draw: script(INCR_ALL, keys(draw, 2, "count")), 1, DIVIDED, 3),
     Row("released_readers", "a script that reads ten keys and writes one", lambda draw: script(INCR_FIRST, keys(draw, 1, "count") + keys(draw, 10)), 1),
     Row("delegated", "MULTI with a key that all share", lambda draw: multi(["SET", *keys(draw, 1), VALUE], ["INCR", "hot"]), 6),
-    Row("queued_mset", "MSET of ten keys", lambda draw: [["MSET", *(it for key in keys(draw, 10) for it in (key, VALUE))]], 1),
+    Row("queued_mset", "MSET of 100 keys", lambda draw: [["MSET", *(it for key in keys(draw, 100) for it in (key, VALUE))]], 1),
 ]
 
 
