@@ -468,7 +468,7 @@ fn node_argument() -> Arg {
         .value_name("NODE")
         .required(true)
         .value_parser(NonEmptyStringValueParser::new())
-        .help("Node ID, ID prefix, or HOST:PORT of one of the node's ports")
+        .help("Node ID, ID prefix, HOST, or HOST:PORT of one of the node's ports")
 }
 
 fn kubernetes() -> Command {

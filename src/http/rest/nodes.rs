@@ -48,7 +48,7 @@ pub(super) async fn nodes(context: RequestContext) -> Result<Json<Vec<NodeView>>
 
 /// One node.
 #[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes",
-    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
+    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, host, or host:port")),
     responses((status = 200, description = "The node", body = NodeView), HttpRefusal))]
 pub(super) async fn node(
     context: RequestContext,
@@ -63,7 +63,7 @@ pub(super) async fn node(
 /// Drains a node: transfers its leaders, then moves its replicas. The node keeps serving clients.
 /// Refused with 409 if the other nodes are too few or have no room, unless forced.
 #[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", request_body = DrainBody,
-    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
+    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, host, or host:port")),
     responses((status = 200, description = "The drain has started", body = Done), HttpRefusal))]
 pub(super) async fn drain(
     context: RequestContext,
@@ -75,7 +75,7 @@ pub(super) async fn drain(
 
 /// Cancels a drain.
 #[utoipa::path(post, path = "/v1/nodes/{node}/undrain", tag = "nodes", request_body = NoBody,
-    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
+    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, host, or host:port")),
     responses((status = 200, description = "The drain is cancelled", body = Done), HttpRefusal))]
 pub(super) async fn undrain(
     context: RequestContext,
@@ -87,7 +87,7 @@ pub(super) async fn undrain(
 
 /// Removes a fully drained node. It can never rejoin.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
-    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
+    params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, host, or host:port")),
     responses((status = 200, description = "The node is removed", body = Done), HttpRefusal))]
 pub(super) async fn remove(
     context: RequestContext,
@@ -120,7 +120,7 @@ pub(super) async fn plan_add(
 /// Previews removing a node. Changes nothing.
 #[utoipa::path(get, path = "/v1/plan/remove/{node}", tag = "plans",
     params(
-        ("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port"),
+        ("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, host, or host:port"),
         ("force" = Option<bool>, Query, description = "Plan a forced drain"),
     ),
     responses((status = 200, description = "The plan", body = PlanView), HttpRefusal))]

@@ -14,7 +14,7 @@ use super::RequestContext;
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RecoverBody {
-    /// Node IDs, ID prefixes or host:port. None of these nodes may rejoin with its data.
+    /// Node IDs, ID prefixes, hosts or host:port. None of these nodes may rejoin with its data.
     lost: Vec<String>,
     /// Accepts the loss of data that only these nodes had. If false, this is a dry run.
     #[serde(default)]

@@ -15,7 +15,7 @@ use super::RequestContext;
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TransferBody {
-    /// Node ID (40 hexadecimal digits), ID prefix, or host:port.
+    /// Node ID (40 hexadecimal digits), ID prefix, host, or host:port.
     to: String,
 }
 

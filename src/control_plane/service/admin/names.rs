@@ -1,4 +1,4 @@
-//! How operators and messages name a node: by its id, a prefix of the id, or an address. Pure.
+//! How operators and messages name a node: by its id, a prefix of the id, a host or an address. Pure.
 
 use ringfort_cluster::meta::MetaError;
 use ringfort_cluster::topology::{Node, Topology};
@@ -24,9 +24,16 @@ pub(crate) fn display_name(node: &Node) -> String {
 /// # Errors
 /// The name is malformed or ambiguous, or matches no node.
 pub(crate) fn find_node<'a>(topology: &'a Topology, name: &str) -> OperatorResult<&'a Node> {
-    let found = match name.rsplit_once(':') {
-        Some((host, port)) => by_address(topology, host, port)?,
-        None => by_id(topology, name)?,
+    let on_host = Vec::from_iter(topology.nodes.values().filter(|it| is_on(it, name)));
+    let by_name = match name.rsplit_once(':') {
+        Some((host, port)) => by_address(topology, host, port),
+        None => by_id(topology, name),
+    };
+    // A host such as `cafe` may also be the start of an id, which it has always meant.
+    let (found, hint) = match by_name {
+        Ok(found) if !found.is_empty() => (found, "give more digits of the id"),
+        _ if !on_host.is_empty() => (on_host, "give host:port or the id"),
+        by_name => (by_name?, ""),
     };
     let (quoted, count) = (quoted(name), found.len());
     let reason = match (&found[..], find_removed(topology, name)) {
@@ -34,7 +41,7 @@ pub(crate) fn find_node<'a>(topology: &'a Topology, name: &str) -> OperatorResul
         ([], Some(id)) => MetaError::Removed(id, topology.removed[&id]).to_string(),
         ([], None) => format!("there is no node {quoted} in this cluster: see `ringfort status`"),
         _ => {
-            let reason = format!("{quoted} matches {count} nodes: give more digits of the id");
+            let reason = format!("{quoted} matches {count} nodes: {hint}");
             return Err(invalid(reason));
         }
     };
@@ -52,14 +59,17 @@ pub(crate) fn find_removed(topology: &Topology, name: &str) -> Option<NodeId> {
     (is_unique && prefix.len() >= DIGITS_MIN).then_some(found)
 }
 
-fn by_address<'a>(topology: &'a Topology, host: &str, port: &str) -> OperatorResult<Vec<&'a Node>> {
+fn is_on(node: &Node, host: &str) -> bool {
     let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let host = bare.unwrap_or(host);
+    node.host.eq_ignore_ascii_case(bare.unwrap_or(host))
+}
+
+fn by_address<'a>(topology: &'a Topology, host: &str, port: &str) -> OperatorResult<Vec<&'a Node>> {
     let port: u16 = port.parse().map_err(|_| malformed(port))?;
     let matches = |node: &&Node| {
         let peer_port = node.open_peer_port().unwrap_or(0);
         let ports = [node.port, node.cluster_port, peer_port, node.http_port];
-        port > 0 && node.host.eq_ignore_ascii_case(host) && ports.contains(&port)
+        port > 0 && is_on(node, host) && ports.contains(&port)
     };
     Ok(topology.nodes.values().filter(matches).collect())
 }
@@ -81,7 +91,7 @@ fn by_id<'a>(topology: &'a Topology, name: &str) -> OperatorResult<Vec<&'a Node>
 
 fn malformed(name: &str) -> OperatorError {
     invalid(format!(
-        "{} is not a node name: give the id ({DIGITS_MAX} hexadecimal digits), a prefix of at least {DIGITS_MIN} digits, or host:port",
+        "{} is not a node name: give the id ({DIGITS_MAX} hexadecimal digits), a prefix of at least {DIGITS_MIN} digits, a host that `ringfort status` shows, or host:port",
         quoted(name)
     ))
 }
@@ -146,8 +156,21 @@ mod tests {
             ("a.example:9002", IDS[1]),
             ("[::1]:7003", IDS[2]),
             ("::1:7003", IDS[2]),
+            ("::1", IDS[2]),
+            ("[::1]", IDS[2]),
         ] {
             assert_eq!(found(name), Ok(expected), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_host_names_its_only_node() {
+        let mut topology = topology();
+        let error = find_node(&topology, "a.example").unwrap_err();
+        assert!(error.reason.contains("2 nodes: give host:port"), "{error}");
+        for (host, expected) in [("cache-2", IDS[1]), ("cafe", IDS[1]), ("1234", IDS[2])] {
+            topology.nodes.get_mut(&NodeId(IDS[1])).unwrap().host = host.into();
+            assert_eq!(find_node(&topology, host).unwrap().id.get(), expected);
         }
     }
 
