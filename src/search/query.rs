@@ -79,6 +79,7 @@ pub(crate) struct Page {
     pub is_descending: bool,
     pub has_content: bool,
     pub has_scores: bool,
+    pub has_sort_keys: bool,
     pub markup: Markup,
 }
 
@@ -90,6 +91,7 @@ struct Options<'a> {
     keys: Option<&'a [Vec<u8>]>,
     scorer: Option<Scorer>,
     has_scores: bool,
+    has_sort_keys: bool,
     has_no_content: bool,
     loaded: Option<Vec<Vec<u8>>>,
     loads_all: bool,
@@ -303,6 +305,7 @@ impl<'a> Options<'a> {
                     .extend(pairs.map(|it| (&it[0][..], &it[1][..])));
             }
             ("WITHSCORES", true) | ("ADDSCORES", false) => self.has_scores = true,
+            ("WITHSORTKEYS", true) => self.has_sort_keys = true,
             ("NOCONTENT", true) => self.has_no_content = true,
             ("WITHCOUNT", _) => {}
             ("RETURN", true) => self.loaded = Some(args.counted("RETURN", COLUMNS_MAX)?.to_vec()),
@@ -393,6 +396,7 @@ impl<'a> Options<'a> {
             is_descending,
             has_content,
             has_scores: self.has_scores,
+            has_sort_keys: self.has_sort_keys,
             markup: std::mem::take(&mut self.markup),
         })
     }

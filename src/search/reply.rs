@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_protocol::Reply;
+use ringfort_protocol::{format_significant, Reply};
 
 use crate::cell::Cell;
 use crate::query::{Command, Output};
@@ -159,7 +159,8 @@ impl Table {
             (Output::Search(page), _) => {
                 page.markup.apply(&query, &mut self.rows, budget)?;
                 let names = Vec::from_iter(query.columns.iter().map(|it| it.name.clone()));
-                self.write_rows(&names, [true, page.has_scores, page.has_content], reply);
+                let shown = [true, page.has_scores, page.has_sort_keys, page.has_content];
+                self.write_rows(&names, shown, reply);
             }
             (_, Command::TagValues) => {
                 let tags = self
@@ -174,7 +175,7 @@ impl Table {
                 self.write_fused(&pipeline.names, took, reply)
             }
             (Output::Aggregate(pipeline, _), _) => {
-                self.write_rows(&pipeline.names, [false, false, true], reply)
+                self.write_rows(&pipeline.names, [false, false, false, true], reply)
             }
         }
         Ok(())
@@ -195,8 +196,8 @@ impl Table {
         reply.double(took.as_micros() as f64 / 1000.0);
     }
 
-    fn write_rows(self, names: &[Vec<u8>], shown: [bool; 3], reply: &mut Reply) {
-        let ([has_keys, has_scores, has_content], count) = (shown, self.rows.len());
+    fn write_rows(self, names: &[Vec<u8>], shown: [bool; 4], reply: &mut Reply) {
+        let ([has_keys, has_scores, has_sort_keys, has_content], count) = (shown, self.rows.len());
         let per_row = shown.into_iter().filter(|it| *it).count();
         let is_resp3 = reply.is_resp3();
         let label = |reply: &mut Reply, name: &str| {
@@ -228,6 +229,10 @@ impl Table {
                 label(reply, "score");
                 reply.double(row.rank.score);
             }
+            if has_sort_keys {
+                label(reply, "sortkey");
+                reply.bulk_or_null(sort_key(&row.rank.sort).as_deref());
+            }
             if has_content {
                 label(reply, "extra_attributes");
                 write_fields(names, &row, reply);
@@ -243,6 +248,16 @@ impl Table {
             reply.simple("warning");
             reply.array(0);
         }
+    }
+}
+
+/// The value of the SORTBY field, after `#` for a number or `$` for text.
+fn sort_key(cell: &Cell) -> Option<Vec<u8>> {
+    match *cell {
+        Cell::Number(number) | Cell::Stored(number, _) => {
+            Some(format!("#{}", format_significant(number, 17)).into())
+        }
+        _ => Some([b"$", &*cell.text()?].concat()),
     }
 }
 
