@@ -82,6 +82,12 @@ def valkey() -> str | None:
     return from_conda_forge("valkey-server", "valkey-server", VALKEY_VERSION, "VALKEY_SERVER")
 
 
+def need_valkey() -> str:
+    if found := shutil.which(valkey() or ""):
+        return os.path.abspath(found)
+    raise Failed("Valkey 9.1 is not available: install micromamba, or name its valkey-server in VALKEY_SERVER")
+
+
 def seaweedfs() -> str | None:
     return from_conda_forge("seaweedfs", "weed", "4.18", "SEAWEEDFS")
 

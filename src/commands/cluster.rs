@@ -4,6 +4,7 @@
 pub(crate) mod listing;
 pub mod port;
 mod refused;
+mod scan;
 mod show;
 mod slot_stats;
 mod table;
@@ -11,6 +12,7 @@ mod table;
 mod tests;
 pub mod view;
 
+pub use scan::ClusterScan;
 pub use slot_stats::SlotStatsQuery;
 pub use table::COMMANDS;
 pub use view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};

@@ -3,6 +3,7 @@
 
 mod area;
 mod places;
+mod polygon;
 mod position;
 mod search;
 
@@ -87,7 +88,8 @@ const FROM: Arg = Arg::one_of(
         )
         .after("FROMLONLAT"),
     ],
-);
+)
+.optional();
 const BY: Arg = Arg::one_of(
     "by",
     &[
@@ -98,6 +100,17 @@ const BY: Arg = Arg::one_of(
                 Arg::double("width").after("BYBOX"),
                 Arg::double("height"),
                 UNIT,
+            ],
+        ),
+        Arg::block(
+            "polygon",
+            &[
+                Arg::int("num-vertices").after("BYPOLYGON"),
+                Arg::block(
+                    "vertices",
+                    &[Arg::double("longitude"), Arg::double("latitude")],
+                )
+                .multiple(),
             ],
         ),
     ],

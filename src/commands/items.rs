@@ -7,6 +7,7 @@ mod asked;
 mod binary;
 mod change;
 mod counters;
+mod listing;
 mod read;
 mod stats;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use crate::framework::spec::{
 pub use answered::ItemAnswers;
 pub use asked::{ask, Asked};
 pub use counters::ItemCounters;
-pub use stats::ItemNode;
+pub use stats::{ItemNode, ItemServers};
 
 /// The first semantics version that can store an item's metadata.
 const SEMANTICS: u16 = 3;
@@ -27,6 +28,8 @@ const SEMANTICS: u16 = 3;
 const LATER_SEMANTICS: u16 = 8;
 /// The first version with RF.EXTEND. Until all nodes support it, RF.JOIN is used.
 const EXTEND_SEMANTICS: u16 = 9;
+/// The first version with key listings and delayed flushes.
+const LISTING_SEMANTICS: u16 = 11;
 
 const BASE: Command = Command {
     since: "8.2.0",
@@ -90,6 +93,27 @@ pub static COMMANDS: &[Command] = &[
         semantics: LATER_SEMANTICS,
         run: Run::Read(read::peek),
         ..READ
+    },
+    Command {
+        name: "RF.DESCRIBE",
+        summary: "Returns the metadata and the length of a string, without recording the access.",
+        arity: Arity::Exact(2),
+        semantics: LISTING_SEMANTICS,
+        stands_for: Some("STRLEN"),
+        run: Run::Read(listing::describe),
+        ..READ
+    },
+    Command {
+        name: "RF.FLUSHAT",
+        summary: "Orders a flush of database 0 for later, or cancels that order.",
+        arity: Arity::Exact(2),
+        keys: &[],
+        acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
+        flags: Flags::INTERNAL,
+        semantics: LISTING_SEMANTICS,
+        stands_for: Some("FLUSHDB"),
+        run: Run::Session(change::flush_at),
+        ..BASE
     },
     Command {
         name: "RF.STORE",

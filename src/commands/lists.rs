@@ -1,6 +1,7 @@
 //! Declarations of the list commands. The handlers are in the submodules.
 
 mod blocking;
+mod move_many;
 mod pop;
 mod read;
 #[cfg(test)]
@@ -226,6 +227,42 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Write(write::lmove),
         propagation: SAME,
         per_group: Some(PerGroupPlan::MovesElement),
+        ..Command::BASE
+    },
+    Command {
+        name: "LMOVEM",
+        since: "8.10.0",
+        family: CommandFamily::List,
+        complexity: "O(N), N: elements moved",
+        summary: "Moves several elements from one end of a list to an end of another.",
+        arity: Arity::AtLeast(5),
+        keys: &[
+            KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE),
+            KeySpec::one(2, KeyFlags::RW_INSERT),
+        ],
+        args: &[
+            Arg::key("source"),
+            Arg::key("destination").spec(1),
+            Arg::one_of("wherefrom", SIDES),
+            Arg::one_of("whereto", SIDES),
+            Arg::block(
+                "how-many",
+                &[
+                    Arg::one_of(
+                        "selector",
+                        &[Arg::int("count").after("COUNT"), Arg::int("exactly").after("EXACTLY")],
+                    ),
+                    Arg::one_of("ordering", &[Arg::word("obo", "OBO"), Arg::word("bulk", "BULK")]),
+                ],
+            )
+            .optional(),
+        ],
+        acl: Acl::LIST,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        semantics: 11,
+        run: Run::Write(move_many::lmovem),
+        propagation: move_many::POP_AND_PUSH,
+        per_group: Some(PerGroupPlan::MovesElements),
         ..Command::BASE
     },
     Command {

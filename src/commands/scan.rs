@@ -47,7 +47,7 @@ pub struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
     /// The type of SCAN's TYPE, for commands that take it.
     pub type_name: Option<&'a [u8]>,
-    /// NOVALUES: omit the values of a hash.
+    /// NOVALUES and NOSCORES: omit the values of a hash, or the scores of a sorted set.
     pub is_without_values: bool,
 }
 
@@ -63,6 +63,11 @@ impl<'a> ScanOptions<'a> {
         };
         let mut at = first;
         while at < call.len() {
+            if call.is_word(at, "NOSCORES") && call.is_word(0, "ZSCAN") && call.has_semantics_11() {
+                options.is_without_values = true;
+                at += 1;
+                continue;
+            }
             if call.is_word(at, "NOVALUES") && call.is_like_redis_8() {
                 if !call.is_word(0, "HSCAN") {
                     return Err(CommandError::new(

@@ -38,7 +38,7 @@ pub use lua::{
     Borrower, Loan, Said, PUT_OFF, WANTS,
 };
 pub use own_keys::is_confined_to_its_keys;
-pub use script::{missing_script, write_existing, ScriptTask};
+pub use script::{missing_script, write_existing, write_text, ScriptTask};
 pub use speculative_run::{
     as_a_whole, try_out, SpeculationData, SpeculationOutcome, SpeculativeRun,
 };

@@ -62,6 +62,25 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
     Command {
+        name: "SDIFFCARD",
+        since: "8.10.0",
+        family: CommandFamily::Set,
+        complexity: "O(N), N: members of all sets",
+        summary: "Counts the members of the first set that are in none of the others.",
+        arity: Arity::AtLeast(3),
+        keys: &[KeySpec::counted(1, KeyFlags::RO_ACCESS)],
+        args: &[
+            Arg::int("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::int("limit").after("LIMIT").optional(),
+        ],
+        acl: Acl::SET,
+        flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
+        semantics: 11,
+        run: Run::Read(combine::sdiffcard),
+        ..Command::BASE
+    },
+    Command {
         name: "SDIFFSTORE",
         since: "1.0.0",
         family: CommandFamily::Set,
@@ -280,6 +299,26 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::READONLY,
         run: Run::Read(combine::sunion),
         tips: &["nondeterministic_output_order"],
+        ..Command::BASE
+    },
+    Command {
+        name: "SUNIONCARD",
+        since: "8.10.0",
+        family: CommandFamily::Set,
+        complexity: "O(N), N: members of all sets",
+        summary: "Counts the members in the union of sets.",
+        arity: Arity::AtLeast(3),
+        keys: &[KeySpec::counted(1, KeyFlags::RO_ACCESS)],
+        args: &[
+            Arg::int("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::word("approx", "APPROX").optional(),
+            Arg::int("limit").after("LIMIT").optional(),
+        ],
+        acl: Acl::SET,
+        flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
+        semantics: 11,
+        run: Run::Read(combine::sunioncard),
         ..Command::BASE
     },
     Command {

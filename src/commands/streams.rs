@@ -24,8 +24,8 @@ use crate::framework::spec::{Acl, Command, CommandFamily};
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
 pub use waiting::{
-    announcement, block_at, check, last_ids_query, split_by_stream, with_last_ids, AwaitedStreams,
-    COMMANDS as WAITING,
+    announcement, block_at, check, last_ids_query, split_by_stream, total_max, with_last_ids,
+    AwaitedStreams, COMMANDS as WAITING,
 };
 
 pub(super) use add::{runs_on_bare, with_id};

@@ -2,6 +2,7 @@
 //! allocator, the panic hook and logging belong to the process, so the caller sets them up.
 
 mod continuous_backup;
+mod delayed_flush;
 mod durability_change;
 mod first_load;
 mod founder;

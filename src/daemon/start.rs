@@ -36,7 +36,10 @@ use crate::first_load::FirstLoad;
 use crate::founder::Founder;
 use crate::ports::{addresses_of, security, ReservedPorts};
 use crate::service_manager::{self, ExtendedTimeout, STARTED, STOPS};
-use crate::{continuous_backup, durability_change, replicaof, standalone, AnyError, StopSignals};
+use crate::{
+    continuous_backup, delayed_flush, durability_change, replicaof, standalone, AnyError,
+    StopSignals,
+};
 
 /// The cluster rejects this node, and a restart will not change that.
 #[derive(Debug, thiserror::Error)]
@@ -265,6 +268,7 @@ pub fn serve(
         let handshake_thread = certificates.map(open).transpose()?;
         shared.topology.set_founding(false);
         accepting.push(tokio::spawn(announce(shared.clone())));
+        accepting.push(tokio::spawn(delayed_flush::run(shared.clone(), workers.entrances().to_vec())));
         continuous_backup::start(&shared)?;
         let places = ListenAddresses {
             clients: &shared.identity.listeners,

@@ -3,6 +3,7 @@
 
 mod hash_of_valkey;
 mod shape;
+mod templates;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +14,15 @@ use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId};
 use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
 use shape::{OpenValue, ValueBytes, ValueRead};
+use templates::Templates;
 
 /// The module type under which Redis stores the definitions of search indexes.
 const SEARCH_MODULE: &str = "ft_index0";
 
 /// Opcodes that appear before and between the keys, in place of a value's type byte.
 mod mark {
+    /// Since Redis 8.10: the field names that several hashes share.
+    pub const HASH_TEMPLATE: u8 = 242;
     /// Valkey only: slots that were being imported.
     pub const SLOTS_COMING: u8 = 243;
     /// The same opcode in Redis since 8.6: module metadata for the next key.
@@ -58,7 +62,7 @@ pub enum RdbProblem {
     #[error("expected a length, found {0}")]
     NoLength(u8),
     #[error(
-        "the key '{key}' has a value of type {kind}, which neither Redis 8.8 nor Valkey 9.1 writes"
+        "the key '{key}' has a value of type {kind}, which neither Redis 8.10 nor Valkey 9.1 writes"
     )]
     UnknownType { key: String, kind: u8 },
     #[error("a name is longer than 512 MiB")]
@@ -69,6 +73,8 @@ pub enum RdbProblem {
     Module,
     #[error("malformed array")]
     Array,
+    #[error("a hash template is missing or malformed")]
+    Template,
     #[error("checksum mismatch: stored {there:016x}, computed {counted:016x}")]
     Checksum { there: u64, counted: u64 },
 }
@@ -134,6 +140,7 @@ pub struct RdbReader<R> {
     field: Vec<u8>,
     value: ValueBytes,
     scratch: ValueBytes,
+    templates: Templates,
     open: Option<OpenValue>,
     part_bytes: usize,
 }
@@ -169,6 +176,7 @@ impl<R: Read> RdbReader<R> {
             field: Vec::new(),
             value: ValueBytes::default(),
             scratch: ValueBytes::default(),
+            templates: Templates::default(),
             open: None,
             part_bytes: PART_BYTES,
         })
@@ -293,6 +301,9 @@ impl<R: Read> RdbReader<R> {
                 }
                 mark::MODULE_DATA => return self.module_data(),
                 mark::SLOTS_COMING if self.is_of_valkey => return self.slots_coming(),
+                mark::HASH_TEMPLATE if !self.is_of_valkey => {
+                    self.templates.add(&mut self.source)?
+                }
                 mark::KEY_NOTES => self.pass_over_notes()?,
                 mark::END => {
                     self.end()?;
@@ -308,14 +319,20 @@ impl<R: Read> RdbReader<R> {
     }
 
     fn read_value(&mut self, kind: u8) -> Result<ValueFound, RdbProblem> {
-        if self.is_of_valkey && kind == hash_of_valkey::KIND {
-            let is_empty = hash_of_valkey::read(&mut self.source, &mut self.value)?;
-            return Ok(match is_empty {
-                true => ValueFound::Empty,
-                false => ValueFound::Whole,
-            });
-        }
-        let read = shape::read_value(&mut self.source, kind, self.part_bytes, &mut self.value)?;
+        let (source, value) = (&mut self.source, &mut self.value);
+        let read = match (kind, self.is_of_valkey) {
+            (kind::HASH_OF_VALKEY, true) => match hash_of_valkey::read(source, value)? {
+                true => Some(ValueRead::Empty),
+                false => Some(ValueRead::Whole),
+            },
+            // Redis' later types have other meanings in Valkey.
+            (kind::HASH_OF_VALKEY.., true) => None,
+            (kind::HASH_TEMPLATE_LISTPACK_REF | kind::HASH_TEMPLATE_ARRAY_REF, _) => {
+                self.templates.read_hash(source, kind, value)?;
+                Some(ValueRead::Whole)
+            }
+            _ => shape::read_value(source, kind, self.part_bytes, value)?,
+        };
         let read = read.ok_or_else(|| RdbProblem::UnknownType {
             key: shown(&self.key),
             kind,

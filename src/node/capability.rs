@@ -127,6 +127,8 @@ impl Capability {
     pub const STREAMED_SEARCH: Self = Self::since(search::EXTENDED_SINCE);
     /// The topology has the nodes' replica ports.
     pub const REPLICA_PORTS: Self = Self::since(11);
+    /// The topology has the nodes' memcached ports.
+    pub const MEMCACHED_PORTS: Self = Self::since(11);
     /// A follower on another node answers its part of a search.
     pub const REPLICA_SEARCH: Self = Self::since(10);
     /// A cursor of a search remembers which keys matched when it was opened.

@@ -17,6 +17,10 @@ use words::{number, Arguments, Words};
 pub const MEMCACHED_VERSION: &str = "1.6.18";
 /// The longest key, as in memcached.
 pub const ITEM_KEY_BYTES_MAX: usize = 250;
+/// The slab class under which all items are reported.
+pub const ITEM_CLASS: u32 = 1;
+/// memcached's slab classes are below this number.
+const CLASSES: u32 = 64;
 /// The maximum length of a line, unless it lists keys.
 const LINE_BYTES_MAX: usize = 2048;
 /// The maximum length of a line that lists keys.
@@ -59,8 +63,13 @@ pub enum ItemRequest<'a> {
         is_quiet: bool,
     },
     Flush {
+        /// When to flush, like an expiration; 0 means now.
+        exptime: u32,
         is_quiet: bool,
     },
+    List(ListingForm),
+    /// `config get cluster`: the nodes, for the discovery clients of Amazon ElastiCache.
+    Discover,
     Stats(StatsGroup),
     Login {
         user: &'a [u8],
@@ -88,6 +97,15 @@ pub enum ItemRequest<'a> {
     },
     /// Replies with this error and closes the connection, for example because the start of the next request cannot be found.
     Hopeless(&'static str),
+}
+
+/// How keys are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListingForm {
+    /// `lru_crawler metadump`.
+    Metadump,
+    /// `stats cachedump`. A limit of 0 means none.
+    Cachedump { limit: u64 },
 }
 
 /// The argument of `stats`.
@@ -175,10 +193,7 @@ const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
 const BAD_DELTA: &str = "CLIENT_ERROR invalid numeric delta argument";
 const BAD_DATA: &str = "CLIENT_ERROR bad data chunk";
 const BAD_DELETE: &str = "CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]";
-const NO_DELAY: &str = "CLIENT_ERROR flush_all takes no delay here";
 const LONG_LINE: &str = "CLIENT_ERROR line too long";
-const NO_DUMP: &str =
-    "SERVER_ERROR lru_crawler metadump is not supported; use SCAN on the Redis port";
 const NO_COMMAND: &str = "ERROR";
 
 /// The data block that follows a command line.
@@ -407,10 +422,9 @@ fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
         b"verbosity" => with(1..=2, &verbosity),
         // These are not supported, but a client that sends `noreply` does not read the error.
         b"cache_memlimit" | b"slabs" | b"lru" => with(1..=6, &|it| it.say(NO_COMMAND)),
-        // memcached-tool ignores an error and waits for END, so only a closed connection ends it.
-        b"lru_crawler" if words.clone().next() == Some(b"metadump") => {
-            ItemRequest::Hopeless(NO_DUMP)
-        }
+        b"lru_crawler" => with(2..=2, &metadump),
+        b"config" if words.eq([&b"get"[..], b"cluster"]) => ItemRequest::Discover,
+        b"stats" if words.clone().next() == Some(b"cachedump") => with(1..=6, &cachedump),
         b"version" => say("VERSION 1.6.18"),
         b"stats" => match StatsGroup::named(words.next().unwrap_or_default()) {
             Some(group) => ItemRequest::Stats(group),
@@ -483,11 +497,38 @@ fn flush(arguments: Arguments<'_>) -> ItemRequest<'_> {
         [delay, ..] => number::<i64>(delay),
     };
     match delay {
-        Some(..=0) => ItemRequest::Flush {
+        Some(delay) => ItemRequest::Flush {
+            exptime: delay.clamp(0, u32::MAX.into()) as u32,
             is_quiet: arguments.is_quiet,
         },
-        Some(_) => arguments.say(NO_DELAY),
         None => arguments.say(BAD_EXPTIME),
+    }
+}
+
+/// `lru_crawler metadump all|hash|class[,class...]`.
+fn metadump(arguments: Arguments<'_>) -> ItemRequest<'_> {
+    let classes = match arguments.words {
+        [b"metadump", b"all" | b"hash", ..] => return ItemRequest::List(ListingForm::Metadump),
+        [b"metadump", classes, ..] => classes.split(|byte| *byte == b','),
+        _ => return say(NO_COMMAND),
+    };
+    let mut classes = classes.map(|it| number(it).filter(|it| (1..CLASSES).contains(it)));
+    match () {
+        () if classes.clone().any(|it| it.is_none()) => say("BADCLASS invalid class id"),
+        () if classes.any(|it| it == Some(ITEM_CLASS)) => ItemRequest::List(ListingForm::Metadump),
+        () => say("END"),
+    }
+}
+
+/// `stats cachedump class limit`.
+fn cachedump(arguments: Arguments<'_>) -> ItemRequest<'_> {
+    let [_, class, limit, ..] = arguments.words;
+    match (number(class), number(limit)) {
+        _ if limit.is_empty() => say("CLIENT_ERROR bad command line"),
+        (Some(ITEM_CLASS), Some(limit)) => ItemRequest::List(ListingForm::Cachedump { limit }),
+        (Some(CLASSES..), Some(_)) => say("CLIENT_ERROR Illegal slab id"),
+        (Some(_), Some(_)) => say("END"),
+        _ => say(BAD_LINE),
     }
 }
 

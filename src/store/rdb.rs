@@ -19,6 +19,7 @@ mod json;
 mod legacy;
 mod lzf;
 mod module;
+mod newer;
 mod older;
 mod record;
 mod stream;
@@ -36,9 +37,11 @@ pub use encode::{encode_value, Form};
 pub use file::RdbWriter;
 pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
+pub use newer::{decode_template_hash, template_id};
 pub use older::{for_older_redis, for_older_replica};
 pub(crate) use record::put_access;
 pub use record::{put_record, short_string, KeyRecord, KeyRecords, StreamedRecords};
+pub use timed_hash::expiry_of_valkey;
 pub use wire::{put_len, BadFormat};
 
 use std::borrow::Cow;
@@ -50,8 +53,8 @@ use super::{Limits, Value, ValueRef};
 const VERSION: u16 = 12;
 /// The RDB version of Redis 8.6.
 const VERSION_OF_8_6: u16 = 13;
-/// The RDB version of Redis 8.8, the newest that can be read.
-const VERSION_READ_MAX: u16 = 14;
+/// The RDB version of Redis 8.8. Later ones are in [`newer`].
+const VERSION_OF_8_8: u16 = 14;
 /// The RDB version of Redis 7.2. Nodes without the newer features write it, and reject newer versions.
 const VERSION_OF_OLD_NODES: u16 = 11;
 /// The RDB version of Redis 7.0. Its layouts of strings, lists, hashes, sorted sets and integer sets are still current.
@@ -82,6 +85,8 @@ pub mod kind {
     pub const STREAM_2: u8 = 19;
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
+    /// Only from Valkey 9: a hash with field expiry.
+    pub const HASH_OF_VALKEY: u8 = 22;
     pub const HASH_TIMED: u8 = 24;
     pub const HASH_LISTPACK_TIMED: u8 = 25;
     /// Since Redis 8.6: adds the producers' idempotent IDs.
@@ -90,6 +95,11 @@ pub mod kind {
     pub const STREAM_5: u8 = 27;
     /// Since Redis 8.8.
     pub const ARRAY: u8 = 28;
+    /// Since Redis 8.10: hashes that share their field names. Files have the `REF` forms, which only name the template.
+    pub const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    pub const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
+    pub const HASH_TEMPLATE_ARRAY: u8 = 31;
+    pub const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
     /// A Ringfort extension, in [`super::Form::Exact`] only: a list that is one listpack. Redis writes such a list as a
     /// quicklist of one node, and chooses the encoding again on load.
     pub const LIST_LISTPACK: u8 = 200;
@@ -110,6 +120,14 @@ pub enum RestoreError {
     VersionOrChecksum,
     #[error("Bad data format")]
     BadFormat,
+    #[error("Bad data format: unknown value type {kind} of RDB version {version}")]
+    UnknownType { kind: u8, version: u16 },
+}
+
+impl From<BadFormat> for RestoreError {
+    fn from(_: BadFormat) -> Self {
+        Self::BadFormat
+    }
 }
 
 /// The payload that DUMP returns: the value, the RDB version, and a CRC-64 of both. With `is_old`, it is written as by
@@ -138,17 +156,12 @@ pub fn seal_value(out: &mut Vec<u8>) {
 /// The lowest RDB version that has the type of an encoded value.
 fn version_of(value: &[u8]) -> u16 {
     match value.first() {
-        Some(&(kind::STREAM_5 | kind::ARRAY)) => VERSION_READ_MAX,
+        Some(&(kind::STREAM_5 | kind::ARRAY)) => VERSION_OF_8_8,
         Some(&kind::STREAM_4) => VERSION_OF_8_6,
         Some(&(kind::MODULE | kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED)) => VERSION,
         Some(&(kind::SET_LISTPACK | kind::STREAM_3)) => VERSION_OF_OLD_NODES,
         _ => VERSION_OF_7_0,
     }
-}
-
-/// The type byte and body of the value in a DUMP payload of any version. Does not verify the checksum.
-pub fn value_in_dump(payload: &[u8]) -> &[u8] {
-    &payload[..payload.len().saturating_sub(FOOTER_BYTES)]
 }
 
 /// Decodes a value's type byte and body, if it is a string.
@@ -171,26 +184,38 @@ fn seal(out: &mut Vec<u8>, version: u16) {
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Validates a payload's version and checksum, and returns the bytes before them.
-fn checked(payload: &[u8], version_max: u16) -> Result<&[u8], RestoreError> {
+/// Validates a payload's version and checksum, and returns the bytes before them and the version.
+fn checked(payload: &[u8], version_max: u16) -> Result<(&[u8], u16), RestoreError> {
     let split = payload.len().checked_sub(FOOTER_BYTES);
     let (value, footer) = payload.split_at(split.ok_or(RestoreError::VersionOrChecksum)?);
     let mut footer = wire::Reader::new(footer);
     let version = footer.u16().map_err(|_| RestoreError::VersionOrChecksum)?;
     let checksum = footer.u64().map_err(|_| RestoreError::VersionOrChecksum)?;
-    if version > version_max || checksum != crc64::crc64(&payload[..payload.len() - 8]) {
-        return Err(RestoreError::VersionOrChecksum);
+    // Redis 8.10 omits the checksum in the RESTORE commands that it sends to its replicas.
+    let may_omit = version > VERSION_OF_8_8 && version < newer::VERSION_OF_VALKEY_9;
+    let is_intact =
+        || may_omit && checksum == 0 || checksum == crc64::crc64(&payload[..payload.len() - 8]);
+    match version <= version_max && is_intact() {
+        true => Ok((value, version)),
+        false => Err(RestoreError::VersionOrChecksum),
     }
-    Ok(value)
 }
 
-/// Decodes a DUMP payload, choosing the value's encoding according to `limits`. For `is_old`, see [`dump`].
+/// Decodes a DUMP payload of any version whose value type is known, choosing the value's encoding according to `limits`.
+pub fn restore_any(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
+    match checked(payload, u16::MAX)? {
+        (value, ..=VERSION_OF_8_8) => Ok(decode_value(value, Decoding::Natural(limits))?),
+        (value, version) => newer::decode_newer(value, version, limits),
+    }
+}
+
+/// Like [`restore_any`], but refuses the versions that nodes before entry semantics 11 refuse. For `is_old`, see [`dump`].
 pub fn restore(payload: &[u8], limits: &Limits, is_old: bool) -> Result<Value, RestoreError> {
     let version_max = match is_old {
         true => VERSION_OF_OLD_NODES,
-        false => VERSION_READ_MAX,
+        false => VERSION_OF_8_8,
     };
-    let value = checked(payload, version_max)?;
+    let (value, _) = checked(payload, version_max)?;
     match decode_value(value, Decoding::Natural(limits)) {
         Ok(Value::Hash(hash)) if is_old && hash.next_deadline().is_some() => {
             Err(RestoreError::BadFormat)

@@ -3,6 +3,7 @@
 
 use crate::command::{Check, GeneratedCommand};
 use crate::resp::RespValue;
+use crate::valkey;
 
 /// What is known about one reply of the stream.
 pub struct Case<'a> {
@@ -16,7 +17,7 @@ pub struct Case<'a> {
 /// A meant difference: its heading in README.md, and the replies it explains.
 pub struct Difference {
     pub id: &'static str,
-    explains: fn(&Case) -> bool,
+    pub explains: fn(&Case) -> bool,
 }
 
 pub const DIFFERENCES: &[Difference] = &[
@@ -99,9 +100,10 @@ fn error(reply: &RespValue, text: &str) -> bool {
 pub const COMMAND_TABLE: &str = "command-table";
 
 /// The id of the meant difference that this is, if it is one.
-pub fn explain(case: &Case) -> Option<&'static str> {
+pub fn explain(case: &Case, is_valkey: bool) -> Option<&'static str> {
     DIFFERENCES
         .iter()
+        .chain(valkey::DIFFERENCES.iter().filter(|_| is_valkey))
         .find(|difference| (difference.explains)(case))
         .map(|difference| difference.id)
 }
@@ -113,14 +115,18 @@ pub fn assert_documented() {
         .lines()
         .filter_map(|line| line.strip_prefix("### `")?.strip_suffix('`'))
         .collect();
-    let mut coded: Vec<&str> = DIFFERENCES.iter().map(|known| known.id).collect();
+    let mut coded: Vec<&str> = DIFFERENCES
+        .iter()
+        .chain(valkey::DIFFERENCES)
+        .map(|known| known.id)
+        .collect();
     coded.push(COMMAND_TABLE);
     documented.sort();
     coded.sort();
     assert_eq!(documented, coded, "README.md and differences.rs disagree");
 }
 
-fn encodings(case: &Case, kind: &[u8], redis: &str, ringfort: &str) -> bool {
+pub fn encodings(case: &Case, kind: &[u8], redis: &str, ringfort: &str) -> bool {
     case.kind == Some(kind)
         && case.redis.text() == Some(redis.as_bytes())
         && case.ringfort.text() == Some(ringfort.as_bytes())

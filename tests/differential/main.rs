@@ -22,6 +22,7 @@ mod server;
 mod shrink;
 mod steps;
 mod table;
+mod valkey;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -116,6 +117,10 @@ fn parse_options() -> Result<Options, String> {
             _ => return Err(format!("unknown option {word}")),
         }
     }
+    // Valkey 9.1 sometimes leaves the rest of a long pipeline unread until more input arrives.
+    if valkey::is_valkey(&options.redis) {
+        options.pipeline = 1;
+    }
     Ok(options)
 }
 
@@ -148,8 +153,10 @@ impl<'a> Run<'a> {
 
     /// The whole stream; an error is a server that cannot be used any more.
     fn all(&mut self) -> Result<(), String> {
-        let outcome = table::compare(&mut self.pair);
-        self.settle(outcome)?;
+        if !self.pair.is_valkey {
+            let outcome = table::compare(&mut self.pair);
+            self.settle(outcome)?;
+        }
         let mut next_keyspace = KEYSPACE_EVERY;
         while self.done < self.options.commands {
             let outcome = self.round();
@@ -209,6 +216,9 @@ impl<'a> Run<'a> {
             let command = self.generator.command();
             if self.options.nodes > 1 && command.is_setting() {
                 continue; // Settings are those of one node; the cluster's other leaders keep theirs.
+            }
+            if self.pair.is_valkey && valkey::diverges(&command) {
+                continue;
             }
             bytes += command.args.iter().map(|arg| arg.len() + 16).sum::<usize>();
             if command.check == Check::Encoding {

@@ -7,6 +7,7 @@ use crate::compare;
 use crate::differences::{self, Case};
 use crate::resp::{self, RespValue};
 use crate::server::{ComparedServer, RespVersion};
+use crate::valkey;
 
 /// Commands that are remembered to explain a mismatch.
 const HISTORY_MAX: usize = 60_000;
@@ -39,6 +40,8 @@ pub enum Trouble {
 pub struct Pair {
     pub redis: ComparedServer,
     pub ringfort: ComparedServer,
+    /// Valkey stands in for Redis.
+    pub is_valkey: bool,
     /// What the connections have selected.
     database: [usize; 2],
     pub history: Vec<SentCommand>,
@@ -53,6 +56,7 @@ impl Pair {
             redis: ComparedServer::redis(redis)?,
             ringfort: ComparedServer::ringfort(ringfort, threads, nodes)?,
             database: [0; 2],
+            is_valkey: valkey::is_valkey(redis),
             history: Vec::new(),
             explained: Default::default(),
         })
@@ -201,7 +205,7 @@ impl Pair {
             redis,
             ringfort,
         };
-        let Some(id) = differences::explain(&case) else {
+        let Some(id) = differences::explain(&case, self.is_valkey) else {
             return false;
         };
         *self.explained.entry(id).or_default() += 1;

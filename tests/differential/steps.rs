@@ -355,7 +355,10 @@ fn dump_restore(
         }
         keyspace::compare_key(pair, proto, to.as_bytes(), true)?;
     }
-    // And the other way round.
+    // And the other way round. Valkey refuses the payloads of Redis 7.4 and later, and so ringfort's.
+    if pair.is_valkey {
+        return Ok(());
+    }
     let command = restore(ours);
     let reply = pair.redis.call(proto, &command.args);
     let reply = reply.map_err(|error| Trouble::Gone(format!("redis: {error}")))?;

@@ -3,6 +3,7 @@
 //! `RINGFORT_MEMCACHED_ADDR` names a server that runs already. Its data is removed.
 
 mod facts;
+mod operating;
 
 use std::io::{BufRead, Read, Write};
 use std::path::Path;
@@ -346,13 +347,4 @@ fn a_long_multi_get_is_answered_as_fast_as_its_client_reads() {
     assert_eq!([line(&mut client), line(&mut client)], ["END", "END"]);
     let peak = watcher.stat("memory", "used_memory_peak");
     assert!(peak < 40 << 20, "{peak}");
-}
-
-/// `memcached-tool dump` waits for END or the end of the connection.
-#[test]
-fn a_dump_is_refused_and_ends_the_connection() {
-    let both = Both::start(&[]);
-    let mut client = both.connect();
-    assert!(ask(&mut client, "lru_crawler metadump all\r\n").starts_with("SERVER_ERROR"));
-    assert_eq!(client.0.read(&mut [0]).unwrap(), 0);
 }

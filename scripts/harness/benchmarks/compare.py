@@ -19,7 +19,6 @@ import server as servers
 from harness import tools
 from harness.bench_rows import peers, plain_port
 from harness.cluster import Cluster, redis_server
-from harness.errors import Failed
 from harness.flags import positive
 from harness.fresh_memory import use_memory
 from harness.report import print_head
@@ -113,9 +112,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> None:
     tools.need_redis_benchmark()
-    redis, valkey = tools.need_redis_8(), tools.valkey()
-    if not valkey:
-        raise Failed("Valkey is not available")
+    redis, valkey = tools.need_redis_8(), tools.need_valkey()
     print_head("workload", "Redis", "Valkey", "ringfort", "ratio to the better one")
     one_node(directory, [redis, valkey], options)
     three_nodes(directory, [redis, valkey], options)

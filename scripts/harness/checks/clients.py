@@ -1,4 +1,4 @@
-"""Common operations work with redis-cli, redis-py, ioredis and redis-rs, on the plain port and in cluster mode.
+"""Common operations work with redis-cli, redis-py, ioredis and redis-rs, on the plain port and in cluster mode, and with Jedis' habits.
 
 The programs are in scripts/clients. Pinned versions of the libraries are installed in target/clients.
 
@@ -23,5 +23,6 @@ def main(_words: list[str]) -> None:
         "ioredis-cluster": f"node {home}/ioredis/cluster.mjs",
         "redis-rs": redis_rs,
         "redis-rs-cluster": f"{redis_rs} cluster",
+        "jedis-habits": f"PYTHONPATH={tools.SCRIPTS}/lib python3 {sources}/jedis_habits.py",
     }
     standalone.execute(SCRIPT, [f"{name}={command}" for name, command in clients.items()])

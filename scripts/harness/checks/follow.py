@@ -1,9 +1,10 @@
 """`ringfort import redis://...` replicates from real servers under load and through failures.
 
 Connections break, the importer and a node are killed, and the source restarts. One full sync must suffice, and after --cut-over all data must
-be equal: Redis 7 into one node, a Redis Cluster of three masters into one node, and Redis 8.8 into three nodes. It takes under a minute.
+be equal: Redis 7 into one node, a Redis Cluster of three masters into one node, and Redis 8.8 into three nodes. Then Valkey 9.1 is
+replicated into three nodes while it runs each of its write commands. It takes under a minute.
 
-Needs redis-server 7.0 or newer. Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names it.
+Needs redis-server 7.0 or newer. Redis 8.8 and Valkey come from conda-forge through micromamba, unless REDIS8_SERVER and VALKEY_SERVER name them.
 """
 
 import argparse
@@ -13,6 +14,7 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 
 from resp import Client, ProtocolError, ReplyError, encode
 
@@ -27,10 +29,13 @@ from harness.waiting import wait_until
 from harness.workloads import import_data
 from harness.workloads.live_import import Import
 from harness.workloads.random_writes import SHORT_MS, Words, change, change_field, produce
+from harness.workloads.valkey_commands import every_write
 
 WAIT_SECONDS = 60.0
 WRITERS = 3
 MEASURED_SECONDS = 22
+# The first would remove what is to be compared, the second needs cluster mode, and the third is for debugging.
+NOT_CALLED = {"flushall", "cluster|flushslot", "pfdebug"}
 
 
 def write(port: int, newer: Sequence[Callable[[random.Random], list[Words]]], number: int, draw: random.Random) -> Steps:
@@ -148,6 +153,41 @@ def follow_cluster(directory: str, target: servers.Server) -> None:
             master.kill()
 
 
+def write_all_commands(client: Client, prefix: str, own_port: int) -> None:
+    """Runs each write command that the server has. MIGRATE sends a key to ringfort's database 9, which is emptied again."""
+    library = f"#!lua name={prefix}\nserver.register_function('{prefix}', function(keys) return server.call('INCR', keys[1]) end)"
+    commands: list[Any] = [*every_write(prefix), ["FUNCTION", "LOAD", library], ["FCALL", prefix, "1", f"{prefix}n"]]
+    replies = client.pipeline(commands)
+    payload, functions = client.call("DUMP", f"{prefix}h"), client.call("FUNCTION", "DUMP")
+    more: list[Any] = [["RESTORE", f"{prefix}h3", "0", payload], ["RESTORE-ASKING", f"{prefix}h4", "0", payload], ["FUNCTION", "DELETE", prefix],
+                       ["FUNCTION", "FLUSH"], ["FUNCTION", "RESTORE", functions], ["MIGRATE", "127.0.0.1", str(own_port), f"{prefix}h4", "9", "5000"]]
+    replies += client.pipeline(more)
+    commands += more
+    for words, reply in zip(commands, replies, strict=True):
+        if isinstance(reply, ReplyError):
+            raise Failed(f"Valkey answers {words[:2]} with {reply}")
+    with Client(own_port) as own:
+        if own.pipeline([["SELECT", "9"], ["HPEXPIRETIME", f"{prefix}h4", "FIELDS", "1", "e"], ["FLUSHDB"]])[1] == [-2]:
+            raise Failed("MIGRATE has not brought the hash")
+    called = {"|".join(words[:count]).lower() for words in commands for count in (1, 2)}
+    if missing := {name.decode() for name in client.call("ACL", "CAT", "write")} - called - NOT_CALLED:
+        raise Failed(f"these write commands were not called: {sorted(missing)}")
+
+
+def follow_valkey(directory: str, cluster: Cluster) -> None:
+    """The first round of commands arrives in the dump, and the others in the stream."""
+    with running(redis_server(directory, "valkey", tools.need_valkey())) as old, old.client() as client:
+        write_all_commands(client, "dumped", cluster.port)
+        command = Import(old.port, [node.port for node in cluster.members], old.directory)
+        try:
+            command.wait_for("Replicating from")
+            write_all_commands(client, "streamed", cluster.port)
+            command.cut_over("--pause", "1")
+        finally:
+            command.kill()
+        print(f"follow: Valkey under every write command: {compare('valkey', old.port, cluster.port)} keys are equal", flush=True)
+
+
 def has_joined(master: servers.Server) -> bool:
     with master.client() as client:
         return b"cluster_state:ok" in client.call("CLUSTER", "INFO") and bool(client.call("CLUSTER", "NODES").count(b"connected") == 3)
@@ -194,6 +234,9 @@ def run(options: argparse.Namespace, directory: str) -> None:
         follow_cluster(directory, alone)
     with running(Cluster.ringfort(directory)) as cluster:
         follow(directory, "redis 8", redis_8, cluster.members, options.seed)
+        with Client(cluster.port) as client:
+            client.pipeline([["FLUSHALL"], ["FUNCTION", "FLUSH"]])
+        follow_valkey(directory, cluster)
     if options.rate:
         measure(directory, options.rate)
     print("follow: every cluster held what its server had")

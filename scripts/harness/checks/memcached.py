@@ -44,7 +44,7 @@ def compare_facts(directory: str) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> None:
     install_clients()
-    from harness.workloads.memcached_clients import kill_leaders, try_clients, try_load, try_sasl
+    from harness.workloads.memcached_clients import kill_leaders, try_clients, try_load, try_operating, try_sasl
 
     compare_facts(directory)
     load_seconds, kills = (2, 1) if options.short else (10, 6)
@@ -61,6 +61,7 @@ def run(options: argparse.Namespace, directory: str) -> None:
             wait_for_port(port)
         try_clients("three nodes", ports[1], directory, options.seed + 1)
         try_load("three nodes", ports[2], load_seconds, directory)
+        try_operating(ports)
         kill_leaders(cluster, ports, kills, options.seed)
         try_sasl(cluster.members[1].port, ports[1])
     print("memcached: all well")

@@ -2,7 +2,9 @@
 
 After each command, the key that it names is compared as a whole. Idle times are left out. Each run has a new seed, unless --seed is given.
 
-Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names it.
+With --valkey, the commands and options that only Valkey 9.1 has get its replies.
+
+Both servers come from conda-forge through micromamba, unless REDIS8_SERVER and VALKEY_SERVER name them.
 """
 
 import argparse
@@ -12,10 +14,12 @@ from functools import partial
 
 from resp import Client, ReplyError
 
+from harness import tools
 from harness.cluster import Cluster, running
 from harness.errors import Failed
 from harness.flags import default_to_new_seed, positive
 from harness.waiting import wait_until
+from harness.workloads import valkey_commands
 from harness.workloads.newer_commands import ACCEPT_MORE_REPEATS, FAMILIES, Words, with_more_options
 
 SHORT_DEFAULTS = {"commands": 2000}
@@ -71,22 +75,23 @@ class Pair:
         at = next((at for at, pair in enumerate(zip(wanted, got, strict=False)) if pair[0] != pair[1]), min(len(wanted), len(got)))
         part = slice(max(0, at - 200), at + 200)
         behind = f" behind {after}" if after else ""
-        print(f"newer: {words}{behind}\n  Redis    {wanted[part]}\n  ringfort {got[part]}", flush=True)
+        print(f"newer: {words}{behind}\n  expected {wanted[part]}\n  ringfort {got[part]}", flush=True)
         if after:
             for client in (self.oracle, self.ours):
                 client.pipeline([["DEL", words[2] if words[0] == "XINFO" else words[1]]])
 
 
-def send_commands(pair: Pair, commands: int, seed: int) -> None:
+def send_commands(pair: Pair, commands: int, seed: int, is_valkey: bool) -> None:
     chance = random.Random(seed)
-    families = [family(chance) for family in FAMILIES]
+    families = [family(chance) for family in (valkey_commands.FAMILIES if is_valkey else FAMILIES)]
     last_calls: dict[str, Words] = {}
     for _ in range(commands):
         family = chance.choice(families)
         words = family.command()
         other = chance.choice([words, last_calls.get(words[0], words)])
         last_calls[words[0]] = words
-        repeats = chance.random() < 0.15
+        # Valkey and Redis refuse different repetitions.
+        repeats = not is_valkey and chance.random() < 0.15
         if repeats:
             words = with_more_options(chance, words, other)
         pair.compare(words, only_if_accepted=repeats and words[0] in ACCEPT_MORE_REPEATS)
@@ -101,15 +106,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     default_to_new_seed(parser)
     parser.add_argument("--commands", type=positive(int), default=20_000, help="(default %(default)s)")
     parser.add_argument("--nodes", type=positive(int), default=1, help="(default %(default)s)")
+    parser.add_argument("--valkey", action="store_true", help="compare Valkey's own commands and options with Valkey")
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
-    with running(Cluster.redis_8(directory)) as oracle, running(Cluster.ringfort(directory, options.nodes)) as ours:
+    peer = Cluster.redis(directory, tools.need_valkey(), name="valkey") if options.valkey else Cluster.redis_8(directory)
+    with running(peer) as oracle, running(Cluster.ringfort(directory, options.nodes)) as ours:
         wait_until("ringfort serves", partial(is_ready, ours.port), READY_SECONDS_MAX, pause_seconds=0.05)
         with Client(oracle.port) as redis, Client(ours.port) as ringfort:
             pair = Pair(redis, ringfort)
             pair.compare(["SET", "string{s}", "x"])
-            send_commands(pair, options.commands, options.seed)
+            send_commands(pair, options.commands, options.seed, options.valkey)
     if pair.differences:
         raise Failed(f"{pair.differences} differences")
     print(f"newer: {options.commands:,} commands of seed {options.seed}: no difference")

@@ -162,7 +162,7 @@ def contents(client: Client, databases: int = 16) -> Contents:
                 found[database, key] = (kind, whole(client, key, kind), ask(client, ["PEXPIRETIME", key]))
     ask(client, ["SELECT", "0"])
     libraries = ask(client, ["FUNCTION", "LIST"])
-    found[-1, b"libraries"] = [library[1] for library in libraries] if isinstance(libraries, list) else libraries
+    found[-1, b"libraries"] = sorted(library[1] for library in libraries) if isinstance(libraries, list) else libraries
     return found
 
 

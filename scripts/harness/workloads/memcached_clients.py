@@ -13,6 +13,7 @@ import memcache
 import pylibmc
 from pymemcache import serde
 from pymemcache.client.base import Client
+from pymemcache.client.ext.aws_ec_client import AWSElastiCacheHashClient
 from pymemcache.exceptions import MemcacheError
 
 from harness import tools
@@ -137,6 +138,25 @@ def check_exporter_fields(port: int) -> dict[str, int]:
         assert name in ("version", "libevent") or re.fullmatch(pattern, value), (name, value)
     outcomes = [f"{command}_{outcome}" for command in ("get", "delete", "incr", "decr", "cas", "touch") for outcome in ("hits", "misses")]
     return {name: int(general[name]) for name in [*outcomes, "cas_badval", "cmd_get", "cmd_set", "cmd_touch", "total_items"]}
+
+
+def try_operating(ports: list[int]) -> None:
+    """ElastiCache's discovery client finds all nodes, and memcached's tools list what it has stored."""
+    client = AWSElastiCacheHashClient(f"localhost:{ports[0]}", timeout=ANSWER_SECONDS, default_noreply=False)
+
+    def knows_all() -> bool:
+        client.reconfigure_nodes()
+        return len(client.clients) == len(ports)
+
+    wait_until("discovery has found all nodes", knows_all, ANSWER_SECONDS)
+    client.flush_all()
+    keys = sorted(f"listed:{number}" for number in range(500))
+    assert client.set_many(dict.fromkeys(keys, "value")) == []
+    for command, pattern in ((["/usr/share/memcached/scripts/memcached-tool", f"{HOST}:{ports[1]}", "dump"], r"^add (\S+) 0 0 5$"),
+                             (["memcdump", f"--servers={HOST}:{ports[2]}"], r"^(\S+)$")):
+        output = subprocess.run(command, capture_output=True, text=True, timeout=LOAD_SECONDS_MAX, check=True).stdout
+        assert sorted(re.findall(pattern, output, re.MULTILINE)) == keys, f"{command[0]}: {output[:200]}"
+    say("discovery finds three nodes, and memcached-tool and memcdump list all keys")
 
 
 def try_sasl(node_port: int, port: int) -> None:

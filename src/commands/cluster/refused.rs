@@ -20,7 +20,18 @@ pub fn slots(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply)
     refuse(session, host, call, hint)
 }
 
-/// MIGRATION and SYNCSLOTS.
+/// FLUSHSLOT.
+pub fn flush_slot(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    _: &mut Reply,
+) -> CommandResult {
+    let hint = "slots are not stored apart; list the keys with CLUSTERSCAN 0 SLOT, and UNLINK them";
+    refuse(session, host, call, hint)
+}
+
+/// MIGRATION, SYNCSLOTS and Valkey's slot migrations.
 pub fn migration(
     session: &mut Session,
     host: &dyn Host,

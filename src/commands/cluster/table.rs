@@ -1,9 +1,10 @@
-//! The table entries of CLUSTER, READONLY, READWRITE and ASKING.
+//! The table entries of CLUSTER, CLUSTERSCAN, READONLY, READWRITE and ASKING.
 
 use super::super::help::HELP;
 use super::refused;
+use super::scan::{on_one_group, ClusterScan};
 use super::slot_stats::slot_stats;
-use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Run};
+use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Run, Spread};
 
 const NODE: Arg = Arg::string("node-id");
 const SLOT: Arg = Arg::int("slot");
@@ -63,6 +64,27 @@ pub static COMMANDS: &[Command] = &[
         ..Command::CONTAINER
     },
     Command {
+        name: ClusterScan::NAME,
+        since: "9.1.0",
+        family: CommandFamily::Cluster,
+        complexity: "O(1) for a call, O(N) for all, N: keys",
+        summary: "Iterates over the keys of all nodes with a cursor.",
+        arity: Arity::AtLeast(2),
+        args: &[
+            Arg::string("cursor"),
+            Arg::pattern("pattern").after("MATCH").optional(),
+            Arg::int("count").after("COUNT").optional(),
+            Arg::string("type").after("TYPE").optional(),
+            SLOT.after("SLOT").optional(),
+        ],
+        acl: Acl::KEYSPACE,
+        flags: Flags::READONLY.and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+        run: Run::Read(on_one_group),
+        spread: Spread::Cursor,
+        tips: VARYING,
+        ..Command::BASE
+    },
+    Command {
         name: "READONLY",
         summary: "Allows replicas to answer the reads of this connection.",
         run: Run::Session(super::readonly),
@@ -99,6 +121,13 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Not supported: epochs are assigned automatically.",
         run: Run::Session(refused::epochs),
         tips: VARYING,
+        ..CHANGES
+    },
+    Command {
+        name: "CANCELSLOTMIGRATIONS",
+        since: "9.0.0",
+        summary: "Not supported: shards move between nodes automatically.",
+        run: Run::Session(refused::migration),
         ..CHANGES
     },
     Command {
@@ -149,6 +178,14 @@ const SUBCOMMANDS: &[Command] = &[
         ..CHANGES
     },
     Command {
+        name: "FLUSHSLOT",
+        since: "9.0.0",
+        summary: "Not supported: a slot cannot be emptied alone.",
+        arity: Arity::AtLeast(3),
+        run: Run::Session(refused::flush_slot),
+        ..CHANGES
+    },
+    Command {
         name: "FLUSHSLOTS",
         summary: "Not supported: slots are assigned automatically.",
         run: Run::Session(refused::slots),
@@ -171,6 +208,13 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Session(super::get_keys),
         tips: VARYING,
         ..SHOWS
+    },
+    Command {
+        name: "GETSLOTMIGRATIONS",
+        since: "9.0.0",
+        summary: "Not supported: shards move between nodes automatically.",
+        run: Run::Session(refused::migration),
+        ..CHANGES
     },
     Command {
         since: "5.0.0",
@@ -213,6 +257,14 @@ const SUBCOMMANDS: &[Command] = &[
         ],
         run: Run::Session(refused::meet),
         history: &[("4.0.0", "Accepts `cluster_bus_port`.")],
+        ..CHANGES
+    },
+    Command {
+        name: "MIGRATESLOTS",
+        since: "9.0.0",
+        summary: "Not supported: shards move between nodes automatically.",
+        arity: Arity::AtLeast(4),
+        run: Run::Session(refused::migration),
         ..CHANGES
     },
     Command {

@@ -4,8 +4,8 @@ use ringfort_protocol::Reply;
 
 use super::super::{Call, CommandError, CommandResult, Host, ReplyMode, Session};
 use super::client_filter::Filter;
-use super::client_line::{line, own_line};
-use crate::framework::host::Pause;
+use super::client_line::{line, own_report};
+use crate::framework::host::{ClientReport, Pause};
 use crate::framework::registry::subcommand_syntax;
 use ringfort_store::Timestamp;
 
@@ -104,11 +104,8 @@ pub(super) fn info(
 
 /// The calling connection's CLIENT LIST line, including the newline. `command` is the running command.
 pub fn own_info(session: &Session, host: &dyn Host, command: &'static str) -> String {
-    own_line(
-        host.client(session.id).unwrap_or_default(),
-        session,
-        command,
-    )
+    let known = host.client(session.id).unwrap_or_default();
+    line(&own_report(known, session, command))
 }
 
 pub(super) fn list(
@@ -117,20 +114,27 @@ pub(super) fn list(
     call: &Call,
     reply: &mut Reply,
 ) -> CommandResult {
-    let filter = Filter::parse_list(call)?;
-    let mut clients = host.clients();
-    clients.retain(|client| filter.lets_through(client));
+    let filter = Filter::parse(call, host)?;
+    let mut clients = matching(&filter, session, host, "client|list");
     clients.sort_by_key(|client| client.id);
-    let mut text = String::new();
-    for client in clients {
-        if client.id == session.id {
-            text.push_str(&own_line(client, session, "client|list"));
-        } else {
-            text.push_str(&line(&client));
-        }
-    }
+    let text: String = clients.iter().map(line).collect();
     reply.verbatim("txt", text.as_bytes());
     Ok(())
+}
+
+/// The connections that a filter selects. `command` is the running command.
+fn matching(
+    filter: &Filter,
+    session: &Session,
+    host: &dyn Host,
+    command: &'static str,
+) -> Vec<ClientReport> {
+    let current = |client: ClientReport| match client.id == session.id {
+        true => (!filter.skips_self()).then(|| own_report(client, session, command)),
+        false => Some(client),
+    };
+    let clients = host.clients().into_iter().filter_map(current);
+    clients.filter(|it| filter.lets_through(it)).collect()
 }
 
 pub(super) fn kill(
@@ -140,16 +144,12 @@ pub(super) fn kill(
     reply: &mut Reply,
 ) -> CommandResult {
     let one_by_address = call.len() == 3;
-    let filter = Filter::parse_kill(call, &host.users())?;
+    let filter = Filter::parse(call, host)?;
     let mut killed = 0;
-    for client in host
-        .clients()
-        .iter()
-        .filter(|client| filter.lets_through(client))
-    {
+    for client in matching(&filter, session, host, "client|kill") {
         if client.id != session.id {
             killed += i64::from(host.kill_client(client.id));
-        } else if !filter.skips_self() {
+        } else {
             session.close_after_reply = true;
             killed += 1;
         }
@@ -264,6 +264,33 @@ pub(super) fn no_touch(
     reply: &mut Reply,
 ) -> CommandResult {
     session.no_touch = on_off(call, 2)?;
+    reply.ok();
+    Ok(())
+}
+
+/// Unknown capabilities are ignored, as in Valkey. Every node takes writes, so no client is ever redirected.
+pub(super) fn capa(
+    session: &mut Session,
+    _: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    session.handles_redirects |= (2..call.len()).any(|at| call.is_word(at, "REDIRECT"));
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn import_source(
+    _: &mut Session,
+    _: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    if on_off(call, 2)? {
+        return Err(CommandError::new(
+            "ERR CLIENT IMPORT-SOURCE is not supported: there is no import mode; use ringfort import",
+        ));
+    }
     reply.ok();
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::login::resp_number;
 use super::tracking::{redirection, Mode};
 use crate::framework::host::ClientReport;
 
-/// The line of another connection, with its line feed.
+/// The line of a connection, with its line feed.
 pub fn line(client: &ClientReport) -> String {
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} \
@@ -53,9 +53,9 @@ pub fn info_of(client: &ClientReport) -> String {
     line(client).trim_end().into()
 }
 
-/// The line of the calling connection. It uses the session's state, which may be newer than the node's report.
-pub fn own_line(known: ClientReport, session: &Session, command: &'static str) -> String {
-    line(&ClientReport {
+/// The report of the calling connection. It uses the session's state, which may be newer than the node's report.
+pub fn own_report(known: ClientReport, session: &Session, command: &'static str) -> ClientReport {
+    ClientReport {
         id: session.id,
         address: session.address.clone(),
         local_address: session.local_address.clone(),
@@ -68,6 +68,7 @@ pub fn own_line(known: ClientReport, session: &Session, command: &'static str) -
         lib_version: session.lib_version.clone(),
         no_evict: session.no_evict,
         no_touch: session.no_touch,
+        handles_redirects: session.handles_redirects,
         readonly: session.is_readonly,
         queued: session.queue.as_ref().map(|queue| queue.len()),
         watched: session
@@ -78,11 +79,11 @@ pub fn own_line(known: ClientReport, session: &Session, command: &'static str) -
         tracking: session.tracking.clone(),
         idle_seconds: 0,
         ..known
-    })
+    }
 }
 
 /// The flag letters, in Redis' order.
-fn flags(client: &ClientReport) -> String {
+pub(super) fn flags(client: &ClientReport) -> String {
     let tracking = client.tracking.as_ref();
     let is_broadcast = tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast);
     let letters = [

@@ -1,7 +1,7 @@
 //! CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK with `admin-scope cluster`: every node runs the command on its own clients, and the replies are merged
 //! here. Asking the other nodes is the server's job.
 
-use ringfort_protocol::{OwnedArgs, Proto, Reply};
+use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
 use ringfort_settings::AdminScope;
 
 use super::super::{Call, CommandResult, Host, Pending, Session};
@@ -117,7 +117,11 @@ impl ClusterClientCall {
     fn names_one_client(&self) -> bool {
         let args = self.args.as_args();
         let is = |at, word: &[u8]| args.at(at).eq_ignore_ascii_case(word);
-        let has_id = || (2..args.len()).step_by(2).any(|at| is(at, b"ID"));
+        // Several ids may follow, which also shifts the names of the later filters.
+        let is_number = |at| parse_i64(args.at(at)).is_some();
+        let has_pairs =
+            || args.len().is_multiple_of(2) && !(2..args.len()).step_by(2).any(is_number);
+        let has_id = || has_pairs() && (2..args.len()).step_by(2).any(|at| is(at, b"ID"));
         is(1, b"UNBLOCK") || is(1, b"KILL") && (args.len() == 3 || has_id())
     }
 }
@@ -184,6 +188,8 @@ mod tests {
             ("CLIENT LIST", "$0\r\n\r\n", "$0\r\n\r\n"),
             ("CLIENT KILL USER id", zero, one),
             ("CLIENT KILL ID 7", zero, zero),
+            ("CLIENT KILL ID 7 8", zero, one),
+            ("CLIENT KILL ID 7 8 9", one, zero),
             ("CLIENT KILL h:1", NONE, NONE),
         ] {
             let reply = merged(line, own, [Some(other), None]);

@@ -1,7 +1,9 @@
 //! The entries of CLIENT and its subcommands.
 
 use super::super::help::HELP;
-use super::client::{get_name, id, info, no_evict, no_touch, reply_mode, set_info, set_name};
+use super::client::{
+    capa, get_name, id, import_source, info, no_evict, no_touch, reply_mode, set_info, set_name,
+};
 use super::client_scope::{kill, list, pause, unblock, unpause};
 use super::tracking::{caching, get_redir, tracking, tracking_info};
 use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Run};
@@ -77,6 +79,16 @@ pub const CLIENT: Command = Command {
             ..FOR_ALL
         },
         Command {
+            name: "CAPA",
+            since: "8.0.0",
+            summary: "Declares the capabilities of the client library.",
+            arity: Arity::AtLeast(3),
+            args: &[Arg::string("capability").multiple()],
+            flags: FOR_ALL.flags.and(Flags::ALLOW_BUSY),
+            run: Run::Session(capa),
+            ..FOR_ALL
+        },
+        Command {
             name: "GETNAME",
             since: "2.6.9",
             summary: "Returns the name of the connection.",
@@ -101,6 +113,15 @@ pub const CLIENT: Command = Command {
             since: "5.0.0",
             summary: "Returns the id of the connection.",
             run: Run::Session(id),
+            ..FOR_ALL
+        },
+        Command {
+            name: "IMPORT-SOURCE",
+            since: "8.1.0",
+            summary: "Not supported: there is no import mode.",
+            arity: Arity::Exact(3),
+            args: &[Arg::one_of("enabled", ON_OFF)],
+            run: Run::Session(import_source),
             ..FOR_ALL
         },
         Command {

@@ -146,7 +146,9 @@ pub fn hello(
             host.track(session);
         }
     }
-    reply.map(if session.is_sentinel { 6 } else { 7 });
+    let zone = &host.settings().startup().cluster.zone;
+    let zone = Some(zone).filter(|it| !it.is_empty() && !session.is_sentinel);
+    reply.map(6 + usize::from(!session.is_sentinel) + usize::from(zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -174,6 +176,10 @@ pub fn hello(
     });
     reply.bulk(b"modules");
     put_modules(reply);
+    if let Some(zone) = zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
     Ok(())
 }
 

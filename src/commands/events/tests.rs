@@ -83,6 +83,7 @@ const EVENTS: &[(&str, &str)] = &[
     ("RPUSH l2 a", "l2=new l2=rpush"),
     ("LMOVE l2 l3 LEFT RIGHT", "l3=new l3=rpush l2=lpop l2=del"),
     ("LMOVE l3 l3 LEFT RIGHT", "l3=rpush l3=lpop"),
+    ("LMOVEM l3 l3 LEFT RIGHT COUNT 2 OBO", "l3=rpush l3=lpop"),
     ("RPOPLPUSH l3 l3", "l3=lpush l3=rpop"),
     ("LMPOP 2 nol l3 LEFT", "l3=lpop l3=del"),
     ("RPUSH l4 a b", "l4=new l4=rpush"),

@@ -53,6 +53,12 @@ impl<'a> Call<'a> {
         self.semantics >= 9
     }
 
+    /// Whether every replica has the options of Valkey 9.1 and Redis 8.10.
+    #[inline]
+    pub fn has_semantics_11(&self) -> bool {
+        self.semantics >= 11
+    }
+
     #[inline]
     pub fn arg(&self, index: usize) -> &'a [u8] {
         self.args.at(index)

@@ -267,6 +267,8 @@ pub enum Pending {
     Search(u16, OwnedArgs),
     /// FLUSHALL or FLUSHDB of a database that has search indexes: drops them, then runs the command.
     FlushWithIndexes(u16, OwnedArgs),
+    /// memcached's `flush_all`: orders a flush at this Unix time in milliseconds. 0 cancels that order.
+    FlushAt(u64),
     /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
     Scripts(crate::scripting::ScriptTask),
 }
@@ -312,6 +314,8 @@ pub struct ClientReport {
     pub lib_version: Vec<u8>,
     pub no_evict: bool,
     pub no_touch: bool,
+    /// CLIENT CAPA redirect.
+    pub handles_redirects: bool,
     /// READONLY.
     pub readonly: bool,
     /// Whether it is an external replica.

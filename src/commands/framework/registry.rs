@@ -80,6 +80,7 @@ const SIGNALS: &[&str] = &[
     "GETDEL",
     "LINSERT",
     "LMOVE",
+    "LMOVEM",
     "LPUSH",
     "LPUSHX",
     "PUBLISH",

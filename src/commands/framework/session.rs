@@ -42,6 +42,8 @@ pub struct Session {
     pub local_address: String,
     pub no_evict: bool,
     pub no_touch: bool,
+    /// CLIENT CAPA redirect. Only the CAPA filter reads it.
+    pub handles_redirects: bool,
     /// The connection came in by the cluster port.
     pub is_cluster: bool,
     /// It came in by a cluster port at which the node is listed as a replica.
@@ -219,6 +221,7 @@ impl Session {
             local_address,
             no_evict: false,
             no_touch: false,
+            handles_redirects: false,
             is_cluster: false,
             is_on_replica_port: false,
             slot_map: KnownSlotMap::Connected(0),
@@ -329,6 +332,7 @@ impl Session {
         *self = Session {
             lib_name,
             lib_version,
+            handles_redirects: self.handles_redirects,
             is_cluster: self.is_cluster,
             is_on_replica_port: self.is_on_replica_port,
             slot_map: self.slot_map,

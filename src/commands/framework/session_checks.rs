@@ -121,6 +121,7 @@ impl Session {
             address: _,
             local_address: _,
             no_evict: _,
+            handles_redirects: _,
             is_tls: _,
             is_sentinel: _,
             is_on_replica_port: _,

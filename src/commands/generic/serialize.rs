@@ -6,7 +6,9 @@ use crate::large_work::expect_encoded;
 use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
-use ringfort_store::rdb::{dump as dump_value, restore as restore_value, RestoreError};
+use ringfort_store::rdb::{
+    dump as dump_value, restore as restore_value, restore_any, RestoreError,
+};
 use ringfort_store::{Deadline, Keyspace, Timestamp, Value};
 
 pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -31,7 +33,11 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
         ttl => ttl as u64,
     };
     expect_encoded(reply, call.arg(3).len())?;
-    let mut value = restore_value(call.arg(3), keyspace.limits(), is_old(call))
+    let value = match call.has_semantics_11() {
+        true => restore_any(call.arg(3), keyspace.limits()),
+        false => restore_value(call.arg(3), keyspace.limits(), is_old(call)),
+    };
+    let mut value = value
         // Older nodes cannot read this type, so fail as they do.
         .and_then(
             |value| match value.as_value_ref().semantics() <= call.semantics {
@@ -39,7 +45,13 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
                 false => Err(RestoreError::BadFormat),
             },
         )
-        .map_err(|error| CommandError::new(format!("ERR {error}")))?;
+        .map_err(|error| match error {
+            RestoreError::UnknownType { .. } => {
+                let key = String::from_utf8_lossy(&key[..key.len().min(128)]);
+                CommandError::new(format!("ERR {error} in key '{key}'"))
+            }
+            _ => CommandError::new(format!("ERR {error}")),
+        })?;
     if let (Value::Stream(stream), false) = (&mut value, call.has_semantics_8()) {
         stream.downgrade();
     }

@@ -7,6 +7,7 @@ use ringfort_store::{Deadline, Keyspace, ScoreBound, ScoreRange, Value, ZSet};
 
 use super::area::{Area, GeoShape};
 use super::places::{self, write_distance, write_position};
+use super::polygon::Polygon;
 use super::position::GeoPosition;
 use crate::events::{GENERIC, SORTED_SET};
 use crate::{Call, CommandError, CommandResult};
@@ -161,6 +162,15 @@ impl<'a> Query<'a> {
                 self.shape = Some(rectangle(call, at + 1)?);
                 taken = 4;
             }
+            () if sets("BYPOLYGON", 2, self.shape_option.or(self.middle_option))
+                && call.has_semantics_11() =>
+            {
+                let polygon = polygon(call, at + 1)?;
+                taken = 2 + 2 * polygon.vertices.len();
+                (self.shape_option, self.middle_option) = (Some("BYPOLYGON"), Some("BYPOLYGON"));
+                self.middle = Some(polygon.centroid());
+                self.shape = Some((GeoShape::Polygon(polygon), 1.0));
+            }
             () => return Err(CommandError::Syntax),
         }
         Ok(taken)
@@ -192,9 +202,9 @@ impl<'a> Query<'a> {
     }
 
     /// The area, and the ranks of the members that may be inside it.
-    fn candidates(&self, source: &ZSet) -> Option<(Area, Vec<Range<usize>>)> {
-        let (middle, (shape, unit_m)) = (self.middle?, self.shape?);
-        let area = Area::new(middle, shape, unit_m);
+    fn candidates(&self, source: &ZSet) -> Option<(Area<'_>, Vec<Range<usize>>)> {
+        let (middle, (shape, unit_m)) = (self.middle?, self.shape.as_ref()?);
+        let area = Area::new(middle, shape, *unit_m);
         let ranks = area.cells().into_iter().map(|cell| {
             let (min, max) = cell.scores();
             source.ranks_by_score(&ScoreRange {
@@ -215,7 +225,7 @@ impl<'a> Query<'a> {
         let Some((source, (area, cells))) = candidates else {
             return Ok(Vec::new());
         };
-        reply.expect(cells.iter().map(Range::len).sum())?;
+        reply.expect(cells.iter().map(Range::len).sum::<usize>() * area.cost())?;
         let most = self.count.unwrap_or(usize::MAX);
         let enough = if self.any { most } else { usize::MAX };
         let mut found = Vec::new();
@@ -246,8 +256,12 @@ impl<'a> Query<'a> {
         Ok(found)
     }
 
+    fn unit_m(&self) -> f64 {
+        self.shape.as_ref().map_or(1.0, |(_, unit_m)| *unit_m)
+    }
+
     fn write(&self, found: &[Found], reply: &mut Reply) {
-        let unit_m = self.shape.map_or(1.0, |(_, unit_m)| unit_m);
+        let unit_m = self.unit_m();
         let shown = [self.distances, self.scores, self.positions];
         let details = shown.into_iter().filter(|shows| *shows).count();
         reply.array(found.len());
@@ -285,10 +299,7 @@ impl<'a> Query<'a> {
             }
             return 0;
         }
-        let (limits, unit_m) = (
-            *keyspace.limits(),
-            self.shape.map_or(1.0, |(_, unit_m)| unit_m),
-        );
+        let (limits, unit_m) = (*keyspace.limits(), self.unit_m());
         let mut zset = ZSet::expecting(found.len(), 0, &limits);
         for one in found {
             let score = if distances {
@@ -339,6 +350,19 @@ fn rectangle(call: &Call, at: usize) -> Result<(GeoShape, f64), CommandError> {
         GeoShape::Box { width, height },
         places::unit_m(call.arg(at + 2))?,
     ))
+}
+
+/// `num-vertices longitude latitude [longitude latitude ...]`.
+fn polygon(call: &Call, at: usize) -> Result<Polygon, CommandError> {
+    let count = call.int_at_least(at, i64::MIN, "ERR invalid number of vertices")?;
+    if !(3..=(call.len() - at - 1) as i64 / 2).contains(&count) {
+        return Err(CommandError::new(
+            "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
+        ));
+    }
+    let vertices = (0..count as usize).map(|it| places::position(call, at + 1 + 2 * it));
+    let vertices = vertices.collect::<Result<_, _>>()?;
+    Ok(Polygon { vertices })
 }
 
 fn read(keyspace: &Keyspace, call: &Call, reply: &mut Reply, form: Form) -> CommandResult {

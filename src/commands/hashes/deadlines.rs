@@ -297,7 +297,16 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     let mut expiry = Expiry::new("hsetex", "KEEPTTL", now);
     // FXX: all fields must exist. FNX: none may exist.
     let mut wanted_there = None;
+    // XX: the key must exist. NX: it must not.
+    let mut wants_key = None;
     let pairs = SET.read(call, |at| {
+        if (call.is_word(at, "NX") || call.is_word(at, "XX")) && call.has_semantics_11() {
+            let wanted = call.is_word(at, "XX");
+            return match wants_key.replace(wanted) == Some(!wanted) {
+                true => Err(CommandError::Syntax),
+                false => Ok(Some(1)),
+            };
+        }
         if !call.is_word(at, "FNX") && !call.is_word(at, "FXX") {
             return expiry.read(call, at);
         }
@@ -312,8 +321,9 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     remove_due(keyspace, call, pairs.from(0).step_by(2))?;
     let there = keyspace.peek_as::<Hash>(key, call.now)?;
     let is_there = |field| there.is_some_and(|hash| hash.contains(field));
-    let may_set =
-        wanted_there.is_none_or(|wanted| pairs.from(0).step_by(2).all(|it| is_there(it) == wanted));
+    let may_set = wants_key.is_none_or(|wanted| there.is_some() == wanted)
+        && wanted_there
+            .is_none_or(|wanted| pairs.from(0).step_by(2).all(|it| is_there(it) == wanted));
     reply.int(i64::from(may_set));
     if !may_set {
         return Ok(());

@@ -161,6 +161,11 @@ pub static COMMANDS: &[Command] = &[
         args: &[
             Arg::key("key"),
             Arg::one_of(
+                "key-condition",
+                &[Arg::word("nx", "NX"), Arg::word("xx", "XX")],
+            )
+            .optional(),
+            Arg::one_of(
                 "condition",
                 &[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")],
             )

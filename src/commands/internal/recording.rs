@@ -202,6 +202,9 @@ pub(crate) fn run_recorded(
     });
     let has_one_key =
         is_local && (touched.iter()).all(|it| call.arg(it.at) == call.arg(touched[0].at));
+    let source_len = (command.command.per_group).map_or(0, |plan| {
+        plan.source_len(&call.args, databases.keyspace(call.database), call.now)
+    });
     databases.use_version(version);
     let result = run(databases);
     databases.use_version(0);
@@ -235,7 +238,8 @@ pub(crate) fn run_recorded(
             }
             (_, Some(plan), _) => {
                 let is_changed = |key: &[u8]| touched.iter().any(|it| call.arg(it.at) == key);
-                for (key, args) in plan.pieces(spec, &call.args, is_changed, (keyspace, call.now)) {
+                let (before, after) = ((is_changed, source_len), (&*keyspace, call.now));
+                for (key, args) in plan.pieces(spec, &call.args, before, after) {
                     push(database, key, Some((args, true)));
                 }
             }

@@ -14,6 +14,8 @@ pub enum PerGroupPlan {
     TakesFromFirst,
     /// Moves an element between lists. The keywords for the ends follow the keys; the default is tail to head.
     MovesElement,
+    /// LMOVEM: the same with several elements.
+    MovesElements,
     /// Moves a member between sets.
     MovesMember,
     /// JSON.MSET: each key gets its own paths and values.
@@ -24,12 +26,20 @@ pub enum PerGroupPlan {
 pub type Piece<'a> = (&'a [u8], OwnedArgs);
 
 impl PerGroupPlan {
+    /// The length of LMOVEM's source, from which the number of moved elements follows. 0 for other commands.
+    pub fn source_len(self, args: &Args, keyspace: &Keyspace, now: Timestamp) -> usize {
+        let source = (self == PerGroupPlan::MovesElements).then(|| args.at(1));
+        let list = source.and_then(|key| keyspace.peek_as::<List>(key, now).ok()?);
+        list.map_or(0, List::len)
+    }
+
     /// The per-key commands. `has_changed` says which keys the full command changed, and `after` holds its result.
+    /// `source_len` is from before it ran.
     pub fn pieces<'a>(
         self,
         command: &Command,
         args: &Args<'a>,
-        has_changed: impl Fn(&[u8]) -> bool,
+        (has_changed, source_len): (impl Fn(&[u8]) -> bool, usize),
         (after, now): (&Keyspace, Timestamp),
     ) -> Vec<Piece<'a>> {
         if self == PerGroupPlan::TakesFromFirst {
@@ -69,14 +79,22 @@ impl PerGroupPlan {
             }
             _ => {
                 let (from, to) = (end(args, 3, Side::Tail), end(args, 4, Side::Head));
-                let list = after.peek_as::<List>(destination, now).ok().flatten();
-                let moved = list.and_then(|list| list.peek(to));
-                let moved = moved.map_or_else(Vec::new, |element| element.to_vec());
                 let (pop, push) = (named(from, ["LPOP", "RPOP"]), named(to, ["LPUSH", "RPUSH"]));
-                [
-                    OwnedArgs::new([pop.as_bytes(), source]),
-                    OwnedArgs::new([push.as_bytes(), destination, &moved]),
-                ]
+                let [mut pop, mut push] = [(pop, source), (push, destination)]
+                    .map(|(name, key)| OwnedArgs::new([name.as_bytes(), key]));
+                let mut count = 1;
+                if self == PerGroupPlan::MovesElements {
+                    count = source_len - self.source_len(args, after, now);
+                    pop.extend([count.to_string()]);
+                }
+                if let Ok(Some(list)) = after.peek_as::<List>(destination, now) {
+                    let moved = match to {
+                        Side::Head => list.iter_back_from(count - 1),
+                        Side::Tail => list.iter_from(list.len() - count),
+                    };
+                    push.extend(moved.map(|element| element.to_vec()));
+                }
+                [pop, push]
             }
         };
         vec![(source, leaves), (destination, comes)]

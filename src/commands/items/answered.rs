@@ -11,6 +11,7 @@ use ringfort_protocol::replies::{Frame, ReplyReader};
 use super::asked::Calls;
 use super::binary;
 use super::counters::{ItemCounters, Operation};
+use super::listing::Listing;
 use super::read::{Whole, ITEM_HEAD_BYTES};
 use super::stats::{self, ItemNode};
 
@@ -37,6 +38,10 @@ pub enum ItemAnswer {
     Touch,
     Delete,
     Flush,
+    /// A page of a key listing, or its end.
+    ListedPage,
+    ListedItem,
+    Servers,
     Stats(StatsGroup),
     Login,
     Meta(MetaKind),
@@ -67,6 +72,7 @@ pub struct ItemAnswers {
     /// Keys for which a read has granted the client the recache lease. Reads change nothing, so the lease has yet to be
     /// recorded.
     won: Vec<Vec<u8>>,
+    pub(super) listing: Option<Box<Listing>>,
     /// A key of a multi-key request has failed, so the rest of its response is suppressed.
     has_failed: bool,
     /// The size to expect of a value; 0 if it does not matter.
@@ -104,22 +110,29 @@ impl ItemAnswers {
         });
     }
 
-    /// Whether [`ItemAnswers::note_won`] has something to do.
-    pub fn has_won(&self) -> bool {
-        !self.won.is_empty()
+    /// Whether [`ItemAnswers::follow_up`] has something to do.
+    pub fn has_follow_ups(&self) -> bool {
+        !self.won.is_empty() || self.listing.as_ref().is_some_and(|it| it.has_calls())
     }
 
-    /// Appends the calls that record the recache leases granted to the client.
-    pub fn note_won(&mut self, calls: &mut Vec<u8>) {
-        for key in std::mem::take(&mut self.won) {
-            Calls {
-                calls,
-                answers: self,
-                origin: Origin::default(),
-                item_bytes_max: None,
-            }
-            .win(&key);
-        }
+    /// Whether a key listing is in progress. Later requests must wait for its end.
+    pub fn is_listing(&self) -> bool {
+        self.listing.is_some()
+    }
+
+    /// Appends the calls that earlier replies require: they record recache leases, and continue a listing.
+    pub fn follow_up(&mut self, calls: &mut Vec<u8>) {
+        let (won, mut listing) = (std::mem::take(&mut self.won), self.listing.take());
+        let mut calls = Calls {
+            calls,
+            answers: self,
+            origin: Origin::default(),
+            semantics: 0,
+            item_bytes_max: 0,
+        };
+        won.iter().for_each(|key| calls.win(key));
+        listing.iter_mut().for_each(|it| it.ask(&mut calls));
+        self.listing = listing;
     }
 
     /// The bytes held for outstanding replies.
@@ -175,6 +188,14 @@ impl ItemAnswers {
                 (ItemAnswer::Stats(group), Frame::Bulk(info)) => {
                     write_stats(group, info, node, out)
                 }
+                (ItemAnswer::ListedPage, reply) => {
+                    let is_over = |it: &mut Box<Listing>| it.take_page(reply, &mut replies, out);
+                    self.listing.take_if(is_over);
+                }
+                (ItemAnswer::ListedItem, reply) => {
+                    (self.listing.iter_mut()).for_each(|it| it.take_item(text, reply, out));
+                }
+                (ItemAnswer::Servers, _) => line(out, (node.servers)().config().as_bytes()),
                 (ItemAnswer::Meta(kind), reply) => {
                     self.won.extend(write_meta(kind, text, &reply, out));
                 }
@@ -323,7 +344,7 @@ fn write_other(
 }
 
 /// Uses memcached's message where it has one, and ringfort's otherwise.
-fn write_error(error: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_error(error: &[u8], out: &mut Vec<u8>) {
     if error.starts_with(b"CLIENT_ERROR ") {
         return line(out, error);
     }

@@ -8,7 +8,8 @@ use ringfort_protocol::memcached::{
 
 use super::answered::{ItemAnswer, ItemAnswers, Origin};
 use super::counters::Operation;
-use super::EXTEND_SEMANTICS;
+use super::listing::Listing;
+use super::{EXTEND_SEMANTICS, LISTING_SEMANTICS};
 
 /// The maximum bytes of calls per batch, unless a single request needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
@@ -38,7 +39,6 @@ pub fn ask(
     calls: &mut Vec<u8>,
     answers: &mut ItemAnswers,
 ) -> Asked {
-    let item_bytes_max = (semantics >= EXTEND_SEMANTICS).then_some(parser.value_bytes_max);
     let mut consumed = 0;
     while consumed < input.len() {
         let (binary, request, bytes) = match parser.parse(&input[consumed..]) {
@@ -67,10 +67,12 @@ pub fn ask(
             calls,
             answers,
             origin,
-            item_bytes_max,
+            semantics,
+            item_bytes_max: parser.value_bytes_max,
         }
         .request(&request);
-        if !is_known && !calls.is_empty() || calls.len() >= CALLS_BYTES_MAX {
+        let must_wait = !is_known && !calls.is_empty() || answers.is_listing();
+        if must_wait || calls.len() >= CALLS_BYTES_MAX {
             let is_more = consumed < input.len();
             return Asked { consumed, is_more };
         }
@@ -85,17 +87,19 @@ pub(super) struct Calls<'a> {
     pub calls: &'a mut Vec<u8>,
     pub answers: &'a mut ItemAnswers,
     pub origin: Origin,
-    /// The limit for appends; `None` while some node cannot enforce it.
-    pub item_bytes_max: Option<usize>,
+    /// The version that all nodes support.
+    pub semantics: u16,
+    /// The limit for appends.
+    pub item_bytes_max: usize,
 }
 
 impl Calls<'_> {
     #[inline]
-    fn expect(&mut self, answer: ItemAnswer, text: &[u8], is_quiet: bool) {
+    pub fn expect(&mut self, answer: ItemAnswer, text: &[u8], is_quiet: bool) {
         self.answers.expect(self.origin, answer, text, is_quiet);
     }
 
-    fn call(&mut self, args: &[&[u8]]) {
+    pub fn call(&mut self, args: &[&[u8]]) {
         self.header(b'*', args.len());
         args.iter().for_each(|arg| self.arg(arg));
     }
@@ -181,9 +185,14 @@ impl Calls<'_> {
                 }
                 self.expect(ItemAnswer::Delete, b"", is_quiet);
             }
-            ItemRequest::Flush { is_quiet } => {
-                self.call(&[b"FLUSHDB"]);
-                self.expect(ItemAnswer::Flush, b"", is_quiet);
+            ItemRequest::Flush { exptime, is_quiet } => self.flush(exptime, is_quiet),
+            ItemRequest::List(form) => {
+                self.answers.listing = Some(Box::new(Listing::new(form)));
+                Listing::ask_for_page(b"0", self);
+            }
+            ItemRequest::Discover => {
+                self.call(&[b"PING"]);
+                self.expect(ItemAnswer::Servers, b"", false);
             }
             ItemRequest::Stats(group) => {
                 self.call(&[b"INFO"]);
@@ -228,6 +237,20 @@ impl Calls<'_> {
         }
     }
 
+    /// As in memcached, any flush replaces one that was ordered for later.
+    fn flush(&mut self, exptime: u32, is_quiet: bool) {
+        if exptime > 0 {
+            self.call(&[b"RF.FLUSHAT", exptime.to_string().as_bytes()]);
+            return self.expect(ItemAnswer::Flush, b"", is_quiet);
+        }
+        if self.semantics >= LISTING_SEMANTICS {
+            self.call(&[b"RF.FLUSHAT", b"0"]);
+            (self.answers).expect(Origin::default(), ItemAnswer::Text, b"", true);
+        }
+        self.call(&[b"FLUSHDB"]);
+        self.expect(ItemAnswer::Flush, b"", is_quiet);
+    }
+
     /// Records that a client was granted an item's recache lease.
     pub fn win(&mut self, key: &[u8]) {
         self.call(&[b"RF.GAT", key, b"-", b"-", b"-", b"-"]);
@@ -240,7 +263,7 @@ impl Calls<'_> {
         self.expect(ItemAnswer::Text, text.as_bytes(), is_quiet);
     }
 
-    fn quit(&mut self) {
+    pub fn quit(&mut self) {
         self.call(&[b"QUIT"]);
         self.expect(ItemAnswer::Text, b"", true);
     }
@@ -348,7 +371,8 @@ impl Calls<'_> {
     /// compare, and whether the new one is wanted.
     #[inline]
     fn write(&mut self, args: [&[u8]; 7]) {
-        let (name, bytes_max): (&[u8], _) = match (args[2], self.item_bytes_max) {
+        let bytes_max = (self.semantics >= EXTEND_SEMANTICS).then_some(self.item_bytes_max);
+        let (name, bytes_max): (&[u8], _) = match (args[2], bytes_max) {
             (b"append" | b"prepend", None) => (b"RF.JOIN", None),
             (b"append" | b"prepend", bytes_max) => (b"RF.EXTEND", bytes_max),
             _ => (b"RF.STORE", None),

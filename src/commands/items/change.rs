@@ -5,7 +5,7 @@ use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, IT
 
 use super::super::events::{GENERIC, STRING};
 use super::super::large_work::expect_change;
-use super::super::{Call, CommandError, CommandResult};
+use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::read::{cas_of, write_metadata, write_whole};
 
 /// Larger expiry values are Unix timestamps in seconds.
@@ -466,5 +466,16 @@ pub fn erase(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
         remove(keyspace, call);
     }
     reply.int(1);
+    Ok(())
+}
+
+/// RF.FLUSHAT exptime: the time is given like an item's expiration. 0 cancels the order.
+pub fn flush_at(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
+    let at_ms = match call.int(1)? {
+        ..=0 => 0,
+        seconds @ ..=SPAN_SECONDS_MAX => call.now.0 + seconds as u64 * 1000,
+        unix_seconds => (unix_seconds as u64).saturating_mul(1000),
+    };
+    session.pending = Some(Pending::FlushAt(at_ms));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The fields of memcached's `stats`, from INFO, the settings and the port's own counters.
 
-use ringfort_protocol::memcached::{StatsGroup, MEMCACHED_VERSION};
+use ringfort_protocol::memcached::{StatsGroup, ITEM_CLASS, MEMCACHED_VERSION};
 use ringfort_settings::{MaxmemoryPolicy, Settings};
 
 use super::counters::ItemCounters;
@@ -12,6 +12,24 @@ pub struct ItemNode<'a> {
     pub counters: &'a [ItemCounters],
     /// The worker of the connection.
     pub worker: usize,
+    pub servers: &'a dyn Fn() -> ItemServers,
+}
+
+/// The nodes that a discovery client may use.
+pub struct ItemServers {
+    /// It grows with every change of the list.
+    pub version: u64,
+    pub addresses: Vec<(String, u16)>,
+}
+
+impl ItemServers {
+    /// The response to `config get cluster`. Clients connect to either the name or the address, so both are the announced host.
+    pub(super) fn config(&self) -> String {
+        let nodes = self.addresses.iter();
+        let nodes = Vec::from_iter(nodes.map(|(host, port)| format!("{host}|{host}|{port}")));
+        let config = format!("{}\n{}\n", self.version, nodes.join(" "));
+        format!("CONFIG cluster 0 {}\r\n{config}\r\nEND", config.len())
+    }
 }
 
 /// Fields of `stats`, and the fields of INFO that they repeat.
@@ -46,7 +64,12 @@ pub(super) fn report(group: StatsGroup, info: &[u8], node: &ItemNode, emit: Emit
             emit("total_malloced", find(&info, "used_memory").unwrap_or("0"));
         }
         StatsGroup::Sizes => emit("sizes_status", "disabled"),
-        StatsGroup::Items | StatsGroup::Connections => {}
+        StatsGroup::Items => {
+            if let Some(count) = item_count(&info) {
+                emit(&format!("items:{ITEM_CLASS}:number"), count);
+            }
+        }
+        StatsGroup::Connections => {}
         StatsGroup::Reset => node.counters.iter().for_each(ItemCounters::reset),
     }
 }
@@ -73,8 +96,12 @@ fn general(info: &str, node: &ItemNode, emit: Emit) {
     emit("accepting_conns", "1");
     emit("listen_disabled_num", "0");
     emit("threads", &node.settings.startup().threads.to_string());
-    let keys = find(info, "db0").and_then(|line| line.strip_prefix("keys=")?.split(',').next());
-    emit("curr_items", keys.unwrap_or("0"));
+    emit("curr_items", item_count(info).unwrap_or("0"));
+}
+
+/// `None` if database 0 is empty.
+fn item_count(info: &str) -> Option<&str> {
+    find(info, "db0")?.strip_prefix("keys=")?.split(',').next()
 }
 
 fn settings(settings: &Settings, emit: Emit) {

@@ -14,6 +14,8 @@ pub enum ScriptTask {
     Share(Sha),
     /// SCRIPT EXISTS with these arguments: fetch the scripts that this node lacks.
     Exists(OwnedArgs),
+    /// SCRIPT SHOW of a script that this node lacks: fetch it.
+    Show(Sha),
     /// EVALSHA was queued in MULTI: fetch its script, and reply QUEUED.
     Queued(Sha),
     /// SCRIPT FLUSH.
@@ -57,6 +59,29 @@ pub fn write_existing(scripts: &Scripts, args: &Args, reply: &mut Reply) {
     reply.array(args.len() - 2);
     for sha in args.from(2).map(parse_sha) {
         reply.int(sha.is_some_and(|sha| scripts.contains(&sha)).into());
+    }
+}
+
+pub fn show(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    match parse_sha(call.arg(2)) {
+        Some(sha) if !host.scripts().contains(&sha) && host.shares_scripts() => {
+            session.pending = Some(Pending::Scripts(ScriptTask::Show(sha)));
+        }
+        _ => write_text(host.scripts(), call.arg(2), reply),
+    }
+    Ok(())
+}
+
+/// Writes the reply to SCRIPT SHOW from this node's cache.
+pub fn write_text(scripts: &Scripts, sha: &[u8], reply: &mut Reply) {
+    match scripts.get(sha) {
+        Some(text) => reply.bulk(&text),
+        None => reply.error("NOSCRIPT No matching script."),
     }
 }
 

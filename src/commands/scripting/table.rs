@@ -226,4 +226,14 @@ static SCRIPT: &[Command] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUBCOMMAND
     },
+    Command {
+        name: "SHOW",
+        since: "8.0.0",
+        summary: "Returns the text of a script in the script cache.",
+        arity: Arity::Exact(3),
+        args: &[Arg::string("sha1")],
+        semantics: 11,
+        run: Run::Session(script::show),
+        ..SUBCOMMAND
+    },
 ];

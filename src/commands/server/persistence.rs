@@ -12,6 +12,11 @@ pub fn save(session: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> Com
 }
 
 pub fn bgsave(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
+    if call.len() == 2 && call.is_word(1, "CANCEL") {
+        return Err(CommandError::new(
+            "ERR BGSAVE CANCEL is not supported: snapshots do not fork, and the log needs them to stay short",
+        ));
+    }
     if call.len() > 2 || call.len() == 2 && !call.is_word(1, "SCHEDULE") {
         return Err(CommandError::Syntax);
     }
@@ -44,7 +49,7 @@ pub fn shutdown(
     reply: &mut Reply,
 ) -> CommandResult {
     let mut wanted = Shutdown::default();
-    let mut abort = false;
+    let (mut abort, mut is_safe) = (false, false);
     for at in 1..call.len() {
         match () {
             () if call.is_word(at, "NOSAVE") && wanted.save != Some(true) => {
@@ -55,15 +60,18 @@ pub fn shutdown(
             }
             () if call.is_word(at, "NOW") => wanted.now = true,
             () if call.is_word(at, "FORCE") => wanted.force = true,
+            // Valkey's options for what a node does unless NOW is given.
+            () if call.is_word(at, "SAFE") || call.is_word(at, "FAILOVER") => is_safe = true,
             () if call.is_word(at, "ABORT") => abort = true,
             () => return Err(CommandError::Syntax),
         }
     }
     if !abort {
+        wanted.now &= !is_safe;
         session.pending = Some(Pending::Shutdown(wanted));
         return Ok(());
     }
-    if wanted != Shutdown::default() {
+    if wanted != Shutdown::default() || is_safe {
         return Err(CommandError::Syntax);
     }
     if !host.abort_shutdown() {

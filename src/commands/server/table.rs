@@ -132,6 +132,13 @@ pub static COMMANDS: &[Command] = &[
         ..CONTAINER
     },
     Command {
+        name: "COMMANDLOG",
+        since: "8.1.0",
+        summary: "Groups the command log commands.",
+        subcommands: COMMANDLOG,
+        ..CONTAINER
+    },
+    Command {
         name: "INFO",
         summary: "Shows the state of the server, section by section.",
         arity: Arity::AtLeast(1),
@@ -361,6 +368,42 @@ const MEMORY: &[Command] = &[
         run: Run::Read(memory::usage),
         tips: &[],
         ..OF_MEMORY
+    },
+];
+
+const LOG_TYPE: Arg = Arg::one_of(
+    "type",
+    &[
+        Arg::word("slow", "SLOW"),
+        Arg::word("large-request", "LARGE-REQUEST"),
+        Arg::word("large-reply", "LARGE-REPLY"),
+    ],
+);
+
+/// The subcommands of SLOWLOG, in the same order, with the type of log as their last argument.
+const COMMANDLOG: &[Command] = &[
+    Command {
+        since: "8.1.0",
+        arity: Arity::Exact(4),
+        args: &[Arg::int("count"), LOG_TYPE],
+        history: &[],
+        ..SLOWLOG[0]
+    },
+    Command {
+        since: "8.1.0",
+        ..SLOWLOG[1]
+    },
+    Command {
+        since: "8.1.0",
+        arity: Arity::Exact(3),
+        args: &[LOG_TYPE],
+        ..SLOWLOG[2]
+    },
+    Command {
+        since: "8.1.0",
+        arity: Arity::Exact(3),
+        args: &[LOG_TYPE],
+        ..SLOWLOG[3]
     },
 ];
 

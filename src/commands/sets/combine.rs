@@ -14,50 +14,62 @@ pub(super) fn sinter(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Com
 }
 
 pub(super) fn sintercard(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (sets, wanted) = counted_sets(keyspace, call, reply)?;
+    reply.int(intersection(&sets, wanted).len() as i64);
+    Ok(())
+}
+
+pub(super) fn sunioncard(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (sets, wanted) = counted_sets(keyspace, call, reply)?;
+    reply.int(union(&sets, keyspace.limits(), wanted).len() as i64);
+    Ok(())
+}
+
+pub(super) fn sdiffcard(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (sets, wanted) = counted_sets(keyspace, call, reply)?;
+    reply.int(difference(&sets, wanted).len() as i64);
+    Ok(())
+}
+
+/// Parses `numkeys key [key ...] [LIMIT limit]`, and returns the sets and the limit. SUNIONCARD's APPROX is ignored, because
+/// the exact count is within any error bound.
+fn counted_sets<'a>(
+    keyspace: &'a Keyspace,
+    call: &Call,
+    reply: &Reply,
+) -> Result<(Vec<Option<&'a Set>>, usize), CommandError> {
     let count = call.int_at_least(1, 1, "ERR numkeys should be greater than 0")? as usize;
     if count > call.len() - 2 {
         return Err(CommandError::new(
             "ERR Number of keys can't be greater than number of args",
         ));
     }
-    let mut limit = 0;
-    let mut at = 2 + count;
+    let (mut limit, mut at) = (0, 2 + count);
     while at < call.len() {
-        if !call.is_word(at, "LIMIT") || at + 1 == call.len() {
+        if call.is_word(at, "LIMIT") && at + 1 < call.len() {
+            at += 1;
+            limit = call.int_at_least(at, 0, "ERR LIMIT can't be negative")? as usize;
+        } else if !(call.is_word(at, "APPROX") && call.is_word(0, "SUNIONCARD")) {
             return Err(CommandError::Syntax);
         }
-        limit = call.int_at_least(at + 1, 0, "ERR LIMIT can't be negative")?;
-        at += 2;
+        at += 1;
     }
     let sets = sets_at(keyspace, call, 2..2 + count)?;
     reply.expect(members_in(&sets))?;
-    let wanted = if limit == 0 {
-        usize::MAX
-    } else {
-        limit as usize
-    };
-    reply.int(intersection(&sets, wanted).len() as i64);
-    Ok(())
+    Ok((sets, if limit == 0 { usize::MAX } else { limit }))
 }
 
 pub(super) fn sunion(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let sets = sets_at(keyspace, call, 1..call.len())?;
     reply.expect(members_in(&sets))?;
-    let mut seen = Set::from_members([]);
-    let mut union = Vec::new();
-    for member in sets.iter().flatten().flat_map(|set| set.iter()) {
-        if member.with_bytes(|bytes| seen.add(bytes, keyspace.limits())) {
-            union.push(member);
-        }
-    }
-    write_members(reply, &union);
+    write_members(reply, &union(&sets, keyspace.limits(), usize::MAX));
     Ok(())
 }
 
 pub(super) fn sdiff(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let sets = sets_at(keyspace, call, 1..call.len())?;
     reply.expect(members_in(&sets))?;
-    write_members(reply, &difference(&sets));
+    write_members(reply, &difference(&sets, usize::MAX));
     Ok(())
 }
 
@@ -87,7 +99,7 @@ pub(super) fn sunionstore(
 pub(super) fn sdiffstore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let sets = sets_at(keyspace, call, 2..call.len())?;
     reply.expect(members_in(&sets))?;
-    let result = collected(keyspace.limits(), difference(&sets));
+    let result = collected(keyspace.limits(), difference(&sets, usize::MAX));
     store(keyspace, call, reply, result)
 }
 
@@ -123,8 +135,18 @@ fn intersection<'a>(sets: &[Option<&'a Set>], wanted: usize) -> Vec<Element<'a>>
         .collect()
 }
 
-/// The members of the first set that no other has.
-fn difference<'a>(sets: &[Option<&'a Set>]) -> Vec<Element<'a>> {
+/// The members that any set has, at most `wanted`.
+fn union<'a>(sets: &[Option<&'a Set>], limits: &Limits, wanted: usize) -> Vec<Element<'a>> {
+    let mut seen = Set::from_members([]);
+    let members = sets.iter().flatten().flat_map(|set| set.iter());
+    members
+        .filter(|member| member.with_bytes(|bytes| seen.add(bytes, limits)))
+        .take(wanted)
+        .collect()
+}
+
+/// The members of the first set that no other has, at most `wanted`.
+fn difference<'a>(sets: &[Option<&'a Set>], wanted: usize) -> Vec<Element<'a>> {
     let Some((&Some(first), others)) = sets.split_first() else {
         return Vec::new();
     };
@@ -134,6 +156,7 @@ fn difference<'a>(sets: &[Option<&'a Set>]) -> Vec<Element<'a>> {
     first
         .iter()
         .filter(|&member| !others.iter().any(|set| set.has(member)))
+        .take(wanted)
         .collect()
 }
 

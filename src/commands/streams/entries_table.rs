@@ -210,6 +210,7 @@ pub static COMMANDS: &[Command] = &[
         keys: &[streams(1, KeyFlags::RO_ACCESS)],
         args: &[
             Arg::int("count").after("COUNT").optional(),
+            Arg::int("maxcount").after("MAXCOUNT").optional(),
             Arg::int("milliseconds").after("BLOCK").optional(),
             STREAMS,
         ],

@@ -19,6 +19,8 @@ pub(super) struct StreamsRequest<'a> {
     /// The group, and the consumer that reads for it.
     pub group: Option<(&'a [u8], &'a [u8])>,
     count: usize,
+    /// MAXCOUNT: the most entries of all streams together.
+    total_max: usize,
     pub no_ack: bool,
     /// CLAIM: pending entries that have been idle for this long come before new ones.
     pub claim_idle_ms: Option<u64>,
@@ -33,6 +35,7 @@ impl<'a> StreamsRequest<'a> {
             call: *call,
             group: None,
             count: usize::MAX,
+            total_max: usize::MAX,
             no_ack: false,
             claim_idle_ms: None,
             first: 0,
@@ -55,6 +58,9 @@ impl<'a> StreamsRequest<'a> {
                     .ok()
                     .filter(|count| *count > 0)
                     .unwrap_or(usize::MAX);
+                at += 1;
+            } else if more > 0 && is_total_limit(call, at) {
+                request.total_max = total_max(call, at, for_group)?;
                 at += 1;
             } else if more > 0 && call.is_word(at, "CLAIM") && call.has_semantics_8() {
                 if !for_group {
@@ -88,6 +94,11 @@ impl<'a> StreamsRequest<'a> {
         if request.first == 0 {
             return Err(CommandError::Syntax);
         }
+        if request.count != usize::MAX && request.total_max < request.count {
+            return Err(CommandError::new(
+                "ERR MAXCOUNT must be greater than or equal to COUNT",
+            ));
+        }
         match for_group && request.group.is_none() {
             true => Err(CommandError::new("ERR Missing GROUP option for XREADGROUP")),
             false => Ok(request),
@@ -105,6 +116,24 @@ impl<'a> StreamsRequest<'a> {
         let (call, first, streams) = (self.call, self.first, self.streams);
         (first..first + streams).map(move |at| (call.arg(at), call.arg(at + streams)))
     }
+}
+
+fn is_total_limit(call: &Call, at: usize) -> bool {
+    (call.is_word(at, "MAXCOUNT") || call.is_word(at, "MAXSIZE")) && call.has_semantics_11()
+}
+
+/// Streams on different groups are read in parallel, and the reply is cut afterwards. That would lose entries that
+/// XREADGROUP has delivered. MAXSIZE depends on how Redis buffers a reply.
+fn total_max(call: &Call, at: usize, for_group: bool) -> Result<usize, CommandError> {
+    let refusal = match (call.is_word(at, "MAXSIZE"), for_group) {
+        (true, _) => "ERR MAXSIZE is not supported: limit the number of entries with COUNT",
+        (_, true) => "ERR MAXCOUNT is not supported in XREADGROUP: use COUNT",
+        _ => {
+            let wrong = "ERR MAXCOUNT must be a positive integer";
+            return Ok(call.int_at_least(at + 1, 1, wrong)? as usize);
+        }
+    };
+    Err(CommandError::new(refusal))
 }
 
 fn claim_idle_ms(call: &Call, at: usize) -> Result<u64, CommandError> {
@@ -173,7 +202,7 @@ fn begin_stream(key: &[u8], reply: &mut Reply) {
     reply.bulk(key);
 }
 
-pub(super) fn xread(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+pub(super) fn xread<'a>(keyspace: &'a Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let request = StreamsRequest::parse(call, false)?;
     let mut found: Vec<(&[u8], &Stream, StreamId)> = Vec::new();
     for (key, id) in request.streams() {
@@ -187,15 +216,25 @@ pub(super) fn xread(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Comm
         reply.null_array();
         return Ok(());
     }
-    let entries = found
-        .iter()
-        .map(|(_, stream, _)| stream.len().min(request.count));
+    let count = request.count.min(request.total_max);
+    let entries = found.iter().map(|(_, stream, _)| stream.len().min(count));
     reply.expect(entries.sum())?;
+    let entries = |stream: &'a Stream, behind: StreamId| {
+        stream.entries_from(behind.next().unwrap_or(StreamId::MAX))
+    };
+    let mut left = request.total_max;
+    if left < usize::MAX {
+        let mut unused = left;
+        found.retain(|&(_, stream, behind)| {
+            let is_read = unused > 0;
+            unused -= entries(stream, behind).take(count.min(unused)).count();
+            is_read
+        });
+    }
     begin(found.len(), reply);
     for (key, stream, behind) in found {
         begin_stream(key, reply);
-        let entries = stream.entries_from(behind.next().unwrap_or(StreamId::MAX));
-        write_entries(entries.take(request.count), reply);
+        left -= write_entries(entries(stream, behind).take(count.min(left)), reply);
     }
     Ok(())
 }

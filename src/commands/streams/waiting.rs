@@ -51,6 +51,7 @@ struct Words<'a> {
     /// The argument index of BLOCK's timeout.
     block_at: Option<usize>,
     claim_idle_ms: Option<u64>,
+    total_max: Option<usize>,
     keys: Vec<&'a [u8]>,
     ids: Vec<&'a [u8]>,
 }
@@ -62,6 +63,7 @@ impl<'a> Words<'a> {
             group: None,
             block_at: None,
             claim_idle_ms: None,
+            total_max: None,
             keys: Vec::new(),
             ids: Vec::new(),
         };
@@ -75,7 +77,7 @@ impl<'a> Words<'a> {
                     (words.keys, words.ids) = (keys.to_vec(), ids.to_vec());
                     return words;
                 }
-                () if is(b"COUNT") || is(b"BLOCK") || is(b"CLAIM") => 2,
+                () if is(b"COUNT") || is(b"BLOCK") || is(b"CLAIM") || is(b"MAXCOUNT") => 2,
                 () if is(b"GROUP") => 3,
                 () => 1,
             };
@@ -87,6 +89,8 @@ impl<'a> Words<'a> {
                 words.group = args.get(at + 1);
             } else if is(b"CLAIM") {
                 words.claim_idle_ms = args.get(at + 1).and_then(parse_i64).map(|ms| ms as u64);
+            } else if is(b"MAXCOUNT") {
+                words.total_max = args.get(at + 1).and_then(parse_i64).map(|it| it as usize);
             }
             at += len;
         }
@@ -114,6 +118,11 @@ pub fn split_by_stream(args: &Args) -> Vec<OwnedArgs> {
         OwnedArgs::new(head.chain([&b"STREAMS"[..], key, id]))
     });
     parts.collect()
+}
+
+/// The value of MAXCOUNT, to which the joined replies of [`split_by_stream`] must be cut.
+pub fn total_max(args: &Args) -> Option<usize> {
+    Words::of(args).total_max
 }
 
 /// The internal command that blocks until one of these keys has new entries for the call.

@@ -381,6 +381,7 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("cursor"),
             Arg::pattern("pattern").after("MATCH").optional(),
             Arg::int("count").after("COUNT").optional(),
+            Arg::word("noscores", "NOSCORES").optional(),
         ],
         acl: Acl::SORTEDSET,
         flags: Flags::READONLY,

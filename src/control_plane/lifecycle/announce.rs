@@ -1,4 +1,4 @@
-//! Publishes this node's attributes to the cluster: its TLS, replica and Sentinel ports, the expiry of
+//! Publishes this node's attributes to the cluster: its TLS, replica, memcached and Sentinel ports, the expiry of
 //! its certificates, and a hash of its `requirepass`.
 
 use std::sync::Arc;
@@ -65,16 +65,29 @@ fn changed_numbers(shared: &Shared, topology: &Topology) -> Vec<Named> {
             peer_certificate.map_or(0, |certificate| certificate.check_expiry(now)),
         ),
     ];
-    let ports = shared.settings.startup().cluster.announced_replica_ports;
-    let replica_ports = NodeAttribute::REPLICA_PORTS
-        .into_iter()
-        .zip(ports.map(i64::from));
-    let replica_ports =
-        replica_ports.filter(|_| Capability::REPLICA_PORTS.is_in(topology.semantics));
+    let startup = shared.settings.startup();
+    let ports = |attributes: [NodeAttribute; 2], ports: [u16; 2], capability: Capability| {
+        let pairs = attributes.into_iter().zip(ports.map(i64::from));
+        pairs.filter(move |_| capability.is_in(topology.semantics))
+    };
+    let replica_ports = ports(
+        NodeAttribute::REPLICA_PORTS,
+        startup.cluster.announced_replica_ports,
+        Capability::REPLICA_PORTS,
+    );
+    let memcached_ports = ports(
+        NodeAttribute::MEMCACHED_PORTS,
+        [startup.memcached_port, startup.tls.memcached_port],
+        Capability::MEMCACHED_PORTS,
+    );
     let me = shared.node_id();
     let is_new =
         |(attribute, value): &(NodeAttribute, i64)| attribute.number_by(topology, me) != *value;
-    let new = all.into_iter().chain(replica_ports).filter(is_new);
+    let new = all
+        .into_iter()
+        .chain(replica_ports)
+        .chain(memcached_ports)
+        .filter(is_new);
     new.map(|(attribute, value)| attribute.named(me, value))
         .collect()
 }

@@ -1,7 +1,7 @@
 //! SCRIPT LOAD, EXISTS, FLUSH and KILL in a cluster, and EVALSHA in MULTI.
 
 use ringfort_node::api::OperatorRequest;
-use ringfort_node::scripting::sharing::{parse_sha, write_existing, ScriptTask};
+use ringfort_node::scripting::sharing::{parse_sha, write_existing, write_text, ScriptTask};
 use ringfort_node::Shared;
 use ringfort_protocol::{Proto, Reply};
 
@@ -22,6 +22,11 @@ pub async fn run(shared: &Shared, task: ScriptTask) -> Vec<u8> {
             fetch(shared, args.from(2).filter_map(parse_sha)).await;
             let mut reply = Reply::new(&mut out, Proto::Resp2);
             write_existing(&shared.scripts, &args, &mut reply);
+        }
+        ScriptTask::Show(sha) => {
+            fetch(shared, std::iter::once(sha)).await;
+            let mut reply = Reply::new(&mut out, Proto::Resp2);
+            write_text(&shared.scripts, &sha, &mut reply);
         }
         ScriptTask::Queued(sha) => {
             fetch(shared, std::iter::once(sha)).await;

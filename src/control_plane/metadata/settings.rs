@@ -1,13 +1,13 @@
-//! CONFIG SET and CLIENT commands that cover the whole cluster, for a client of this node.
+//! CONFIG SET, delayed flushes and CLIENT commands that cover the whole cluster, for a client of this node.
 
 use tokio::sync::oneshot;
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::capability::Capability;
+use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::shared_settings::{new_password, not_yet};
 use ringfort_node::ClusterClientCall;
-use ringfort_node::Local;
-use ringfort_node::NodeHandle;
+use ringfort_node::{Local, NodeHandle, Shared};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::{find, Named};
 
@@ -44,6 +44,15 @@ pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u
     local.worker.lock().change_settings(&args, &shared, done);
     local.want_turn();
     results.await.unwrap_or(reply)
+}
+
+/// Stores the time of a delayed flush, and returns the reply. 0 cancels a flush that is pending.
+pub async fn order_flush(shared: &Shared, at_ms: u64) -> Vec<u8> {
+    if at_ms == 0 && delayed_flush::pending(&shared.topology.current()).is_none() {
+        return b"+OK\r\n".to_vec();
+    }
+    let set = vec![delayed_flush::order(at_ms)];
+    submit(shared, OperatorRequest::Settings { set }, "the orders").await
 }
 
 /// Sends a CLIENT command that has run here to the other nodes, and merges the replies.

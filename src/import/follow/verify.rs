@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use ringfort_store::rdb::{decode_value, value_in_dump, Decoding};
+use ringfort_store::rdb::restore_any;
 use ringfort_store::{Limits, StreamId, Value, ValueRef};
 
 use super::catch_up::SourceState;
@@ -168,8 +168,7 @@ fn read_sample(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, Stri
         Ok(_) => None,
         Err(error) => return Err(error.to_string()),
     };
-    let value = value_in_dump(&payload);
-    let value = decode_value(value, Decoding::Natural(&Limits::default()));
+    let value = restore_any(&payload, &Limits::default());
     Ok(value.ok().map(|value| Sample {
         kind: value.as_value_ref().type_name(),
         parts: parts(&value),

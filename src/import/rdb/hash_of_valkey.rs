@@ -3,14 +3,11 @@
 
 use std::io::Read;
 
-use ringfort_store::rdb::kind;
+use ringfort_store::rdb::{expiry_of_valkey, kind};
 
 use super::shape::{length, text, ValueBytes};
 use super::RdbProblem;
 use crate::source::ByteSource;
-
-/// The type byte in Valkey's files. Redis uses it for a different type.
-pub const KIND: u8 = 22;
 
 /// Appends the whole hash. Returns true if it has no fields.
 pub fn read<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<bool, RdbProblem> {
@@ -24,14 +21,8 @@ pub fn read<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<b
         scratch.clear();
         text(from, &mut scratch)?;
         text(from, &mut scratch)?;
-        let deadline_ms = i64::from_le_bytes(from.array()?);
-        // 0 means no expiry, so an expiry time of 0 becomes 1.
-        let deadline_ms = if deadline_ms < 0 {
-            0
-        } else {
-            deadline_ms.max(1)
-        };
-        out.put_count(out.len()..out.len(), deadline_ms as u64);
+        let deadline_ms = expiry_of_valkey(i64::from_le_bytes(from.array()?));
+        out.put_count(out.len()..out.len(), deadline_ms);
         match scratch.get() {
             Some(field) => out.extend(field),
             None => out.give_up(),

@@ -290,7 +290,7 @@ fn hashes_of_valkey_9_keep_the_deadlines_of_their_fields() {
     let error = read(&sealed(b"REDIS0012", &body[8..])[..]).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "damaged or unknown at byte 9: the key 'h' has a value of type 22, which neither Redis 8.8 nor Valkey 9.1 writes"
+        "damaged or unknown at byte 9: the key 'h' has a value of type 22, which neither Redis 8.10 nor Valkey 9.1 writes"
     );
 }
 
@@ -404,5 +404,24 @@ proptest! {
     #[test]
     fn bytes_of_no_meaning_are_errors(body in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(read(&[b"REDIS0012", &body[..]].concat()[..]).is_err());
+    }
+}
+
+#[test]
+fn template_hashes_of_redis_8_10_become_ordinary_ones() {
+    let mut values = ringfort_store::listpack::Listpack::new();
+    (["7", "x", "42"].iter()).for_each(|it| values.push_back(it.as_bytes()));
+    let values = values.as_bytes();
+    let template: &[u8] = b"\xF2\x07\x02\x01n\x03age";
+    let packed = [b"\x1E\x01p", &[values.len() as u8][..], values].concat();
+    let array: &[u8] = b"\x20\x01a\x07\x01y\xC0\x05";
+    let read = |parts: &[&[u8]]| read(&sealed(b"REDIS0015", &parts.concat())[..]);
+    assert_eq!(
+        read(&[template, &packed, array]).unwrap(),
+        ["0:p {n=x age=42}", "0:a {n=y age=5}"]
+    );
+    for damaged in [&[&packed[..]][..], &[array], &[template, template]] {
+        let problem = read(damaged).unwrap_err().problem;
+        assert!(matches!(problem, RdbProblem::Template), "{problem}");
     }
 }

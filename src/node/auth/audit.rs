@@ -64,6 +64,19 @@ pub fn commanded(actor: Actor, command: &Registered, args: &Args) {
     }
 }
 
+/// A memcached client has ordered a flush for this Unix time.
+pub fn flush_ordered(actor: Actor, at_ms: u64) {
+    let (user, from, command) = (actor.name(), actor.from, "flush_all");
+    tracing::info!(
+        audit = "data",
+        user,
+        from,
+        command,
+        at_ms,
+        "a flush was scheduled"
+    );
+}
+
 pub(crate) fn script_flushed(flush: &ScriptFlush, has_backup_log: bool) {
     let actor = Actor {
         user: &flush.user,

@@ -269,6 +269,7 @@ impl Client {
             lib_version: session.lib_version,
             no_evict: session.no_evict,
             no_touch: session.no_touch,
+            handles_redirects: session.handles_redirects,
             readonly: session.is_readonly,
             is_external_replica: session.replconf.is_some_and(|replconf| replconf.follows),
             subscribed: session.subscribed,

@@ -252,7 +252,7 @@ impl UnappliedKeys {
 
 /// Whether a write of several keys changes only the keys among its arguments, whatever its options.
 fn names_its_keys(spread: Spread, name: &str) -> bool {
-    const FIXED_KEYS: [&str; 19] = [
+    const FIXED_KEYS: [&str; 20] = [
         "RF.EVICT",
         "RENAME",
         "RENAMENX",
@@ -260,6 +260,7 @@ fn names_its_keys(spread: Spread, name: &str) -> bool {
         "MSETNX",
         "SMOVE",
         "LMOVE",
+        "LMOVEM",
         "BLMOVE",
         "RPOPLPUSH",
         "BRPOPLPUSH",

@@ -5,7 +5,10 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 use ringfort_commands::acl::password::is_hash;
+use ringfort_commands::items::ItemServers;
 use ringfort_settings::{Named, SentinelPorts};
+
+use crate::state::NodeState;
 
 /// The value of [`NodeAttribute::Password`] on a node without a password; otherwise it is a hash.
 pub(crate) const NO_PASSWORD: &str = "none";
@@ -29,13 +32,18 @@ pub enum NodeAttribute {
     ReplicaPort,
     /// The same with TLS.
     TlsReplicaPort,
+    /// The port for memcached clients, or 0. Requires `Capability::MEMCACHED_PORTS`.
+    MemcachedPort,
+    /// The same with TLS.
+    TlsMemcachedPort,
 }
 
 impl NodeAttribute {
     /// Without and with TLS.
     pub const REPLICA_PORTS: [Self; 2] = [Self::ReplicaPort, Self::TlsReplicaPort];
+    pub const MEMCACHED_PORTS: [Self; 2] = [Self::MemcachedPort, Self::TlsMemcachedPort];
 
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::TlsPort,
         Self::CertificateEnd,
         Self::PeerCertificateEnd,
@@ -43,6 +51,8 @@ impl NodeAttribute {
         Self::SentinelPorts,
         Self::ReplicaPort,
         Self::TlsReplicaPort,
+        Self::MemcachedPort,
+        Self::TlsMemcachedPort,
     ];
 
     /// The settings key is this prefix and the node's ID.
@@ -55,14 +65,18 @@ impl NodeAttribute {
             Self::SentinelPorts => "ringfort.sentinel-ports.",
             Self::ReplicaPort => "ringfort.cluster-replica-port.",
             Self::TlsReplicaPort => "ringfort.tls-cluster-replica-port.",
+            Self::MemcachedPort => "ringfort.memcached-port.",
+            Self::TlsMemcachedPort => "ringfort.tls-memcached-port.",
         }
     }
 
     pub(crate) fn accepts(self, value: &str) -> bool {
         match self {
-            Self::TlsPort | Self::ReplicaPort | Self::TlsReplicaPort => {
-                value.parse::<u16>().is_ok()
-            }
+            Self::TlsPort
+            | Self::ReplicaPort
+            | Self::TlsReplicaPort
+            | Self::MemcachedPort
+            | Self::TlsMemcachedPort => value.parse::<u16>().is_ok(),
             Self::CertificateEnd | Self::PeerCertificateEnd => value.parse::<i64>().is_ok(),
             Self::SentinelPorts => SentinelPorts::from_text(value).is_some(),
             Self::Password => {
@@ -87,6 +101,23 @@ impl NodeAttribute {
     pub fn number_by(self, topology: &Topology, node: NodeId) -> i64 {
         let value = self.by(topology, node);
         value.and_then(|it| it.parse().ok()).unwrap_or_default()
+    }
+}
+
+/// The nodes that serve memcached clients with or without TLS. The local node is listed even before it has published its port.
+pub fn memcached_servers(shared: &NodeState, is_tls: bool) -> ItemServers {
+    let (topology, startup) = (shared.topology.current(), shared.settings.startup());
+    let own_port = [startup.memcached_port, startup.tls.memcached_port][usize::from(is_tls)];
+    let attribute = NodeAttribute::MEMCACHED_PORTS[usize::from(is_tls)];
+    let port = |node| match node == shared.node_id() {
+        true => own_port,
+        false => attribute.number_by(&topology, node) as u16,
+    };
+    let nodes = topology.nodes.values();
+    let addresses = nodes.map(|node| (node.host.clone(), port(node.id)));
+    ItemServers {
+        version: topology.epoch.0,
+        addresses: addresses.filter(|(_, port)| *port > 0).collect(),
     }
 }
 

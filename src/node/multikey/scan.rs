@@ -7,9 +7,11 @@
 
 pub(crate) mod rounds;
 
+use std::fmt::Display;
+
 use ringfort_cluster::{wide, GroupId};
 use ringfort_commands::scan::{parse_cursor, ScanOptions, COUNT_MAX};
-use ringfort_commands::CommandError;
+use ringfort_commands::{Call, CommandError};
 use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
@@ -78,7 +80,7 @@ struct Scan {
 
 /// Scans one run, for a waiter on any node.
 pub(crate) fn run_for(host: &mut impl MultiKeyHost, invocation: &Invocation, target: ReplyTo) {
-    let (cursor, wanted) = match parse_arguments(host.cx(), invocation) {
+    let (cursor, wanted) = match parse_arguments(&invocation.call(host.cx().now())) {
         Ok(arguments) => arguments,
         Err(error) => return host.cx_mut().complete_error(target, error.text()),
     };
@@ -97,9 +99,9 @@ pub(crate) fn run_for(host: &mut impl MultiKeyHost, invocation: &Invocation, tar
 }
 
 /// Returns the cursor and COUNT.
-fn parse_arguments(cx: &Context, invocation: &Invocation) -> Result<(u64, usize), CommandError> {
-    let cursor = parse_cursor(invocation.args.at(1))?;
-    let options = ScanOptions::parse(&invocation.call(cx.now()), 2, true)?;
+fn parse_arguments(call: &Call) -> Result<(u64, usize), CommandError> {
+    let cursor = parse_cursor(call.arg(1))?;
+    let options = ScanOptions::parse(call, 2, true)?;
     Ok((cursor, options.count_asked))
 }
 
@@ -208,7 +210,7 @@ impl Scan {
 type Page<'a> = (u64, &'a [u8], usize);
 
 /// Logs the command if it was slow, and answers it.
-fn finish(cx: &mut Context, request: &Forwarded, page: Page, took_ns: u64) {
+fn finish(cx: &mut Context, request: &Forwarded, page: (impl Display, &[u8], usize), took_ns: u64) {
     let (args, target, mut out) = (request.args.as_args(), request.target, Vec::new());
     cx.io
         .note_duration(request.command, &args, took_ns, &target);

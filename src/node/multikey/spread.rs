@@ -74,7 +74,8 @@ fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: Repl
     let group = |args: Args| host.cx().group_of(args.at(args.len() - 2));
     let parts = streams::split_by_stream(&invocation.args).into_iter();
     let parts = parts.map(|args| (group(args.as_args()), args)).collect();
-    send_parts(host, invocation, parts, Join::Streams, target);
+    let join = Join::Streams(streams::total_max(&invocation.args));
+    send_parts(host, invocation, parts, join, target);
 }
 
 /// Sends the command to each group of `parts`, with that part's arguments.

@@ -1,5 +1,6 @@
 //! Collects the replies to the parts of a command that was split across groups, and merges them.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use ringfort_cluster::{GroupId, MapVersion};
@@ -25,8 +26,8 @@ pub enum Join {
     InOrder(Vec<Vec<u32>>),
     /// An array with the reply of each part as a bulk string.
     Each,
-    /// The streams that have entries (XREAD).
-    Streams,
+    /// The streams that have entries (XREAD), with at most so many entries in all.
+    Streams(Option<usize>),
 }
 
 /// How the replies of a transaction's groups make up that of EXEC.
@@ -281,7 +282,7 @@ impl Collector {
         let large = kept.large.iter().map(|(part, it)| (*part, it.joined()));
         let large: Vec<_> = large.collect();
         large.iter().for_each(|(part, reply)| parts[*part] = reply);
-        let error = match self.writes && self.join == Join::Streams {
+        let error = match self.writes && matches!(self.join, Join::Streams(_)) {
             true => error_of_group_read(&parts),
             false => error_of(&parts, self.writes),
         };
@@ -350,15 +351,19 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
             reply.array(lists.iter().map(|(len, _)| len).sum());
             lists.iter().for_each(|(_, elements)| reply.raw(elements));
         }
-        Join::Streams => {
+        Join::Streams(total_max) => {
             let found = parts().filter(|part| !is_error(part) && !is_null(part));
-            let found: Vec<_> = found.map(split_header).collect::<Option<_>>()?;
+            let found = found.map(|part| Some(Cow::Borrowed(split_header(part)?.1)));
+            let mut found: Vec<_> = found.collect::<Option<_>>()?;
+            if let Some(total_max) = total_max {
+                cut_streams(&mut found, *total_max, proto)?;
+            }
             match found.len() {
                 0 => reply.null_array(),
                 count if reply.is_resp3() => reply.map(count),
                 count => reply.array(count),
             }
-            found.iter().for_each(|(_, stream)| reply.raw(stream));
+            found.iter().for_each(|stream| reply.raw(stream));
         }
         Join::Each => {
             reply.array(parts().count());
@@ -381,6 +386,31 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
         }
     }
     Some(out)
+}
+
+/// Keeps the first `left` entries of these streams, each of which is a key and its entries.
+fn cut_streams(streams: &mut Vec<Cow<[u8]>>, mut left: usize, proto: Proto) -> Option<()> {
+    for (at, stream) in streams.iter_mut().enumerate() {
+        let mut reader = ReplyReader::new(stream);
+        if proto == Proto::Resp2 {
+            reader.array()?;
+        }
+        reader.bulk()?;
+        let mut cut = stream[..stream.len() - reader.rest().len()].to_vec();
+        let count = reader.array()?;
+        if count < left {
+            left -= count;
+            continue;
+        }
+        Reply::new(&mut cut, proto).array(left);
+        for _ in 0..left {
+            cut.extend_from_slice(reader.value()?);
+        }
+        *stream = cut.into();
+        streams.truncate(at + 1);
+        break;
+    }
+    Some(())
 }
 
 fn is_error(reply: &[u8]) -> bool {
@@ -528,7 +558,7 @@ mod tests {
         let (missing, unknown): (&[u8], &[u8]) =
             (b"-NOGROUP no such group\r\n", b"-UNKNOWN lost\r\n");
         let entries: &[u8] = b"*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n1-0\r\n*0\r\n";
-        let reply_to = |parts: &[&[u8]]| joined_of(Join::Streams, true, parts).into_bytes();
+        let reply_to = |parts: &[&[u8]]| joined_of(Join::Streams(None), true, parts).into_bytes();
         for nothing in [&b"*-1\r\n"[..], b"_\r\n"] {
             assert_eq!(reply_to(&[nothing, missing]), missing);
             assert_eq!(reply_to(&[missing, nothing, unknown]), unknown);

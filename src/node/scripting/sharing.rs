@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use tokio::sync::Semaphore;
 
 pub use ringfort_commands::scripting::busy::kill_reply;
-pub use ringfort_commands::scripting::{parse_sha, write_existing, ScriptTask, Sha};
+pub use ringfort_commands::scripting::{parse_sha, write_existing, write_text, ScriptTask, Sha};
 use ringfort_commands::scripting::{ScriptBatch, ScriptOrigin, Scripts};
 
 use crate::peer::CONTROL_BYTES_MAX;

@@ -287,11 +287,10 @@ fn request(command: BinaryCommand, body: [&[u8]; 3], version: Option<u64>) -> It
                 .then(|| (u64::from_be_bytes(field(extras, 8)), word(16).into())),
             is_quiet,
         },
-        BinaryCommand::Flush if word(0) == 0 => ItemRequest::Flush { is_quiet },
-        BinaryCommand::Flush => respond(
-            BinaryStatus::InvalidArguments,
-            "A delayed flush is not supported",
-        ),
+        BinaryCommand::Flush => ItemRequest::Flush {
+            exptime: word(0),
+            is_quiet,
+        },
         BinaryCommand::Stat => match StatsGroup::named(key) {
             Some(group) => ItemRequest::Stats(group),
             None => BinaryStatus::NotFound.response(false),

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::task::{Context, Poll};
 
 use ringfort_node::items::{ask, Asked, ItemAnswers, ItemNode};
+use ringfort_node::membership::attributes::memcached_servers;
 use ringfort_node::{settings, Worker};
 use ringfort_protocol::memcached::ItemParser;
 use tokio::io::ReadBuf;
@@ -84,8 +85,11 @@ impl Connection {
         let semantics = local.shared.topology.semantics();
         answers.borrow_mut().value_bytes = local.reply_memory().value_bytes() as usize;
         let mut new = 0;
-        if answers.borrow().has_won() {
-            answers.borrow_mut().note_won(&mut items.calls);
+        if answers.borrow().has_follow_ups() {
+            answers.borrow_mut().follow_up(&mut items.calls);
+        } else if answers.borrow().is_listing() {
+            self.items = Some(items);
+            return Poll::Pending;
         } else if items.is_more {
             items.take(&[], is_known, semantics, answers);
         } else {
@@ -174,7 +178,9 @@ impl Handle {
             settings: settings(&worker.shared),
             counters: worker.cx.shared.stats.items(),
             worker: worker.cx.number.into(),
+            servers: &|| memcached_servers(&worker.cx.shared, self.tls.is_some()),
         };
+        let was_listing = answers.borrow().is_listing();
         if !answers.borrow_mut().translate(&replies, &node, &mut text) {
             tracing::error!(
                 client = self.client.id,
@@ -182,8 +188,8 @@ impl Handle {
             );
             self.is_closing.set(true);
         }
-        if answers.borrow().has_won() {
-            // Record the won lease before the client's next request runs.
+        if answers.borrow().has_follow_ups() || was_listing && !answers.borrow().is_listing() {
+            // These calls, or the requests that have waited for the listing, need no more input.
             self.wake();
         }
         if let Some(outbox) = worker.cx.io.outbox_if_open(self.conn) {

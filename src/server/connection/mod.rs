@@ -372,7 +372,8 @@ impl Connection {
     }
 
     fn has_no_input(&self) -> bool {
-        self.input.is_empty() && self.items.as_ref().is_none_or(|items| items.is_empty())
+        let is_listing = (self.handle.answers.as_ref()).is_some_and(|it| it.borrow().is_listing());
+        self.input.is_empty() && self.items.as_ref().is_none_or(|it| it.is_empty()) && !is_listing
     }
 
     /// Reads once and runs what has arrived.

@@ -77,6 +77,14 @@ pub async fn run_deferred(
             audit_command(client, &args, &reply);
             reply
         }
+        Pending::FlushAt(at_ms) => {
+            let reply = settings::order_flush(&local.shared, at_ms).await;
+            if at_ms > 0 && !reply.starts_with(b"-") {
+                let (user, from) = (&client.user_name(), &client.address);
+                audit::flush_ordered(Actor { user, from }, at_ms);
+            }
+            reply
+        }
         Pending::Clients(call) => settings::run_on_all_nodes(local, &call).await,
         Pending::Info(_)
         | Pending::Login(_)

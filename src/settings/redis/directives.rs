@@ -193,6 +193,7 @@ pub static DIRECTIVES: &[Directive] = &[
     taken(&["user"]),
     taken(&["zset-max-listpack-entries", "zset-max-ziplist-entries"]),
     taken(&["zset-max-listpack-value", "zset-max-ziplist-value"]),
+    taken_as(&["availability-zone"], Id::Zone),
     taken_as(&["cluster-announce-bus-port"], Id::AnnouncePeerPort),
     taken_as(&["cluster-announce-hostname"], Id::AnnounceHost),
     taken_as(&["cluster-announce-ip"], Id::AnnounceHost),
@@ -206,7 +207,6 @@ pub static DIRECTIVES: &[Directive] = &[
     combined(&["save"]),
     // ---- explained
     explained(&["acl-pubsub-default"], &["resetchannels"], "new users have no channel access until a rule such as `allchannels` or `&news.*` grants it"),
-    explained(&["availability-zone"], &[""], "set zone to spread replicas over availability zones"),
     explained(&["cluster-announce-client-ipv4"], &[""], ANNOUNCE_HOST),
     explained(&["cluster-announce-client-ipv6"], &[""], ANNOUNCE_HOST),
     explained(&["cluster-announce-client-port"], &["0"], "set announce-cluster-port instead"),

@@ -319,7 +319,7 @@ fn directives_of_valkey_9_and_redis_8_8_are_accepted() {
     let settings = read(
         "bind 127.0.0.1\ndual-channel-replication-enabled no\nprimaryauth hush\nprimaryuser ann\nlog-format legacy\n\
          commandlog-execution-slower-than 7\ncommandlog-slow-execution-max-len 8\ncommandlog-reply-larger-than 1048576\n\
-         rdb-version-check strict\nrdma-bind 10.0.0.1 10.0.0.2\nimport-mode no\ncluster-databases 2\n\
+         rdb-version-check strict\nrdma-bind 10.0.0.1 10.0.0.2\nimport-mode no\ncluster-databases 2\navailability-zone east-1\n\
          array-slice-size 4096\nstream-idmp-maxsize 100\nmaxmemory-policy allkeys-lrm\n",
     );
     for (name, value) in [
@@ -329,6 +329,7 @@ fn directives_of_valkey_9_and_redis_8_8_are_accepted() {
         ("slowlog-log-slower-than", "7"),
         ("slowlog-max-len", "8"),
         ("cluster-databases", "2"),
+        ("zone", "east-1"),
         ("maxmemory-policy", "allkeys-lru"),
     ] {
         assert_eq!(get(&settings, name), value);

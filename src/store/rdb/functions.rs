@@ -38,9 +38,9 @@ pub fn dump_functions<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> 
 /// The libraries of a payload, in its order.
 ///
 /// # Errors
-/// If the payload is corrupt, has a newer version, or contains anything but libraries.
+/// If the payload is corrupt, or contains anything but libraries.
 pub fn restore_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, BadFunctions> {
-    let mut reader = Reader::bounded(checked(payload, super::VERSION_READ_MAX)?, BYTES_MAX);
+    let mut reader = Reader::bounded(checked(payload, u16::MAX)?.0, BYTES_MAX);
     let mut codes = Vec::new();
     while !reader.is_at_end() {
         if reader.byte() != Ok(LIBRARY) {
@@ -87,9 +87,9 @@ mod tests {
         };
         assert_eq!(sealed(b"\x00abc", 10), Err(BadFunctions::OtherType));
         assert_eq!(sealed(b"\xf5\x20abc", 10), Err(BadFunctions::Library));
-        // The payloads of Redis 8.2 were refused: it writes version 12.
-        assert_eq!(sealed(b"\xf5\x01a", 12), Ok(vec![b"a".to_vec()]));
-        let newer = BadFunctions::Payload(RestoreError::VersionOrChecksum);
-        assert_eq!(sealed(b"", 15), Err(newer));
+        // Redis 8.2, Redis 8.10 and Valkey 9.
+        for version in [12, 15, 80] {
+            assert_eq!(sealed(b"\xf5\x01a", version), Ok(vec![b"a".to_vec()]));
+        }
     }
 }

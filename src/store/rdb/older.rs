@@ -4,13 +4,13 @@ use super::decode::{decode_value, Decoding};
 use super::encode::{encode_value, put_element, Form};
 use super::stream::put_stream;
 use super::wire::{put_len, Reader};
-use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_READ_MAX};
+use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_OF_8_8};
 use crate::{Limits, Value, ValueRef};
 
 /// Converts a payload written by [`dump`](super::dump) for Redis 7.0 and later. `None` if 7.0 has no equivalent: module
 /// values (such as vector sets), arrays, and hashes with field expiry.
 pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
-    let value = checked(payload, VERSION_READ_MAX).ok()?;
+    let (value, _) = checked(payload, VERSION_OF_8_8).ok()?;
     let is_timed = [kind::HASH_TIMED, kind::HASH_LISTPACK_TIMED].contains(value.first()?);
     let mut out = older_value(value).filter(|_| !is_timed)?;
     seal(&mut out, VERSION_OF_7_0);
@@ -20,7 +20,7 @@ pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
 /// Like [`for_older_redis`], but keeps hash fields and drops their expiry times. For an external replica, which is
 /// notified when the fields expire.
 pub fn for_older_replica(payload: &[u8]) -> Option<Vec<u8>> {
-    let mut out = older_value(checked(payload, VERSION_READ_MAX).ok()?)?;
+    let mut out = older_value(checked(payload, VERSION_OF_8_8).ok()?.0)?;
     seal(&mut out, VERSION_OF_7_0);
     Some(out)
 }

@@ -53,6 +53,32 @@ pub fn read_timed_hash(
         true => packed(&listpack(reader)?)?,
         false => plain(earliest, reader)?,
     };
+    timed_hash_of(&fields, is_packed, decoding)
+}
+
+/// Reads Valkey's layout: a count, then each field with its value and its expiry time, which is -1 if there is none.
+pub fn read_hash_of_valkey(
+    reader: &mut Reader<'_>,
+    decoding: Decoding<'_>,
+) -> Result<Hash, BadFormat> {
+    let fields = (0..reader.count(10)?).map(|_| {
+        let (field, value) = (reader.string()?, reader.string()?);
+        let deadline = deadline(expiry_of_valkey(reader.u64()? as i64))?;
+        Ok((Box::from(&*field), Box::from(&*value), deadline))
+    });
+    timed_hash_of(&fields.collect::<Result<Vec<_>, _>>()?, false, decoding)
+}
+
+/// A field's expiry time in Redis' convention, where 0 means none and the latest is in the year 10889.
+pub fn expiry_of_valkey(ms: i64) -> u64 {
+    u64::try_from(ms).map_or(0, |ms| ms.clamp(1, Hash::DEADLINE_MAX_MS))
+}
+
+fn timed_hash_of(
+    fields: &[OwnedField],
+    is_packed: bool,
+    decoding: Decoding<'_>,
+) -> Result<Hash, BadFormat> {
     let pairs = fields.iter().map(|(field, value, _)| (&**field, &**value));
     let mut hash = match (decoding, is_packed) {
         (Decoding::Exact, true) => {
@@ -69,7 +95,7 @@ pub fn read_timed_hash(
         Decoding::Exact => &Limits::default(),
         Decoding::Natural(limits) => limits,
     };
-    for (field, _, deadline) in &fields {
+    for (field, _, deadline) in fields {
         hash.set_deadline(field, *deadline, limits);
     }
     Ok(hash)

@@ -237,6 +237,36 @@ fn what_is_announced_is_what_clients_are_told() {
 }
 
 #[test]
+fn a_cluster_scan_lists_the_keys_of_all_masters_through_any_of_them() {
+    let cluster = TestCluster::start_with(&[("--share-groups", "no")]);
+    until("the cluster is whole", || cluster.is_whole());
+    let keys = BTreeSet::from_iter((0..KEYS).map(|it| format!("k{it}")));
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
+    let mset = Vec::from_iter(std::iter::once("MSET").chain(pairs));
+    assert_eq!(cluster.ask(0, &mset), "+OK");
+    let mut nodes = [0, 1, 2].map(|at| connect_to(cluster.members[at].cluster_port));
+    let (mut cursor, mut found, mut calls) = ("0".to_string(), BTreeSet::new(), 0);
+    while calls == 0 || cursor != "0" {
+        let page = ask(
+            &mut nodes[calls % 3],
+            &format!("CLUSTERSCAN {cursor} COUNT 100"),
+        );
+        found.extend(page[3..].iter().cloned());
+        (cursor, calls) = (page[1].clone(), calls + 1);
+        assert!(cursor == "0" || cursor.starts_with("0-{06S}-"), "{cursor}");
+    }
+    assert!(calls > 3 && found == keys);
+}
+
+#[test]
+fn the_zone_is_in_info_and_hello() {
+    let cluster = Cluster::start(&["--zone", "east-1"]);
+    let mut client = connect_to(cluster.port);
+    assert!(one(&mut client, "INFO server").contains("\r\navailability_zone:east-1\r\n"));
+    assert!(one(&mut client, "HELLO 2").ends_with("availability_zoneeast-1"));
+}
+
+#[test]
 fn a_split_and_new_leaders_change_nothing_for_cluster_clients() {
     let cluster = TestCluster::start_with(&[("--share-groups", "no")]);
     until("the cluster is whole", || cluster.is_whole());

@@ -7,7 +7,8 @@
 use std::ffi::{c_int, c_void};
 
 use super::limits::spend_on_coroutine;
-use super::stack::{ffi, functions, LuaResult, Raise, Stack};
+use super::running::with_running;
+use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack};
 use super::{base, bits, json, library, msgpack, redis, sealed, strings, structs};
 
 /// The globals that are taken from Lua unchanged.
@@ -98,8 +99,17 @@ pub fn miss_all(stack: Stack) {
     stack.set_metatable(-2);
 }
 
+/// `server` is Valkey's name for `redis`. It is resolved here and not stored, because older entries must not see it.
 fn missing(stack: Stack) -> LuaResult {
-    let name = String::from_utf8_lossy(stack.bytes(2).unwrap_or_default());
+    let name = stack.bytes(2).unwrap_or_default();
+    if name == b"server" && with_running(|script| script.call.has_semantics_11()) {
+        stack.push_bytes(b"redis");
+        stack.raw_get(1);
+        if stack.kind(-1) == LuaType::Table {
+            return Ok(1);
+        }
+    }
+    let name = String::from_utf8_lossy(name);
     Err(Raise::placed(format!(
         "Script attempted to access nonexistent global variable '{name}'"
     )))

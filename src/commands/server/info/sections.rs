@@ -42,6 +42,10 @@ pub fn server(source: &Source, lines: &mut Lines) {
     lines.put("executable", &identity.executable);
     lines.put("config_file", &identity.config_file);
     lines.put("io_threads_active", 0);
+    let zone = &source.host.settings().startup().cluster.zone;
+    if !zone.is_empty() {
+        lines.put("availability_zone", zone);
+    }
     let binds: String = listeners
         .iter()
         .map(|at| format!("bind={},", at.ip()))

@@ -37,6 +37,7 @@ const WRITES: &[&str] = &[
     "LPOP @l 2",
     "RPOP @l",
     "LMPOP 2 @l @l RIGHT COUNT 4",
+    "LMOVEM @l @l LEFT RIGHT COUNT 3 BULK",
     "LREM @l 0 #",
     "SORT @l STORE @l",
     "HSET @h # # # #",

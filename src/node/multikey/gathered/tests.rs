@@ -114,6 +114,8 @@ fn a_gathered_command_behaves_as_on_one_group() {
         SINTERSTORE s:few s:many s:one|SDIFFSTORE s:many s:few s:one|SUNIONSTORE s:many s:many s:few|\
         LMOVE l:many l:few LEFT RIGHT|LMOVE l:few l:many RIGHT RIGHT|LMOVE l:many l:new RIGHT LEFT|LMOVE l:one l:many LEFT LEFT|\
         LMOVE l:many long LEFT LEFT|LMOVE none l:many LEFT LEFT|RPOPLPUSH l:many l:few|BRPOPLPUSH l:many l:few 0|BRPOPLPUSH l:one l:many 7|\
+        LMOVEM l:many l:few LEFT LEFT COUNT 3 BULK|LMOVEM l:many l:new RIGHT LEFT COUNT 4 OBO|LMOVEM l:few l:many RIGHT RIGHT COUNT 999 BULK|\
+        LMOVEM l:one l:many LEFT RIGHT EXACTLY 2 OBO|LMOVEM l:many l:few LEFT RIGHT|\
         BLMOVE l:many l:few LEFT LEFT 1|BLPOP none l:many l:few 0|BRPOP l:one l:many 0|BRPOP short l:many 0|LMPOP 2 none l:many LEFT COUNT 17|\
         LMPOP 2 l:few l:many RIGHT COUNT 3|LMPOP 2 l:many l:few RIGHT COUNT 5999|LMPOP 2 none nothing LEFT|BLMPOP 3 2 none l:many RIGHT|\
         ZMPOP 2 none z:many MIN COUNT 12|ZMPOP 2 z:few z:many MAX COUNT 99|BZPOPMIN none z:many 0|BZPOPMAX z:one z:many 0|\
@@ -140,6 +142,7 @@ fn a_small_change_has_small_effects() {
     let group = filled();
     for line in [
         "LMOVE l:many l:few LEFT RIGHT",
+        "LMOVEM l:many l:few LEFT RIGHT COUNT 2 BULK",
         "BRPOP none l:many 0",
         "SMOVE s:many s:few element:9",
         "RENAME z:many new",

@@ -1,4 +1,4 @@
-//! A client's SCAN. It continues over the runs of all nodes until it has COUNT keys, so a small
+//! A client's SCAN or CLUSTERSCAN. It continues over the runs of all nodes until it has COUNT keys, so a small
 //! keyspace takes one call, as in Redis.
 //!
 //! Each round queries several runs in parallel and keeps the replies that are contiguous. The first
@@ -6,7 +6,9 @@
 //! are found. A call that continues a scan starts with about as many runs as the last call used.
 
 use ringfort_cluster::{GroupId, GroupMap, SlotSet};
+use ringfort_commands::cluster::ClusterScan;
 use ringfort_commands::scan::COUNT_MAX;
+use ringfort_commands::Call;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Proto, Reply};
 
@@ -114,6 +116,7 @@ impl Progress {
 
 struct ClientScan {
     request: Forwarded,
+    cluster_scan: Option<ClusterScan>,
     /// The COUNT option.
     count: usize,
     /// The end of the group ids when the call began.
@@ -126,7 +129,17 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let target = cx.io.target_of(call);
     cx.io.stats.called_untimed(invocation.command.id);
-    let (cursor, count) = match parse_arguments(cx, invocation) {
+    let is_cluster_scan = invocation.command.command.name == ClusterScan::NAME;
+    let cluster_scan = is_cluster_scan.then(|| ClusterScan::parse(&invocation.call(cx.now())));
+    let parsed = cluster_scan.transpose().and_then(|cluster_scan| {
+        let args = (cluster_scan.as_ref()).map_or(invocation.args, |it| it.scan.as_args());
+        let call = Call {
+            args,
+            ..invocation.call(cx.now())
+        };
+        Ok((parse_arguments(&call)?, cluster_scan))
+    });
+    let ((cursor, count), cluster_scan) = match parsed {
         Ok(arguments) => arguments,
         Err(error) => {
             cx.io.stats.failed(invocation.command.id);
@@ -135,12 +148,16 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     };
     cx.io.hold_next(&target);
     let mut progress = Progress::new(cursor, count);
-    progress.slots = own_slots(cx, invocation.caller);
+    progress.slots = match &cluster_scan {
+        Some(scan) => scan.slot.map(|slot| SlotSet::from_iter([(slot, slot)])),
+        None => own_slots(cx, invocation.caller),
+    };
     if cursor != 0 && cx.scan_runs.0 == count {
         progress.runs = (cx.scan_runs.1 * 3 / 2).clamp(1, RUNS_MAX);
     }
     let scan = ClientScan {
         request: Forwarded::new(invocation, GroupId(0), target),
+        cluster_scan,
         count,
         end: cx.reader.map.end(),
         progress,
@@ -161,7 +178,8 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
         progress.runs
     };
     let starts = run_starts(host.cx(), scan.progress.cursor, runs);
-    let with_start = |start: &u64| with_cursor(&request.args.as_args(), *start);
+    let args = (scan.cluster_scan.as_ref()).map_or(request.args.as_args(), |it| it.scan.as_args());
+    let with_start = |start: &u64| with_cursor(&args, *start);
     let calls: Vec<_> = starts.iter().map(with_start).collect();
     let (database, target, version) = (
         request.database,
@@ -224,6 +242,10 @@ fn answer(cx: &mut Context, scan: &ClientScan) {
     let cursor = match progress.cursor {
         0 if cx.reader.map.end() > scan.end => Cursor::start_of(scan.end).encode(),
         cursor => cursor,
+    };
+    let cursor = match scan.cluster_scan {
+        Some(_) => ClusterScan::cursor(cursor),
+        None => cursor.to_string(),
     };
     cx.scan_runs = (scan.count, progress.taken);
     cx.io.stats.add_latency(scan.request.command.id, nanos);
