@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::testing::{key_in, FakeClient};
-use crate::txn::tests::worker::start_shared;
+use crate::txn::tests::worker::{start_shared, start_upgraded};
 use crate::Worker;
 use ringfort_cluster::GroupId;
 use ringfort_commands::acl::User;
@@ -61,8 +61,15 @@ pub(in crate::txn) fn finish(worker: &mut Worker) -> usize {
 
 #[test]
 fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
+    [false, true].into_iter().for_each(batch_scripts);
+}
+
+fn batch_scripts(is_upgraded: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = match is_upgraded {
+        true => start_upgraded(dir.path()),
+        false => start_shared(dir.path()),
+    };
     let worker = &mut alone.worker;
     let [key, other] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut callers = [(); 3].map(|()| FakeClient::of(worker));
@@ -89,7 +96,8 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
     let running = worker.transactions.running.len();
     assert_eq!(running, 2, "keys of their own are no reason to wait");
     callers[0].send(worker, &["GET", &key]);
-    assert!(!callers[0].has_to_wait(), "the GET is deferred");
+    // The GET is deferred. Without key versions it cannot join a batch, and so holds up its connection.
+    assert_eq!(callers[0].has_to_wait(), !is_upgraded);
     finish(worker);
     assert_eq!(callers[0].heard(worker), ":1 :2 :3 $1 4 ");
     let heard = callers[1].heard(worker);
