@@ -13,7 +13,7 @@ import memcache
 import pylibmc
 from pymemcache import serde
 from pymemcache.client.base import Client
-from pymemcache.client.ext.aws_ec_client import AWSElastiCacheHashClient
+from pymemcache.client.hash import HashClient
 from pymemcache.exceptions import MemcacheError
 
 from harness import tools
@@ -141,14 +141,14 @@ def check_exporter_fields(port: int) -> dict[str, int]:
 
 
 def try_operating(ports: list[int]) -> None:
-    """ElastiCache's discovery client finds all nodes, and memcached's tools list what it has stored."""
-    client = AWSElastiCacheHashClient(f"localhost:{ports[0]}", timeout=ANSWER_SECONDS, default_noreply=False)
+    """A client that discovers nodes as on ElastiCache finds all, and memcached's tools list what it has stored."""
+    def discover() -> list[tuple[str, int]]:
+        config = Client((HOST, ports[0]), timeout=ANSWER_SECONDS).raw_command(b"config get cluster", b"\n\r\nEND\r\n")
+        nodes = [node.split("|") for node in config.decode().splitlines()[-1].split(" ")]
+        return [(address, int(port)) for _name, address, port in nodes]
 
-    def knows_all() -> bool:
-        client.reconfigure_nodes()
-        return len(client.clients) == len(ports)
-
-    wait_until("discovery has found all nodes", knows_all, ANSWER_SECONDS)
+    wait_until("discovery has found all nodes", lambda: sorted(port for _, port in discover()) == sorted(ports), ANSWER_SECONDS)
+    client = HashClient(discover(), timeout=ANSWER_SECONDS, default_noreply=False)
     client.flush_all()
     keys = sorted(f"listed:{number}" for number in range(500))
     assert client.set_many(dict.fromkeys(keys, "value")) == []

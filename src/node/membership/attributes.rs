@@ -6,9 +6,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 use ringfort_commands::acl::password::is_hash;
 use ringfort_commands::items::ItemServers;
-use ringfort_settings::{Named, SentinelPorts};
-
-use crate::state::NodeState;
+use ringfort_settings::{Named, SentinelPorts, Startup};
 
 /// The value of [`NodeAttribute::Password`] on a node without a password; otherwise it is a hash.
 pub(crate) const NO_PASSWORD: &str = "none";
@@ -105,13 +103,17 @@ impl NodeAttribute {
 }
 
 /// The nodes that serve memcached clients with or without TLS. The local node is listed even before it has published its port.
-pub fn memcached_servers(shared: &NodeState, is_tls: bool) -> ItemServers {
-    let (topology, startup) = (shared.topology.current(), shared.settings.startup());
+pub fn memcached_servers(
+    topology: &Topology,
+    me: NodeId,
+    startup: &Startup,
+    is_tls: bool,
+) -> ItemServers {
     let own_port = [startup.memcached_port, startup.tls.memcached_port][usize::from(is_tls)];
     let attribute = NodeAttribute::MEMCACHED_PORTS[usize::from(is_tls)];
-    let port = |node| match node == shared.node_id() {
+    let port = |node| match node == me {
         true => own_port,
-        false => attribute.number_by(&topology, node) as u16,
+        false => attribute.number_by(topology, node) as u16,
     };
     let nodes = topology.nodes.values();
     let addresses = nodes.map(|node| (node.host.clone(), port(node.id)));

@@ -85,11 +85,13 @@ impl Connection {
         let semantics = local.shared.topology.semantics();
         answers.borrow_mut().value_bytes = local.reply_memory().value_bytes() as usize;
         let mut new = 0;
-        if answers.borrow().has_follow_ups() {
-            answers.borrow_mut().follow_up(&mut items.calls);
-        } else if answers.borrow().is_listing() {
+        let has_follow_ups = answers.borrow().has_follow_ups();
+        // A listing waits for its replies, and for the client to read the previous page.
+        if answers.borrow().is_listing() && (!has_follow_ups || handle.is_blocked.get()) {
             self.items = Some(items);
             return Poll::Pending;
+        } else if has_follow_ups {
+            answers.borrow_mut().follow_up(&mut items.calls);
         } else if items.is_more {
             items.take(&[], is_known, semantics, answers);
         } else {
@@ -178,7 +180,11 @@ impl Handle {
             settings: settings(&worker.shared),
             counters: worker.cx.shared.stats.items(),
             worker: worker.cx.number.into(),
-            servers: &|| memcached_servers(&worker.cx.shared, self.tls.is_some()),
+            servers: &|| {
+                let shared = &worker.cx.shared;
+                let (topology, startup) = (shared.topology.current(), shared.settings.startup());
+                memcached_servers(&topology, shared.node_id(), startup, self.tls.is_some())
+            },
         };
         let was_listing = answers.borrow().is_listing();
         if !answers.borrow_mut().translate(&replies, &node, &mut text) {
