@@ -93,8 +93,10 @@ fn batch_scripts(is_upgraded: bool) {
     );
     callers[2].send(worker, &["EVAL", COUNT, "1", &other, ":all"]);
     worker.flush();
-    let running = worker.transactions.running.len();
-    assert_eq!(running, 2, "keys of their own are no reason to wait");
+    // With key versions, the script on the other key may be done within this turn.
+    let early = callers[2].heard(worker);
+    let begun = worker.transactions.running.len() + usize::from(!early.is_empty());
+    assert_eq!(begun, 2, "keys of their own are no reason to wait");
     callers[0].send(worker, &["GET", &key]);
     // The GET is deferred. Without key versions it cannot join a batch, and so holds up its connection.
     assert_eq!(callers[0].has_to_wait(), !is_upgraded);
@@ -102,7 +104,7 @@ fn batch_scripts(is_upgraded: bool) {
     assert_eq!(callers[0].heard(worker), ":1 :2 :3 $1 4 ");
     let heard = callers[1].heard(worker);
     assert!(heard.starts_with(":4 -ERR Wrong number of args"), "{heard}");
-    assert_eq!(callers[2].heard(worker), ":1 ");
+    assert_eq!(early + &callers[2].heard(worker), ":1 ");
     callers[0].send(worker, &["MGET", &key, &format!("{key}:all")]);
     finish(worker);
     assert_eq!(callers[0].heard(worker), "*2 $1 4 $1 4 ");
