@@ -162,6 +162,12 @@ impl AddressBook {
         });
     }
 
+    /// Whether an address was seen to be the node's, and has not led to another node since.
+    pub(super) fn has(&self, node: NodeId, address: &str) -> bool {
+        let nodes = self.nodes.locked();
+        (nodes.get(&node)).is_some_and(|known| known.addresses.iter().any(|it| it == address))
+    }
+
     /// Where a node last answered, or else `configured`.
     pub fn last_address(&self, node: NodeId, configured: String) -> String {
         let mut last = None;

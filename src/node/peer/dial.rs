@@ -101,6 +101,9 @@ pub(super) async fn dial_with(
     let ends = Ends::of(&socket);
     let greeted = timeout_at(deadline, greet(home, credentials, socket, target, purpose)).await;
     let greeted = greeted.unwrap_or(Err(DialError::TooSlow));
+    if greeted.as_ref().is_err_and(DialError::is_wrong_node) {
+        home.address_book.forget(target.node, target.address);
+    }
     match &greeted {
         _ if relay.is_some() => {}
         Ok((_, found)) => home.address_book.dialed_at(*found, target.address, ends),

@@ -248,7 +248,6 @@ async fn run(link: Rc<Link>, context: LinkContext) {
                     false => tracing::debug!(node = %link.node, %address, %error, "dial failed"),
                 }
                 if error.is_wrong_node() && **address != *by_topology {
-                    context.home.address_book.forget(link.node, address);
                     *link.reached.borrow_mut() = None;
                 }
                 pause = match search.failed(&candidates, address, error.is_refusal()) {

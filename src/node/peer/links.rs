@@ -215,6 +215,8 @@ impl WorkerLinks {
         let peer = &peers[place];
         // The Forward link is always dialed from here.
         let reached = peer.links[Channel::Forward.place()].reached();
+        // The link may stay up although its address leads to another node by now, as after wrong answers of the name service.
+        let reached = reached.filter(|it| self.home.address_book.has(node, it));
         let address = || reached.map_or_else(|| peer.address.clone(), |at| at.to_string());
         (!peer.address.is_empty()).then(address)
     }

@@ -390,3 +390,24 @@ fn a_sign_of_life_ends_the_pause_before_the_next_attempt() {
         local.is_up(1).await;
     });
 }
+
+/// Regression: after wrong answers of the name service, a link stayed up under another node's name. Every snapshot was sent to
+/// that name, and so the replica never caught up.
+#[test]
+fn an_address_that_has_led_to_another_node_is_not_used_although_its_link_is_up() {
+    on_a_worker(async {
+        let remote = Remote::start(home(REMOTE, timing()));
+        let other = Remote::start(home(NodeId(0xC), timing()));
+        let here = home(LOCAL, timing());
+        let local = Local::at_home(here.clone(), 0);
+        here.address_book.says(REMOTE, remote.address.clone());
+        local.set_address("127.0.0.1:1");
+        local.is_up(1).await;
+        here.address_book.says(REMOTE, other.address.clone());
+        assert!(open_stream(&here, at(&other.address), b"").await.is_err());
+        assert!(!here.address_book.has(REMOTE, &other.address));
+        assert_eq!(local.links.address(REMOTE), Some(remote.address.clone()));
+        here.address_book.forget(REMOTE, &remote.address);
+        assert_eq!(local.links.address(REMOTE).unwrap(), "127.0.0.1:1");
+    });
+}
