@@ -1,5 +1,5 @@
 //! `lru_crawler metadump` and `stats cachedump`: list the strings of database 0, one page of SCAN at a time. The next
-//! page is requested only when the connection takes calls again, so a client that does not read holds up only itself.
+//! page is requested only after the previous one has been sent, so a client that does not read stalls only its own listing.
 
 use std::io::Write;
 

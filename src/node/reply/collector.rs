@@ -26,7 +26,7 @@ pub enum Join {
     InOrder(Vec<Vec<u32>>),
     /// An array with the reply of each part as a bulk string.
     Each,
-    /// The streams that have entries (XREAD), with at most so many entries in all.
+    /// The streams that have entries (XREAD). The number is MAXCOUNT, which limits the entries of all streams together.
     Streams(Option<usize>),
 }
 

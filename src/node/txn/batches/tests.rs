@@ -98,7 +98,7 @@ fn batch_scripts(is_upgraded: bool) {
     let begun = worker.transactions.running.len() + usize::from(!early.is_empty());
     assert_eq!(begun, 2, "keys of their own are no reason to wait");
     callers[0].send(worker, &["GET", &key]);
-    // The GET is deferred. Without key versions it cannot join a batch, and so holds up its connection.
+    // The GET is deferred. Without key versions it cannot join a batch, so its connection waits for the reply.
     assert_eq!(callers[0].has_to_wait(), !is_upgraded);
     finish(worker);
     assert_eq!(callers[0].heard(worker), ":1 :2 :3 $1 4 ");
