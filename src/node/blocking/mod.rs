@@ -201,9 +201,10 @@ fn serve_all(worker: &mut impl BlockingHost) {
     for group in lost_groups {
         with_waiters(worker, |waiters, cx| waiters.forward_idle(group, cx));
     }
-    for key in ready_keys {
-        with_waiters(worker, |waiters, cx| waiters.serve(&key, cx));
-    }
+    // All are served before any runs, so that a client that a BLMOVE wakes comes after them.
+    with_waiters(worker, |waiters, cx| {
+        ready_keys.iter().for_each(|key| waiters.serve(key, cx));
+    });
     with_waiters(worker, Waiters::end_timed_out);
 }
 

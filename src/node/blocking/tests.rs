@@ -95,6 +95,24 @@ fn available_data_goes_to_the_first_command_of_a_turn() {
     assert_eq!(second.heard(worker), "$-1 ");
 }
 
+/// The last client took the element of the second, which stayed blocked, and left the one that had woken it.
+#[test]
+fn a_client_that_a_move_wakes_comes_after_those_that_were_ready() {
+    let (_dir, mut alone) = start();
+    let worker = &mut alone.worker;
+    let [mut mover, mut second, mut last, mut pusher] = [(); 4].map(|()| FakeClient::of(worker));
+    mover.send(worker, &["BRPOPLPUSH", "{k}1", "{k}3", "0"]);
+    second.send(worker, &["BLPOP", "{k}2", "0"]);
+    last.send(worker, &["BLPOP", "{k}2", "{k}3", "0"]);
+    crate::testing::settle(worker);
+    let script = "redis.call('LPUSH', KEYS[1], 'a') redis.call('LPUSH', KEYS[2], 'b')";
+    pusher.send(worker, &["EVAL", script, "2", "{k}1", "{k}2"]);
+    crate::testing::settle(worker);
+    assert_eq!(mover.heard(worker), "$1 a ");
+    assert_eq!(second.heard(worker), "*2 $4 {k}2 $1 b ");
+    assert_eq!(last.heard(worker), "*2 $4 {k}3 $1 a ");
+}
+
 /// A command was skipped forever once one of its keys held another type, even when its other keys
 /// got data. Redis replies with the error.
 #[test]
