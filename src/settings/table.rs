@@ -346,8 +346,8 @@ settings! {
     LogLevel: "log-level", SettingKind::Choice(LogLevel::NAMES), "info", Live, Watching, "Minimum severity of logged messages.";
     Logfile: "logfile", SettingKind::Text, "", Startup, Watching, "File to which the log is appended; none: standard error.";
     LogFormat: "log-format", SettingKind::Choice(LogFormat::NAMES), "text", Startup, Watching, "Format of log lines.";
-    SlowlogLogSlowerThan: "slowlog-log-slower-than", int(-1, ANY), "10000", Live, Watching, "Minimum duration, in microseconds, of commands recorded in SLOWLOG; -1: disabled, 0: all commands.";
-    SlowlogMaxLen: "slowlog-max-len", int(0, 65536), "128", Live, Watching, "Maximum number of SLOWLOG entries.";
+    SlowlogLogSlowerThan: "slowlog-log-slower-than" or "commandlog-execution-slower-than", int(-1, ANY), "10000", Live, Watching, "Minimum duration, in microseconds, of commands recorded in SLOWLOG; -1: disabled, 0: all commands.";
+    SlowlogMaxLen: "slowlog-max-len" or "commandlog-slow-execution-max-len", int(0, 65536), "128", Live, Watching, "Maximum number of SLOWLOG entries.";
     LatencyMonitorThreshold: "latency-monitor-threshold", int(0, ANY), "0", Live, Watching, "Minimum duration, in milliseconds, of events recorded by LATENCY; 0: disabled.";
     LatencyTracking: "latency-tracking", SettingKind::Bool, "yes", Live, Watching, "Track per-command latency for INFO latencystats and LATENCY HISTOGRAM.";
     LatencyTrackingInfoPercentiles: "latency-tracking-info-percentiles", SettingKind::Percentiles, "50 99 99.9", Live, Watching, "Percentiles in INFO latencystats.";

@@ -3,7 +3,7 @@
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::Keyspace;
 
-use crate::scan::{parse_cursor, ScanOptions};
+use crate::scan::parse_cursor;
 use crate::{Call, CommandError, CommandResult};
 
 /// Valkey's cursors are `fingerprint-{tag}-position`, and clients send each to the master of its tag. This tag is of slot 0.
@@ -11,7 +11,7 @@ const CURSOR_PREFIX: &str = "0-{06S}-";
 
 /// A parsed CLUSTERSCAN.
 pub struct ClusterScan {
-    /// The equivalent SCAN.
+    /// The equivalent SCAN, whose options are not validated yet.
     pub scan: OwnedArgs,
     /// The only slot whose keys are wanted.
     pub slot: Option<u16>,
@@ -41,8 +41,6 @@ impl ClusterScan {
                 ));
             }
         }
-        let args = scan.as_args();
-        ScanOptions::parse(&Call { args, ..*call }, 2, true)?;
         Ok(Self { scan, slot })
     }
 

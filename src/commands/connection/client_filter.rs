@@ -46,7 +46,8 @@ pub struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Parses the arguments of CLIENT LIST or CLIENT KILL. Of a repeated filter the last applies.
+    /// Parses the arguments of CLIENT LIST or CLIENT KILL. Of a repeated filter the last applies, but IDs add
+    /// up as in Valkey, except for KILL's ID, which Redis has too.
     pub fn parse(call: &Call<'a>, host: &dyn Host) -> Result<Self, CommandError> {
         let (mut filter, is_kill) = (Self::default(), call.is_word(1, "KILL"));
         if is_kill && call.len() == 3 {
@@ -79,8 +80,17 @@ impl<'a> Filter<'a> {
                 _ => 2,
             };
             let key = (discriminant(&condition), is_negated);
-            (filter.conditions).retain(|it| (discriminant(&it.0), it.1) != key);
-            filter.conditions.push((condition, is_negated));
+            let mut earlier = filter.conditions.iter_mut();
+            match (
+                earlier.find(|it| (discriminant(&it.0), it.1) == key),
+                condition,
+            ) {
+                (Some((Condition::Ids(all), _)), Condition::Ids(ids)) if is_negated || !is_kill => {
+                    all.extend(ids);
+                }
+                (Some(earlier), condition) => earlier.0 = condition,
+                (None, condition) => filter.conditions.push((condition, is_negated)),
+            }
         }
         Ok(filter)
     }
