@@ -52,7 +52,12 @@ pub async fn order_flush(shared: &Shared, at_ms: u64) -> Vec<u8> {
         return b"+OK\r\n".to_vec();
     }
     let set = vec![delayed_flush::order(at_ms)];
-    submit(shared, OperatorRequest::Settings { set }, "the orders").await
+    submit(
+        shared,
+        OperatorRequest::Settings { set },
+        "the scheduled flushes",
+    )
+    .await
 }
 
 /// Sends a CLIENT command that has run here to the other nodes, and merges the replies.

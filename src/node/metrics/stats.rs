@@ -11,7 +11,7 @@ use ringfort_commands::report::{
     CommandUse, DatabaseCounts, DatabaseSize, Rates, WorkerReport, WorkerTotals,
 };
 use ringfort_commands::tally::CommandTally;
-use ringfort_commands::{registry, Flags};
+use ringfort_commands::{registry, Command, Flags, Run};
 use ringfort_store::{freed_elsewhere, FreedElsewhere};
 
 use super::cache_counters::{CacheCounters, CacheCounts};
@@ -420,13 +420,16 @@ impl NodeStats {
     /// Counters for every command in the registry.
     pub fn for_threads(threads: usize) -> Self {
         let commands = &registry().by_id;
-        let names = commands.iter().map(|it| match it.command.stands_for {
+        // A session's command only schedules the one that it stands for, which is counted when it runs.
+        let counted_as =
+            |it: &Command| it.stands_for.filter(|_| !matches!(it.run, Run::Session(_)));
+        let names = commands.iter().map(|it| match counted_as(it.command) {
             Some(name) => name.to_ascii_lowercase(),
             None => it.full_name.clone(),
         });
         let internal = commands
             .iter()
-            .map(|it| it.command.flags.has(Flags::INTERNAL) && it.command.stands_for.is_none());
+            .map(|it| it.command.flags.has(Flags::INTERNAL) && counted_as(it.command).is_none());
         let stats = || {
             (0..threads)
                 .map(|_| WorkerStats::new(internal.clone()))

@@ -118,3 +118,11 @@ fn a_delayed_flush_outlasts_the_node_that_took_it() {
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(cluster.ask(2, &["DBSIZE"]), ":1");
 }
+
+#[test]
+fn a_flush_is_counted_once() {
+    let both = Both::start(&[]);
+    assert_eq!(ask(&mut both.connect(), "flush_all\r\n"), "OK");
+    let info = ask_redis(&mut both.node.connect(), &["INFO", "commandstats"]);
+    assert!(info.contains("cmdstat_flushdb:calls=1,"), "{info}");
+}
