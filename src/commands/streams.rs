@@ -19,13 +19,16 @@ mod remove;
 mod tests;
 mod waiting;
 
+use ringfort_store::{Edit, Keyspace, Stream, WrongType};
+
 use crate::framework::spec::{Acl, Command, CommandFamily};
+use crate::Call;
 
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
 pub use waiting::{
-    announcement, block_at, check, last_ids_query, split_by_stream, total_max, with_last_ids,
-    AwaitedStreams, COMMANDS as WAITING,
+    announcement, block_at, check, last_ids_query, split_by_stream, with_last_ids, AwaitedStreams,
+    COMMANDS as WAITING,
 };
 
 pub(super) use add::{runs_on_bare, with_id};
@@ -41,3 +44,15 @@ const BASE: Command = Command {
     semantics: SINCE_SEMANTICS,
     ..Command::BASE
 };
+
+/// Opens a stream for a change that neither adds nor removes entries. As in Redis, that aborts no WATCH.
+fn edit_metadata<'a>(
+    keyspace: &'a mut Keyspace,
+    key: &[u8],
+    call: &Call,
+) -> Result<Option<Edit<'a, Stream>>, WrongType> {
+    match call.has_semantics_11() {
+        true => keyspace.edit_metadata(key, call.now),
+        false => keyspace.edit(key, call.now),
+    }
+}

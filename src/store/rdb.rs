@@ -105,6 +105,9 @@ pub mod kind {
     pub const LIST_LISTPACK: u8 = 200;
     /// A Ringfort extension, in [`super::Form::Exact`] only: a blob that holds a compressed string.
     pub const STRING_COMPRESSED: u8 = 210;
+    /// A Ringfort extension, in [`super::Form::Exact`] only, since semantics version 11: a stream's metadata version as
+    /// a little-endian u32, and then the stream with its own type byte.
+    pub const STREAM_VERSIONED: u8 = 211;
 }
 
 /// Containers of a quicklist's nodes.

@@ -103,6 +103,8 @@ pub struct StreamLog {
     groups: BTreeMap<Box<[u8]>, Arc<ConsumerGroup>>,
     /// `None` until idempotent production is used or configured.
     pub producers: Option<Box<Producers>>,
+    /// Changes with each [`Keyspace::edit_metadata`](crate::Keyspace::edit_metadata), which keeps the key's version.
+    pub(crate) metadata_version: u32,
     /// Whether its groups and most of its entries have been left out; see [`StreamLog::be_bare`].
     pub is_bare: bool,
 }

@@ -1,14 +1,10 @@
 //! The version state of a whole group (`keyspace/versions.rs`), and how snapshots carry it: as keys
 //! of the `wall` keyspace, which exist only at the instant when a capture begins.
 
-use std::hash::Hasher;
-
-use siphasher::sip::SipHasher13;
-
 use super::databases::{SLOTS, WALL};
 use super::keyspace::KeyHistory;
 use super::transactions::FENCE;
-use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
+use super::{Databases, Deadline, Timestamp, SESSIONS_KEY};
 
 /// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
@@ -51,15 +47,7 @@ impl Databases {
     pub fn key_stamp(&self, database: Option<u16>, key: &[u8], now: Timestamp) -> u64 {
         let stamps = (self.in_use_among(database))
             .filter(|it| !it.1.is_empty())
-            .map(|(number, keyspace)| {
-                let KeyState::Present { version, deadline } = keyspace.key_state(key, now) else {
-                    return 0;
-                };
-                let mut hasher = SipHasher13::new();
-                hasher.write(&(u64::from(number) << 32 | u64::from(version)).to_le_bytes());
-                hasher.write(&deadline.map_or(0, |at| at.0).to_le_bytes());
-                hasher.finish()
-            });
+            .map(|(number, keyspace)| keyspace.key_stamp(number, key, now));
         stamps.fold(0, u64::wrapping_add)
     }
 
@@ -109,7 +97,7 @@ impl Databases {
 mod tests {
     use super::*;
     use crate::rdb::{put_record, KeyRecords};
-    use crate::{Copied, Digest, Limits};
+    use crate::{Copied, Digest, Limits, Stream};
 
     #[test]
     fn versions_and_history_survive_a_snapshot() {
@@ -120,7 +108,13 @@ mod tests {
             databases.use_version(version);
             (databases.keyspace_mut(1)).set_str(key, b"v", Deadline::None, now);
         }
-        databases.keyspace_mut(1).remove(b"gone", now);
+        let keyspace = databases.keyspace_mut(1);
+        keyspace.remove(b"gone", now);
+        drop(keyspace.edit_or_default::<Stream>(b"stream", now));
+        let watched = keyspace.key_state(b"stream", now);
+        let before = databases.key_stamp(None, b"stream", now);
+        drop(databases.keyspace_mut(1).edit_metadata(b"stream", now));
+        assert_ne!(databases.key_stamp(None, b"stream", now), before);
         let mut copied = Copied::default();
         databases.begin_capture(put_record);
         while !databases.capture_step(usize::MAX, &mut copied) {}
@@ -131,10 +125,11 @@ mod tests {
         }
         loaded.recall();
         assert!(loaded.has_versions() && loaded.digest() == databases.digest());
-        assert_eq!(
-            loaded.key_stamp(None, b"kept", now),
-            databases.key_stamp(None, b"kept", now)
-        );
+        for key in [&b"kept"[..], b"stream"] {
+            let stamp = databases.key_stamp(None, key, now);
+            assert_eq!(loaded.key_stamp(None, key, now), stamp);
+        }
+        assert!(loaded.keyspace(1).is_unchanged(b"stream", watched, now));
         assert!(!loaded.keyspace(1).is_unchanged(b"gone", missing, now));
         assert!(loaded.keyspace(1).is_unchanged(b"never", missing, now));
         let mut stepwise: Digest = loaded.begin_digest();

@@ -73,19 +73,23 @@ pub fn bitfield(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
     expect_change(keyspace, call, reply)?;
     let bytes_min = end.div_ceil(8) as usize;
     let ranges = written.map(|it| (it.offset / 8) as usize..it.end().div_ceil(8) as usize);
-    let is_written = keyspace.edit_str_within(call.arg(1), call.now, ranges, |bytes| {
-        reply.count_bytes(bytes_min.saturating_sub(bytes.len()));
-        // The string grows even if every operation then fails, as in Redis.
-        bytes.lengthen(bytes_min);
-        reply.array(operations.len());
-        let mut is_written = false;
-        for operation in &operations {
-            is_written |= operation.run(bytes, reply);
-        }
-        is_written
-    })?;
+    let (is_written, has_grown) =
+        keyspace.edit_str_within(call.arg(1), call.now, ranges, |bytes| {
+            reply.count_bytes(bytes_min.saturating_sub(bytes.len()));
+            // The string grows even if every operation then fails, as in Redis.
+            let has_grown = bytes.len() < bytes_min;
+            bytes.lengthen(bytes_min);
+            reply.array(operations.len());
+            let mut is_written = false;
+            for operation in &operations {
+                is_written |= operation.run(bytes, reply);
+            }
+            (is_written, has_grown)
+        })?;
     if is_written {
         keyspace.notify(STRING, "setbit", call.arg(1));
+    } else if !has_grown && call.has_semantics_11() {
+        keyspace.undo_edit(call.arg(1));
     }
     Ok(())
 }

@@ -28,6 +28,8 @@ pub struct RecordedWrite {
     pub key: Vec<u8>,
     /// None if only the key's new value can describe it.
     pub command: Option<RecordedCommand>,
+    /// Whether it changes only a stream's metadata, which WATCH must not notice.
+    pub keeps_version: bool,
 }
 
 /// A command that repeats a change, if it runs at the same time and with the same seed.
@@ -172,7 +174,8 @@ pub(crate) fn applies_to(command: &Registered) -> bool {
 struct Touched {
     database: u16,
     at: usize,
-    existed: bool,
+    /// `None` if the key was missing.
+    metadata_version: Option<u32>,
 }
 
 /// Runs a write under a new version number, which identifies the keys that it changes.
@@ -197,7 +200,8 @@ pub(crate) fn run_recorded(
         touched.extend(numbers.iter().map(|&database| Touched {
             database,
             at,
-            existed: (databases.keyspace(database)).contains(call.arg(at), call.now),
+            metadata_version:
+                (databases.keyspace(database)).metadata_version(call.arg(at), call.now),
         }));
     });
     let has_one_key =
@@ -208,15 +212,25 @@ pub(crate) fn run_recorded(
     databases.use_version(version);
     let result = run(databases);
     databases.use_version(0);
+    // A key that was given an expiry time in the past has changed too.
+    let has_version = |database, key: &[u8]| {
+        databases
+            .keyspace(database)
+            .marks(key, Timestamp(0))
+            .version
+            == version
+    };
+    let metadata_version =
+        |database, key: &[u8]| databases.keyspace(database).metadata_version(key, call.now);
     touched.retain(|it| {
-        let (keyspace, key) = (databases.keyspace(it.database), call.arg(it.at));
-        // A key that was given an expiry time in the past has changed too.
-        keyspace.marks(key, Timestamp(0)).version == version
-            || it.existed && !keyspace.contains(key, call.now)
+        let key = call.arg(it.at);
+        has_version(it.database, key) || metadata_version(it.database, key) != it.metadata_version
     });
     let keyspace = databases.keyspace(call.database);
     WRITES.with_borrow_mut(|writes| {
         let mut push = |database, key: &[u8], command: Option<(OwnedArgs, bool)>| {
+            let keeps_version = !has_version(database, key)
+                && metadata_version(database, key).is_some_and(|it| it != 0);
             let (key, seed) = (key.to_vec(), call.seed);
             let command = command.map(|(args, is_timeless)| RecordedCommand {
                 args,
@@ -227,6 +241,7 @@ pub(crate) fn run_recorded(
                 database,
                 key,
                 command,
+                keeps_version,
             });
         };
         let (spec, database) = (command.command, call.database);
@@ -259,6 +274,13 @@ pub(crate) fn run_recorded(
                         call.arg(it.at),
                         Some((OwnedArgs::new(args), false)),
                     );
+                }
+            }
+            (_, _, Spread::EachStream) => {
+                for part in streams::split_by_stream(&call.args).0 {
+                    // A part ends with its key and id.
+                    let key = part.as_args().at(part.as_args().len() - 2).to_vec();
+                    push(database, &key, Some((part, false)));
                 }
             }
             _ => (touched.iter()).for_each(|it| push(it.database, call.arg(it.at), None)),

@@ -4,6 +4,7 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamBound, StreamId, StreamLog, StreamPair};
 use smallvec::SmallVec;
 
+use super::edit_metadata;
 use super::idempotence::Idempotence;
 use super::ids::{self, write_id, NewId};
 use super::references::References;
@@ -223,7 +224,7 @@ pub(super) fn xadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
 }
 
 fn count_duplicate(keyspace: &mut Keyspace, call: &Call) -> CommandResult {
-    let mut stream = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    let mut stream = edit_metadata(keyspace, call.arg(1), call)?;
     if let Some(producers) = stream.as_mut().and_then(|it| it.producers.as_mut()) {
         producers.duplicates = producers.duplicates.wrapping_add(1);
         producers.was_duplicate = true;

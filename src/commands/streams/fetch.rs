@@ -6,6 +6,7 @@ use ringfort_store::{
     ConsumerGroup, Keyspace, PendingEntry, Stream, StreamEntry, StreamId, StreamLog,
 };
 
+use super::edit_metadata;
 use super::ids::{self, write_id};
 use super::pending::{note_active, one_more, see_consumer};
 use super::read::{write_entries, write_entry, write_id_and_pairs};
@@ -300,7 +301,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     let mut out = Vec::with_capacity(256);
     let mut told = 0;
     for (key, asked) in wanted {
-        let mut edit = keyspace.edit::<Stream>(key, call.now)?;
+        let mut edit = edit_metadata(keyspace, key, call)?;
         let stream = edit.as_mut().ok_or_else(|| no_group(key, group))?;
         let found = stream
             .group_mut(group)

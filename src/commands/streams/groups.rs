@@ -3,6 +3,7 @@
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamId};
 
+use super::edit_metadata;
 use super::ids;
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
@@ -81,9 +82,11 @@ pub(super) fn create(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
             "BUSYGROUP Consumer Group name already exists",
         ));
     }
-    let mut stream = keyspace.edit_or_default::<Stream>(call.arg(2), call.now)?;
-    stream.add_group(call.arg(3), group);
-    drop(stream);
+    let stream = match there {
+        Some(_) => edit_metadata(keyspace, call.arg(2), call)?,
+        None => Some(keyspace.edit_or_default(call.arg(2), call.now)?),
+    };
+    stream.ok_or(NO_KEY)?.add_group(call.arg(3), group);
     keyspace.notify(STREAM, "xgroup-create", call.arg(2));
     reply.ok();
     Ok(())
@@ -101,7 +104,7 @@ fn change<R>(
     if there.group(call.arg(3)).is_none() {
         return Err(no_group_in_key(call));
     }
-    let mut stream = keyspace.edit::<Stream>(call.arg(2), call.now)?;
+    let mut stream = edit_metadata(keyspace, call.arg(2), call)?;
     let group = stream
         .as_mut()
         .and_then(|stream| stream.group_mut(call.arg(3)));
@@ -134,7 +137,7 @@ pub(super) fn destroy(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -
     keyspace
         .peek_as::<Stream>(call.arg(2), call.now)?
         .ok_or(NO_KEY)?;
-    let stream = keyspace.edit::<Stream>(call.arg(2), call.now)?;
+    let stream = edit_metadata(keyspace, call.arg(2), call)?;
     let is_gone = stream.is_some_and(|mut stream| stream.remove_group(call.arg(3)));
     if is_gone {
         keyspace.notify(STREAM, "xgroup-destroy", call.arg(2));

@@ -6,6 +6,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{IdempotencyWindow, Keyspace, Stream};
 use twox_hash::XxHash3_128;
 
+use super::edit_metadata;
 use super::ids;
 use crate::{Call, CommandError, CommandResult};
 
@@ -107,7 +108,7 @@ pub(super) fn xcfgset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -
         seconds: seconds.unwrap_or(old.seconds),
         ids_max: ids_max.unwrap_or(old.ids_max),
     };
-    if let Some(mut stream) = keyspace.edit::<Stream>(call.arg(1), call.now)? {
+    if let Some(mut stream) = edit_metadata(keyspace, call.arg(1), call)? {
         stream.producers_mut(&limits).set_window(window);
     }
     reply.ok();
@@ -141,7 +142,7 @@ pub(super) fn xidmprecord(
             return Err(CommandError::new(text));
         }
         None => {
-            if let Some(mut stream) = keyspace.edit::<Stream>(key, call.now)? {
+            if let Some(mut stream) = edit_metadata(keyspace, key, call)? {
                 stream.producers_mut(&limits).record(producer, id, entry);
             }
         }

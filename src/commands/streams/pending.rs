@@ -5,6 +5,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, PendingEntry, Stream, StreamId, StreamLog};
 use smallvec::SmallVec;
 
+use super::edit_metadata;
 use super::groups::no_group;
 use super::ids::{self, write_id};
 use super::read::write_entry;
@@ -223,7 +224,7 @@ pub(super) fn xclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     let options = ClaimOptions::parse(call, 5 + ids.len(), now_ms)?;
     reply.expect(ids.len())?;
     let (name, delivered_ms) = (call.arg(3), options.delivered_ms(now_ms));
-    let mut edit = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    let mut edit = edit_metadata(keyspace, call.arg(1), call)?;
     let stream = edit.as_mut().ok_or_else(|| no_group(call, 1, 2))?;
     let mut claimed: SmallVec<[StreamId; 8]> = SmallVec::new();
     let mut is_new = false;
@@ -299,7 +300,7 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     let attempts = count.saturating_mul(ATTEMPTS_PER_ENTRY);
     reply.expect(attempts.min(pending))?;
     let (now_ms, name) = (keyspace.wall_ms(call.now), call.arg(3));
-    let mut edit = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    let mut edit = edit_metadata(keyspace, call.arg(1), call)?;
     let stream = edit.as_mut().ok_or_else(|| no_group(call, 1, 2))?;
     let mut is_new = false;
     let mut seen: Vec<(StreamId, PendingEntry)> = Vec::new();

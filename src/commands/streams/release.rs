@@ -5,6 +5,7 @@ use std::ops::Range;
 use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, Stream};
 
+use super::edit_metadata;
 use super::groups::no_group;
 use super::pending::DELIVERIES_MAX;
 use super::remove::ids_at;
@@ -83,7 +84,7 @@ pub(super) fn xnack(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
     if ids.is_empty() {
         return Ok(());
     }
-    let mut stream = keyspace.edit::<Stream>(key, call.now)?;
+    let mut stream = edit_metadata(keyspace, key, call)?;
     if let Some(group) = stream.as_mut().and_then(|stream| stream.group_mut(name)) {
         for id in ids {
             let before = group.pending_entry(id).map_or(0, |entry| entry.deliveries);

@@ -6,6 +6,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, Stream, StreamId, StreamLog};
 use smallvec::SmallVec;
 
+use super::edit_metadata;
 use super::groups::no_group;
 use super::ids;
 use super::references::References;
@@ -122,7 +123,8 @@ fn delete_each(
     }
     let ids = ids_at(call, places)?;
     reply.expect(ids.len())?;
-    let mut stream = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    let len = there.map(Stream::len);
+    let mut stream = edit_metadata(keyspace, call.arg(1), call)?;
     let mut has_deleted = false;
     reply.array(ids.len());
     for id in ids {
@@ -133,7 +135,10 @@ fn delete_each(
         has_deleted |= said == DELETED;
         reply.int(said);
     }
-    drop(stream);
+    if stream.map(|it| it.len()) != len {
+        // Only the removal of an entry gives the key a new version.
+        keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    }
     if has_deleted {
         keyspace.notify(STREAM, "xdel", call.arg(1));
     }
@@ -161,7 +166,7 @@ pub(super) fn xack(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     }
     let ids = ids_from(call, 3)?;
     reply.expect(ids.len())?;
-    let mut stream = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    let mut stream = edit_metadata(keyspace, call.arg(1), call)?;
     let group = stream
         .as_mut()
         .and_then(|stream| stream.group_mut(call.arg(2)));
@@ -209,7 +214,7 @@ pub(super) fn xsetid(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     if !wrong.is_empty() {
         return Err(CommandError::new(wrong));
     }
-    if let Some(mut stream) = keyspace.edit::<Stream>(call.arg(1), call.now)? {
+    if let Some(mut stream) = edit_metadata(keyspace, call.arg(1), call)? {
         stream.last_id = id;
         stream.entries_added = added.unwrap_or(stream.entries_added);
         stream.max_deleted_id = max_deleted.unwrap_or(stream.max_deleted_id);

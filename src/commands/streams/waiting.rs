@@ -110,19 +110,14 @@ pub fn block_at(args: &Args) -> Option<usize> {
     is_there.then(|| Words::of(args).block_at).flatten()
 }
 
-/// Splits a call into one non-blocking call per stream.
-pub fn split_by_stream(args: &Args) -> Vec<OwnedArgs> {
+/// Splits a call into one non-blocking call per stream. Also returns MAXCOUNT, to which their joined replies must be cut.
+pub fn split_by_stream(args: &Args) -> (Vec<OwnedArgs>, Option<usize>) {
     let words = Words::of(args);
     let parts = words.streams().map(|(key, id)| {
         let head = words.head.iter().copied();
         OwnedArgs::new(head.chain([&b"STREAMS"[..], key, id]))
     });
-    parts.collect()
-}
-
-/// The value of MAXCOUNT, to which the joined replies of [`split_by_stream`] must be cut.
-pub fn total_max(args: &Args) -> Option<usize> {
-    Words::of(args).total_max
+    (parts.collect(), words.total_max)
 }
 
 /// The internal command that blocks until one of these keys has new entries for the call.

@@ -7,6 +7,7 @@ use crate::testing::TestGroup;
 use crate::testing_host::FakeConnection;
 use crate::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
+use ringfort_store::Stream;
 
 /// Packs commands, each behind the number of its database.
 fn pack(guards: &[(u16, &str, &[u8])], lines: &[&str]) -> QueuedCommand {
@@ -231,7 +232,7 @@ fn conformance_files(dir: &std::path::Path, files: &mut Vec<Vec<String>>) {
     }
 }
 
-/// WATCH, CAS and optimistic transactions all rely on this.
+/// WATCH, CAS and optimistic transactions all rely on this. Only WATCH ignores a stream's metadata.
 #[test]
 fn every_write_that_changes_a_key_changes_its_version() {
     let (mut files, mut changes) = (Vec::new(), 0);
@@ -252,21 +253,27 @@ fn every_write_that_changes_a_key_changes_its_version() {
             for_each_key(command.command, &args, |at, _| keys.push(args.at(at)));
             let look = |group: &TestGroup, key: &[u8]| {
                 let keyspace = group.databases.keyspace(0);
+                let stream = keyspace.peek_as::<Stream>(key, group.now).ok().flatten();
                 (
                     keyspace.fingerprint(key, group.now),
+                    stream.map(|it| (it.len(), it.last_entry_id())),
                     keyspace.key_state(key, group.now),
+                    group.databases.key_stamp(None, key, group.now),
                 )
             };
             let before: Vec<_> = keys.iter().map(|key| look(&group, key)).collect();
             group.databases.use_version(version);
             group.raw(&args);
-            for (key, (fingerprint, state)) in keys.iter().zip(before) {
-                let has_changed = look(&group, key).0 != fingerprint;
+            for (key, (fingerprint, entries, state, stamp)) in keys.iter().zip(before) {
+                let after = look(&group, key);
+                let has_changed = after.0 != fingerprint;
+                let is_metadata = entries.is_some() && after.1 == entries;
                 let is_unchanged = group
                     .databases
                     .keyspace(0)
                     .is_unchanged(key, state, group.now);
-                assert!(!(has_changed && is_unchanged), "{line}");
+                assert!(!(has_changed && is_unchanged) || is_metadata, "{line}");
+                assert!(!has_changed || after.3 != stamp, "{line}");
                 changes += usize::from(has_changed);
             }
         }

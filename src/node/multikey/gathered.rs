@@ -195,7 +195,10 @@ impl ScratchDatabases {
             let commands: Option<Vec<RecordedCommand>> = commands.collect();
             let (database, key) = (writes[0].database, &writes[0].key[..]);
             let effect = |args| (group_of(key), Effect { database, args });
-            let commands = commands.filter(|it| self.are_cheaper(it, database, key, now));
+            // Storing the value would give the key a new version.
+            let keeps_version = writes.iter().all(|it| it.keeps_version);
+            let commands =
+                commands.filter(|it| keeps_version || self.are_cheaper(it, database, key, now));
             let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
             let commands = commands.and_then(|commands| {
                 let has_at = Capability::KEY_VERSIONS.is_in(semantics);

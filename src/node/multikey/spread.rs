@@ -72,9 +72,12 @@ pub(crate) fn by_key(host: &mut impl Dispatcher, call: &Invocation, merge: Merge
 /// Reads each stream of an XREAD or XREADGROUP separately.
 fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
     let group = |args: Args| host.cx().group_of(args.at(args.len() - 2));
-    let parts = streams::split_by_stream(&invocation.args).into_iter();
-    let parts = parts.map(|args| (group(args.as_args()), args)).collect();
-    let join = Join::Streams(streams::total_max(&invocation.args));
+    let (parts, total_max) = streams::split_by_stream(&invocation.args);
+    let parts = parts
+        .into_iter()
+        .map(|args| (group(args.as_args()), args))
+        .collect();
+    let join = Join::Streams(total_max);
     send_parts(host, invocation, parts, join, target);
 }
 

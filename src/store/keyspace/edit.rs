@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use super::{Deadline, Keyspace, KeyspaceEvent};
 use crate::entry::KeyEntryContent;
 use crate::table::TablePosition;
-use crate::{Container, Timestamp, Value, WrongType};
+use crate::{Container, Stream, Timestamp, Value, WrongType};
 
 /// Mutable access to a container; see [`Keyspace::edit`].
 pub struct Edit<'a, T: Container> {
@@ -47,6 +47,22 @@ impl Keyspace {
         self.edit_found(hash, found.expect("it was just found or made"), now)
     }
 
+    /// Like [`Keyspace::edit`], for changes to a stream that neither add nor remove entries. WATCH does not see them.
+    pub fn edit_metadata(
+        &mut self,
+        key: &[u8],
+        now: Timestamp,
+    ) -> Result<Option<Edit<'_, Stream>>, WrongType> {
+        let (hash, version) = (self.hash(key), self.versions.current);
+        let Some(place) = self.prepare(hash, key, now) else {
+            return Ok(None);
+        };
+        let mut stream = self.open::<Stream>(hash, place, now)?;
+        // Adding also distinguishes the writes of one log entry, which share a version.
+        stream.metadata_version = stream.metadata_version.wrapping_add(version);
+        Ok(Some(stream))
+    }
+
     fn edit_found<T: Container>(
         &mut self,
         hash: u64,
@@ -54,6 +70,16 @@ impl Keyspace {
         now: Timestamp,
     ) -> Result<Edit<'_, T>, WrongType> {
         self.stamp_edit(hash, place);
+        self.open(hash, place, now)
+    }
+
+    #[inline]
+    fn open<T: Container>(
+        &mut self,
+        hash: u64,
+        place: TablePosition,
+        now: Timestamp,
+    ) -> Result<Edit<'_, T>, WrongType> {
         let entry = self.table.entry_mut(place);
         entry.set_access(self.access.touched(entry.access(), now));
         let value = entry.boxed_mut().ok_or(WrongType)?;

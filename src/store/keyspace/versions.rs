@@ -4,13 +4,20 @@
 //! Each write in the log has a random, non-zero 32-bit version, and every key that it changes
 //! stores that. A missing key stores nothing, so the keyspace also remembers the hashes of the
 //! keys that were created last. Before semantics version 6 all versions are 0.
+//!
+//! A stream has a second version for its consumer groups and other metadata. Transactions on
+//! copies compare both, and WATCH only the key's.
 
 use std::collections::BTreeMap;
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
 
 use super::history::{HistoryPosition, KeyHistory};
 use super::{is_due, Keyspace};
+use crate::entry::KeyEntry;
 use crate::table::TablePosition;
-use crate::Timestamp;
+use crate::{Timestamp, Value, ValueRef};
 
 /// The version state of one keyspace.
 #[derive(Default)]
@@ -127,6 +134,28 @@ impl Keyspace {
         }
     }
 
+    /// The version of a stream's metadata, 0 for other types, and `None` if the key is missing.
+    pub fn metadata_version(&self, key: &[u8], now: Timestamp) -> Option<u32> {
+        self.find_live(key, now).map(metadata_version_of)
+    }
+
+    /// See [`Databases::key_stamp`](crate::Databases::key_stamp). `number` is that of this database.
+    pub(crate) fn key_stamp(&self, number: u16, key: &[u8], now: Timestamp) -> u64 {
+        let Some(entry) = self.find_live(key, now) else {
+            return 0;
+        };
+        let version = entry.version().wrapping_add(self.versions.history.swaps);
+        let mut hasher = SipHasher13::new();
+        hasher.write(&(u64::from(number) << 32 | u64::from(version)).to_le_bytes());
+        hasher.write(&entry.deadline().map_or(0, |at| at.0).to_le_bytes());
+        // Without a metadata version, the stamp equals that of released nodes.
+        match metadata_version_of(entry) {
+            0 => {}
+            version => hasher.write(&version.to_le_bytes()),
+        }
+        hasher.finish()
+    }
+
     /// Whether a key has been neither written nor removed since it was in `state`.
     pub fn is_unchanged(&self, key: &[u8], state: KeyState, now: Timestamp) -> bool {
         let KeyState::Missing(since) = state else {
@@ -165,6 +194,13 @@ impl Keyspace {
 
     pub fn append_history(&mut self, later: KeyHistory) {
         self.versions.history.append(later);
+    }
+}
+
+fn metadata_version_of(entry: &KeyEntry) -> u32 {
+    match entry.boxed().map(Value::as_value_ref) {
+        Some(ValueRef::Stream(stream)) => stream.metadata_version,
+        _ => 0,
     }
 }
 

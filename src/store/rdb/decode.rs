@@ -48,6 +48,9 @@ pub(super) fn read_elements(
         let string = CompressedRef::parse(&bytes).ok_or(BadFormat)?;
         return Ok(Value::Compressed(string.into()));
     }
+    if let (kind::STREAM_VERSIONED, Decoding::Exact) = (kind, decoding) {
+        return super::stream::read_versioned(reader).map(Value::Stream);
+    }
     let value = read_container(kind, reader, decoding)?;
     match value.keeps_its_key() {
         true => Ok(value),

@@ -24,6 +24,10 @@ pub(super) fn kind_of(stream: &Stream) -> u8 {
 
 /// `kind`: version 2 of the layout or a later one.
 pub(super) fn put_stream(stream: &Stream, kind: u8, form: Form, out: &mut Vec<u8>) {
+    if let (Form::Exact, version @ 1..) = (form, stream.metadata_version) {
+        out.push(kind::STREAM_VERSIONED);
+        out.extend_from_slice(&version.to_le_bytes());
+    }
     out.push(kind);
     put_len(out, stream.node_count());
     for (master, node) in stream.nodes() {
@@ -150,6 +154,17 @@ pub(super) fn read_stream(
         log.producers = read_producers(reader, decoding)?.map(Box::new);
     }
     Ok(Stream::from(log))
+}
+
+/// Reads what follows [`kind::STREAM_VERSIONED`].
+pub(super) fn read_versioned(reader: &mut Reader<'_>) -> Result<Stream, BadFormat> {
+    let version = reader.take(4)?.try_into().map_err(|_| BadFormat)?;
+    let kind @ (kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5) = reader.byte()? else {
+        return Err(BadFormat);
+    };
+    let mut stream = read_stream(kind, reader, Decoding::Exact)?;
+    stream.metadata_version = u32::from_le_bytes(version);
+    Ok(stream)
 }
 
 /// `None` for a stream that has never used idempotent ids. Redis writes its defaults for every stream.
