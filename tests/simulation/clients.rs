@@ -79,6 +79,7 @@ struct Request {
 /// Who records the outcome of a request.
 enum Call {
     Registers(RegisterCalls),
+    Listing(RegisterCalls),
     Ledger(LedgerCall),
     Queue(QueueCall),
     Twins(TwinsCall),
@@ -491,6 +492,7 @@ impl Clients {
                 unchecked::on_any_type(rng)
             }
             (Role::Mixed, _) => self.registers.next(number, false, now, rng),
+            (Role::Memcached, _) if rng.one_in(30) => self.registers.list(number, now),
             (Role::Memcached, _) => self.registers.next(number, true, now, rng),
             (Role::Counter, _) => {
                 let is_increment = !rng.one_in(3);
@@ -696,6 +698,10 @@ impl Clients {
         let mut follow_up = None;
         let recorded = match &request.call {
             Call::Registers(calls) => self.registers.record(calls, &outcome, now),
+            Call::Listing(calls) => {
+                self.registers.record_listing(calls, &outcome, context);
+                Ok(())
+            }
             Call::Ledger(call) => {
                 let ledger = self.ledger.as_mut().expect("it has made the request");
                 ledger.record(*call, &outcome, context)

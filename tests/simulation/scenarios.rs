@@ -11,6 +11,7 @@ mod clocks;
 mod cluster_clients;
 mod compression;
 mod contention;
+mod delayed_flush;
 mod forgotten_groups;
 mod idle_groups;
 mod joins;

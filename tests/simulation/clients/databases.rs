@@ -42,8 +42,8 @@ enum Step {
     FlushDatabase,
     FlushAll,
     Size,
-    /// With the keys of the earlier pages.
-    Scan(BTreeSet<String>),
+    /// With the command, and the keys of the earlier pages.
+    Scan(&'static str, BTreeSet<String>),
 }
 
 #[derive(Default)]
@@ -79,7 +79,13 @@ impl OwnDatabases {
             1 if may_flush_all => ("FLUSHALL".into(), Step::FlushAll),
             2 | 3 => (format!("SWAPDB {own} {other}"), Step::Swap),
             4 | 5 => ("DBSIZE".into(), Step::Size),
-            6..=8 => ("SCAN 0 COUNT 2".into(), Step::Scan(BTreeSet::new())),
+            number @ 6..=8 => {
+                let name = if number == 8 { "CLUSTERSCAN" } else { "SCAN" };
+                (
+                    format!("{name} 0 COUNT 2"),
+                    Step::Scan(name, BTreeSet::new()),
+                )
+            }
             9..=12 => (format!("MOVE {key} {other}"), Step::Move(key)),
             16..=18 => {
                 let (swaps, value) = (!rng.one_in(4), unique.to_string());
@@ -104,7 +110,7 @@ impl OwnDatabases {
             ),
         };
         self.next_pair = match step {
-            Step::Get(_) | Step::Size | Step::Scan(_) => None,
+            Step::Get(_) | Step::Size | Step::Scan(..) => None,
             Step::FlushAll => Some(PAIRS),
             _ => Some(PAIRS.min(pair + 1)),
         };
@@ -181,7 +187,9 @@ impl OwnDatabases {
                 ok
             }
             Step::Size => Reply::Int(self.keys[side].len() as i64),
-            Step::Scan(seen) => return self.record_page(call, seen.clone(), reply, context),
+            Step::Scan(name, seen) => {
+                return self.record_page(call, name, seen.clone(), reply, context)
+            }
         };
         match *reply == expected {
             true => Ok(None),
@@ -192,6 +200,7 @@ impl OwnDatabases {
     fn record_page(
         &self,
         &DatabaseCall { pair, side, .. }: &DatabaseCall,
+        name: &'static str,
         mut seen: BTreeSet<String>,
         reply: &Reply,
         context: &mut Context,
@@ -209,7 +218,7 @@ impl OwnDatabases {
             seen.insert(key.clone());
         }
         if cursor != "0" {
-            let (step, line) = (Step::Scan(seen), format!("SCAN {cursor} COUNT 2"));
+            let (step, line) = (Step::Scan(name, seen), format!("{name} {cursor} COUNT 2"));
             return Ok(Some(request(DatabaseCall { pair, side, step }, &line)));
         }
         context.count("scans checked", 1);

@@ -13,12 +13,13 @@ const QUIET_MISTAKES: [&str; 4] = [
     "set counter nonsense 0 0 noreply",
 ];
 
-/// Appends GET, SET, SETNX or DEL.
+/// Appends GET, SET, SETNX, DEL, or LIST for a listing of all keys.
 pub fn encode(words: &[String], rng: &mut SimRng, out: &mut Vec<u8>) {
     let store = |name: &str| format!("{name} {} 0 0 {}\r\n{}", words[1], words[2].len(), words[2]);
     let request = match &*words[0] {
         "GET" => format!("get {}", words[1]),
         "DEL" => format!("delete {}", words[1]),
+        "LIST" => "stats cachedump 1 0".into(),
         "SET" => store("set"),
         "SETNX" => store("add"),
         other => panic!("memcached has no {other}"),
@@ -37,7 +38,13 @@ pub fn take_reply(command: &str, input: &mut &[u8]) -> Option<Reply> {
         (line, rest) = rest.split_once("\r\n")?;
         Some(line)
     };
-    let reply = match (command, next_line()?) {
+    let (mut line, mut listed) = (next_line()?, Vec::new());
+    while let Some((key, _)) = line.strip_prefix("ITEM ").and_then(|it| it.split_once(' ')) {
+        listed.push(Reply::Text(key.into()));
+        line = next_line()?;
+    }
+    let reply = match (command, line) {
+        ("LIST", "END") => Reply::Array(listed),
         ("GET", "END") => Reply::Nil,
         ("GET", line) if line.starts_with("VALUE ") => {
             let value = next_line()?;

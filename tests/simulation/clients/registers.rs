@@ -42,6 +42,33 @@ impl Registers {
         self.request(client, "GET", &[key], RegisterCommand::Get, now)
     }
 
+    /// A listing of memcached. A key that it omits was missing at some time, as if a GET had found nothing.
+    pub fn list(&mut self, client: u32, now: Micros) -> Request {
+        let histories = self.histories.iter_mut();
+        let calls = histories.map(|it| it.call(client, RegisterCommand::Get, now));
+        Request::new("LIST", Call::Listing(calls.enumerate().collect()))
+    }
+
+    pub fn record_listing(
+        &mut self,
+        calls: &RegisterCalls,
+        outcome: &Outcome,
+        context: &mut Context,
+    ) {
+        let listed = match outcome {
+            Outcome::Answered(Reply::Array(keys)) => Some(keys),
+            _ => None,
+        };
+        context.count("memcached listings", listed.is_some().into());
+        for &(key, call) in calls {
+            let name = Reply::Text(self.keys[key].clone());
+            match listed.is_some_and(|it| !it.contains(&name)) {
+                true => self.histories[key].answered(call, context.now(), RegisterReply::Nil),
+                false => self.histories[key].failed(call),
+            }
+        }
+    }
+
     /// A reset deletes a key at an unknown time. So may a transaction whose outcome is lost with it.
     pub fn allow_reset(&mut self, now: Micros) {
         for history in &mut self.histories {

@@ -1,7 +1,8 @@
-//! WATCH. Each request depends on the reply to the previous one. There are three sequences:
+//! WATCH. Each request depends on the reply to the previous one. There are four sequences:
 //! - A transfer reads two accounts and sets them. The ledger's sum shows a lost update.
 //! - A missing key is set and deleted again. EXEC must abort.
 //! - No client writes the watched key. EXEC must not abort, unless groups have joined meanwhile.
+//! - A group consumes a watched stream. Each read gets the next entry, and EXEC must not abort.
 
 use ringfort_cluster::sim::SimRng;
 
@@ -14,6 +15,8 @@ use crate::context::Context;
 /// The accounts of a transfer. Otherwise a key that no other client uses, and one of another shard.
 type Keys = [String; 2];
 
+const STREAM_ENTRIES: u64 = 3;
+
 pub enum WatchCall {
     WatchAccounts(Keys),
     ReadAccounts(Keys),
@@ -21,6 +24,9 @@ pub enum WatchCall {
     /// With the number of joins that replicas had applied when it was sent.
     WatchMissing(Keys, u64),
     SetAndDelete(Keys),
+    /// With the number of entries that have been delivered, including the one that this request reads.
+    Consume(Keys, u64),
+    DeleteStream,
     Exec {
         must_abort: bool,
         joins: u64,
@@ -35,18 +41,23 @@ pub fn begin(
     rng: &mut SimRng,
 ) -> Request {
     let first = rng.index(tags.len());
-    let (watched, call) = if rng.one_in(2) {
-        (accounts.join(" "), WatchCall::WatchAccounts(accounts))
-    } else {
-        let key = format!("watched{unique}{{{}}}", tags[first]);
-        let other = format!("watches{{{}}}", tags[(first + 1) % tags.len()]);
-        (key.clone(), WatchCall::WatchMissing([key, other], joins))
+    // The previous sequence may have ended early.
+    let mut commands = vec![words("UNWATCH")];
+    let key = format!("watched{unique}{{{}}}", tags[first]);
+    let other = format!("watches{{{}}}", tags[(first + 1) % tags.len()]);
+    let (watched, call) = match rng.below(5) {
+        0 | 1 => (accounts.join(" "), WatchCall::WatchAccounts(accounts)),
+        2 | 3 => (key.clone(), WatchCall::WatchMissing([key, other], joins)),
+        _ => {
+            let entries = (1..=STREAM_ENTRIES).map(|id| format!("XADD {key} {id}-0 f v"));
+            let lines = entries.chain([format!("XGROUP CREATE {key} g 0")]);
+            commands.push(script(&Vec::from_iter(lines), &[]));
+            (key.clone(), WatchCall::Consume([key, other], 0))
+        }
     };
-    Request {
-        // The previous sequence may have ended early.
-        commands: vec![words("UNWATCH"), words(&format!("WATCH {watched}"))],
-        call: Call::Watch(call),
-    }
+    commands.push(words(&format!("WATCH {watched}")));
+    let call = Call::Watch(call);
+    Request { commands, call }
 }
 
 /// Returns the next request of the sequence.
@@ -90,6 +101,25 @@ pub fn record(
                 joins: 0,
             },
         ),
+        (WatchCall::Consume(keys, delivered), Reply::Status(_) | Reply::Array(_)) => {
+            if *delivered > 0 && !format!("{reply:?}").contains(&format!("\"{delivered}-0\"")) {
+                return Err(format!("XREADGROUP does not return entry {delivered}"));
+            }
+            if *delivered < STREAM_ENTRIES {
+                let next = WatchCall::Consume(keys.clone(), delivered + 1);
+                (consume(keys, *delivered, rng), next)
+            } else {
+                let delete = format!("DEL {}", keys[0]);
+                (exec(&[delete], rng), WatchCall::DeleteStream)
+            }
+        }
+        (WatchCall::DeleteStream, Reply::Array(_)) => {
+            context.count("watched streams consumed", 1);
+            return Ok(None);
+        }
+        (WatchCall::DeleteStream, Reply::Nil) => {
+            return Err("a consumer group has aborted EXEC".into())
+        }
         (WatchCall::Transfer, Reply::Nil | Reply::Array(_)) => {
             context.count("watched transfers", matches!(reply, Reply::Array(_)).into());
             return Ok(None);
@@ -129,5 +159,15 @@ fn set_and_delete([key, other]: &Keys, rng: &mut SimRng) -> Vec<Vec<String>> {
     match rng.one_in(2) {
         true => vec![words(&set), words(&delete)],
         false => vec![script(&[set, delete, format!("INCR {other}")], &[])],
+    }
+}
+
+/// Reads one entry: by a plain command, or on a copy of the stream within a script across groups.
+fn consume([key, other]: &Keys, delivered: u64, rng: &mut SimRng) -> Vec<Vec<String>> {
+    let read = format!("XREADGROUP GROUP g c COUNT 1 STREAMS {key} >");
+    let acknowledge = format!("XACK {key} g {delivered}-0");
+    match rng.one_in(2) {
+        true => vec![words(&read)],
+        false => vec![script(&[acknowledge, read, format!("INCR {other}")], &[])],
     }
 }

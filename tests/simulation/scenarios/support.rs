@@ -118,7 +118,12 @@ pub fn connect_to(port: u16) -> TestConnection {
     until("the port is open", || {
         with(|it| it.call(machine, port, &["QUIT"])).is_some()
     });
-    let socket = with(|it| it.context.connect(machine, port, None));
+    connect_now(port)
+}
+
+/// For a port that is known to be open, and need not speak RESP.
+pub fn connect_now(port: u16) -> TestConnection {
+    let socket = with(|it| it.context.connect(machine_with(port), port, None));
     TestConnection(BufReader::new(Stream {
         socket,
         input: VecDeque::new(),

@@ -1,0 +1,90 @@
+//! memcached's `flush_all` with a delay, while the cluster changes shape.
+
+use std::io::{BufRead, Write};
+
+use ringfort_cluster::sim::Micros;
+
+use super::support::{ask, both_ways, connect_now, sleep, until, with, TestCluster};
+use crate::cluster::MEMCACHED_PORT;
+use crate::plan::SECOND;
+
+const KEYS: usize = 100;
+
+fn memcached_port(at: usize) -> u16 {
+    MEMCACHED_PORT / 10 * 10 + at as u16
+}
+
+fn start_node(cluster: &TestCluster, at: usize) {
+    cluster.start_node_with(at, &[("--memcached-port", &memcached_port(at).to_string())]);
+}
+
+fn filled_cluster() -> TestCluster {
+    let cluster = TestCluster::stopped();
+    (0..3).for_each(|at| start_node(&cluster, at));
+    until("the cluster is whole", || cluster.is_whole());
+    let mut client = cluster.connect(0);
+    for key in 0..KEYS {
+        assert_eq!(ask(&mut client, &["SET", &key.to_string(), "v"]), "+OK");
+    }
+    cluster
+}
+
+fn flush_all(at: usize, seconds: u64) {
+    let (mut client, mut line) = (connect_now(memcached_port(at)), String::new());
+    let request = format!("flush_all {seconds}\r\n");
+    client.0.get_mut().write_all(request.as_bytes()).unwrap();
+    client.0.read_line(&mut line).unwrap();
+    assert_eq!(line, "OK\r\n");
+}
+
+fn sleep_until(time: Micros) {
+    let now = with(|it| it.context.now());
+    sleep(time.checked_sub(now).expect("the time has not come yet"));
+}
+
+#[test]
+fn a_flush_runs_once_and_on_time_after_a_rolling_restart_and_a_resize() {
+    both_ways(|| {
+        let cluster = filled_cluster();
+        flush_all(0, 60);
+        let due = with(|it| it.context.now()) + 60 * SECOND;
+        for at in 0..3 {
+            cluster.kill(at);
+            sleep(3 * SECOND);
+            start_node(&cluster, at);
+            cluster.connect(at);
+            until("the cluster is whole", || cluster.is_whole());
+        }
+        start_node(&cluster, 3);
+        sleep_until(due - SECOND);
+        assert_eq!(cluster.ask(3, &["DBSIZE"]), format!(":{KEYS}"));
+        sleep_until(due + SECOND);
+        assert_eq!(cluster.ask(3, &["DBSIZE"]), ":0");
+
+        assert_eq!(cluster.ask(1, &["SET", "later", "v"]), "+OK");
+        for at in 0..4 {
+            cluster.kill(at);
+            sleep(3 * SECOND);
+            start_node(&cluster, at);
+            sleep(5 * SECOND);
+        }
+        assert_eq!(cluster.ask(2, &["DBSIZE"]), ":1");
+    });
+}
+
+#[test]
+fn a_flush_at_any_node_cancels_the_one_just_scheduled() {
+    both_ways(|| {
+        let cluster = filled_cluster();
+        for (first, second) in [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)] {
+            let mut client = connect_now(memcached_port(second));
+            flush_all(first, 2);
+            let (requests, mut lines) = (b"flush_all\r\nset k 0 0 1\r\nv\r\n", String::new());
+            client.0.get_mut().write_all(requests).unwrap();
+            (0..2).for_each(|_| _ = client.0.read_line(&mut lines).unwrap());
+            assert_eq!(lines, "OK\r\nSTORED\r\n");
+            sleep(4 * SECOND);
+            assert_eq!(cluster.ask(0, &["DBSIZE"]), ":1", "{first} and {second}");
+        }
+    });
+}
