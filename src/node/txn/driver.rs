@@ -52,7 +52,7 @@ pub(super) const UNREADABLE: &[u8] =
 const TOO_OFTEN: &[u8] = b"-TRYAGAIN the transaction was aborted repeatedly by leader changes; the command was not applied\r\n";
 
 /// Threads per worker: with several, a job of milliseconds rarely waits for one of seconds.
-const THREADS_MAX: usize = 4;
+pub(super) const THREADS_MAX: usize = 4;
 
 /// The transaction state of one worker.
 #[derive(Default)]

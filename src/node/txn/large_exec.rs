@@ -104,15 +104,30 @@ fn plan_offloaded<H: TxnHost>(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{channel, Sender};
+
+    use super::{driver, TxnHost};
     use crate::testing::{key_in, Alone, FakeClient};
     use crate::Worker;
     use ringfort_cluster::GroupId;
 
     const VALUE_BYTES: usize = 1 << 20;
 
+    /// Delays the pool's next jobs until the result is dropped. Otherwise their speed would decide the number of turns.
+    fn occupy_pool(worker: &mut Worker) -> Vec<Sender<()>> {
+        let occupy = |_| {
+            let (release, is_released) = channel::<()>();
+            let job = Box::new(move || _ = is_released.recv());
+            worker.transactions().pool().submit(job);
+            release
+        };
+        (0..driver::THREADS_MAX).map(occupy).collect()
+    }
+
     /// The caller's replies up to `end`, and the replies to an EXISTS of two keys in every turn.
     fn hear_until(
         end: &str,
+        mut occupied: Vec<Sender<()>>,
         worker: &mut Worker,
         caller: &mut FakeClient,
         (first, last): (&str, &str),
@@ -129,6 +144,7 @@ mod tests {
             reader.send(worker, &["EXISTS", first, last]);
             worker.flush_in_rounds();
             turns += 1;
+            occupied.retain(|_| turns <= 3);
         }
         assert!(turns > 3, "it took {turns} turns");
         (heard, reader.heard(worker))
@@ -147,6 +163,7 @@ mod tests {
         let mut caller = FakeClient::of(worker);
         for (name, answer) in [("MSETNX", ":1 "), ("MSET", "+OK "), ("MULTI", ":1 ")] {
             let keys: Vec<String> = (0..KEYS).map(|at| key(name, at)).collect();
+            let occupied = occupy_pool(worker);
             if name == "MULTI" {
                 caller.send(worker, &["MULTI"]);
                 (keys.iter()).for_each(|key| caller.send(worker, &["INCR", key]));
@@ -162,7 +179,7 @@ mod tests {
                 "MULTI" => format!("*{KEYS} {}", answer.repeat(KEYS)),
                 _ => answer.to_string(),
             };
-            assert_eq!(hear_until(&all, worker, &mut caller, ends).0, all);
+            assert_eq!(hear_until(&all, occupied, worker, &mut caller, ends).0, all);
         }
         alone.stop();
         let mut again = Alone::with_two_groups(dir.path(), "everysec");
@@ -196,9 +213,11 @@ mod tests {
             }
             caller.send(worker, &["APPEND", &keys[5], "yz"]);
             caller.send(worker, &["INCR", &keys[5]]);
+            let occupied = occupy_pool(worker);
             caller.send(worker, &["EXEC"]);
             let end = "out of range ";
-            let (heard, seen) = hear_until(end, worker, &mut caller, (&keys[1], &keys[4]));
+            let (heard, seen) =
+                hear_until(end, occupied, worker, &mut caller, (&keys[1], &keys[4]));
             let mut seen = seen.split_whitespace();
             assert!(seen.all(|seen| [":0", ":2"].contains(&seen)));
             let answers = format!(
