@@ -188,7 +188,8 @@ impl Pair {
         });
     }
 
-    fn agree(
+    /// Whether the replies are the same, or differ in a meant way.
+    pub fn agree(
         &mut self,
         command: &GeneratedCommand,
         kind: Option<&RespValue>,

@@ -128,7 +128,7 @@ pub fn reset(pair: &mut Pair) -> Result<(), Trouble> {
     pair.history.clear();
     pair.call_both(RespVersion::Resp2, &cmd!("FLUSHALL").args)?;
     for (name, value) in [
-        ("hash-max-listpack-entries", "128"),
+        ("hash-max-listpack-entries", "512"),
         ("hash-max-listpack-value", "64"),
         ("zset-max-listpack-entries", "128"),
         ("zset-max-listpack-value", "64"),

@@ -277,7 +277,11 @@ fn scan(
     let flat =
         |set: &BTreeSet<Vec<RespValue>>| RespValue::Array(set.iter().flatten().cloned().collect());
     let (redis, ringfort) = (flat(&found[0]), flat(&found[1]));
-    if crate::compare::same(Check::Scores, &redis, &ringfort) {
+    let check = match kind {
+        KeyType::Zset => Check::Scores,
+        _ => Check::Exact,
+    };
+    if pair.agree(&start.clone().check(check), None, &redis, &ringfort) {
         return Ok(());
     }
     Err(pair.oddity(proto, &start, format!("{redis:?}"), format!("{ringfort:?}")))

@@ -33,7 +33,9 @@ pub fn diverges(command: &GeneratedCommand) -> bool {
     let is_hexadecimal = |it: &Vec<u8>| it.starts_with(b"0x") || it.starts_with(b"(0x");
     let is_negative_offset =
         |it: &[Vec<u8>]| it[0].eq_ignore_ascii_case(b"LIMIT") && it[1].starts_with(b"-");
+    let has_score_range = name.starts_with('Z') && (name.contains("RANGE") || name == "ZCOUNT");
     MISSING_COMMANDS.iter().any(is_missing)
+        || has_score_range && args.iter().any(|it| it.starts_with(b" "))
         || MISSING_OPTIONS.iter().any(lacks_option)
         || args.iter().any(is_hexadecimal)
         || name.contains("RANGE") && args.windows(2).any(is_negative_offset)
@@ -47,6 +49,12 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         id: "valkey-embstr",
         explains: |case| encodings(case, b"string", "embstr", "raw"),
+    },
+    Difference {
+        id: "valkey-getex",
+        explains: |case| {
+            case.command.name() == "GETEX" && case.redis.is_error() && case.ringfort.is_null()
+        },
     },
     Difference {
         id: "valkey-bitcount",
