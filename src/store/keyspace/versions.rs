@@ -46,6 +46,11 @@ pub enum KeyState {
 }
 
 impl Versions {
+    /// The version that WATCH and stamps see. A swap of databases changes it for all keys.
+    fn seen_in(&self, entry: &KeyEntry) -> u32 {
+        entry.version().wrapping_add(self.history.swaps)
+    }
+
     #[inline]
     pub(super) fn note_creation(&mut self, hash: u64) {
         if self.current != 0 {
@@ -124,13 +129,12 @@ impl Keyspace {
 
     /// The state of a key, for [`Keyspace::is_unchanged`].
     pub fn key_state(&self, key: &[u8], now: Timestamp) -> KeyState {
-        let history = &self.versions.history;
         match self.find_live(key, now) {
             Some(entry) => KeyState::Present {
-                version: entry.version().wrapping_add(history.swaps),
+                version: self.versions.seen_in(entry),
                 deadline: entry.deadline(),
             },
-            None => KeyState::Missing(history.position()),
+            None => KeyState::Missing(self.versions.history.position()),
         }
     }
 
@@ -144,7 +148,7 @@ impl Keyspace {
         let Some(entry) = self.find_live(key, now) else {
             return 0;
         };
-        let version = entry.version().wrapping_add(self.versions.history.swaps);
+        let version = self.versions.seen_in(entry);
         let mut hasher = SipHasher13::new();
         hasher.write(&(u64::from(number) << 32 | u64::from(version)).to_le_bytes());
         hasher.write(&entry.deadline().map_or(0, |at| at.0).to_le_bytes());
