@@ -92,7 +92,7 @@ fn without_sign(reply: &RespValue) -> RespValue {
     }
 }
 
-fn error(reply: &RespValue, text: &str) -> bool {
+pub fn error(reply: &RespValue, text: &str) -> bool {
     matches!(reply, RespValue::Error(error) if error == text)
 }
 

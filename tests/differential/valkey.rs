@@ -1,7 +1,7 @@
 //! The differences between Valkey 9.1 and Redis 8.8, in which ringfort follows Redis. README.md lists them.
 
 use crate::command::GeneratedCommand;
-use crate::differences::{encodings, Difference};
+use crate::differences::{encodings, error, Difference};
 
 /// Whether Valkey stands in for Redis.
 pub fn is_valkey(program: &str) -> bool {
@@ -53,7 +53,9 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         id: "valkey-getex",
         explains: |case| {
-            case.command.name() == "GETEX" && case.redis.is_error() && case.ringfort.is_null()
+            let is_about_time = error(case.redis, "ERR invalid expire time in 'getex' command")
+                || error(case.redis, "ERR value is not an integer or out of range");
+            case.command.name() == "GETEX" && is_about_time && case.ringfort.is_null()
         },
     },
     Difference {
