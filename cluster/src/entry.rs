@@ -28,16 +28,17 @@ use bincode::{Decode, Encode};
 /// The newest semantics version that this program supports. Raise it for any change that could make an old and a new
 /// replica apply the same entry differently. Entries are written under the topology's version, which is raised once
 /// every node supports it.
-pub const SEMANTICS_VERSION: u16 = 11;
+pub const SEMANTICS_VERSION: u16 = 12;
 
 /// The semantics version of each release, by commit. No cluster runs at a version in between, so every feature gate names one of
 /// these, [`SEMANTICS_VERSION`] or [`SEMANTICS_TRANSITIONAL`]; `tests/tidy` checks that.
-pub const RELEASED_SEMANTICS: [(&str, u16); 5] = [
+pub const RELEASED_SEMANTICS: [(&str, u16); 6] = [
     ("b3883eb", 1),
     ("25a4cfa5", 3),
     ("28bd1ea3", 8),
     ("5137c27e", 9),
     ("f681da01", 10),
+    ("146967d5", 11),
 ];
 
 /// No cluster runs at this version, but log entries can have it. At the end of an upgrade to version 8, a leader may get a forwarded write

@@ -11,7 +11,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -26,7 +26,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 ---
 # The preStop hook reads the StatefulSet to learn whether its pod comes back. It needs no other permission.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -36,7 +36,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -50,7 +50,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -68,7 +68,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   type: ClusterIP
   selector:
@@ -93,7 +93,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/component: nodes
 spec:
   clusterIP: None
@@ -123,7 +123,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
   annotations:
     ringfort/replicas: ""
     ringfort/replicas-revision: "1"
@@ -143,7 +143,7 @@ spec:
       labels:
         app.kubernetes.io/name: ringfort
         app.kubernetes.io/instance: ringfort
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
     spec:
       serviceAccountName: "ringfort"
       # The variables that describe services would look like settings.
@@ -175,7 +175,7 @@ spec:
               app.kubernetes.io/instance: ringfort
       containers:
         - name: ringfort
-          image: "ringfort:0.6.0"
+          image: "ringfort:0.7.0"
           imagePullPolicy: IfNotPresent
           args: ["serve"]
           env:
@@ -285,7 +285,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   matchConstraints:
     namespaceSelector:
@@ -318,7 +318,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringfort
     app.kubernetes.io/instance: ringfort
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   policyName: scale-down-guard.ringfort.default
   validationActions: [Deny]

@@ -267,7 +267,7 @@ def rollbacks(release):
     release.set("replicas=5")
     release.set("image.tag=v2")
     release.helm("rollback", "ringfort", "2")
-    assert release.pod()["spec"]["containers"][0]["image"] == "ringfort:0.6.0"
+    assert release.pod()["spec"]["containers"][0]["image"] == "ringfort:0.7.0"
     release.wait_for_guard()
     release.helm("rollback", "ringfort", "1", refused=REMOVES_NODES)
     # After a failed rollback, Helm reuses the values of the revision that it tried to restore.

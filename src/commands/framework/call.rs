@@ -26,7 +26,7 @@ impl<'a> Call<'a> {
     /// The first semantics version, which every release supports.
     pub const SEMANTICS_FIRST: u16 = 1;
     /// The newest semantics version that the handlers support.
-    pub const SEMANTICS_NEWEST: u16 = 11;
+    pub const SEMANTICS_NEWEST: u16 = 12;
 
     /// Whether to reply like Redis 8.2 in the cases where it differs from 7.2. The first release replies like 7.2.
     #[inline]
