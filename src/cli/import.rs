@@ -196,7 +196,7 @@ pub(crate) fn send(
                 ImportError::Connection(_) => EXIT_UNKNOWN,
                 _ => EXIT_REFUSED,
             };
-            let text = format!("{error}\nThe import is not complete. The data reported above was imported; it is safe to rerun the command.");
+            let text = format!("{error}\nThe import is not complete. The data reported above was imported; it is safe to rerun the command, for an append-only file with --replace.");
             Err((text, code))
         }
     }

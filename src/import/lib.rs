@@ -12,6 +12,7 @@ mod follow;
 mod groups;
 mod link;
 mod newer_redis;
+mod overwritten;
 mod parts;
 mod pipelined_sender;
 mod rdb;

@@ -55,11 +55,11 @@ pub enum Answer {
 /// What a command is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SentAs {
-    /// A key, with its value or the first part of that.
+    /// A key with its value.
     Key,
     /// This many string keys with their values.
     Keys(u32),
-    /// A further part of the previous key's value.
+    /// A step towards a key's value, which is not counted by itself.
     Part,
     /// A command from a file.
     Command,

@@ -36,6 +36,8 @@ struct Notes {
     again: Vec<(SentAs, Vec<u8>)>,
     /// Groups that failed because one of their keys existed. Their keys must be sent one by one.
     divided: Vec<Vec<u8>>,
+    /// The first error for a [`SentAs::Part`] that nobody has taken.
+    part_error: Option<String>,
 }
 
 impl PipelinedSender {
@@ -50,6 +52,33 @@ impl PipelinedSender {
 
     pub fn tally(&mut self) -> &mut ImportTally {
         &mut self.notes.tally
+    }
+
+    /// Whether existing keys are overwritten.
+    pub fn replaces(&self) -> bool {
+        self.replaces
+    }
+
+    /// The first error for the parts that were answered since the last call.
+    pub fn take_part_error(&mut self) -> Option<String> {
+        self.notes.part_error.take()
+    }
+
+    /// Runs a command that may be repeated, after all earlier ones. Retries it for a while after transient errors.
+    pub fn insist(&mut self, words: &[&[u8]]) -> Result<Answer, ImportError> {
+        self.settle()?;
+        let since = Instant::now();
+        loop {
+            match self.link.ask(words)? {
+                Answer::Error(error)
+                    if (is_passing(&error) || error.starts_with(UNKNOWN))
+                        && since.elapsed() < RETRY_TIMEOUT =>
+                {
+                    sleep(PAUSE)
+                }
+                answer => return Ok(answer),
+            }
+        }
     }
 
     pub fn seen(&self) -> &ImportTally {
@@ -171,6 +200,10 @@ const PASSING: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "BUSY ", "LOADING", "MAST
 /// The error for a command that may or may not have been executed.
 const UNKNOWN: &str = "UNKNOWN";
 
+fn is_passing(error: &str) -> bool {
+    PASSING.iter().any(|begin| error.starts_with(begin))
+}
+
 impl Notes {
     fn take(&mut self, answered: &AnsweredCommand<'_>) {
         let (sent_as, tally) = (answered.sent_as, &mut self.tally);
@@ -182,6 +215,9 @@ impl Notes {
             }
             (Answer::Error(error), _) => match may_repeat(error, answered) {
                 true => self.again.push((sent_as, answered.bytes.to_vec())),
+                false if sent_as == SentAs::Part => {
+                    self.part_error.get_or_insert_with(|| error.clone());
+                }
                 false => tally.refuse(error, answered.key(), sent_as.count()),
             },
             (_, SentAs::Key | SentAs::Keys(_)) => tally.keys += sent_as.count(),
@@ -193,7 +229,7 @@ impl Notes {
 
 /// Whether a retry of the command is safe and may succeed.
 fn may_repeat(error: &str, answered: &AnsweredCommand<'_>) -> bool {
-    let was_none = PASSING.iter().any(|begin| error.starts_with(begin));
+    let was_none = is_passing(error);
     match answered.sent_as {
         SentAs::Key | SentAs::Keys(_) => was_none || error.starts_with(UNKNOWN),
         // RPUSH is not idempotent, so a retry could duplicate list elements.

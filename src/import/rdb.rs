@@ -99,7 +99,7 @@ pub enum RdbItem<'a> {
 }
 
 /// A key, with the first part of its value or all of it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RdbKey<'a> {
     pub database: u64,
     pub key: &'a [u8],
@@ -112,7 +112,7 @@ pub struct RdbKey<'a> {
     pub value: RdbValue<'a>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RdbValue<'a> {
     /// The type byte and body, as in a DUMP payload. With `goes_on`, [`RdbItem::More`] follows.
     Whole { bytes: &'a [u8], goes_on: bool },

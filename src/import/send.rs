@@ -11,12 +11,13 @@ use ringfort_store::rdb::{seal_value, string_in};
 use crate::commands::CommandReader;
 use crate::deadlines::{self, DeadlineShift};
 use crate::evictions::EvictionWatch;
-use crate::field_deadlines::put_off_value;
+use crate::field_deadlines::{self, put_off_command, put_off_value};
 use crate::link::{
     put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
 };
 use crate::newer_redis::{in_our_words, Wording};
-use crate::parts::{self, OpenKey};
+use crate::overwritten;
+use crate::parts::StagedKey;
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
 use crate::rdb::{RdbItem, RdbKey, RdbValue};
 use crate::tally::{shown, ImportTally};
@@ -56,10 +57,15 @@ pub struct Import {
     database: Option<u64>,
     /// The selected database and the error, if the cluster refused to select it.
     refused_database: Option<(u64, String)>,
-    open: Option<OpenKey>,
+    open: Option<StagedKey>,
     /// Set if commands follow, which may need keys that have expired.
     shift: Option<DeadlineShift>,
+    /// Whether the expiry time of a hash field was deferred too.
+    has_deferred_fields: bool,
+    evictions: EvictionWatch,
     was_empty: bool,
+    /// Whether the keys that commands write hold nothing from before the import.
+    may_replay: bool,
     has_commands: bool,
     /// Whether the files were scanned in advance.
     is_checked: bool,
@@ -86,7 +92,10 @@ impl Import {
             refused_database: None,
             open: None,
             shift: None,
+            has_deferred_fields: false,
+            evictions: EvictionWatch::default(),
             was_empty,
+            may_replay: was_empty,
             has_commands: false,
             is_checked: view.is_some(),
             keeps_flags: None,
@@ -95,6 +104,7 @@ impl Import {
             import.expect_commands()?;
         }
         import.refuse_sweeping(view.and_then(|view| view.sweeping))?;
+        import.count_evictions()?;
         Ok(import)
     }
 
@@ -111,7 +121,10 @@ impl Import {
             refused_database: None,
             open: None,
             shift: Some(DeadlineShift::of_all()),
+            has_deferred_fields: false,
+            evictions: EvictionWatch::default(),
             was_empty: false,
+            may_replay: false,
             has_commands: true,
             is_checked: true,
             keeps_flags: None,
@@ -128,9 +141,11 @@ impl Import {
         last_ends: Option<u64>,
         progress: &mut dyn FnMut(&ImportTally, u64),
     ) -> Result<(), ImportError> {
+        let may_have_commands = self.has_commands || !self.is_checked;
+        if may_have_commands && self.options.replaces && !self.was_empty {
+            self.delete_overwritten(&files, last_ends)?;
+        }
         let mut reader = FilesReader::new(files, last_ends);
-        let mut evictions = EvictionWatch::default();
-        evictions.poll(self.sender.link())?;
         let done = match self.send_all(&mut reader, progress) {
             Err(ImportError::File(error)) if error.is_cut_off() && reader.files_left() == 0 => {
                 let remark = format!("{error}. Everything before that point was imported");
@@ -141,6 +156,9 @@ impl Import {
             done => done.map_err(Some),
         };
         self.sender.settle()?;
+        if let Some(open) = self.open.take() {
+            open.refuse(&mut self.sender, "the file ends within the value")?;
+        }
         if self.has_commands {
             if done.is_err() {
                 // The input may have ended in the middle of a transaction.
@@ -149,13 +167,7 @@ impl Import {
             // Do this even if a file is corrupt: no key may keep a deferred expiry time.
             self.restore_ttls()?;
         }
-        match evictions.poll(self.sender.link())? {
-            0 => {}
-            count if self.was_empty => self.sender.tally().evicted = count,
-            count => self.sender.tally().remark(format!(
-                "The cluster evicted at least {count} keys meanwhile, which may include imported ones."
-            )),
-        }
+        self.count_evictions()?;
         progress(self.sender.seen(), reader.taken());
         match done {
             Err(Some(error)) => Err(error),
@@ -163,11 +175,54 @@ impl Import {
         }
     }
 
+    /// Counts the keys that were evicted since the import began. Nothing tells whether they were imported ones.
+    ///
+    /// # Errors
+    /// If the connection is lost.
+    pub fn count_evictions(&mut self) -> Result<(), ImportError> {
+        self.sender.tally().evicted += self.evictions.poll(self.sender.link())?;
+        Ok(())
+    }
+
+    /// Commands build on the value that they find, so the keys that they write must start as in the source: missing, or as its dump
+    /// has them. Otherwise a repeated import would push every element twice.
+    fn delete_overwritten(
+        &mut self,
+        files: &[PathBuf],
+        last_ends: Option<u64>,
+    ) -> Result<(), ImportError> {
+        // A pipe can be read only once. Commands in it are refused.
+        if !self.options.prefix.is_empty() || !files.iter().all(|file| file.is_file()) {
+            return Ok(());
+        }
+        overwritten::for_each(files, last_ends, &mut |database, key| {
+            if !self.is_wanted(database) {
+                return Ok(());
+            }
+            self.select(database)?;
+            match self.refused_database {
+                Some(_) => Ok(()),
+                None => (self.sender).send(SentAs::Part, |out| put_command(out, &[b"UNLINK", key])),
+            }
+        })?;
+        self.sender.settle()?;
+        self.may_replay = true;
+        match self.sender.take_part_error() {
+            Some(error) => Err(ImportError::Refused(format!(
+                "the keys to replace cannot be deleted: {error}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Retries while a shard is unavailable.
     fn restore_ttls(&mut self) -> Result<(), ImportError> {
         const TRIES_MAX: usize = 30;
         for _ in 0..TRIES_MAX {
-            if deadlines::put_back(self.sender.link())? {
+            let link = self.sender.link();
+            if deadlines::put_back(link)?
+                && (!self.has_deferred_fields || field_deadlines::put_back(link)?)
+            {
                 return Ok(());
             }
             std::thread::sleep(std::time::Duration::from_secs(1));
@@ -337,7 +392,8 @@ impl Import {
                 restore(out, key, bytes, deadline_ms, replaces)
             });
         }
-        self.begin_parts(key, bytes, deadline_ms)
+        self.open = StagedKey::begin(&mut self.sender, key, bytes, deadline_ms)?;
+        Ok(())
     }
 
     /// Whether the cluster supports client flags. Releases without the memcached port do not.
@@ -357,32 +413,11 @@ impl Import {
         Ok(keeps)
     }
 
-    /// In a live import, defers the field expiry times of a hash that has any.
-    fn put_off_fields(&self, value: &[u8]) -> Option<Vec<u8>> {
-        let is_followed = self.shift.as_ref().is_some_and(DeadlineShift::is_of_all);
-        is_followed.then(|| put_off_value(value)).flatten()
-    }
-
-    /// Starts a value that is sent in parts. Each part is sent only after the previous one has been stored.
-    fn begin_parts(
-        &mut self,
-        key: &RdbKey<'_>,
-        bytes: &[u8],
-        deadline_ms: Option<i64>,
-    ) -> Result<(), ImportError> {
-        self.sender.settle()?;
-        let before = self.sender.seen().keys;
-        let replaces = self.options.replaces;
-        // Set the expiry last, or the key might expire between two parts.
-        self.sender
-            .send(SentAs::Key, |out| restore(out, key, bytes, None, replaces))?;
-        self.sender.settle()?;
-        self.open = Some(OpenKey {
-            key: key.key.to_vec(),
-            deadline_ms,
-            is_taken: self.sender.seen().keys > before,
-        });
-        Ok(())
+    /// If commands follow, defers the field expiry times of a hash that has any.
+    fn put_off_fields(&mut self, value: &[u8]) -> Option<Vec<u8>> {
+        let deferred = self.shift.as_ref().and_then(|_| put_off_value(value));
+        self.has_deferred_fields |= deferred.is_some();
+        deferred
     }
 
     fn take_more(&mut self, value: &RdbValue<'_>) -> Result<(), ImportError> {
@@ -390,36 +425,14 @@ impl Import {
             return Ok(());
         };
         let RdbValue::Whole { bytes, goes_on } = value else {
-            return self.refuse(
-                "a part of the value exceeds the maximum request size",
-                &open.key,
-            );
+            let reason = "a part of the value exceeds the maximum request size";
+            return open.refuse(&mut self.sender, reason);
         };
-        if !open.is_taken {
-            self.open = goes_on.then_some(open);
-            return Ok(());
-        }
         let put_off = self.put_off_fields(bytes);
-        let commands = parts::commands(&open.key, put_off.as_deref().unwrap_or(bytes));
-        let Some(commands) = commands else {
-            return self.refuse("a part of the value is damaged", &open.key);
-        };
-        for command in commands {
-            self.sender
-                .send(SentAs::Part, |out| out.extend_from_slice(&command))?;
-            // Wait for each command, because a retried one would be applied after later ones.
-            if parts::is_ordered(bytes) {
-                self.sender.settle()?;
-            }
+        match open.append(&mut self.sender, put_off.as_deref().unwrap_or(bytes))? {
+            Some(open) if !goes_on => open.finish(&mut self.sender)?,
+            open => self.open = open,
         }
-        self.sender.settle()?;
-        if let (false, Some(ms)) = (*goes_on, open.deadline_ms) {
-            self.sender.send(SentAs::Part, |out| {
-                put_command(out, &[b"PEXPIREAT", &open.key, ms.to_string().as_bytes()]);
-            })?;
-            self.sender.settle()?;
-        }
-        self.open = goes_on.then_some(open);
         Ok(())
     }
 
@@ -487,6 +500,11 @@ impl Import {
     fn take_command(&mut self, command: &CommandReader<std::fs::File>) -> Result<(), ImportError> {
         self.expect_commands()?;
         self.refuse_sweeping(sweeping(command))?;
+        if !self.may_replay {
+            return Err(ImportError::Refused(
+                "commands from a pipe can be imported only into an empty cluster".into(),
+            ));
+        }
         if command.is_named("SELECT") {
             let number = selected(command);
             let number = number.ok_or(ImportError::Refused(
@@ -513,6 +531,9 @@ impl Import {
             }
         }
         let shifted = self.shift.as_ref().and_then(|shift| shift.command(command));
+        let with_fields = put_off_command(command);
+        self.has_deferred_fields |= with_fields.is_some();
+        let shifted = shifted.or(with_fields);
         let bytes = shifted.as_deref().unwrap_or(command.bytes());
         self.sender
             .send(SentAs::Command, |out| out.extend_from_slice(bytes))
@@ -553,7 +574,7 @@ impl Import {
     }
 }
 
-fn restore(
+pub(crate) fn restore(
     out: &mut Vec<u8>,
     key: &RdbKey<'_>,
     bytes: &[u8],
@@ -586,7 +607,7 @@ fn restore(
     }
 }
 
-fn now_ms() -> i64 {
+pub(crate) fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as i64)
 }

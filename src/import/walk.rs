@@ -4,8 +4,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::commands::{CommandFileError, CommandReader};
-use crate::rdb::{RdbError, RdbItem, RdbReader};
+use crate::rdb::{RdbError, RdbItem, RdbReader, RdbValue};
 use crate::source::{ByteSource, SourceError};
+use crate::tally::shown;
 
 /// Why a file cannot be imported, with its path and the position in it.
 #[derive(Debug, thiserror::Error)]
@@ -178,6 +179,8 @@ impl FilesReader {
 pub struct FilesView {
     pub keys: u64,
     pub commands: u64,
+    /// Describes the first key that cannot be imported, if there is one.
+    pub unsupported: Option<String>,
     /// The highest database number in use, plus one.
     pub databases: u64,
     /// The first command that flushes or swaps whole databases, if any.
@@ -234,6 +237,11 @@ pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesVi
         match reader.item() {
             Some(FileItem::Dump(RdbItem::Key(key))) => {
                 view.keys += 1;
+                if let (RdbValue::OfModule(name), None) = (&key.value, &view.unsupported) {
+                    let key = shown(key.key);
+                    view.unsupported =
+                        Some(format!("the key '{key}' is a value of the module '{name}'"));
+                }
                 view.databases = view.databases.max(key.database.saturating_add(1));
             }
             Some(FileItem::Command(command)) => {

@@ -192,7 +192,14 @@ fn large_list(name: &[u8]) -> Vec<u8> {
 }
 
 /// How it is sent.
-const LIST_PARTS: [&str; 3] = ["RESTORE l", "RPUSH l c", "PEXPIREAT"];
+const LIST_PARTS: [&str; 6] = [
+    "RESTORE l",
+    "PEXPIRE l",
+    "RPUSH l:r",
+    "PEXPIRE l",
+    "PEXPIREAT",
+    "RENAME l:",
+];
 
 fn beginnings(heard: &[String]) -> Vec<&str> {
     let each = heard.iter();
@@ -213,6 +220,37 @@ fn a_value_that_is_too_long_for_one_request_comes_in_parts() {
     let (done, heard) = import(&files, options, |_| "+OK".into());
     assert_eq!(done.unwrap().keys, 1);
     assert_eq!(beginnings(&heard)[1..], LIST_PARTS);
+}
+
+/// The first part stayed under the key's name, and the next import skipped it as an existing key.
+#[test]
+fn a_value_that_lacks_a_part_never_gets_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = dump(&dir, &[&large_list(b"\x01l")]);
+    for (failing, answer) in [
+        ("RESTORE", "-OOM command not allowed"),
+        ("RPUSH", "-OOM command not allowed"),
+        ("RPUSH", "-UNKNOWN the leader was lost"),
+        // The staging key was evicted.
+        ("PEXPIRE ", ":0"),
+    ] {
+        let (done, heard) = import(&files, ImportOptions::default(), move |command| {
+            String::from(if command.starts_with(failing) {
+                answer
+            } else {
+                "+OK"
+            })
+        });
+        let (tally, heard) = (done.unwrap(), beginnings(&heard));
+        let refused = Vec::from_iter(tally.refused.values().map(|it| it.examples.join(",")));
+        assert_eq!(
+            (tally.keys, refused),
+            (0, vec!["l".to_string()]),
+            "{failing}"
+        );
+        assert!(!heard.contains(&"RENAMENX "), "{heard:?}");
+        assert_eq!(heard.last(), Some(&"UNLINK l:"));
+    }
 }
 
 #[test]
@@ -247,7 +285,8 @@ fn restored_keys_are_sent_as_those_of_a_dump_are() {
     let heard = &heard.lock().unwrap()[3..];
     let (begin, end) = (["FUNCTION ", "SELECT 0"], ["SELECT 3", "MSETNX n "]);
     let with_flags = ["RF.KEEP", "RF.KEEP i"];
-    let all = [&begin[..], &LIST_PARTS, &with_flags, &end].concat();
+    let list = [&["EXISTS l"], &LIST_PARTS[..5], &["RENAMENX "]].concat();
+    let all = [&begin[..], &list, &with_flags, &end].concat();
     assert_eq!(beginnings(heard), all);
     assert!(heard.contains(&format!("RF.KEEP i 7 5 {LATER_MS} 0")));
 }
