@@ -53,8 +53,6 @@ pub struct PointInTime<'v> {
     shares_groups: bool,
     /// Milliseconds since 1970.
     pub at_ms: u64,
-    /// The newest time that the store claims to have.
-    pub latest_ms: u64,
     /// When the last FLUSHALL, FLUSHDB or SWAPDB between the backup and the moment began.
     pub flushed_ms: Option<u64>,
     /// Why the data cannot be proven complete, although nothing is known to be missing.
@@ -167,7 +165,6 @@ pub fn restore<'v>(
         backup,
         cut,
         at_ms,
-        latest_ms: catalog.latest_ms().unwrap_or(at_ms),
         flushed_ms,
         unproven,
         cluster,
@@ -605,7 +602,6 @@ mod tests {
                 splits: BTreeMap::new(),
                 founding: GroupMap::new(1).unwrap(),
                 at_ms: 2,
-                latest_ms: 2,
                 flushed_ms: None,
                 unproven: None,
                 cluster: String::new(),

@@ -59,7 +59,7 @@ pub(super) fn commands() -> [Command; 2] {
         .long("at")
         .value_name("TIME")
         .value_parser(parse_restore_point)
-        .help(AT_HELP);
+        .help(format!("{AT_HELP} [default for restore: latest]"));
     let database = Arg::new("db")
         .long("db")
         .value_name("NUMBER")
@@ -69,7 +69,7 @@ pub(super) fn commands() -> [Command; 2] {
         "restore",
         "Restore a backup, as of any point in time that it covers, into a cluster or an RDB file",
         "Example:\n  ringfort restore /backups --port 7000\n  \
-         ringfort restore /backups --at latest --with-users --with-settings\n  \
+         ringfort restore /backups --with-users --with-settings\n  \
          ringfort restore /backups --at 2026-12-20T14:03:07Z --as-rdb dump.rdb",
     )
     .arg(place.clone())
@@ -154,7 +154,7 @@ impl RestoreOrder {
         let key = is_one.then(|| matches.get_one::<OsString>("name"));
         Some(goal.map(|goal| Self {
             place: matches.get_one("place").cloned().unwrap_or_default(),
-            point: matches.get_one("at").copied().unwrap_or_default(),
+            point: (matches.get_one("at").copied()).unwrap_or(RestorePoint::Latest),
             key: key.flatten().map(|key| key.as_bytes().to_vec()),
             goal,
         }))
@@ -183,7 +183,7 @@ fn open_point_in_time<'v>(
 ) -> Result<PointInTime<'v>, String> {
     let point_in_time = restore(store, order.point, order.key.as_deref());
     let point_in_time = point_in_time.map_err(|error| error.to_string())?;
-    for note in restore_notes(&point_in_time, order.point) {
+    for note in restore_notes(&point_in_time) {
         complain(format_args!("ringfort: {note}"));
     }
     Ok(point_in_time)
@@ -266,6 +266,10 @@ fn to_cluster(
             return Err(error);
         }
         restored.end()?;
+        // A full cache always evicts, and hardly the one key that was just written.
+        if order.key.is_none() {
+            import.count_evictions()?;
+        }
         shown.map_err(|error| ImportError::Refused(error.to_string()))
     })?;
     // Last, because the restored users and limits may refuse this client.
@@ -312,7 +316,7 @@ mod tests {
     #[test]
     fn one_key_or_all_go_to_a_cluster_or_a_file() {
         let all = order(&["restore", "/b", "--port", "7"]).unwrap();
-        assert!(all.key.is_none() && all.point == RestorePoint::Backup);
+        assert!(all.key.is_none() && all.point == RestorePoint::Latest);
         assert!(matches!(all.goal, Goal::Cluster { options, .. } if !options.replaces));
         let file = order(&["restore", "/b", "--as-rdb", "x", "--at", "1766239387"]).unwrap();
         assert!(

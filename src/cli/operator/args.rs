@@ -450,7 +450,9 @@ fn at_arg() -> Arg {
         .long("at")
         .value_name("TIME")
         .value_parser(parse_restore_point)
-        .help(AT_HELP)
+        .help(format!(
+            "{AT_HELP} [default: the newest full backup, and the whole log]"
+        ))
 }
 
 fn output() -> Arg {

@@ -21,7 +21,7 @@ use super::client::OperatorClient;
 use super::failure::{CommandFailure, Completion};
 use super::table::{Align, TextTable};
 use super::terminal::Terminal;
-use super::text::{bytes, counted, duration};
+use super::text::{bytes, counted};
 use super::watch::Stop;
 use super::{Format, Session};
 
@@ -35,8 +35,7 @@ const SNAPSHOT_TRIES: usize = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) const AT_HELP: &str =
-    "Point in time: latest, \"5m ago\", a date such as 2026-12-20T14:03:07Z, or Unix seconds \
-     [default: the newest full backup, without the log that follows it]";
+    "Point in time: latest, \"5m ago\", a date such as 2026-12-20T14:03:07Z, or Unix seconds";
 
 /// A backup subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,16 +117,8 @@ fn parse_age_ms(text: &str) -> Option<u64> {
 }
 
 /// What an operator should know about the point that is being restored.
-pub(crate) fn restore_notes(point_in_time: &PointInTime, point: RestorePoint) -> Vec<String> {
+pub(crate) fn restore_notes(point_in_time: &PointInTime) -> Vec<String> {
     let mut notes = Vec::new();
-    if point == RestorePoint::Backup && point_in_time.latest_ms > point_in_time.at_ms {
-        notes.push(format!(
-            "this is the full backup of {}. The log has newer changes, up to {} ({} later): use --at latest to include them",
-            timestamp_text(point_in_time.at_ms),
-            timestamp_text(point_in_time.latest_ms),
-            duration(Duration::from_millis(point_in_time.latest_ms - point_in_time.at_ms + 500)),
-        ));
-    }
     if let Some(flushed_ms) = point_in_time.flushed_ms {
         notes.push(format!(
             "this includes a FLUSHALL, FLUSHDB or SWAPDB: use --at {} for the data before it",

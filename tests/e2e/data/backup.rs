@@ -207,13 +207,11 @@ fn a_followed_backup_restores_any_time_or_names_what_is_missing() {
     assert_private(&root);
     damage::any_one_file(&root, &timestamps);
 
-    let base = done(&["restore", place, "--as-rdb", file]);
-    assert!(
-        base.contains("4 keys as of") && base.contains("--at latest"),
-        "{base}"
-    );
-    let latest = done(&["restore", place, "--at", "latest", "--as-rdb", file]);
-    assert!(latest.starts_with("16 keys as of"), "{latest}");
+    // Without `--at`, it left out the log and exited with 0.
+    for at in [&[][..], &["--at", "latest"]] {
+        let latest = done(&[&["restore", place, "--as-rdb", file], at].concat());
+        assert!(latest.starts_with("16 keys as of"), "{latest}");
+    }
     assert_private(&rdb);
     let early = said(&run(&["backup", "verify", place, "--at", "2h ago"]));
     assert!(
