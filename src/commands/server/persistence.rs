@@ -1,12 +1,14 @@
 //! On-demand snapshots, and shutdown.
 
 use ringfort_protocol::Reply;
+use ringfort_settings::Durability;
 
 use super::super::{Call, CommandError, CommandResult, Host, Session};
 use crate::framework::host::{Pending, Shutdown};
 
 /// The node writes the reply, including the error if a snapshot is already in progress.
-pub fn save(session: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
+pub fn save(session: &mut Session, host: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
+    check_has_disk(host)?;
     session.pending = Some(Pending::Save);
     Ok(())
 }
@@ -20,6 +22,7 @@ pub fn bgsave(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult 
     if call.len() > 2 || call.len() == 2 && !call.is_word(1, "SCHEDULE") {
         return Err(CommandError::Syntax);
     }
+    check_has_disk(host)?;
     if !host.begin_snapshot() {
         return Err(CommandError::new("ERR Background save already in progress"));
     }
@@ -28,6 +31,7 @@ pub fn bgsave(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult 
 }
 
 pub fn bgrewriteaof(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
+    check_has_disk(host)?;
     if !host.begin_snapshot() {
         return Err(CommandError::new(
             "ERR Background append only file rewriting already in progress",
@@ -67,6 +71,9 @@ pub fn shutdown(
         }
     }
     if !abort {
+        if wanted.save == Some(true) && !wanted.force {
+            check_has_disk(host)?;
+        }
         wanted.now &= !is_safe;
         session.pending = Some(Pending::Shutdown(wanted));
         return Ok(());
@@ -79,4 +86,39 @@ pub fn shutdown(
     }
     reply.ok();
     Ok(())
+}
+
+/// A node without durability loads nothing when it starts, so it cannot save.
+fn check_has_disk(host: &dyn Host) -> CommandResult {
+    match host.settings().startup().durability {
+        Durability::None => Err(CommandError::new(
+            "ERR this node runs with durability none, and keeps no keys on disk. Use `ringfort backup` to save them",
+        )),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing_host::FakeConnection;
+
+    /// SAVE answered OK, and the next start had no keys.
+    #[test]
+    fn a_node_without_durability_refuses_to_save() {
+        let mut connection = FakeConnection::with_flags(&[("profile", "cache")]);
+        for line in [
+            "SAVE",
+            "BGSAVE",
+            "BGSAVE SCHEDULE",
+            "BGREWRITEAOF",
+            "SHUTDOWN SAVE",
+        ] {
+            assert!(connection.run(line).contains("durability none"), "{line}");
+            assert_eq!(connection.session.pending, None);
+        }
+        for line in ["SHUTDOWN", "SHUTDOWN SAVE FORCE"] {
+            assert_eq!(connection.run(line), "");
+            assert!(connection.session.pending.take().is_some());
+        }
+    }
 }
