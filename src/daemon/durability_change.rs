@@ -1,5 +1,6 @@
 //! Lets a member of a cluster change from or to `durability none` only if no group needs its vote.
-//! The change costs the node its replicas, and a group with a disk does not restart by itself.
+//! The change costs the node its replicas, and a group with a disk does not restart by itself. A single
+//! node changes to `none` only if it has no keys.
 //!
 //! The node asks the others while its own replicas are stopped. Of two nodes that change at the same
 //! time, one therefore does not count on the other.
@@ -13,8 +14,8 @@ use ringfort_cluster::NodeId;
 use ringfort_control_plane::lifecycle::bootstrap::Announcing;
 use ringfort_control_plane::lifecycle::survey::Survey;
 use ringfort_node::peer::LocalNode;
-use ringfort_node::recovery::named_few;
-use ringfort_settings::{Durability, Startup};
+use ringfort_node::recovery::{self, named_few};
+use ringfort_settings::{Durability, Settings, Startup};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +31,51 @@ const NAMED_MAX: usize = 8;
 /// groups would stay without a leader.
 pub fn is_forced(startup: &Startup) -> bool {
     startup.accept_data_loss && startup.durability == Durability::None
+}
+
+/// Gives a node without durability a directory of its own, if it has none in its settings and the default one belongs to a store.
+#[must_use]
+pub fn beside_a_store(settings: Settings) -> Settings {
+    match would_empty_a_store(settings.startup()) {
+        true => {
+            let dir = settings.startup().dir.join("cache");
+            settings.with_default_dir(&dir)
+        }
+        false => settings,
+    }
+}
+
+/// Whether this start would drop any keys that a single node has on disk.
+pub fn would_empty_a_store(startup: &Startup) -> bool {
+    startup.durability == Durability::None
+        && !is_forced(startup)
+        && recovery::is_standalone_store(&startup.dir)
+}
+
+/// Refuses to start a single node without durability while its directory has keys.
+pub fn check_standalone(startup: &Startup) -> Result<(), AnyError> {
+    if !would_empty_a_store(startup) {
+        return Ok(());
+    }
+    let as_store = Startup {
+        durability: Durability::Everysec,
+        ..startup.clone()
+    };
+    let directory = recovery::open_directory(&as_store)?;
+    let why = match directory.topology()? {
+        None => "holds the data of a store".into(),
+        Some(topology) => match recovery::has_keys(directory, &as_store, &topology) {
+            Ok(false) => return Ok(()),
+            Ok(true) => "holds the keys of a store".into(),
+            Err(error) => format!("holds a store that may have keys ({error})"),
+        },
+    };
+    Err(format!(
+        "{} {why}, and a node with durability none, as with --profile cache, would start without them. Nothing was changed. \
+         Give the cache another --dir, or add --durability everysec. To give up the keys, start once with --accept-data-loss",
+        startup.dir.display()
+    )
+    .into())
 }
 
 /// Returns the cluster's current topology if the change is safe, and otherwise the steps that are.

@@ -23,6 +23,8 @@ const MARKER: &str = "redis-data";
 const BEGUN: &str = "loading\n";
 const DONE: &str = "loaded\n";
 
+const ACCEPT_LOSS: &str = "To load the rest, start once with --accept-data-loss";
+
 pub struct FirstLoad {
     directory: PathBuf,
     /// An RDB file or an AOF directory.
@@ -31,6 +33,7 @@ pub struct FirstLoad {
     view: FilesView,
     /// An earlier import was interrupted.
     is_resumed: bool,
+    accepts_data_loss: bool,
 }
 
 impl FirstLoad {
@@ -88,6 +91,10 @@ impl FirstLoad {
         }
         let files = data_files(data).map_err(|error| refused(&error))?;
         let view = check(&files, &mut |_| {}).map_err(|error| refused(&error))?;
+        if let Some(what) = (view.unsupported.as_ref()).filter(|_| !startup.accept_data_loss) {
+            let data = data.display();
+            return Err(format!("{data} cannot be loaded completely: {what}, which ringfort does not support. Nothing was loaded. {ACCEPT_LOSS}").into());
+        }
         if view.databases > u64::from(startup.databases) {
             let text = format!(
                 "{} has keys in {} databases: start with --databases {}",
@@ -107,6 +114,7 @@ impl FirstLoad {
             files,
             view,
             is_resumed,
+            accepts_data_loss: startup.accept_data_loss,
         }))
     }
 
@@ -150,8 +158,16 @@ impl FirstLoad {
                 );
             }
         })?;
-        // The data must be durable before the marker says so.
         let tally = import.tally().clone();
+        // Evictions are no reason to fail: the policy asks for them, and Redis would evict after its load.
+        let loss = tally.loss().filter(|_| !tally.refused.is_empty());
+        if let Some(loss) = loss.filter(|_| !self.accepts_data_loss) {
+            let data = self.data.display();
+            return Err(ImportError::Refused(format!(
+                "{data} cannot be loaded completely: {loss}. Remove the cause and start again. {ACCEPT_LOSS}"
+            )));
+        }
+        // The data must be durable before the marker says so.
         if let Answer::Error(error) = import.into_link().ask(&[b"WAITAOF", b"1", b"0", b"0"])? {
             tracing::debug!(%error, "cannot confirm that the loaded data is on disk");
         }
@@ -198,7 +214,7 @@ fn warn_if_skipped(
     let (dir, file) = (&startup.redis_data.dir, startup.dir.join(MARKER));
     if marker == BEGUN {
         let text = format!(
-            "loading the Redis data was interrupted and its files are gone: restore them, or remove {} to start with partial data",
+            "the Redis data was not loaded completely and its files are gone: restore them, or remove {} to start with partial data",
             file.display()
         );
         return Err(text.into());

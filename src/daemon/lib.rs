@@ -14,6 +14,7 @@ mod signals;
 mod standalone;
 mod start;
 
+pub use durability_change::beside_a_store;
 pub use signals::StopSignals;
 pub use start::{is_rejection, serve};
 

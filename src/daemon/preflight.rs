@@ -9,7 +9,7 @@ use ringfort_node::recovery::{check_writable_directory, inspect_directory};
 use ringfort_settings::{Settings, Startup};
 
 use crate::first_load::FirstLoad;
-use crate::{ports, start};
+use crate::{durability_change, ports, start};
 
 #[derive(Default)]
 pub struct Preflight {
@@ -34,6 +34,12 @@ pub fn run(settings: &Settings) -> Preflight {
     ];
     let errors = results.into_iter().filter_map(Result::err);
     found.errors.extend(errors);
+    if durability_change::would_empty_a_store(startup) {
+        let dir = startup.dir.display();
+        found.warnings.push(format!(
+            "{dir} belongs to a store: a node with durability none starts there only if it has no keys"
+        ));
+    }
     found
 }
 

@@ -97,6 +97,7 @@ pub fn serve(
         addresses_of(ports.clients.as_ref()),
         cluster_addresses.clone(),
     )?;
+    durability_change::check_standalone(&startup)?;
     let mut directory = recovery::open_directory(&startup)?;
     // After the data directory, which may contain it.
     let unix = crate::ports::unix_socket(&startup)?;
@@ -177,6 +178,8 @@ pub fn serve(
     let founder = Founder::of(&directory, &startup, &membership.topology);
     let has_voters = founder.as_ref().is_some_and(|it| it.has_voters(&shared));
     shared.topology.set_founding(has_voters);
+    let awaits_members =
+        !ports.peers.is_empty() && standalone::has_yet_to_join(&membership.topology, &startup);
     let mut node = LoadedNode::load(shared.clone(), directory, &membership.topology)?;
     let home = membership.home;
     let _ = shared.home.set(home.clone());
@@ -213,6 +216,12 @@ pub fn serve(
         }
         if let Some(founder) = founder {
             if signals.unless_caught(founder.wait_for_cluster(&shared)).await != Some(true) {
+                return Ok(());
+            }
+        }
+        if awaits_members {
+            let joined = standalone::await_members(&shared, &startup.cluster.join);
+            if signals.unless_caught(joined).await != Some(true) {
                 return Ok(());
             }
         }

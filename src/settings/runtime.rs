@@ -10,7 +10,7 @@ use super::rewrite;
 use super::table::{find, Id, Row, SettingScope, TABLE};
 use super::tls::{TlsLoader, TlsSettings, TlsSwitch};
 use super::values::{Live, Startup, Values, HIDDEN};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -73,6 +73,17 @@ impl Settings {
             clients_max: OnceLock::new(),
             tls_loader: OnceLock::new(),
         }
+    }
+
+    /// The same settings with another default for `dir`. For a node that has not started yet.
+    #[must_use]
+    pub fn with_default_dir(self, dir: &Path) -> Self {
+        if self.origin(Id::Dir).is_some() {
+            return self;
+        }
+        let mut values = self.state().values.clone();
+        values.put(Id::Dir, SettingValue::Text(dir.display().to_string()));
+        Self::new(values, self.given, self.remarks, self.file)
     }
 
     /// `maxclients` is lowered to `clients_max` if need be, and CONFIG SET refuses more from now on. To be called once; gives what was wanted.

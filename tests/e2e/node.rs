@@ -2,6 +2,7 @@
 
 mod backlog;
 mod budgets;
+mod changed_starts;
 mod connections;
 mod defrag;
 mod hot_keys;

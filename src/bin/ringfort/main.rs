@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         }
     };
     process::hide_arguments(|name| find(name).is_some_and(|row| row.kind.is_secret()));
-    match serve(*settings) {
+    match serve(daemon::beside_a_store(*settings)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -96,7 +96,8 @@ fn check_renamed_commands(settings: &Settings) -> Option<String> {
 }
 
 /// `config check`: prints the settings, or their errors.
-fn check(found: Checkup) -> ExitCode {
+fn check(mut found: Checkup) -> ExitCode {
+    found.settings = daemon::beside_a_store(found.settings);
     for remark in found.settings.remarks() {
         complain(format_args!("ringfort: {remark}"));
     }

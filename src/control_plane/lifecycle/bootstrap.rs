@@ -148,7 +148,8 @@ pub async fn node_at(home: &Arc<LocalNode>, address: &str) -> Result<NodeId, Rpc
     Ok(ask(home, target, &request, HELLO_TIMEOUT).await?.0)
 }
 
-fn address_of(place: &HostPort) -> String {
+/// The form in which a peer is dialed.
+pub fn address_of(place: &HostPort) -> String {
     match place.host.contains(':') {
         true => format!("[{}]:{}", place.host, place.port),
         false => format!("{}:{}", place.host, place.port),

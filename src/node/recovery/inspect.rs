@@ -1,4 +1,4 @@
-//! Checks a data directory against the settings for `config check`, without locking or changing
+//! Checks a data directory against the settings before a start, without locking or changing
 //! it. Reads neither snapshots nor the log.
 
 use std::io;
@@ -37,6 +37,19 @@ pub fn inspect_directory(startup: &Startup) -> Result<bool, StartError> {
         check_settings(Some(&marker), startup, &topology)?;
     }
     Ok(true)
+}
+
+/// Whether the directory is that of a single node whose last run kept its keys on disk. False if it cannot be read, which a start reports.
+pub fn is_standalone_store(dir: &Path) -> bool {
+    let disk: SharedDisk = Arc::new(RealDisk);
+    let Ok(Some(marker)) = Marker::read(&disk, dir) else {
+        return false;
+    };
+    let state = open_state(&disk, dir, marker.node_id, Some(&marker));
+    state.map(|keeper| keeper.state()).is_ok_and(|state| {
+        let topology = newest_topology(&state);
+        !state.in_memory && topology.is_ok_and(|it| it.is_none_or(|it| it.nodes.len() == 1))
+    })
 }
 
 /// Checks that this process could create a file in `dir`.

@@ -47,7 +47,7 @@ pub use directory::{found, found_alone, hash_seed, open_directory, Directory};
 pub use disk::NodeStorage;
 pub(crate) use disk_space::snapshot_reserve;
 pub use disk_space::SnapshotSize;
-pub use inspect::{check_writable_directory, inspect_directory};
+pub use inspect::{check_writable_directory, inspect_directory, is_standalone_store};
 pub use rebuild::{named, named_few, named_shards};
 pub use redis_files::data_of_redis;
 pub use replicas::restored;

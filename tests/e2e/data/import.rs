@@ -278,3 +278,111 @@ fn an_import_whose_keys_are_evicted_fails() {
     let (code, text) = outcome(&import(&path, node.port, &[]));
     assert!(code == 1 && text.contains("evicted by this node"), "{text}");
 }
+
+/// It served the rest, and never read the file again.
+#[test]
+fn a_new_node_does_not_serve_a_part_of_the_data() {
+    let mut with_module = dump(&[("a", "1")]);
+    with_module.truncate(with_module.len() - 9);
+    // The key `t`, a value of the module TSDB-TYPE.
+    with_module.extend(b"\x07\x01t\x81\x4d\x20\xc1\xf9\x36\x0f\x10\x07\x05\x01x\x00\xff");
+    with_module.extend([0; 8]);
+    let commands = [
+        command_bytes(&["SET", "a", "1"]),
+        command_bytes(&["TS.ADD", "t", "1", "1"]),
+    ];
+    for (name, bytes) in [
+        ("dump.rdb", with_module),
+        ("appendonly.aof", commands.concat()),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path(), name, &bytes);
+        for _ in 0..2 {
+            let mut node = NodeProcess::start_in(dir.path(), free_port(), &[]);
+            assert_eq!(node.process.wait().expect("it ends").code(), Some(1));
+            assert!(
+                node.log().contains("cannot be loaded completely"),
+                "{}",
+                node.log()
+            );
+        }
+        let node = NodeProcess::start_in(dir.path(), free_port(), &["--accept-data-loss"]);
+        assert_eq!(ask(&mut node.connect(), &["GET", "a"]), "1");
+    }
+}
+
+/// A repeated import pushed the elements twice, and a field was lost at its first expiry time.
+#[test]
+fn commands_give_the_same_keys_however_often_they_are_imported() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let lines = [
+        "RPUSH list a b",
+        "INCR moved",
+        "MOVE moved 1",
+        "HSET hash kept 1 gone 2 timed 3",
+        "HPEXPIREAT hash 1000 FIELDS 3 kept gone timed",
+        "HPERSIST hash FIELDS 1 kept",
+        "HPEXPIREAT hash 4102444800000 FIELDS 1 timed",
+    ];
+    let file = lines.map(|line| command_bytes(&Vec::from_iter(line.split(' '))));
+    let path = write(dir.path(), "appendonly.aof", &file.concat());
+    let node = NodeProcess::start(&[]);
+    let mut client = node.connect();
+    assert_eq!(ask(&mut client, &["SET own x"]), "+OK");
+    for flags in [
+        &["--replace"][..],
+        &["--replace"],
+        &["--replace", "--no-check"],
+    ] {
+        let (code, said) = outcome(&import(&path, node.port, flags));
+        assert_eq!(code, 0, "{said}");
+        let found = [
+            "LLEN list",
+            "HEXISTS hash kept",
+            "HEXISTS hash gone",
+            "DBSIZE",
+        ];
+        assert_eq!(
+            found.map(|it| ask(&mut client, &[it])),
+            [":2", ":1", ":0", ":3"]
+        );
+    }
+    let time = "return redis.call('HPEXPIRETIME', 'hash', 'FIELDS', 1, 'timed')[1]";
+    let time = format!("EVAL \"{time}\" 0");
+    assert_eq!(ask(&mut client, &[&time]), ":4102444800000");
+}
+
+#[test]
+fn large_values_arrive_whole_and_leave_no_staging_key() {
+    let long = [
+        &[0x80][..],
+        &(9u32 << 20).to_be_bytes(),
+        &vec![b'x'; 9 << 20],
+    ]
+    .concat();
+    let mut file = b"REDIS0012\xFE\x00\x01\x04list\x03".to_vec();
+    file.extend(long.repeat(3));
+    // The fields in the hash's first part have expired.
+    file.extend(b"\x18\x04hash\x01\0\0\0\0\0\0\0\x03");
+    for field in [b"\x01\x01a", b"\x01\x01b", b"\x00\x01c"] {
+        file.extend([field, &long[..]].concat());
+    }
+    file.extend(b"\xFF\0\0\0\0\0\0\0\0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = write(dir.path(), "dump.rdb", &file);
+    let node = NodeProcess::start(&["--durability", "none"]);
+    let mut client = node.connect();
+    for expected in ["2 keys imported", "2 keys were already present"] {
+        let (code, said) = outcome(&import(&path, node.port, &[]));
+        assert!(code == 0 && said.contains(expected), "{said}");
+        let found = [
+            "LLEN list",
+            "TTL list",
+            "HSTRLEN hash c",
+            "HLEN hash",
+            "DBSIZE",
+        ];
+        let found = found.map(|it| ask(&mut client, &[it]));
+        assert_eq!(found, [":3", ":-1", ":9437184", ":1", ":2"]);
+    }
+}
