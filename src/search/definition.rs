@@ -262,7 +262,9 @@ impl Field {
         };
         while field.take_option(args)? {}
         // As in Redis. Stored definitions are parsed again, so this also applies to existing indexes.
-        if is_json && field.has("SORTABLE") {
+        let keeps_case =
+            is_json || matches!(field.kind, Kind::Numeric) || field.has("CASESENSITIVE");
+        if keeps_case && field.has("SORTABLE") {
             field.flags.push("UNF");
         }
         field
@@ -301,7 +303,7 @@ impl Field {
 
     /// Whether sorting and grouping see its values in lower case.
     pub fn folds_case(&self) -> bool {
-        self.has("SORTABLE") && !self.has("UNF") && !self.has("CASESENSITIVE")
+        self.has("SORTABLE") && !self.has("UNF")
     }
 
     pub fn stems(&self) -> bool {

@@ -121,3 +121,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn sortable_fields_whose_case_is_kept_are_listed_as_unf() {
+    let schema =
+        "idx SCHEMA n NUMERIC SORTABLE c TAG CASESENSITIVE SORTABLE g TAG SORTABLE m NUMERIC";
+    let flags = Vec::from_iter(define(schema).fields.iter().map(|it| it.has("UNF")));
+    assert_eq!(flags, [true, true, false, false]);
+}
