@@ -109,7 +109,7 @@ struct Cursor {
     header: CursorPage,
     rows: VecDeque<PackedRow>,
     continues_after: Option<Box<[u8]>>,
-    /// `None` if it has no further batches, or if there is no memory for them.
+    /// `None` if it has no further batches.
     members: Option<Members>,
     /// Includes those of later documents, which were skipped.
     rows_read: usize,
@@ -256,12 +256,19 @@ impl CursorPage {
 }
 
 impl Cursors {
-    /// Whether a new cursor may keep members of this size. They leave a quarter of the memory for cursors to rows.
-    pub fn has_room_for_members(&self, bytes: usize, memory: &Account) -> bool {
-        self.bytes() + bytes <= memory.cursor_bytes_max() / 4 * 3
+    /// Checks that a new cursor may keep members of this size. They leave a quarter of the memory for cursors to rows.
+    ///
+    /// # Errors
+    /// It may not. Without them it would return documents that are written later.
+    pub fn check_room_for_members(&self, bytes: usize, memory: &Account) -> Result<()> {
+        let room = (memory.cursor_bytes_max() / 4 * 3).saturating_sub(self.bytes());
+        match bytes <= room {
+            true => Ok(()),
+            false => Err(invalid(format!("the cursor needs {bytes} bytes for its matches, and {room} are free; narrow the query, delete cursors with FT.CURSOR DEL, or raise maxmemory"))),
+        }
     }
 
-    /// Keeps the result of a query that has asked for a cursor. Also returns whether it has kept `members`.
+    /// Keeps the result of a query that has asked for a cursor. It needs `members` if it has [`Table::member_bytes`].
     ///
     /// # Errors
     /// The node has too many cursors, or too large ones.
@@ -272,13 +279,14 @@ impl Cursors {
         owner: CursorOwner,
         (node, random): (u128, u32),
         now: Timestamp,
-    ) -> Result<(CursorId, bool)> {
+    ) -> Result<CursorId> {
         let (query, memory) = (table.query.clone(), table.memory.clone());
         let Output::Aggregate(_, Some(options)) = query.output else {
             return Err(CommandError::Syntax);
         };
-        let members = members.filter(|it| self.has_room_for_members(it.bytes(), &memory));
-        let has_members = members.is_some();
+        if let Some(members) = &members {
+            self.check_room_for_members(members.bytes(), &memory)?;
+        }
         if table.is_copy
             && (self.bytes() + table.bytes() > memory.copied_bytes_max()
                 || table.rows.iter().any(|it| it.bytes() > MESSAGE_BYTES_MAX))
@@ -299,7 +307,11 @@ impl Cursors {
             lacks_fields: table.lacks_fields,
         };
         let is_one_page = table.rows.len() <= options.count && !table.is_partial;
-        let batch = table.into_batch();
+        let mut batch = table.into_batch();
+        if let Some(members) = &members {
+            // They were found after the batch. A document that was renamed in between would come twice.
+            (batch.rows).retain(|row| row.key.as_ref().is_some_and(|it| members.contains(it)));
+        }
         let mut cursor = Cursor {
             owner,
             header,
@@ -320,7 +332,7 @@ impl Cursors {
             return Err(invalid(format!("a node keeps at most {CURSORS_MAX} cursors with {} MiB in all; delete some with FT.CURSOR DEL", bytes_max >> 20)));
         }
         self.0.insert(id, cursor);
-        Ok((id, has_members))
+        Ok(id)
     }
 
     pub fn answer(&mut self, request: CursorRequest, now: Timestamp) -> CursorAnswer {
@@ -379,21 +391,16 @@ impl Cursors {
         self.bytes() > memory.open_cursor_bytes_max()
     }
 
-    /// Returns that memory. The largest cursors lose their members, or are closed if they have none. Returns how often each happened.
-    pub fn shrink(&mut self, memory: &Account) -> (usize, usize) {
-        let (mut widened, mut closed) = (0, 0);
+    /// Returns that memory, by closing the largest cursors. Returns their number.
+    pub fn shrink(&mut self, memory: &Account) -> usize {
+        let before = self.0.len();
         while self.exceed(memory) {
-            let Some((&id, largest)) = self.0.iter_mut().max_by_key(|it| it.1.bytes()) else {
+            let Some((&id, _)) = self.0.iter().max_by_key(|it| it.1.bytes()) else {
                 break;
             };
-            if largest.members.take().is_some() {
-                widened += 1;
-            } else {
-                self.0.remove(&id);
-                closed += 1;
-            }
+            self.0.remove(&id);
         }
-        (widened, closed)
+        before - self.0.len()
     }
 
     fn bytes(&self) -> usize {

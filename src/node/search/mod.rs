@@ -132,12 +132,11 @@ impl NodeSearch {
     fn prune_cursors(&self, memory: &Account, now: Timestamp) {
         let mut cursors = self.cursors();
         cursors.remove_idle(now);
-        let (widened, closed) = cursors.shrink(memory);
-        if widened + closed > 0 {
+        let closed = cursors.shrink(memory);
+        if closed > 0 {
             tracing::warn!(
                 closed,
-                widened,
-                "the data needs memory that search cursors held; some are closed, or may return documents written after they were opened"
+                "the data needs memory that search cursors held; the largest are closed, and their next read fails"
             );
         }
     }

@@ -52,19 +52,30 @@ impl Node {
     }
 
     fn open(&mut self, text: &str, steps: &str) -> (Arc<Query>, CursorId) {
+        self.try_open(text, steps, |_| {}).unwrap()
+    }
+
+    /// Calls `between` after the first rows were found.
+    fn try_open(
+        &mut self,
+        text: &str,
+        steps: &str,
+        between: fn(&mut Self),
+    ) -> Result<(Arc<Query>, CursorId)> {
         let options = words(&format!("{steps} WITHCURSOR COUNT 700"));
         let query = parse(&self.index.definition, "FT.AGGREGATE", text, &options).unwrap();
         let table = self.find(&query, &query.cursor_pass().unwrap(), self.budget());
         let table = table
             .or_else(|_| self.find(&query, &Pass::Outline, self.budget()))
             .unwrap();
+        between(self);
         let members = table.member_bytes().map(|_| {
             let (views, budget) = ([self.index.view([&SlotSet::all()])], self.budget());
             let all = merged(&query, &views, &Pass::Members, &budget).unwrap();
             Members::new(all, budget.memory)
         });
         let opened = (self.cursors).open(table, members, owner(), (1, 1), Timestamp(0));
-        (query, opened.unwrap().0)
+        Ok((query, opened?))
     }
 
     fn call(&mut self, id: CursorId, call: CursorCall) -> CursorAnswer {
@@ -153,19 +164,42 @@ fn cursors_return_free_memory_when_the_data_needs_it() {
     let small = node.open("@n:[0 999]", "SORTBY 1 @n");
     assert!(!node.cursors.exceed(&node.budget().memory));
     node.memory.set_data_bytes(16 * MB);
-    assert_eq!(node.cursors.shrink(&node.budget().memory), (0, 1));
+    assert_eq!(node.cursors.shrink(&node.budget().memory), 1);
     let answer = node.call(large, CursorCall::Peek(None));
     assert_eq!(answer, CursorAnswer::NotFound);
     assert_eq!(node.read(small, |_, _| {})[0], Vec::from_iter(0..1000));
 }
 
+/// Regression: it was opened without them, and returned the writes of its own client.
 #[test]
-fn a_cursor_without_memory_for_its_members_still_returns_all_documents() {
+fn a_cursor_without_memory_for_its_members_is_refused() {
     let mut node = Node::new(20_000, MB, 0);
-    let cursors = Vec::from_iter((0..8).map(|_| node.open("*", "LOAD 1 @n")));
-    assert!(node.memory.used_bytes() <= MB / 2);
-    let last = cursors.last().unwrap().clone();
-    assert_eq!(node.read(last, |_, _| {})[0], Vec::from_iter(0..20_000));
+    let opened = (0..8).map(|_| node.try_open("*", "LOAD 1 @n", |_| {}).ok());
+    let mut opened = Vec::from_iter(opened);
+    assert!(node.memory.used_bytes() <= MB / 2 && opened[7].is_none());
+    let first = opened.remove(0).unwrap();
+    assert_eq!(node.read(first, |_, _| {})[0], Vec::from_iter(0..20_000));
+}
+
+#[test]
+fn a_cursor_whose_members_must_give_way_to_data_is_closed() {
+    let mut node = Node::new(20_000, 200 << 10, 16 * MB);
+    let id = node.open("*", "LOAD 1 @n").1;
+    node.memory.set_data_bytes(16 * MB);
+    assert_eq!(node.cursors.shrink(&node.budget().memory), 1);
+    let answer = node.call(id, CursorCall::Peek(None));
+    assert_eq!(answer, CursorAnswer::NotFound);
+}
+
+#[test]
+fn a_document_that_is_renamed_while_a_cursor_opens_comes_once() {
+    let mut node = Node::new(3000, 64 * MB, 0);
+    let cursor = node.try_open("*", "LOAD 1 @n FILTER @n>=0", |node| {
+        node.set("k00000", None);
+        node.set("z", Some(0));
+    });
+    let expected = Vec::from_iter((1..3000).chain([0]));
+    assert_eq!(node.read(cursor.unwrap(), |_, _| {})[0], expected);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ringfort_node::{steady_clock, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_search::{
     CursorAnswer, CursorCall, CursorOwner, CursorPage, CursorRequest, Members, Pass, Query, Result,
-    Table, CROWDED, TIMED_OUT, TOO_LARGE,
+    Table, CROWDED, TIMED_OUT,
 };
 
 use super::queries::lacks_memory;
@@ -23,10 +23,8 @@ impl Search<'_> {
     /// Returns the reply with the first page.
     pub(super) async fn open_cursor(&self, table: Table) -> Result<Vec<u8>> {
         let (shared, owner) = (self.local.shared.clone(), self.owner(1));
-        let member_bytes = (table.member_bytes())
-            .filter(|_| Capability::CURSOR_MEMBERS.is_in(shared.topology.semantics()));
-        let members = match member_bytes {
-            Some(bytes) => self.members(&table.query, bytes).await?,
+        let members = match table.member_bytes() {
+            Some(bytes) => Some(self.members(&table.query, bytes).await?),
             None => None,
         };
         let seed = (
@@ -39,13 +37,7 @@ impl Search<'_> {
                 .cursors()
                 .open(table, members, owner, seed, steady_clock())
         };
-        let (id, has_members) = groups::offloaded(self.local, u64::MAX, open).await??;
-        if let Some(bytes) = member_bytes.filter(|_| !has_members) {
-            tracing::warn!(
-                bytes,
-                "no memory for the list of a search cursor's documents; it may also return documents written after it was opened"
-            );
-        }
+        let id = groups::offloaded(self.local, u64::MAX, open).await??;
         let request = CursorRequest {
             id,
             owner: self.owner(1),
@@ -59,22 +51,17 @@ impl Search<'_> {
         page
     }
 
-    /// The documents that match now, which take about `bytes`. `None` if the node cannot keep them.
-    async fn members(&self, query: &Arc<Query>, bytes: usize) -> Result<Option<Members>> {
+    /// The documents that match now, which take about `bytes`.
+    async fn members(&self, query: &Arc<Query>, bytes: usize) -> Result<Members> {
         let attempt = async || {
             let (search, memory) = (self.local.shared.search.clone(), self.account());
-            let has_room = move || search.cursors().has_room_for_members(bytes, &memory);
-            if !groups::offloaded(self.local, u64::MAX, has_room).await? {
-                return Ok(None);
-            }
+            let check = move || search.cursors().check_room_for_members(bytes, &memory);
+            groups::offloaded(self.local, u64::MAX, check).await??;
             let memory = self.account();
             let (all, _) = self.parts(query, &Pass::Members, memory.clone()).await?;
-            groups::offloaded(self.local, all.bytes(), || Some(Members::new(all, memory))).await
+            groups::offloaded(self.local, all.bytes(), || Members::new(all, memory)).await
         };
-        match self.when_uncrowded(query, false, attempt).await {
-            Err(error) if error.text() == TOO_LARGE => Ok(None),
-            result => result,
-        }
+        self.when_uncrowded(query, false, attempt).await
     }
 
     /// FT.CURSOR.
