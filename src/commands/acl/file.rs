@@ -75,6 +75,15 @@ mod tests {
     }
 
     #[test]
+    fn rules_for_the_modules_of_redis_8_are_kept_and_grant_nothing() {
+        let rules = "+@timeseries -@topk +ts.add +ft.profile -ft.config|set";
+        let users = read(format!("user a on ~* {rules}").as_bytes()).unwrap();
+        let shown = String::from_utf8(written(users.iter())).unwrap();
+        assert!(shown.ends_with(&format!("-@all {rules}\n")), "{shown}");
+        assert!(read(b"user a -@typo").is_err() && read(b"user a -typo.add").is_err());
+    }
+
+    #[test]
     fn a_wrong_line_is_named_and_not_repeated() {
         for (text, error) in [
             ("user a on >pw\nuser b what", "2: Syntax error"),

@@ -149,7 +149,7 @@ impl Selector {
                 .map(|found| self.set_with_subcommands(found, false)),
         };
         match done {
-            Err(RuleError::Unknown) if origin == RuleOrigin::Kept => {}
+            Err(RuleError::Unknown) if origin == RuleOrigin::Kept || is_only_in_redis(name) => {}
             done => done?,
         }
         let name = String::from_utf8_lossy(name).into_owned();
@@ -496,6 +496,35 @@ fn databases_named(call: WantedCall) -> Vec<usize> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Whether a rule names a category or command of Redis 8 or Valkey that is missing here. Such a rule is kept and has no effect.
+fn is_only_in_redis(name: &[u8]) -> bool {
+    const CATEGORIES: [&str; 5] = ["@cms", "@cuckoo", "@tdigest", "@timeseries", "@topk"];
+    const PREFIXES: [&str; 9] = [
+        "_ft.",
+        "cf.",
+        "cms.",
+        "ft._",
+        "search.",
+        "tdigest.",
+        "timeseries.",
+        "topk.",
+        "ts.",
+    ];
+    // Named one by one, so that a misspelled rule for a supported FT command is still an error.
+    const COMMANDS: &str = "blmovem himport bf.debug ft.add ft.config ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop \
+        ft.explain ft.explaincli ft.get ft.mget ft.profile ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen \
+        ft.synadd ft.syndump ft.synupdate";
+    let name = String::from_utf8_lossy(name);
+    let command = name.split('|').next().unwrap_or_default();
+    let is_known = CATEGORIES.contains(&&*name)
+        || PREFIXES.iter().any(|it| name.starts_with(it))
+        || COMMANDS.split(' ').any(|it| it == command);
+    is_known
+        && name
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b"@._-|".contains(&it))
 }
 
 /// Looks up a command by a name like `get` or `config|get`. Internal commands are excluded.
