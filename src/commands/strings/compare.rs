@@ -6,6 +6,14 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, StrRef};
 use twox_hash::XxHash3_64;
 
+const DIGEST_DIGITS: usize = 16;
+
+const NO_DIGEST: &str = "ERR must be exactly 16 hexadecimal characters";
+/// For entries before semantics version 12.
+const OLD_NO_DIGEST: &str = "ERR The digest must be exactly 16 hexadecimal characters";
+const NO_CONDITION: &str = "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE";
+const NO_STRING: &str = "ERR Key should be of string type if conditions are specified";
+
 /// What a value is compared by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
@@ -49,15 +57,18 @@ impl Comparison {
         call: &Call,
     ) -> Result<bool, CommandError> {
         let wanted = call.arg(self.index);
-        let digest = match self.by {
-            By::Value => None,
-            By::Digest => Some(read_digest(wanted)?),
+        if self.by == By::Digest && call.semantics < 12 && read_digest(wanted).is_none() {
+            return Err(CommandError::Fixed(&OLD_NO_DIGEST));
+        }
+        let is_equal = match (keyspace.peek_str(key, call.now)?, self.by) {
+            (None, _) => false,
+            (Some(value), By::Value) => value.with_bytes(|bytes| bytes == wanted),
+            // As in Redis, only the length is checked, and only for a key that exists.
+            (Some(_), By::Digest) if wanted.len() != DIGEST_DIGITS => {
+                return Err(CommandError::Fixed(&NO_DIGEST));
+            }
+            (Some(value), By::Digest) => read_digest(wanted) == Some(digest_of(value)),
         };
-        let value = keyspace.peek_str(key, call.now)?;
-        let is_equal = value.is_some_and(|value| match digest {
-            None => value.with_bytes(|bytes| bytes == wanted),
-            Some(digest) => digest_of(value) == digest,
-        });
         Ok(is_equal == self.wants_equal)
     }
 }
@@ -66,13 +77,10 @@ fn digest_of(value: StrRef<'_>) -> u64 {
     value.with_bytes(XxHash3_64::oneshot)
 }
 
-fn read_digest(text: &[u8]) -> Result<u64, CommandError> {
-    let is_digest = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
-    let digits = std::str::from_utf8(text).ok().filter(|_| is_digest);
-    let digest = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    digest.ok_or(CommandError::new(
-        "ERR The digest must be exactly 16 hexadecimal characters",
-    ))
+fn read_digest(text: &[u8]) -> Option<u64> {
+    let is_digest = text.len() == DIGEST_DIGITS && text.iter().all(u8::is_ascii_hexdigit);
+    let digits = std::str::from_utf8(text).ok().filter(|_| is_digest)?;
+    u64::from_str_radix(digits, 16).ok()
 }
 
 pub fn digest(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -86,6 +94,12 @@ pub fn digest(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 pub fn delex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let comparison = match call.len() {
         2 => None,
+        4 if call.semantics >= 12 => match keyspace.peek_str(call.arg(1), call.now) {
+            // As in Redis, the key is examined before the condition.
+            Ok(None) => None,
+            Ok(Some(_)) => Some(Comparison::at(call, 2).ok_or(CommandError::Fixed(&NO_CONDITION))?),
+            Err(_) => return Err(CommandError::Fixed(&NO_STRING)),
+        },
         4 => Some(Comparison::at(call, 2).ok_or(CommandError::Syntax)?),
         _ => {
             return Err(CommandError::new(

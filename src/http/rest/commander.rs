@@ -213,6 +213,7 @@ pub(super) fn refusal_of(reply: &[u8]) -> Option<HttpRefusal> {
             return Some(HttpRefusal::new(StatusCode::FORBIDDEN, error));
         }
         "WRONGTYPE" => Refusal::Conflict,
+        "ERR" if text.starts_with("ERR Key should be of string type") => Refusal::Conflict,
         "UNKNOWN" => Refusal::Unknown,
         "BUSY" | "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "MISCONF" | "NOREPLICAS" | "OOM"
         | "READONLY" | "TRYAGAIN" => Refusal::Unavailable,
@@ -231,6 +232,7 @@ mod tests {
             ("-ERR syntax error\r\n", 400),
             ("-NOPERM no\r\n", 403),
             ("-WRONGTYPE no\r\n", 409),
+            ("-ERR Key should be of string type if so\r\n", 409),
             ("-OOM no\r\n", 503),
             ("-CLUSTERDOWN no\r\n", 503),
             ("-UNKNOWN perhaps\r\n", 504),
