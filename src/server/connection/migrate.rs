@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::error::Elapsed;
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 use tokio_rustls::TlsConnector;
 
 use ringfort_node::request::caller::Caller;
@@ -43,6 +43,8 @@ struct KeyCopy {
     reply: Vec<u8>,
     payload: std::ops::Range<usize>,
     ttl_ms: i64,
+    /// From before the read.
+    read_at: Instant,
     state: Box<WatchedKeys>,
 }
 
@@ -132,9 +134,15 @@ impl Connection {
         if reply.starts_with(b"-") {
             return Err(NotMoved::This(text_of(&reply)));
         }
-        // It may have expired meanwhile.
+        let may_have_expired =
+            (0..=copy.read_at.elapsed().as_millis() as i64 + 1).contains(&copy.ttl_ms);
         match self.copy_key(key).await? {
-            None => Ok(true),
+            None if may_have_expired => Ok(true),
+            // A client may have taken its value, as with GETDEL or a pop.
+            None => Err(NotMoved::This(format!(
+                "ERR '{}' was removed while it was sent, and the target has the old value",
+                String::from_utf8_lossy(key)
+            ))),
             Some(_) => Err(NotMoved::This(format!(
                 "ERR '{}' was changed while it was sent: it was not deleted, and the target has the old value. Retry with REPLACE",
                 String::from_utf8_lossy(key)
@@ -158,6 +166,7 @@ impl Connection {
                 return Err(failed(&seen));
             };
             let calls: [&[&[u8]]; 2] = [&[b"DUMP", key], &[b"PTTL", key]];
+            let read_at = Instant::now();
             let reply = self.transaction(&calls, state.clone()).await;
             if reply.starts_with(b"-") {
                 return Err(failed(&reply));
@@ -171,6 +180,7 @@ impl Connection {
                     reply,
                     payload,
                     ttl_ms,
+                    read_at,
                     state,
                 }));
             }
@@ -342,7 +352,7 @@ impl Target {
         }
         let Some(payload) = for_older_redis(payload) else {
             return Err(NotMoved::This(format!(
-                "ERR '{}' was not migrated: the target runs an older version without arrays, vector sets or hash field TTLs",
+                "ERR '{}' was not migrated: the target runs an older version that lacks its type, hash field TTLs, idempotent ids or released entries",
                 String::from_utf8_lossy(key)
             )));
         };

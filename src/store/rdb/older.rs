@@ -8,17 +8,25 @@ use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_OF
 use crate::{Limits, Value, ValueRef};
 
 /// Converts a payload written by [`dump`](super::dump) for Redis 7.0 and later. `None` if 7.0 has no equivalent: module
-/// values (such as vector sets), arrays, and hashes with field expiry.
+/// values (such as vector sets), arrays, hashes with field expiry, and streams with idempotent ids or released entries.
 pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
     let (value, _) = checked(payload, VERSION_OF_8_8).ok()?;
-    let is_timed = [kind::HASH_TIMED, kind::HASH_LISTPACK_TIMED].contains(value.first()?);
-    let mut out = older_value(value).filter(|_| !is_timed)?;
+    let newer = [
+        kind::HASH_TIMED,
+        kind::HASH_LISTPACK_TIMED,
+        kind::STREAM_4,
+        kind::STREAM_5,
+    ];
+    if newer.contains(value.first()?) {
+        return None;
+    }
+    let mut out = older_value(value)?;
     seal(&mut out, VERSION_OF_7_0);
     Some(out)
 }
 
-/// Like [`for_older_redis`], but keeps hash fields and drops their expiry times. For an external replica, which is
-/// notified when the fields expire.
+/// Like [`for_older_redis`], but converts such hashes and streams as far as possible. For an external replica, which is
+/// notified when fields expire.
 pub fn for_older_replica(payload: &[u8]) -> Option<Vec<u8>> {
     let mut out = older_value(checked(payload, VERSION_OF_8_8).ok()?.0)?;
     seal(&mut out, VERSION_OF_7_0);

@@ -274,7 +274,9 @@ fn assign(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{decode_value, dump, encode_value, for_older_redis, restore};
+    use super::super::{
+        decode_value, dump, encode_value, for_older_redis, for_older_replica, restore,
+    };
     use super::{kind, Decoding, Form};
     use crate::{Limits, Stream, StreamId, Value, ValueRef};
 
@@ -311,7 +313,8 @@ mod tests {
         assert_eq!((group.pending(), group.consumer_count()), (1, 1));
         let ours = dump(ValueRef::Stream(&stream), false);
         assert_eq!((ours[0], ours[ours.len() - 10]), (kind::STREAM_4, 13));
-        assert_eq!(for_older_redis(&ours).unwrap()[0], kind::STREAM_2);
+        assert_eq!(for_older_redis(&ours), None, "MIGRATE would lose the ids");
+        assert_eq!(for_older_replica(&ours).unwrap()[0], kind::STREAM_2);
         let producers = reloaded(&stream).producers.take().expect("it had two");
         let found = producers.find(b"q", b"i2", 0);
         assert_eq!(found, Some(StreamId::new(1_797_971_348_780, 1)));

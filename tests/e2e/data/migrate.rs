@@ -117,6 +117,25 @@ fn what_is_changed_on_the_way_stays() {
     server.join().expect("it ends with its client");
 }
 
+/// MIGRATE reported success, although a worker had popped the job that the target now has too.
+#[test]
+fn a_key_that_is_taken_on_the_way_causes_an_error() {
+    let node = NodeProcess::start(&[]);
+    let mut client = node.connect();
+    assert_eq!(ask(&mut client, &["RPUSH", "jobs", "job"]), ":1");
+    let source = node.port;
+    let (port, server) = serve_one(move |words| {
+        if words[0] == b"RESTORE" {
+            assert_eq!(ask(&mut connect_to(source), &["LPOP", "jobs"]), "job");
+        }
+        "+OK"
+    });
+    let words = ["MIGRATE", "127.0.0.1", &port, "jobs", "0", "5000"];
+    let reply = ask(&mut client, &words);
+    assert!(reply.contains("was removed while it was sent"), "{reply}");
+    server.join().expect("it ends with its client");
+}
+
 /// A Redis 7.0 refuses payloads of a newer version, whatever is in them: no key went there.
 #[test]
 fn an_older_redis_gets_what_it_can_read() {
