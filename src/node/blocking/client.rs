@@ -1,14 +1,14 @@
 //! The connection's side of a blocking command: starts it, remembers where it waits, and unblocks
 //! it there on a timeout, a disconnect or CLIENT UNBLOCK.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::streams::{check, last_ids_query, with_last_ids};
 use ringfort_commands::{CommandError, Merge, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
-use super::{run_multi_group_actions, with_multi_group};
+use super::{blocking_keys, run_multi_group_actions, with_multi_group};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
@@ -20,10 +20,16 @@ use crate::request::line::CommandLine;
 use crate::request::plan::Plan;
 use crate::request::target::{ConnKey, ReplyTo};
 
+/// A client that closes its sending side this soon after its command may still read the reply, as in `echo BLPOP ... | nc`.
+const HALF_CLOSE_US: u64 = 50_000;
+
 /// A connection whose command is blocked.
 pub(super) struct BlockedClient {
     conn: ConnKey,
     location: Location,
+    since: Monotonic,
+    /// Its reply goes to [`super::abandoned`].
+    is_abandoned: bool,
     /// Why it is to be unblocked. The request can miss a command that is moving to another group.
     unblocked: Option<UnblockReason>,
     /// Likewise for its timeout.
@@ -56,6 +62,17 @@ impl Blocking {
         (client.conn == conn).then_some(client.timeout_ms)
     }
 
+    /// The keys on which this worker's connections are blocked: each with its database, and whether its deletion ends the wait.
+    pub fn awaited_keys(&self) -> Vec<(u16, Box<[u8]>, bool)> {
+        let calls = self.clients.values().map(|client| &client.call);
+        let keys = calls.flat_map(|call| {
+            let needs_key = call.command.command.name == "XREADGROUP";
+            let keys = blocking_keys(&call.invocation()).into_iter();
+            keys.map(move |key| (call.database, key, needs_key))
+        });
+        keys.collect()
+    }
+
     /// To be called when a connection may have received all the replies that it waited for.
     pub fn on_answered(&mut self, cx: &mut Context, conn: ConnKey) {
         if self.client(conn).is_some() && !cx.io.is_waiting(conn) {
@@ -84,6 +101,24 @@ impl Blocking {
         waits.timeout_ms(&call)
     }
 
+    /// Has whatever a command still takes put back. A worker that is on its own ends the wait at once.
+    fn abandon(&mut self, cx: &mut Context, conn: ConnKey) {
+        let client = self.clients.get_mut(&conn.place);
+        let Some(client) = client.filter(|it| it.conn == conn && !it.is_abandoned) else {
+            return;
+        };
+        let (call, waiter) = (&client.call, client.call.target.waiter);
+        let outbox = cx.io.outbox_of(conn).zip(waiter.client());
+        if cx.turn.is_distributed
+            && !matches!(client.location, Location::Resolving)
+            && outbox.is_some_and(|(outbox, (_, seq))| outbox.awaits(seq))
+        {
+            client.is_abandoned = true;
+            let call = Forwarded::new(&call.invocation(), GroupId(0), call.target);
+            cx.io.redirect(waiter, self.abandoned.add(call));
+        }
+    }
+
     fn add_client(&mut self, cx: &Context, client: BlockedClient) {
         cx.io.set_blocked(client.conn, true);
         self.clients.insert(client.conn.place, client);
@@ -110,6 +145,8 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
     let client = BlockedClient {
         conn: call.conn.key(),
         location: Location::Resolving,
+        since: cx.monotonic(),
+        is_abandoned: false,
         unblocked: None,
         has_timed_out: false,
         timeout_ms,
@@ -211,7 +248,8 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
     let users = worker.users();
     let (blocking, cx) = worker.blocking();
     let client = blocking.clients.get(&conn.place);
-    let Some(BlockedClient { call, location, .. }) = client.filter(|it| it.conn == conn) else {
+    let client = client.filter(|it| it.conn == conn && !it.is_abandoned);
+    let Some(BlockedClient { call, location, .. }) = client else {
         return;
     };
     let user = cx
@@ -243,7 +281,12 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
 
 /// Unblocks a connection's command. The reply takes the usual path and may still contain data.
 pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: UnblockReason) {
-    let Some(client) = worker.blocking().0.client(conn) else {
+    let (blocking, cx) = worker.blocking();
+    let has_waited = |it: &mut BlockedClient| cx.monotonic() >= it.since.plus_us(HALF_CLOSE_US);
+    if reason == UnblockReason::Gone && blocking.client(conn).is_some_and(has_waited) {
+        blocking.abandon(cx, conn);
+    }
+    let Some(client) = blocking.client(conn) else {
         return;
     };
     client.unblocked = client.unblocked.or(reason.unconditional());
@@ -258,9 +301,11 @@ pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: Unb
     worker.cx_mut().flush_wanted = true;
 }
 
-/// Cancels the blocked command of a connection that has closed.
+/// Cancels the blocked command of a connection that is closed, or about to be.
 pub fn on_disconnect(worker: &mut impl BlockingHost, conn: ConnKey) {
-    if worker.blocking().0.client(conn).is_some() {
+    let (blocking, cx) = worker.blocking();
+    if blocking.client(conn).is_some() {
+        blocking.abandon(cx, conn);
         unblock_client(worker, conn, UnblockReason::Gone);
         worker.blocking().0.clients.remove(&conn.place);
     }

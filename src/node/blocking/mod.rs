@@ -5,8 +5,10 @@
 //! does anything else. After a push they run in the same log entry, so no other command can take
 //! the data first and they cost no extra replication round.
 //!
-//! `client` is the connection's side, and `multi_group` handles keys in several groups.
+//! `client` is the connection's side, `abandoned` handles clients that have left, and `multi_group` keys in several
+//! groups.
 
+mod abandoned;
 mod client;
 pub(crate) mod log_syncs;
 mod multi_group;
@@ -69,6 +71,7 @@ pub struct Blocking {
     /// This worker's blocked connections, by place. Their commands may wait on any node.
     clients: HashMap<u32, BlockedClient>,
     multi_group: MultiGroupWaits,
+    abandoned: abandoned::Abandoned,
     /// Empty databases, on which a command runs once to validate its arguments.
     scratch: Option<Databases>,
     syncs: log_syncs::LogSyncs,
@@ -82,6 +85,7 @@ impl Blocking {
             waiters: Waiters::default(),
             clients: HashMap::new(),
             multi_group: MultiGroupWaits::new(worker, map),
+            abandoned: Default::default(),
             scratch: None,
             syncs: Default::default(),
             runs_actions: false,
@@ -97,7 +101,10 @@ impl Blocking {
     /// Whether nothing is blocked here: no command on a group, and no connection.
     #[cfg(feature = "testing")]
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiters.is_empty() && self.clients.is_empty() && self.multi_group.is_empty()
+        self.waiters.is_empty()
+            && self.clients.is_empty()
+            && self.multi_group.is_empty()
+            && self.abandoned.is_empty()
     }
 
     /// Whether [`serve_ready`] has anything to do.
@@ -191,6 +198,7 @@ fn serve_all(worker: &mut impl BlockingHost) {
     for (number, reply) in std::mem::take(&mut worker.cx_mut().io.queues.retry_replies) {
         match multi_group::is_multi_group(number) {
             true => with_multi_group(worker, |waits| waits.on_reply(number, reply)),
+            false if abandoned::is_abandoned(number) => abandoned::on_reply(worker, number, &reply),
             false => with_waiters(worker, |waiters, cx| waiters.on_reply(number, reply, cx)),
         }
     }
@@ -212,6 +220,7 @@ fn serve_all(worker: &mut impl BlockingHost) {
 pub fn on_cycle(worker: &mut impl BlockingHost, now: Monotonic) {
     worker.blocking().0.waiters.on_cycle(now);
     with_multi_group(worker, MultiGroupWaits::retry_timed_out);
+    abandoned::put_back(worker);
 }
 
 /// Unblocks a command. Must be called on its group's worker, after the command has arrived there.

@@ -169,6 +169,13 @@ impl Outbox {
         !self.is_composing && (!self.is_waiting() || first_waiting >= before.0)
     }
 
+    /// Whether this reply is still missing.
+    pub(crate) fn awaits(&self, seq: Seq) -> bool {
+        let at = seq.0.checked_sub(self.head);
+        let slot = at.and_then(|at| self.slots.get(at as usize));
+        slot.is_some_and(|slot| !slot.is_ready())
+    }
+
     /// The number of the first missing reply; the largest number if none is missing.
     #[inline]
     pub(crate) fn first_unanswered(&self) -> u64 {

@@ -23,6 +23,7 @@ pub(super) fn recheck_connections(worker: &mut Worker) {
             (true, _) => {}
             (false, true) => crate::blocking::recheck_permissions(worker, conn),
             (false, false) => {
+                crate::blocking::on_disconnect(worker, conn);
                 worker.cx.io.hang_up(conn);
                 worker.cx.flush_wanted = true;
             }

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use ringfort_cluster::{slot_of, NodeId};
 
-use ringfort_node::Worker;
+use ringfort_node::{blocking, Worker};
 
-use super::harness::{keys, three_with_separate_groups, TestClient, TestNode, DEADLINE, SHARDS};
+use super::harness::{
+    keys, three_with_separate_groups, until, TestClient, TestNode, DEADLINE, SHARDS,
+};
 
 /// A cluster whose first node leads most shards, and a key on that node.
 fn with_key() -> (Vec<TestNode>, String) {
@@ -116,6 +118,47 @@ fn the_end_of_a_wait_reaches_the_node_where_it_waits() {
     until_waiting(&nodes, 0);
     assert_eq!(nodes[2].client().ask(&format!("RPUSH {key} a")), ":1");
     assert_eq!(nodes[0].client().ask(&format!("LLEN {key}")), ":1");
+}
+
+/// Regression: the leader popped for clients whose node had just closed them, and the jobs were lost.
+#[test]
+fn what_is_popped_for_clients_that_are_gone_is_put_back_in_order() {
+    let (nodes, key) = with_key();
+    let node = nodes[1..].iter().position(|it| it.shared().workers() == 1);
+    let at = 1 + node.expect("two nodes have one worker");
+    let mut producer = nodes[0].client();
+    for (pop, push, read) in [
+        ("BLPOP # 0", "RPUSH # a b c", "LRANGE # 0 -1"),
+        ("BRPOP # 0", "RPUSH # a b c", "LRANGE # 0 -1"),
+        (
+            "BLMPOP 0 1 # LEFT COUNT 2",
+            "RPUSH # a b c",
+            "LRANGE # 0 -1",
+        ),
+        ("BZPOPMAX # 0", "ZADD # 1 a 2 b 3 c", "ZRANGE # 0 -1"),
+    ] {
+        let [pop, push, read] = [pop, push, read].map(|it| it.replace('#', &key));
+        let _consumers = waiting(&nodes, &[at, at], &pop);
+        let (pushed, is_pushed) = std::sync::mpsc::channel();
+        let (held, is_held) = std::sync::mpsc::channel();
+        // The node learns that they are gone before it reads the leader's replies.
+        nodes[at].shared().task(0, move |worker| {
+            held.send(()).expect("the test waits");
+            is_pushed.recv().expect("the test goes on");
+            for client in worker.shared.clients.all() {
+                blocking::on_disconnect(worker, client.conn().expect("it is open"));
+            }
+        });
+        is_held.recv().expect("the task runs");
+        assert_eq!(producer.ask(&push), ":3");
+        pushed.send(()).expect("the task waits");
+        until("all elements are back", || {
+            let count = producer.ask(&read)[1..].parse().expect("an array");
+            let left: String = (0..count).map(|_: usize| producer.reply()).collect();
+            left == "abc"
+        });
+        assert_eq!(producer.ask(&format!("DEL {key}")), ":1");
+    }
 }
 
 /// Sends the commands, half-closes the connection, and reads until EOF.
