@@ -136,8 +136,6 @@ tls-ca-cert-file = "../certs/ca.crt"
 tls-auth-clients = "optional"
 # Clients behind a balancer try again by themselves when a connection ends.
 close-on-unknown = true
-# CONFIG SET, CLIENT LIST, CLIENT KILL and CLIENT PAUSE cover all nodes, whichever one HAProxy picks.
-admin-scope = "cluster"
 proxy-protocol-from = "127.0.0.1"
 maxmemory = "1gb"
 # All three share this machine.

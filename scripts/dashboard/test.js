@@ -65,7 +65,7 @@ async function busy(nodes) {
   const clients = nodes.members.map((member) => new Client(member.port));
   clients[0].ask("CLIENT", "SETNAME", "<b>shop</b>");
   // A busy machine is slow with everything: only this is to be there.
-  for (const client of clients) client.ask("CONFIG", "SET", "slowlog-log-slower-than", client === clients[0] ? "0" : "-1");
+  for (const client of clients) client.ask("CONFIG", "SET", "SCOPE", "NODE", "slowlog-log-slower-than", client === clients[0] ? "0" : "-1");
   await sleep(300);
   clients[0].ask("ECHO", NASTY);
   clients[0].ask("CONFIG", "SET", "slowlog-log-slower-than", "-1");

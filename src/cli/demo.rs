@@ -125,7 +125,6 @@ impl Demo {
             ),
             ("log-level", "warn".to_string()),
             ("threads", "1".to_string()),
-            ("admin-scope", "cluster".to_string()),
         ];
         if self.is_cache {
             flags.push(("profile", Profile::Cache.name().to_string()));
@@ -480,6 +479,5 @@ mod tests {
             .join(" ");
         let expected = format!("--profile cache --maxmemory {}", cache_bytes() / 4);
         assert!(flags.contains(&expected), "{flags}");
-        assert!(flags.contains("--admin-scope cluster"), "{flags}");
     }
 }

@@ -2,7 +2,7 @@
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
-use ringfort_settings::{find, AdminScope, Named, Settings};
+use ringfort_settings::{find, AdminScope, Id, Named, Settings, ValueSource};
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 
@@ -43,15 +43,31 @@ pub fn set(
         return Err(CommandError::Syntax);
     }
     let settings = host.settings();
-    // A leading SCOPE CLUSTER does for this command what `admin-scope cluster` does for all.
-    let is_scoped = call.len() > 4 && call.is_word(2, "SCOPE") && call.is_word(3, "CLUSTER");
-    let (scope, first_pair) = match is_scoped {
-        true => (AdminScope::Cluster, 4),
-        false => (session.admin_scope(settings), 2),
+    // A leading SCOPE takes the place of `admin-scope`.
+    let named_scope = match call.len() > 4 && call.is_word(2, "SCOPE") {
+        true if call.is_word(3, "CLUSTER") => Some(AdminScope::Cluster),
+        true if call.is_word(3, "NODE") => Some(AdminScope::Node),
+        _ => None,
     };
+    let first_pair = if named_scope.is_some() { 4 } else { 2 };
     let args = OwnedArgs::new(call.args.from(0).take(2).chain(call.args.from(first_pair)));
-    let shared = with_pairs(&args.as_args(), |pairs| settings.shared_among(pairs, scope));
-    let shared = shared.map_err(|error| CommandError::new(error.to_string()))?;
+    let shared_in = |scope| {
+        let shared = with_pairs(&args.as_args(), |pairs| settings.shared_among(pairs, scope));
+        shared.map_err(|error| CommandError::new(error.to_string()))
+    };
+    let mut scope = named_scope.unwrap_or_else(|| session.admin_scope(settings));
+    let mut shared = shared_in(scope)?;
+    if named_scope.is_none() && scope == AdminScope::Cluster {
+        // A cluster value is stored in the clear, also in backups.
+        let is_stored = settings.source(Id::Masterauth) == ValueSource::Cluster;
+        shared.retain(|(name, _)| is_stored || name != "masterauth");
+        // As in Redis, a single node forgets the change when it restarts.
+        if settings.is_alone() {
+            settings.keep_for_joiners(&shared);
+            scope = AdminScope::Node;
+            shared = shared_in(scope)?;
+        }
+    }
     let may_tell = host.semantics() >= CLUSTER_PASSWORD_SINCE;
     let is_of_cluster =
         || scope == AdminScope::Cluster || host.users().keeps_default() || settings.has_others();

@@ -42,6 +42,8 @@ pub(super) struct ClusterValues {
     is_alone: Option<bool>,
     /// By row. Empty before the first topology.
     stored: Vec<Stored>,
+    /// What `CONFIG SET` changed for the whole cluster while that was this node alone.
+    for_joiners: Vec<Id>,
 }
 
 impl ClusterValues {
@@ -138,6 +140,22 @@ impl Settings {
         self.state().cluster.is_alone == Some(false)
     }
 
+    /// Whether this is the only node. Before the first topology, its start-up values decide.
+    pub fn is_alone(&self) -> bool {
+        let is_alone = self.state().cluster.is_alone;
+        is_alone.unwrap_or_else(|| self.startup().cluster.join.is_empty())
+    }
+
+    /// Has [`Settings::set_alone`] include these settings, once they have a local value.
+    pub fn keep_for_joiners(&self, settings: &[Named]) {
+        let kept = &mut self.state().cluster.for_joiners;
+        for row in settings.iter().filter_map(|(name, _)| find(name)) {
+            if !kept.contains(&row.id) {
+                kept.push(row.id);
+            }
+        }
+    }
+
     /// Where the current value of a setting comes from.
     pub fn source(&self, id: Id) -> ValueSource {
         source(&self.state(), id)
@@ -179,6 +197,7 @@ impl Settings {
             if let Ok(value) = value {
                 values.put(row.id, value);
                 state.local.retain(|id| *id != row.id);
+                state.cluster.for_joiners.retain(|id| *id != row.id);
             }
         }
         self.fit_clients(&mut values);
@@ -192,11 +211,14 @@ impl Settings {
         new
     }
 
-    /// Shared settings that `CONFIG SET` changed while the node was alone: nodes that have joined since need them too.
+    /// What `CONFIG SET` changed for all nodes while the node was alone: nodes that have joined since need them too.
     pub fn set_alone(&self) -> Vec<Named> {
         let state = self.state();
         let rows = state.local.iter().map(|id| &TABLE[*id as usize]);
-        let rows = rows.filter(|row| row.is_shared() && !state.cluster.has(row.id));
+        let rows = rows.filter(|row| {
+            row.is_shared() && !state.cluster.has(row.id)
+                || state.cluster.for_joiners.contains(&row.id)
+        });
         rows.map(|row| named(row, &state.values)).collect()
     }
 }

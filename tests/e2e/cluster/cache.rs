@@ -126,7 +126,7 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
             ("--workers", workers),
         ]);
         assert_eq!(
-            cluster.ask(2, &["CONFIG", "SET", "maxmemory", "4mb"]),
+            cluster.ask(2, &["CONFIG", "SET", "SCOPE", "NODE", "maxmemory", "4mb"]),
             "+OK"
         );
         let mut client = connect(&cluster, 0);
@@ -174,7 +174,7 @@ fn hot_keys_survive_a_failover_and_a_restart() {
     // It fetches the history that it has missed, in a few round trips.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(
-        cluster.ask(2, &["CONFIG", "SET", "maxmemory", "3mb"]),
+        cluster.ask(2, &["CONFIG", "SET", "SCOPE", "NODE", "maxmemory", "3mb"]),
         "+OK"
     );
     until("it evicts", || present(&mut client, "cold:", 0..1400) < 400);

@@ -1,4 +1,4 @@
-//! Settings and CLIENT commands that cover a whole cluster, on three real nodes: `ringfort config`, its REST routes, and `admin-scope cluster`.
+//! Settings and CLIENT commands that cover a whole cluster, on three real nodes: `ringfort config`, its REST routes, and `admin-scope`.
 //! Forming the cluster takes longer than all checks, so they share one.
 
 use std::io::{BufRead, Read, Write};
@@ -70,9 +70,23 @@ fn config_set(cluster: &TestCluster, at: usize, name: &str, value: &str) {
 }
 
 #[test]
+fn a_single_node_passes_config_set_on_to_nodes_that_join() {
+    let peer_port = free_port().to_string();
+    let first = NodeProcess::start(&["--peer-port", &peer_port]);
+    let set = ["CONFIG", "SET", "lfu-log-factor", "7"];
+    assert_eq!(ask(&mut first.connect(), &set), "+OK");
+    let (seed, own) = (format!("127.0.0.1:{peer_port}"), free_port().to_string());
+    let second = NodeProcess::start(&["--peer-port", &own, "--join", &seed]);
+    until("it has the value", || {
+        value_at(&second, "lfu-log-factor") == "7"
+    });
+}
+
+#[test]
 fn settings_and_client_commands_cover_the_cluster() {
     let mut cluster = TestCluster::start_with(FLAGS);
     until("the cluster is whole", || cluster.is_whole());
+    config_set_covers_all_nodes_by_default(&cluster);
     a_local_change_is_a_notice_in_status(&cluster);
     the_latest_change_wins(&cluster);
     invalid_changes_change_nothing(&cluster);
@@ -83,6 +97,20 @@ fn settings_and_client_commands_cover_the_cluster() {
     a_node_that_is_down_is_named_and_catches_up(&mut cluster);
     a_node_that_joins_takes_the_cluster_values(&cluster);
     the_password_is_set_for_all_nodes(&cluster);
+}
+
+/// Regression: after `maxmemory-policy noeviction` was confirmed, the other nodes went on evicting.
+fn config_set_covers_all_nodes_by_default(cluster: &TestCluster) {
+    config_set(cluster, 1, "lfu-log-factor", "7");
+    assert_eq!(values(cluster, "lfu-log-factor"), ["7"; 3]);
+    let own = ["CONFIG", "SET", "SCOPE", "NODE", "lfu-log-factor", "8"];
+    assert_eq!(cluster.ask(2, &own), "+OK");
+    assert_eq!(values(cluster, "lfu-log-factor"), ["7", "7", "8"]);
+    // A password is written to disk only on request.
+    config_set(cluster, 0, "masterauth", "hush");
+    assert!(succeeds(cluster, 0, "config get masterauth").contains("local"));
+    succeeds(cluster, 0, "config unset lfu-log-factor masterauth");
+    config_set(cluster, 0, "admin-scope", "node");
 }
 
 fn a_local_change_is_a_notice_in_status(cluster: &TestCluster) {

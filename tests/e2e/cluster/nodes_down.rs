@@ -80,7 +80,8 @@ fn what_clients_suffer_from_is_named_and_clears() {
 }
 
 fn full_nodes_are_named(cluster: &TestCluster) {
-    let limit = |at, bytes| cluster.ask(at, &["CONFIG", "SET", "maxmemory", bytes]);
+    let limit =
+        |at, bytes| cluster.ask(at, &["CONFIG", "SET", "SCOPE", "NODE", "maxmemory", bytes]);
     let named = |at: usize| format!(":{}) refuses writes with OOM", cluster.members[at].port);
     assert_eq!(limit(0, "1"), "+OK");
     assert!(cluster.ask(0, &["SET", "k", "v"]).starts_with("-OOM"));

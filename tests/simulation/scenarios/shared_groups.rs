@@ -339,7 +339,14 @@ fn a_restarted_node_has_not_caught_up_during_a_long_copy_after_divisions() {
                 has_caught_up() && groups(&cluster) == 1 && shards(&cluster)[0]["group"] == id
             });
         }
-        let slow = ["CONFIG", "SET", "move-bytes-per-sec", "16kb"];
+        let slow = [
+            "CONFIG",
+            "SET",
+            "SCOPE",
+            "NODE",
+            "move-bytes-per-sec",
+            "16kb",
+        ];
         (0..2).for_each(|at| assert_eq!(cluster.ask(at, &slow), "+OK"));
         restart();
         sleep(30 * SECOND);

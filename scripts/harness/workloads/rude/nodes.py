@@ -119,7 +119,8 @@ class Connected(Client):
 @contextlib.contextmanager
 def started(shape: Shape, directory: str, certs: str) -> Iterator[tuple[Cluster, list[Node]]]:
     cache = ["--profile", "cache", "--maxmemory", str(CACHE_BYTES)] if shape.is_cache else []
-    flags = [*shape.flags, *cache, *secured.file_flags(certs, "server")]
+    # Pauses and leaks are checked node by node.
+    flags = [*shape.flags, *cache, "--admin-scope", "node", *secured.file_flags(certs, "server")]
     cluster = Cluster.ringfort(directory, len(shape.threads), flags, durability="none" if shape.is_cache else "everysec")
     added = {port: cluster.add_port(f"--{port.value}") for port in Port if port not in (Port.PLAIN, Port.UNIX, Port.CLUSTER, Port.HTTP)}
     tls = ssl.create_default_context(cafile=os.path.join(certs, "ca.crt"))

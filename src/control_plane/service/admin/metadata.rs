@@ -245,8 +245,9 @@ impl ControlPlane {
             self.propose_detached(&command);
         }
         // What CONFIG SET changed while this node was alone also applies to nodes that join.
-        if self.topology().nodes.len() > 1 {
-            for command in self.shared.settings.set_alone().iter().filter_map(keep) {
+        let set = self.shared.settings.set_alone();
+        if topology.nodes.len() > 1 && !set.is_empty() {
+            if let Ok((command, _)) = configure(&topology, &set, &[]) {
                 self.propose_detached(&command);
             }
         }

@@ -142,6 +142,20 @@ fn shared_settings_of_a_lone_node_are_handed_to_nodes_that_join() {
 }
 
 #[test]
+fn what_a_lone_node_has_set_for_all_is_handed_over_once() {
+    let settings = started(&[]);
+    assert!(settings.is_alone());
+    let set = [("timeout", "5"), ("hz", "20")];
+    settings.set(&set).unwrap();
+    settings.keep_for_joiners(&pairs(&set[..1]));
+    settings.follow_cluster(&Items::new(), false);
+    assert_eq!(settings.set_alone(), pairs(&set[..1]));
+    settings.follow_cluster(&stored("timeout", Some("5"), 1), false);
+    settings.set(&set).unwrap();
+    assert_eq!(settings.set_alone(), []);
+}
+
+#[test]
 fn a_change_is_normalized_or_refused_by_name() {
     let settings = started(&[]);
     let set = pairs(&[("MaxMemory", "1kb"), ("lua-time-limit", "7")]);
