@@ -247,6 +247,7 @@ settings! {
     PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other Raft groups. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "Close the connection instead of returning an error when a command's outcome is unknown, as if a Redis server had crashed.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a Raft group that has no leader.";
+    SearchDefaultDialect: "search-default-dialect", int(1, 2), "1", Live, Cluster, "The dialect of FT.SEARCH and FT.AGGREGATE without DIALECT.";
     SearchTimeoutMs: "search-timeout", int(1, 3_600_000), "10000", Live, Cluster, "Milliseconds after which FT.SEARCH and FT.AGGREGATE fail, including the wait for an index that is being built.";
     LocalReads: "local-reads", SettingKind::Bool, "yes", Live, Cluster, "Answer linearizable reads from this node's follower replicas, under read leases. Writes then also wait for this node.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "Maximum staleness, in milliseconds, of reads on a READONLY connection.";

@@ -95,7 +95,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
     ),
     (
         "no workload uses what it governs",
-        "memcached-item-size-max follower-read-staleness-ms \
+        "memcached-item-size-max search-default-dialect follower-read-staleness-ms \
          tracking-table-max-keys requirepass user acl-password-hash rename-command \
          enable-debug-command stream-idmp-duration stream-idmp-maxsize \
          latency-tracking-info-percentiles",

@@ -94,13 +94,25 @@ impl Search<'_> {
                 let definition = self.definition().await?;
                 let result = match name {
                     b"FT.INFO" => self.info(&definition).await,
-                    _ => self.query(self.parse(&definition, words()).await?).await,
+                    _ => {
+                        let words = self.with_default_dialect(name, words());
+                        self.query(self.parse(&definition, words).await?).await
+                    }
                 };
                 if !is_redefined(&result, &definition) {
                     return result;
                 }
             },
         }
+    }
+
+    /// Makes it the first option, so that the client's own overrides it, and other nodes and cursors need not know the setting.
+    fn with_default_dialect(&self, name: &[u8], mut words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        let dialect = self.local.shared.settings.live().search_default_dialect;
+        if dialect > 1 && words.len() >= 3 && matches!(name, b"FT.SEARCH" | b"FT.AGGREGATE") {
+            words.splice(3..3, ["DIALECT".into(), dialect.to_string().into()]);
+        }
+        words
     }
 
     /// Submits the command with the name of the index whose permissions were checked, in case an alias changes.

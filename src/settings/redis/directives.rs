@@ -115,6 +115,13 @@ const LINKS: &str = "MIGRATE and REPLICAOF use TLS; to encrypt traffic between n
 
 const ANNOUNCE_HOST: &str = "clients and other nodes use the same address: set announce-host";
 
+const BLOOM: &str = "BF.ADD creates a filter for 100 items, with an error rate of 0.01 and an expansion of 2; use BF.RESERVE or BF.INSERT for another";
+
+const SEARCH_LIMITS: &str =
+    "the number of results is limited by LIMIT and by the memory for searches";
+
+const SEARCH_TERMS: &str = "the minimum lengths of prefixes and of stemmed words cannot be changed";
+
 pub static DIRECTIVES: &[Directive] = &[
     // ---- taken
     taken(&["aclfile"]),
@@ -207,6 +214,9 @@ pub static DIRECTIVES: &[Directive] = &[
     combined(&["save"]),
     // ---- explained
     explained(&["acl-pubsub-default"], &["resetchannels"], "new users have no channel access until a rule such as `allchannels` or `&news.*` grants it"),
+    explained(&["bf-error-rate"], &["0.01"], BLOOM),
+    explained(&["bf-expansion-factor"], &["2"], BLOOM),
+    explained(&["bf-initial-size"], &["100"], BLOOM),
     explained(&["cluster-announce-client-ipv4"], &[""], ANNOUNCE_HOST),
     explained(&["cluster-announce-client-ipv6"], &[""], ANNOUNCE_HOST),
     explained(&["cluster-announce-client-port"], &["0"], "set announce-cluster-port instead"),
@@ -219,6 +229,13 @@ pub static DIRECTIVES: &[Directive] = &[
     explained(&["loadmodule"], &[], "modules are not loaded, and their commands are missing"),
     explained(&["min-replicas-to-write", "min-slaves-to-write"], &["0"], "every write is acknowledged by a quorum of its group's replicas"),
     explained(&["rdma-port"], &["0"], "RDMA is not supported"),
+    explained(&["search-default-scorer"], &["bm25std"], "queries without SCORER use BM25STD"),
+    explained(&["search-max-aggregate-results"], &[], SEARCH_LIMITS),
+    explained(&["search-max-prefix-expansions"], &[], "a prefix matches any number of terms"),
+    explained(&["search-max-search-results"], &[], SEARCH_LIMITS),
+    explained(&["search-min-prefix"], &["2"], SEARCH_TERMS),
+    explained(&["search-min-stem-len"], &["4"], SEARCH_TERMS),
+    explained(&["search-on-timeout"], &["fail"], "a search that times out fails, and returns no partial result"),
     explained(&["stop-writes-on-bgsave-error"], &["yes"], "writes are refused while the log cannot be written"),
     explained(&["supervised"], &["no", "auto", "systemd"], "only systemd is notified of readiness, if the unit has Type=notify"),
     explained(&["syslog-enabled"], &["no"], "the log goes to standard error, or to logfile"),

@@ -186,6 +186,14 @@ impl RedisConf {
                 self.put(row, SEARCH_TIMEOUT_MAX.into(), said);
                 return Ok(());
             }
+            Known::Own(row)
+                if row.id == Id::SearchDefaultDialect && ["3", "4"].contains(&&*said.value()) =>
+            {
+                let why = "dialects 3 and 4 are not supported: the node uses 2, which has the same syntax";
+                self.explain(&said.name, said, why);
+                self.put(row, "2".into(), said);
+                return Ok(());
+            }
             Known::Own(row) => {
                 self.put(row, said.value(), said);
                 return Ok(());

@@ -146,6 +146,14 @@ fn the_directives_of_the_modules_in_redis_8_do_not_stop_the_start() {
 }
 
 #[test]
+fn a_directive_of_a_module_that_changes_results_is_applied_or_explained() {
+    let settings = read("search-default-dialect 4\nbf-error-rate 0.0001\n");
+    assert_eq!(settings.live().search_default_dialect, 2);
+    remark(&settings, "dialects 3 and 4 are not supported");
+    remark(&settings, "use BF.RESERVE");
+}
+
+#[test]
 fn what_means_nothing_here_is_named_once_and_what_would_mislead_is_explained() {
     let settings = read(
         "bind 127.0.0.1\nsave 900 1\nsave 300 10\nrdbchecksum yes\nslave-priority 7\ncluster-enabled no\n\
