@@ -3,6 +3,7 @@
 pub(crate) mod call;
 pub(crate) mod error;
 pub mod gate;
+pub mod growth;
 pub mod host;
 pub(crate) mod names;
 pub(crate) mod registry;

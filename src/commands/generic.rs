@@ -27,8 +27,8 @@ pub use sort::{
     refusal as sort_refusal, sort_as_read, sort_as_sent, COMMANDS as SORT, SORT_AS_READ_SINCE,
 };
 pub use walk::{
-    cursor_in_order, keys_in_order, names_between, randomkey_in_order, scan_in_order, CURSOR_BITS,
-    CURSOR_END, STEP_KEYS_MIN,
+    cursor_in_order, keys_in_order, names_between, names_from, names_in, randomkey_in_order,
+    scan_in_order, write_names, write_page, CURSOR_BITS, CURSOR_END, STEP_KEYS_MIN,
 };
 
 use super::{Call, CommandError};

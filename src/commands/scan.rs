@@ -5,7 +5,7 @@ use super::{Call, CommandError, CommandResult};
 use ringfort_protocol::{parse_i64, Reply};
 use ringfort_settings::glob;
 use ringfort_store::listpack::Element;
-use ringfort_store::{Container, Keyspace, Timestamp};
+use ringfort_store::{Container, Keyspace, Timestamp, ValueRef};
 
 /// The number of elements per step if COUNT is not given.
 const COUNT_DEFAULT: usize = 10;
@@ -44,7 +44,8 @@ pub struct ScanOptions<'a> {
     pub count: usize,
     /// COUNT as the client gave it. SCAN takes several steps if it exceeds `count`.
     pub count_asked: usize,
-    pattern: Option<&'a [u8]>,
+    /// `None` matches everything.
+    pub pattern: Option<&'a [u8]>,
     /// The type of SCAN's TYPE, for commands that take it.
     pub type_name: Option<&'a [u8]>,
     /// NOVALUES and NOSCORES: omit the values of a hash, or the scores of a sorted set.
@@ -52,6 +53,11 @@ pub struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
+    /// Whether TYPE lets a key with this value through.
+    pub fn has_type_of(&self, value: ValueRef) -> bool {
+        (self.type_name).is_none_or(|name| name.eq_ignore_ascii_case(value.type_name().as_bytes()))
+    }
+
     /// Parses the options from argument `first` on. TYPE is accepted only if `with_type`.
     pub fn parse(call: &Call<'a>, first: usize, with_type: bool) -> Result<Self, CommandError> {
         let mut options = Self {

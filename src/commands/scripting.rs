@@ -29,6 +29,7 @@ mod wanted_keys;
 pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, PreparedEval, WhenFull};
 pub use fcall::as_asked;
+pub(crate) use finding::misses;
 pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
@@ -45,7 +46,8 @@ pub use speculative_run::{
 pub use stored_code::{code_args, script_digest, with_code, with_script, CalledCode};
 pub use table::COMMANDS;
 pub use terms::{
-    ScriptCaller, ScriptClient, Terms, FOUND_RUNS_MAX, FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,
+    ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, FOUND_VALUES_MAX,
+    INSTRUCTIONS_DEFAULT,
 };
 pub use texts::{with_texts, ScriptText};
 pub use wanted_keys::WantedKeys;

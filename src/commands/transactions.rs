@@ -3,12 +3,17 @@
 
 pub mod confined;
 pub mod guards;
+pub mod on_copies;
 pub mod packed;
 mod queue;
+mod steps;
 #[cfg(test)]
 mod tests;
+mod watched;
 
-pub use queue::{Queue, QueuedCommand, Steps, WatchedKeys};
+pub use queue::Queue;
+pub use steps::{Aside, AsideReplies, Steps};
+pub use watched::{WatchFailure, WatchedKeys};
 
 use ringfort_protocol::Reply;
 

@@ -84,6 +84,8 @@ impl Capability {
     pub const WATCH_ACROSS_JOINS: Self = Self::since(guards::BRANCHES_SINCE);
     /// A coordinator renews its locks.
     pub const LOCK_RENEWALS: Self = Self::since(11);
+    /// The groups can list a part of their keys for a transaction, for SCAN and RANDOMKEY.
+    pub const PARTIAL_LISTINGS: Self = Self::since(exclusive::PARTIAL_LISTINGS_SINCE);
 
     // Scripts.
 
@@ -95,6 +97,8 @@ impl Capability {
     pub const SCRIPT_EFFECTS: Self = Self::since(10);
     /// RF.EXECCONFINED.
     pub const CONFINED_SCRIPTS: Self = Self::since(confined::CONFINED_SINCE);
+    /// A coordinator knows the reply of a full leader to that command.
+    pub const NO_ROOM_REPLIES: Self = Self::since(12);
     /// A long script takes effect only after a verdict.
     pub const VERDICTS: Self = Self::since(supervised::VERDICTS_SINCE);
 

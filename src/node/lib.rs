@@ -69,7 +69,7 @@ pub use request::reader::{PreparedCommand, RequestReader};
 pub use request::target::ConnKey;
 pub use request::{ParsedRequest, PartStop, PipelinePart, PIPELINE_PART_MAX};
 pub use shared::Shared;
-pub use txn::multi::{take_reply, take_states};
+pub use txn::multi::take_states;
 pub use worker::forward as forward_link;
 pub use worker::local::{on_all_workers, Local};
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};
@@ -81,10 +81,10 @@ pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
 pub use ringfort_commands::items;
-pub use ringfort_commands::transactions::{Queue, WatchedKeys};
+pub use ringfort_commands::transactions::{Aside, AsideReplies, Queue, Steps, WatchedKeys};
 pub use ringfort_commands::{
     login_in, registry, Acknowledged, ClusterClientCall, CommandError, MigrateOrder, Pending,
-    PsyncRequest, Session, Shutdown,
+    PsyncRequest, ReplyMode, Session, Shutdown,
 };
 pub use ringfort_store::rdb::for_older_redis;
 

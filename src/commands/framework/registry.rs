@@ -51,6 +51,8 @@ pub struct Registered {
     pub signals: bool,
     /// Whether it is refused when memory is full.
     pub takes_memory: bool,
+    /// Whether it may [add data](super::growth) to another database than the selected one.
+    pub may_grow_elsewhere: bool,
     /// Whether it usually accesses memory outside its key's table entry.
     pub reaches_far: bool,
     /// Whether it usually reads far into a string value, not just its start.
@@ -283,6 +285,8 @@ impl Registry {
             signals: SIGNALS.contains(&command.name)
                 || command.is_scripting() && command.is_write(),
             takes_memory: command.flags.has(Flags::DENYOOM),
+            may_grow_elsewhere: matches!(command.name, "COPY" | "MOVE")
+                || command.keys_within.is_some() && command.flags.has(Flags::DENYOOM),
             reaches_far: matches!(
                 command.family,
                 CommandFamily::List

@@ -26,10 +26,7 @@ fn answer_scan(
     let mut shown = 0;
     let mut out = Reply::new(&mut keys, call.proto);
     let next = step(options.count, &mut |key, value| {
-        let wanted_type = options
-            .type_name
-            .is_none_or(|name| name.eq_ignore_ascii_case(value.type_name().as_bytes()));
-        if wanted_type && options.lets_through(key) {
+        if options.has_type_of(value) && options.lets_through(key) {
             out.bulk(key);
             shown += 1;
         }
@@ -39,6 +36,19 @@ fn answer_scan(
     reply.array(shown);
     reply.raw(&keys);
     Ok(())
+}
+
+/// Writes the reply of SCAN.
+pub fn write_page(next: u64, keys: &[Vec<u8>], reply: &mut Reply) {
+    reply.array(2);
+    reply.bulk(next.to_string().as_bytes());
+    write_names(keys, reply);
+}
+
+/// Writes an array of keys.
+pub fn write_names(keys: &[Vec<u8>], reply: &mut Reply) {
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
 }
 
 pub fn keys(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -97,14 +107,23 @@ pub fn cursor_in_order(call: &Call) -> Result<u64, CommandError> {
 
 /// RF.NAMES pattern from to: the matching keys between two cursors of [`scan_in_order`].
 pub fn names_between(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let (from, end) = (parse_cursor(call.arg(2))?, parse_cursor(call.arg(3))?);
-    let mut keys: Vec<Box<[u8]>> = Vec::new();
-    step_in_order(keyspace, (from, end, usize::MAX), call.now, |key, _| {
-        keys.extend(glob::matches(call.arg(1), key).then(|| key.into()));
-    });
-    reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(key));
+    let range = (parse_cursor(call.arg(2))?, parse_cursor(call.arg(3))?);
+    write_names(&names_in(keyspace, call.arg(1), range, call.now), reply);
     Ok(())
+}
+
+/// The matching keys between two cursors of [`scan_in_order`].
+pub fn names_in(
+    keyspace: &Keyspace,
+    pattern: &[u8],
+    (from, end): (u64, u64),
+    now: Timestamp,
+) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    step_in_order(keyspace, (from, end, usize::MAX), now, |key, _| {
+        keys.extend(glob::matches(pattern, key).then(|| key.to_vec()));
+    });
+    keys
 }
 
 /// SCAN with the same reply on every replica, which stops at the cursor `end` at the latest. Returns the number of keys
@@ -130,25 +149,31 @@ pub fn scan_in_order(
 
 /// RANDOMKEY with the same reply on every replica.
 pub fn randomkey_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
-    let (mut rng, mut keys) = (call.rng(), Vec::<Box<[u8]>>::new());
+    let mut rng = call.rng();
     // A choice among several keeps the gaps between hashes from favoring any key much.
-    for cursor in [rng.next_u64() >> (64 - CURSOR_BITS), 0] {
-        if keys.len() < STEP_KEYS_MIN {
-            let step = (cursor, CURSOR_END, STEP_KEYS_MIN - keys.len());
-            step_in_order(keyspace, step, call.now, |key, _| keys.push(key.into()));
-        }
-    }
+    let keys = names_from(keyspace, rng.next_u64(), STEP_KEYS_MIN, call.now);
     let chosen = rng.next_u64().checked_rem(keys.len() as u64);
     reply.bulk_or_null(chosen.map(|at| &*keys[at as usize]));
 }
 
+/// About `count` keys from a hash on, and after the last one from the start. If there are fewer, some are repeated.
+pub fn names_from(keyspace: &Keyspace, hash: u64, count: usize, now: Timestamp) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    for cursor in [hash >> (64 - CURSOR_BITS), 0] {
+        if keys.len() < count {
+            let step = (cursor, CURSOR_END, count - keys.len());
+            step_in_order(keyspace, step, now, |key, _| keys.push(key.to_vec()));
+        }
+    }
+    keys
+}
+
 /// Like KEYS, but sorted, because the storage order differs between replicas.
 pub fn keys_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
-    let mut keys: Vec<Box<[u8]>> = Vec::new();
-    for_each_match(keyspace, call, |key| keys.push(key.into()));
+    let mut keys = Vec::new();
+    for_each_match(keyspace, call, |key| keys.push(key.to_vec()));
     keys.sort_unstable();
-    reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(key));
+    write_names(&keys, reply);
 }
 
 fn for_each_match(keyspace: &Keyspace, call: &Call, mut visit: impl FnMut(&[u8])) {

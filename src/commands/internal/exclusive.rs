@@ -1,24 +1,29 @@
-//! Commands on whole databases in a transaction between groups: DBSIZE, KEYS, FLUSHDB, FLUSHALL and SWAPDB. Such a
-//! transaction is *exclusive*: it locks all keys of all groups. The protocol is in `node/txn`.
+//! Commands on whole databases in a transaction between groups: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL and
+//! SWAPDB. Such a transaction is *exclusive*: it locks all keys of all groups. The protocol is in `node/txn`.
 
-use ringfort_protocol::{Args, OwnedArgs};
-use ringfort_store::canonical_int;
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
+use ringfort_store::{canonical_int, Keyspace, Timestamp};
 
 use super::two_phase::{Effect, EFFECTS_AT};
 use crate::audit::is_flush;
+use crate::generic::{names_from, names_in, write_names, STEP_KEYS_MIN};
+use crate::scan::{parse_cursor, ScanOptions};
 use crate::scripting::whole_listings;
 use crate::transactions::packed::{may_find_keys, Item, Items};
-use crate::{Command, Spread};
+use crate::{Call, Command, CommandResult, Spread};
 
 /// The first semantics version with exclusive transactions.
 pub const EXCLUSIVE_SINCE: u16 = 10;
+/// The first one in which they can list a part of a database.
+pub const PARTIAL_LISTINGS_SINCE: u16 = 12;
 
 /// `RF.LOCKALL id mode map-version key...`. The modes are those of RF.LOCK, [`PROBE`] and [`LIST`]. The reply has the sizes of the
 /// databases, without those of the keys that have expired: the transaction will find them missing, and may create them.
 pub const LOCK_ALL: &str = "RF.LOCKALL";
 /// Locks nothing, and only shows that the group is available.
 pub const PROBE: &[u8] = b"PROBE";
-/// Runs KEYS for the transaction that holds the lock. A database and a pattern take the place of the keys.
+/// Runs KEYS for the transaction that holds the lock. A database and a pattern take the place of the keys. To list only
+/// some, two positions in the order of hashes follow, or the number of keys to draw.
 pub const LIST: &[u8] = b"LIST";
 
 /// Whether a transaction with this command has to be exclusive.
@@ -32,29 +37,62 @@ pub fn is_exclusive(command: &Command, args: &Args) -> bool {
     let mut within = Items::new(*args).filter_map(Item::command);
     covers_databases(command)
         || may_find_keys(args)
-            && within.any(|it| covers_databases(it.1.command) || is_keys(it.1.command))
+            && within.any(|it| covers_databases(it.1.command) || lists_names(it.1.command))
 }
 
-/// Outside a transaction, KEYS takes no locks.
-pub fn is_keys(command: &Command) -> bool {
-    command.name == "KEYS"
+/// Whether a command returns the names of keys. Outside a transaction, it takes no locks.
+pub fn lists_names(command: &Command) -> bool {
+    command.name == "KEYS" || matches!(command.spread, Spread::Cursor | Spread::Draw)
 }
 
-/// The database and the pattern of a [`LIST`] step.
-pub fn listing_of<'a>(step: &Args<'a>) -> Option<(u16, &'a [u8])> {
-    let is_listing = step.len() == 6 && step.at(0) == LOCK_ALL.as_bytes() && step.at(2) == LIST;
-    let database = is_listing.then(|| u16::try_from(canonical_int(step.at(4))?).ok())??;
-    Some((database, step.at(5)))
+/// The database of a [`LIST`] step.
+pub fn listed_database(step: &Args) -> Option<u16> {
+    let is_listing = step.len() >= 6 && step.at(0) == LOCK_ALL.as_bytes() && step.at(2) == LIST;
+    is_listing.then(|| u16::try_from(canonical_int(step.at(4))?).ok())?
 }
 
-/// A call of KEYS that every group runs for an exclusive transaction.
+/// Whether a step is a [`LIST`] of all matching keys. Its last argument is then the pattern.
+pub fn lists_all(step: &Args) -> bool {
+    step.len() == 6 && listed_database(step).is_some()
+}
+
+/// Answers any other [`LIST`] step.
+///
+/// # Errors
+/// If it is malformed.
+pub fn list_some(keyspace: &Keyspace, step: &Call, reply: &mut Reply) -> CommandResult {
+    let number = |at| parse_cursor(step.args.get(at).unwrap_or_default());
+    let first = number(6)?;
+    let names = match step.len() {
+        7 => names_from(keyspace, step.rng().next_u64(), first as usize, step.now),
+        _ => names_in(keyspace, step.arg(5), (first, number(7)?), step.now),
+    };
+    write_names(&names, reply);
+    Ok(())
+}
+
+/// Names that the groups list for an exclusive transaction.
 #[derive(Clone)]
 pub struct Listing {
     /// `None` stands for every database: after a swap, the number is another one.
     pub database: Option<u16>,
     pub pattern: Vec<u8>,
-    /// A script may use the keys that it has listed. The other commands of an EXEC see only their names.
-    pub is_for_script: bool,
+    pub extent: Extent,
+    /// A script may use the keys that it has listed, and SCAN with TYPE looks at their values. Other commands need only the names.
+    pub is_fetched: bool,
+}
+
+/// Which of the matching keys are listed.
+#[derive(Clone, Copy)]
+pub enum Extent {
+    All,
+    /// Those that a SCAN with this cursor and COUNT returns.
+    Page {
+        cursor: u64,
+        count: usize,
+    },
+    /// So many from each group, for RANDOMKEY.
+    Sample(usize),
 }
 
 /// What an exclusive transaction has to list.
@@ -62,22 +100,54 @@ pub fn listings(args: &Args) -> Vec<Listing> {
     let mut all = Vec::from_iter(whole_listings(args).map(|(database, pattern)| Listing {
         database: Some(database),
         pattern: pattern.to_vec(),
-        is_for_script: true,
+        extent: Extent::All,
+        is_fetched: true,
     }));
-    if may_find_keys(args) {
-        let mut may_have_swapped = false;
-        for (database, it, args) in Items::new(*args).filter_map(Item::command) {
-            may_have_swapped |= it.command.name == "SWAPDB" || it.command.is_scripting();
-            if is_keys(it.command) {
-                all.push(Listing {
-                    database: (!may_have_swapped).then_some(database),
-                    pattern: args.at(1).to_vec(),
-                    is_for_script: false,
-                });
-            }
-        }
+    if !may_find_keys(args) {
+        return all;
+    }
+    let commands = || Items::new(*args).filter_map(Item::command);
+    let has_scripts = commands().any(|it| it.1.command.is_scripting());
+    let may_swap = has_scripts || commands().any(|it| it.1.command.name == "SWAPDB");
+    // More keys than the transaction can remove.
+    let sample = match has_scripts {
+        true => Extent::All,
+        false => Extent::Sample(args.len() + STEP_KEYS_MIN),
+    };
+    for (database, it, args) in commands().filter(|it| lists_names(it.1.command)) {
+        let (pattern, extent, is_fetched) = match it.command.spread {
+            Spread::Draw => (&b"*"[..], sample, false),
+            Spread::Cursor => match page_of(args) {
+                Some(page) => page,
+                // Its handler reports the error.
+                None => continue,
+            },
+            _ => (args.at(1), Extent::All, false),
+        };
+        all.push(Listing {
+            database: (!may_swap).then_some(database),
+            pattern: pattern.to_vec(),
+            extent,
+            is_fetched,
+        });
     }
     all
+}
+
+/// The pattern and the extent of a SCAN, and whether it has a TYPE.
+fn page_of(args: Args<'_>) -> Option<(&[u8], Extent, bool)> {
+    let call = Call {
+        args,
+        now: Timestamp(0),
+        seed: 0,
+        database: 0,
+        proto: Proto::Resp2,
+        semantics: Call::SEMANTICS_NEWEST,
+    };
+    let options = ScanOptions::parse(&call, 2, true).ok()?;
+    let (cursor, count) = (parse_cursor(args.at(1)).ok()?, options.count_asked);
+    let (pattern, extent) = (options.pattern, Extent::Page { cursor, count });
+    Some((pattern.unwrap_or(b"*"), extent, options.type_name.is_some()))
 }
 
 /// A change of whole databases.

@@ -85,7 +85,8 @@ pub(super) fn is_on() -> bool {
     HINDRANCES.with_borrow(Option::is_some)
 }
 
-pub(super) fn misses(keys: &WantedKeys) {
+/// Records that the transaction has to run again with these keys.
+pub(crate) fn misses(keys: &WantedKeys) {
     HINDRANCES.with_borrow_mut(|met| {
         if let Some(met) = met {
             met.wants = true;

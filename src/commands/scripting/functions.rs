@@ -110,22 +110,7 @@ impl Functions {
     /// # Errors
     /// The error reply for the client. Nothing changes in that case.
     pub fn change(&self, args: &Args) -> Result<LibraryChange, CommandError> {
-        let is = |name: &str| args.at(1).eq_ignore_ascii_case(name.as_bytes());
-        let (after, name) = if is("LOAD") {
-            let (after, name) = self.load(args)?;
-            (after, Some(name))
-        } else if is("DELETE") {
-            let mut after = self.clone();
-            let name = std::str::from_utf8(args.at(2)).unwrap_or_default();
-            if !after.remove(name) {
-                return Err(CommandError::new("ERR Library not found"));
-            }
-            (after, None)
-        } else if is("FLUSH") {
-            (Self::default(), None)
-        } else {
-            (self.restore(args)?, None)
-        };
+        let (after, name) = self.after(args)?;
         let mut reply = Vec::new();
         let mut writer = Reply::new(&mut reply, Proto::Resp2);
         match name {
@@ -143,6 +128,28 @@ impl Functions {
             reply,
             semantics,
         })
+    }
+
+    /// The libraries after one of these commands, and the name of the library that it has loaded.
+    ///
+    /// # Errors
+    /// As for [`Functions::change`].
+    pub fn after(&self, args: &Args) -> Result<(Self, Option<String>), CommandError> {
+        let is = |name: &str| args.at(1).eq_ignore_ascii_case(name.as_bytes());
+        if is("LOAD") {
+            let (after, name) = self.load(args)?;
+            Ok((after, Some(name)))
+        } else if is("DELETE") {
+            let mut after = self.clone();
+            match after.remove(std::str::from_utf8(args.at(2)).unwrap_or_default()) {
+                true => Ok((after, None)),
+                false => Err(CommandError::new("ERR Library not found")),
+            }
+        } else if is("FLUSH") {
+            Ok((Self::default(), None))
+        } else {
+            Ok((self.restore(args)?, None))
+        }
     }
 
     /// The libraries that differ between `self` and `after`.

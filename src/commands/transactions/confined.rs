@@ -18,6 +18,8 @@ pub const EXEC_CONFINED: &str = "RF.EXECCONFINED";
 pub const CONFINED_SINCE: u16 = 11;
 /// Its reply if it has changed nothing, and has to run on copies.
 pub const UNDONE: &[u8] = b"+RF.UNDONE\r\n";
+/// Its reply if memory is full at the leader. Only a run on copies shows whether its scripts need any.
+pub const NO_ROOM: &[u8] = b"+RF.NOROOM\r\n";
 
 /// An RF.EXECCONFINED with the items of `packed`. `change` may replace the code of each script.
 pub fn confined(packed: &Args, mut change: impl FnMut(&Args) -> Option<OwnedArgs>) -> OwnedArgs {

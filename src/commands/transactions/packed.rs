@@ -20,12 +20,13 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{canonical_int, Databases, Keyspace};
 
 use super::super::element::expect_values;
-use super::super::scripting::{self, WantedKeys, FOUND_RUNS_MAX, FOUND_VALUES_MAX};
+use super::super::scripting::{self, WantedKeys, FOUND_KEYS_MAX, FOUND_RUNS_MAX, FOUND_VALUES_MAX};
 use super::super::tally;
 use super::super::{Call, CommandError, CommandResult};
 use super::confined;
 use super::guards::{self, Guard};
-use super::queue::{QueuedCommand, WatchedKeys};
+use super::on_copies::{self, needs_copies};
+use super::WatchedKeys;
 use crate::framework::registry::{for_each_key, registry, Registered};
 use crate::framework::run_on::run_on;
 use crate::framework::spec::{
@@ -371,20 +372,18 @@ fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
         reply.null_array();
         return Ok(());
     }
-    let mark = reply.mark();
-    let mut run = || {
-        run_all(
-            call,
-            Items::new(call.args),
-            reply,
-            |command, call, reply| run_on(databases, command, call, reply),
-        )
-    };
+    let items = Items::new(call.args);
     if !may_find_keys(&call.args) {
-        return run();
+        return run_all(call, items, reply, |command, call, reply| {
+            run_on(databases, command, call, reply)
+        });
     }
-    let counted = tally::copy();
-    let (result, met) = scripting::while_finding(run);
+    let (mark, counted, mut proto) = (reply.mark(), tally::copy(), call.proto);
+    let (result, met) = scripting::while_finding(|| {
+        run_all(call, items, reply, |command, call, reply| {
+            on_copies::run(databases, &mut proto, (command, call), reply)
+        })
+    });
     if !met.wants && !met.is_put_off {
         return result;
     }
@@ -397,10 +396,16 @@ fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     Ok(())
 }
 
-/// Whether the scripts in a transaction may access undeclared keys.
+/// Whether a transaction may access keys that it does not name.
 pub fn may_find_keys(args: &Args) -> bool {
     args.at(0).starts_with(b"RF.EXEC")
         && Items::new(*args).any(|item| matches!(item, Item::Found { .. }))
+}
+
+/// Whether a transaction has a command that [`needs_copies`].
+pub fn needs_own_copies(args: &Args) -> bool {
+    let mut within = Items::new(*args).filter_map(Item::command);
+    may_find_keys(args) && within.any(|(_, command, args)| needs_copies(command, &args))
 }
 
 /// The argument indexes of the undeclared keys discovered so far.
@@ -422,7 +427,12 @@ pub fn with_found_keys(args: &Args, keys: &WantedKeys) -> Option<OwnedArgs> {
     let (runs, found) = found.fold((0, keys.len()), |(runs, sum), count| {
         (runs + 1, sum + count)
     });
-    if runs > FOUND_RUNS_MAX as usize || found > FOUND_VALUES_MAX as usize {
+    // With scripts it runs on the worker's thread.
+    let found_max = match holds_scripts(&PACKED, args) {
+        true => FOUND_VALUES_MAX,
+        false => FOUND_KEYS_MAX,
+    };
+    if runs > FOUND_RUNS_MAX as usize || found > found_max as usize {
         return None;
     }
     let mut args = OwnedArgs::copy_of(args);
@@ -522,12 +532,18 @@ fn state(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
+/// An RF.EXEC or one of its variants.
+#[derive(Clone, Debug)]
+pub struct Packed {
+    pub database: u16,
+    pub args: OwnedArgs,
+}
+
 /// Builds an RF.EXEC.
 #[derive(Default)]
 pub struct Packing {
     /// The items so far.
     words: OwnedArgs,
-    replies: usize,
     /// The database of the first item that has one.
     database: Option<u16>,
     is_in_several_databases: bool,
@@ -560,12 +576,22 @@ impl Packing {
 
     pub fn known(&mut self, reply: impl AsRef<[u8]>) {
         self.words.extend([KNOWN, reply.as_ref()]);
-        self.replies += 1;
     }
 
     /// Records that a nested command may use keys that it does not name.
     pub fn may_find_keys(&mut self) {
         self.may_find_keys = true;
+    }
+
+    /// Adds a call that [`needs_copies`].
+    pub fn command_on_copies(&mut self, database: u16, command: &Registered, args: &Args) {
+        if !command.runs_on_groups {
+            // It is counted when it runs on the connection.
+            self.words.extend([UNCOUNTED]);
+        }
+        self.command(database, command, args.from(0));
+        // RF.EXECREAD cannot tell which keys were copied.
+        (self.may_find_keys, self.writes) = (true, true);
     }
 
     /// `words` are its name and arguments.
@@ -583,7 +609,6 @@ impl Packing {
             self.words.extend([itoa::Buffer::new().format(number)]);
         }
         self.words.extend(words);
-        self.replies += 1;
     }
 
     fn is_in(&mut self, database: u16) {
@@ -593,7 +618,7 @@ impl Packing {
 
     /// Takes the command, if there is anything to run. `has_begun`: earlier commands of the
     /// transaction have run, so it must not be refused for lack of memory.
-    pub fn take(&mut self, has_begun: bool) -> Option<QueuedCommand> {
+    pub fn take(&mut self, has_begun: bool) -> Option<Packed> {
         if self.words.as_args().is_empty() {
             return None;
         }
@@ -607,10 +632,9 @@ impl Packing {
             _ => "RF.EXECFREE",
         };
         packing.words.extend_front([name]);
-        Some(QueuedCommand {
+        Some(Packed {
             database: packing.database.unwrap_or(0),
             args: packing.words,
-            packed: Some(packing.replies),
         })
     }
 }

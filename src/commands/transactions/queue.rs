@@ -1,11 +1,9 @@
-//! A connection's transaction state: queued commands, watched keys and the remaining steps of EXEC. Plain data.
+//! The commands that a connection has queued since MULTI. Plain data.
 
-use std::collections::btree_map::{BTreeMap, Entry};
-
-use ringfort_protocol::{Args, OwnedArgs, Span};
+use ringfort_protocol::{Args, Span};
+use smallvec::SmallVec;
 
 use super::super::{registry, CommandError, Flags, Registered};
-use crate::framework::session::ReplyMode;
 
 /// The maximum bytes of queued commands per connection. Equal to Redis' query buffer limit.
 const QUEUE_BYTES_MAX: usize = 1 << 30;
@@ -13,9 +11,6 @@ const QUEUE_BYTES_MAX: usize = 1 << 30;
 const QUEUE_WORDS_MAX: usize = 16 << 20;
 /// The size of one chunk of the queue. A larger command gets a chunk of its own.
 const PART_BYTES: usize = 1 << 20;
-/// The maximum number and total size of the keys that one connection may watch.
-const WATCHED_KEYS_MAX: usize = 10_000;
-const WATCHED_BYTES_MAX: usize = 64 << 20;
 
 /// The commands since MULTI.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +26,10 @@ pub struct Queue {
     pub writes: bool,
     /// Whether any command may allocate memory.
     pub grows: bool,
+    /// The databases that its commands may add data to.
+    pub grown_databases: SmallVec<[u16; 4]>,
+    /// The database of the next command, once a SELECT is queued.
+    pub selected: Option<u16>,
 }
 
 /// A chunk of commands stored contiguously. A single buffer would be copied as it grows, which blocks other clients.
@@ -127,88 +126,4 @@ impl Part {
             (registry().by_id[queued.id], args)
         })
     }
-}
-
-/// The keys that a connection watches, by database, and the state in which it saw them.
-#[derive(Clone, Debug, Default)]
-pub struct WatchedKeys {
-    /// The state that RF.STATE returned; `None` until it has been queried.
-    keys: BTreeMap<(u16, Vec<u8>), Option<Vec<u8>>>,
-    bytes: usize,
-}
-
-impl WatchedKeys {
-    pub fn count(&self) -> usize {
-        self.keys.len()
-    }
-
-    /// Watches keys. Keys that are already watched keep their original state.
-    ///
-    /// # Errors
-    /// If too many keys are watched.
-    pub fn add<'a>(
-        &mut self,
-        database: u16,
-        keys: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), CommandError> {
-        for key in keys {
-            if self.keys.len() >= WATCHED_KEYS_MAX || self.bytes + key.len() > WATCHED_BYTES_MAX {
-                self.forget_unseen();
-                return Err(CommandError::new("ERR too many watched keys"));
-            }
-            if let Entry::Vacant(place) = self.keys.entry((database, key.to_vec())) {
-                place.insert(None);
-                self.bytes += key.len();
-            }
-        }
-        Ok(())
-    }
-
-    /// The keys whose state is not known yet.
-    pub fn unseen(&self) -> impl Iterator<Item = &[u8]> {
-        let unseen = self.keys.iter().filter(|(_, state)| state.is_none());
-        unseen.map(|((_, key), _)| key.as_slice())
-    }
-
-    /// Stores the states of the [`WatchedKeys::unseen`] keys, given in the same order.
-    pub fn see<'a>(&mut self, states: impl Iterator<Item = &'a [u8]>) {
-        let unseen = self.keys.values_mut().filter(|state| state.is_none());
-        for (place, state) in unseen.zip(states) {
-            *place = Some(state.to_vec());
-        }
-    }
-
-    /// Drops the keys whose state could not be queried.
-    pub fn forget_unseen(&mut self) {
-        self.keys.retain(|_, state| state.is_some());
-        self.bytes = self.keys.keys().map(|(_, key)| key.len()).sum();
-    }
-
-    /// Database, key and state of each.
-    pub fn states(&self) -> impl Iterator<Item = (u16, &[u8], &[u8])> {
-        self.keys.iter().filter_map(|((database, key), state)| {
-            let state = state.as_deref()?;
-            Some((*database, key.as_slice(), state))
-        })
-    }
-}
-
-/// The remaining steps of an EXEC whose commands cannot all run as one.
-#[derive(Clone, Debug)]
-pub struct Steps {
-    pub steps: Vec<QueuedCommand>,
-    /// Replies of all steps together.
-    pub replies: usize,
-    /// The connection's database and CLIENT REPLY mode after the transaction.
-    pub database: u16,
-    pub mode: ReplyMode,
-}
-
-/// One command, or several that were packed into one.
-#[derive(Clone, Debug)]
-pub struct QueuedCommand {
-    pub database: u16,
-    pub args: OwnedArgs,
-    /// For a packed command, the number of replies that it returns.
-    pub packed: Option<usize>,
 }

@@ -1,8 +1,8 @@
 //! Commands packed into one, on a group in memory; and what the connection remembers.
 
 use super::guards::VERSIONS_SINCE;
-use super::packed::{can_run, Packing};
-use super::{Queue, QueuedCommand, WatchedKeys};
+use super::packed::{can_run, Packed, Packing};
+use super::{Queue, WatchFailure, WatchedKeys};
 use crate::testing::TestGroup;
 use crate::testing_host::FakeConnection;
 use crate::{for_each_key, registry};
@@ -10,7 +10,7 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::Stream;
 
 /// Packs commands, each behind the number of its database.
-fn pack(guards: &[(u16, &str, &[u8])], lines: &[&str]) -> QueuedCommand {
+fn pack(guards: &[(u16, &str, &[u8])], lines: &[&str]) -> Packed {
     let owned: Vec<_> = lines
         .iter()
         .map(|line| {
@@ -31,11 +31,11 @@ fn pack(guards: &[(u16, &str, &[u8])], lines: &[&str]) -> QueuedCommand {
     packing.take(false).expect("something was packed")
 }
 
-fn name(step: &QueuedCommand) -> String {
+fn name(step: &Packed) -> String {
     String::from_utf8_lossy(step.args.as_args().at(0)).into_owned()
 }
 
-fn run(group: &mut TestGroup, step: &QueuedCommand) -> String {
+fn run(group: &mut TestGroup, step: &Packed) -> String {
     let reply = group.raw(&step.args.as_args());
     let text = String::from_utf8_lossy(&reply).replace("\r\n", " ");
     text.trim_end().to_string()
@@ -54,7 +54,6 @@ fn commands_run_in_order_each_in_its_database_and_errors_stop_nothing() {
     let mut group = TestGroup::new();
     let lines = ["0 SET a 1", "2 SET a x", "2 INCR a", "0 INCR a", "2 GET a"];
     let step = pack(&[], &lines);
-    assert_eq!(step.packed, Some(5));
     assert_eq!(
         run(&mut group, &step),
         "*5 +OK +OK -ERR value is not an integer or out of range :2 $1 x"
@@ -202,8 +201,10 @@ fn watched_keys_stay_as_they_were_seen_first_and_are_bounded() {
     watched.see([&b"1"[..], b"2"].into_iter());
     watched.add(0, [&b"a"[..]].into_iter()).expect("few");
     assert_eq!(watched.unseen().count(), 0);
-    let names: Vec<String> = (0..20_000).map(|n| n.to_string()).collect();
+    assert_eq!(watched.failure(), None);
+    let names: Vec<String> = (0..100_000).map(|n| n.to_string()).collect();
     assert!(watched.add(1, names.iter().map(String::as_bytes)).is_err());
+    assert_eq!(watched.failure(), Some(WatchFailure::TooManyKeys));
     let states: Vec<_> = watched.states().collect();
     assert_eq!(states, [(0, &b"a"[..], &b"1"[..]), (0, b"b", b"2")]);
 }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use ringfort_commands::framework::gate;
+use ringfort_commands::transactions::WatchFailure;
 use ringfort_commands::{
     registry, Call, CommandFamily, CommandNames, Flags, LoginRefusal, Pending, Registered, Run,
     Session,
@@ -141,6 +142,10 @@ impl EarlyCommands {
             (Some("unwatch"), false) => {
                 session.watched = None;
                 reply.ok();
+            }
+            (Some("watch"), false) => {
+                (session.watched.get_or_insert_default()).fail(WatchFailure::Unavailable);
+                reply.error(why);
             }
             _ => _ = refuse(session, reply, why),
         }

@@ -2,7 +2,7 @@
 //! commands, and queues the reads that are too large for one turn.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::exclusive::listing_of;
+use ringfort_commands::internal::exclusive::lists_all;
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, tally, Call};
@@ -192,7 +192,7 @@ impl GroupReplica {
         now: Timestamp,
         replies: &mut impl ReplySink,
     ) -> bool {
-        let is_keys = pending.command.command.name == "KEYS" || listing_of(args).is_some();
+        let is_keys = pending.command.command.name == "KEYS" || lists_all(args);
         if !is_keys || self.databases.keyspace(pending.database()).len() < SLICED_KEYS_MIN {
             return false;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ringfort_cluster::timers;
 use ringfort_cluster::Monotonic;
-use ringfort_commands::internal::exclusive::{LIST, PROBE};
+use ringfort_commands::internal::exclusive::{list_some, lists_all, LIST, PROBE};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
@@ -259,6 +259,10 @@ impl GroupReplica {
                 reply.error(LOST)
             }
             b"RF.LOCK" => self.reply_to_lock(call, into, reply),
+            b"RF.LOCKALL" if call.arg(2) == LIST && !lists_all(&call.args) => {
+                let listed = list_some(self.databases.keyspace(call.database), call, reply);
+                listed.unwrap_or_else(|error| error.write(reply));
+            }
             b"RF.LOCKALL" if call.arg(2) == LIST => {
                 let args = OwnedArgs::new([b"KEYS", call.arg(call.len() - 1)]);
                 let (args, mut names) = (args.as_args(), Vec::new());

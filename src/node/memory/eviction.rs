@@ -20,6 +20,7 @@ mod shares;
 mod tests;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
@@ -175,11 +176,17 @@ impl Evictor {
     /// named. It is refused only if eviction cannot bring the data within the limit.
     #[inline]
     pub fn admits(&mut self, host: &impl EvictionHost, database: Option<u16>) -> bool {
+        let (is_node_full, full) = self.fullness(host);
+        !is_node_full && database.map_or(full.is_empty(), |database| !full.contains(&database))
+    }
+
+    /// Whether the node has to refuse writes, and the databases that have to because of their quotas.
+    #[inline]
+    pub fn fullness(&mut self, host: &impl EvictionHost) -> (bool, &BTreeSet<u16>) {
         if self.usage.is_stale() {
             self.count(host);
         }
-        let full = self.quotas.full();
-        !self.is_node_full && database.map_or(full.is_empty(), |database| !full.contains(&database))
+        (self.is_node_full, self.quotas.full())
     }
 
     /// Bytes that count against `maxmemory` on this node, as of the last count.

@@ -11,7 +11,7 @@ pub(crate) mod joined;
 pub mod key_walks;
 pub mod many_keys;
 pub(crate) mod merged_reads;
-mod own_slots;
+pub(crate) mod own_slots;
 pub(crate) mod planner;
 pub(crate) mod random_key;
 pub(crate) mod scan;

@@ -57,7 +57,7 @@ struct Visit {
 }
 
 /// The slots that a command on all keys covers for this caller, unless those are all.
-pub(super) fn own_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
+pub(crate) fn own_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
     let view = (caller.is_cluster && caller.coverage != Coverage::All)
         .then(|| cx.shared.view.current())?;
     let former = view

@@ -2,9 +2,9 @@
 //! blocked or misrouted all get their [`Plan`] here. Planning has no side effects.
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_commands::transactions::on_copies::may_read_more;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Flags, Merge, Registered, Spread};
-use ringfort_protocol::Args;
 
 use super::cost::has_many_keys;
 use super::{gather, many_keys, spread, MultiKeyHost};
@@ -91,12 +91,6 @@ fn can_be_split(command: &Registered) -> bool {
         Spread::ByKey(merge) => merge != Merge::Ok,
         spread => spread == Spread::EachStream,
     }
-}
-
-/// Whether a call reads keys that come from patterns instead of its arguments.
-#[inline]
-pub(crate) fn may_read_more(command: &Registered, args: &Args) -> bool {
-    command.command.more_keys.is_some() && args.from(2).any(|arg| arg.contains(&b'*'))
 }
 
 /// Sends a command to the groups of its keys.

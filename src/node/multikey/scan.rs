@@ -5,6 +5,7 @@
 //! resume. Keyspaces are walked in hash order, and segment boundaries never use the dropped bits. For a
 //! group from 16,384 on, the top bits are `01`, and 28 bits of the group and 34 of the hash follow.
 
+pub(crate) mod pages;
 pub(crate) mod rounds;
 
 use std::fmt::Display;

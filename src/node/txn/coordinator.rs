@@ -53,6 +53,8 @@ pub struct Participant {
     pub bounds: Bounds,
     /// The suffix of the mode ([`LockOptions`](crate::group::values::LockOptions)).
     pub lock_options: Vec<u8>,
+    /// In an exclusive transaction: the number of keys in each of its databases.
+    sizes: Vec<usize>,
     /// The number of keys in `lock` whose values have arrived.
     fetched: usize,
     /// The encoded values of its keys.

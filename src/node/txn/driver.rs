@@ -2,13 +2,15 @@
 //! and replies to their clients.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
-use ringfort_commands::internal::exclusive::listing_of;
+use ringfort_commands::internal::exclusive::listed_database;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
-use ringfort_commands::transactions::confined::UNDONE;
+use ringfort_commands::transactions::confined::{NO_ROOM, UNDONE};
+use ringfort_commands::transactions::on_copies::Pages;
 use ringfort_commands::{tally, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
@@ -29,6 +31,7 @@ use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
+use crate::multikey::scan::pages::ListedPages;
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
 use crate::os::reached;
@@ -66,6 +69,8 @@ pub struct Transactions {
     pub(super) copies: LocalCopies,
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
+    /// The functions of the EXEC whose script is being packed.
+    pub(crate) functions: Option<Arc<ringfort_commands::scripting::Functions>>,
     pub(super) orphans: Orphans,
     /// By group, the steps that drop commit records. They wait to share another step's log entry.
     pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,
@@ -128,7 +133,7 @@ pub(super) struct RunningTransaction {
     age: u32,
     /// The values of its keys, until the command has run for the last time.
     pub inputs: Inputs,
-    /// The databases and names of the keys that KEYS has found for its EXEC. Several patterns can repeat one.
+    /// The databases and names of the keys that were listed for its EXEC. Several patterns can repeat one.
     pub listed: Vec<(u16, Vec<u8>)>,
     /// The command, while extra keys are being locked for it.
     work: Option<Box<Work>>,
@@ -320,8 +325,7 @@ fn end_confined(host: &mut impl TxnHost, mut request: TransactionRequest, reply:
     for call in request.scripts().filter(|_| is_undone) {
         host.transactions().predictor.has_left_group(&call);
     }
-    // At full memory, only a run on copies shows whether the scripts allocate.
-    if is_undone || reply.starts_with(b"-OOM ") {
+    if is_undone || reply == NO_ROOM {
         request.needs_locks = true;
         return begin(host, request);
     }
@@ -358,7 +362,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             ..request.map_or(ReplyTo::NOBODY, |request| request.target)
         };
         let forwarded = request.filter(|_| running.coordinator.is_forwarded());
-        let listed = listing_of(&args.as_args()).map(|it| it.0);
+        let listed = listed_database(&args.as_args());
         let database = forwarded
             .map(|request| request.database)
             .or(listed)
@@ -629,6 +633,7 @@ fn execute(
     if let Some(totals) = &running.coordinator.key_totals {
         work.set_uncopied(totals.clone(), running.uncopied_names(request));
     }
+    work.pages = running.pages(cx);
     let worked = start(host, number, work);
     worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
 }
@@ -687,6 +692,13 @@ impl RunningTransaction {
         let is_uncopied = |it: &&(u16, Vec<u8>)| request.keys.binary_search(&it.1).is_err();
         let names = self.listed.iter().filter(is_uncopied);
         names.filter(|it| seen.insert(*it)).cloned().collect()
+    }
+
+    /// The pages of its calls of SCAN, if it has any.
+    pub fn pages(&self, cx: &Context) -> Option<Arc<dyn Pages>> {
+        let pages = Some(self.coordinator.pages()).filter(|it| !it.is_empty())?;
+        let (pages, map) = (pages.to_vec(), cx.reader.map.clone());
+        Some(Arc::new(ListedPages { pages, map }))
     }
 
     pub fn drop_values(&mut self) {

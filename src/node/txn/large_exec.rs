@@ -7,7 +7,7 @@ use ringfort_commands::transactions::Queue;
 use ringfort_commands::Session;
 use ringfort_protocol::OwnedArgs;
 
-use super::multi::is_packed_verbatim;
+use super::exec_plan::can_be_packed;
 use super::plan::{self, Cluster};
 use super::request::TransactionRequest;
 use super::{driver, TxnHost};
@@ -26,7 +26,7 @@ const INLINE_COMMANDS_MAX: usize = 500;
 pub(super) fn is_large(queue: &Queue) -> bool {
     let writes_much = queue.writes && queue.held_bytes() > INLINE_BYTES_MAX;
     (writes_much || queue.len() > INLINE_COMMANDS_MAX)
-        && (queue.commands()).all(|(command, args)| is_packed_verbatim(command, &args))
+        && (queue.commands()).all(|(command, args)| can_be_packed(command, &args))
 }
 
 /// Runs an EXEC that [`is_large`].

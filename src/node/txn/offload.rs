@@ -12,6 +12,7 @@ use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{was_put_off, WantedKeys};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
+use ringfort_commands::transactions::on_copies::{with_pages, Pages};
 use ringfort_commands::{Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp, Value};
@@ -152,6 +153,9 @@ pub struct Work {
     /// The arguments of [`Databases::set_uncopied`].
     key_totals: Option<Vec<usize>>,
     uncopied_names: Vec<(u16, Vec<u8>)>,
+    pub(super) pages: Option<Arc<dyn Pages>>,
+    /// See [`TransactionRequest::may_run_again`].
+    may_run_again: bool,
     map: GroupMap,
     scratch: ScratchDatabases,
     /// Not in `scratch` yet.
@@ -181,7 +185,7 @@ impl SharedCall {
 pub enum Worked {
     /// These keys have to be locked too.
     NeedsExtra(Box<Work>, Vec<Participant>),
-    /// A script has to run again, with these keys and the same values.
+    /// It has to run again, with these keys and the same values.
     Wants(WantedKeys, Inputs),
     Ran(Result<Box<WorkResult>, CommandError>),
     /// A participant's reply could not be decoded.
@@ -217,6 +221,8 @@ impl Work {
             event_filter: EventFilter::default(),
             key_totals: None,
             uncopied_names: Vec::new(),
+            pages: None,
+            may_run_again: request.may_run_again(),
             map,
             scratch: ScratchDatabases::new(databases, Vec::new(), now),
             inputs: Inputs::default(),
@@ -267,7 +273,7 @@ impl Work {
         };
         self.now = self.now.max(now);
         // Starting over would release the locks, and a set that keeps growing would never be caught up with.
-        let kept = match self.call.line.command.command.is_scripting() {
+        let kept = match self.may_run_again {
             true => Inputs::kept(&mut values, self.now),
             false => Inputs::default(),
         };
@@ -314,7 +320,8 @@ impl Work {
             databases.set_uncopied(totals, self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
-        let ran = copy_run::run(databases, &invocation, &call, busy);
+        let run = || copy_run::run(databases, &invocation, &call, busy);
+        let ran = with_pages(self.pages, run);
         let lookups = scratch.take_lookups();
         let fail = |error: CommandError| {
             let mut reply = Vec::new();
@@ -325,11 +332,9 @@ impl Work {
         let mut outcome = match ran {
             CopyRun::Ended(run) => scratch.outcome(run, self.now, self.semantics, group_of),
             CopyRun::Failed(error) => fail(error),
-            CopyRun::Wants(wanted) if invocation.command.command.is_scripting() => {
-                return Err(wanted)
-            }
+            CopyRun::Wants(wanted) => return Err(wanted),
             // Only a script that runs alone is handed over, and it is not deferred again.
-            CopyRun::Wants(_) | CopyRun::Slow => fail(CommandError::new(NOT_ALONE)),
+            CopyRun::Slow => fail(CommandError::new(NOT_ALONE)),
         };
         Ok(WorkResult {
             effects: effects_by_group(&mut outcome, self.map.serving().iter().copied(), false),

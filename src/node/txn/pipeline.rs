@@ -4,6 +4,7 @@
 
 use ringfort_cluster::{slot_of, GroupId, Slot};
 use ringfort_commands::scripting::ScriptText;
+use ringfort_commands::transactions::on_copies::may_read_more;
 use ringfort_commands::transactions::packed::Items;
 use ringfort_commands::{for_each_key, Flags, Session};
 use ringfort_store::hash_key;
@@ -18,7 +19,7 @@ use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN
 use crate::multikey::gathered::named_keys;
 use crate::multikey::many_keys::{prefetch, KeyLookup, LocalKeys};
 use crate::multikey::merged_reads::{merge_class, MergedReads};
-use crate::multikey::planner::{self, may_read_more};
+use crate::multikey::planner;
 use crate::multikey::spread::needs_all_locks;
 use crate::multikey::{gather, snapshot_reads};
 use crate::reply::io::Forwarded;

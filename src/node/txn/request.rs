@@ -13,9 +13,10 @@ use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
 };
 use ringfort_commands::transactions::confined::confined;
+use ringfort_commands::transactions::on_copies::may_read_more;
 use ringfort_commands::transactions::packed::{
-    has_guards, holds_scripts, needs_one_database, scripts_within, with_found_keys, Item, Items,
-    Packing,
+    has_guards, holds_scripts, needs_one_database, needs_own_copies, scripts_within,
+    with_found_keys, Item, Items, Packing,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
@@ -27,7 +28,6 @@ use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
-use crate::multikey::planner::may_read_more;
 use crate::reply::io::Forwarded;
 use crate::request::identity::tag_of_request;
 use crate::request::invocation::Invocation;
@@ -334,6 +334,11 @@ impl TransactionRequest {
         is_blind_write(self.command, &self.args.as_args())
     }
 
+    /// Whether a run may show that it needs more keys.
+    pub(super) fn may_run_again(&self) -> bool {
+        self.runs_scripts || needs_own_copies(&self.args.as_args())
+    }
+
     /// Whether it may run on copies that are validated when it commits.
     pub(super) fn may_run_unlocked(&self) -> bool {
         let is_small = self.is_batchable || !self.members.is_empty();
@@ -560,5 +565,6 @@ pub(super) fn is_batchable(cx: &Context, call: &Invocation) -> bool {
         && !has_guards(command, args)
         && !matches!(command.run, Run::Meta)
         && !may_read_more(call.command, args)
+        && !needs_own_copies(args)
         && !scripting::was_put_off(args)
 }

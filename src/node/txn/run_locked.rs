@@ -7,6 +7,7 @@
 //! - Otherwise it runs again.
 
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
+use ringfort_commands::transactions::on_copies::with_pages;
 use ringfort_commands::transactions::packed::scripts_within;
 use ringfort_commands::CommandError;
 use ringfort_protocol::replies::strings;
@@ -64,7 +65,7 @@ pub(super) fn execute_locked(
     }
     let (count, kept) = (
         values.len(),
-        request.runs_scripts.then(|| Inputs::kept(&mut values, now)),
+        (request.may_run_again()).then(|| Inputs::kept(&mut values, now)),
     );
     #[cfg(test)]
     {
@@ -74,18 +75,14 @@ pub(super) fn execute_locked(
     if let Some(totals) = &running.coordinator.key_totals {
         (table.databases).set_uncopied(totals, running.uncopied_names(request));
     }
-    let ran = scripting::with_texts(&request.texts, || {
-        scratch::execute(
-            cx,
-            &mut transactions.predictor,
-            &request.invocation(),
-            table,
-            now,
-        )
+    let ran = with_pages(running.pages(cx), || {
+        let (predictor, call) = (&mut transactions.predictor, request.invocation());
+        let run = || scratch::execute(cx, predictor, &call, table, now);
+        scripting::with_texts(&request.texts, run)
     });
     time_run(&mut cx.io, request);
     if !matches!(ran, Executed::Done(_)) {
-        running.inputs = kept.expect("only scripts run again");
+        running.inputs = kept.expect("it may run again");
     }
     match ran {
         Executed::Done(outcome) => Some(executed(running, request, outcome)),
@@ -103,26 +100,26 @@ pub(super) fn execute_locked(
     }
 }
 
-/// All groups are locked, and have listed their keys. Those that a script has listed are fetched, because it may use them.
+/// All groups are locked, and have listed their keys. Some of these have to be fetched.
 pub(super) fn take_listed(
     host: &mut impl TxnHost,
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
 ) -> Vec<Step> {
-    let (replies, mut for_scripts) = (running.coordinator.take_listed(), Vec::new());
+    let (replies, mut fetched) = (running.coordinator.take_listed(), Vec::new());
     for (of, reply) in &replies {
         let Some(names) = strings(reply) else {
             return running.fail(UNREADABLE.to_vec());
         };
-        match of.is_for_script {
-            true => for_scripts.extend(names),
+        match of.is_fetched {
+            true => fetched.extend(names),
             false => (running.listed).extend(names.iter().map(|it| (of.database, it.to_vec()))),
         }
     }
-    if for_scripts.is_empty() {
+    if fetched.is_empty() {
         return running.coordinator.fetch_instead(Vec::new());
     }
-    if !request.add_listed(for_scripts.into_iter()) {
+    if !request.add_listed(fetched.into_iter()) {
         return running.fail(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
     }
     let (transactions, cx) = host.transactions_and_cx();

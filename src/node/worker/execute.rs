@@ -1,15 +1,17 @@
 //! Carries out the [`Plan`] of a command, and takes commands to their group.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::framework::growth::grows_any;
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_commands::search::SEARCH_PART;
-use ringfort_commands::transactions::confined::EXEC_CONFINED;
+use ringfort_commands::transactions::confined::{EXEC_CONFINED, NO_ROOM};
 use ringfort_commands::{streams, Flags, Pending, Registered, Run, Session, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};
 
 use super::Worker;
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::dispatch::local_read::{
     local_read, may_read_key, reader_of_group, reader_of_key, Reader,
@@ -18,6 +20,7 @@ use crate::dispatch::{noop_writes, observe};
 use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
 use crate::group::{KeyToRead, PendingCommand, ReplySink};
+use crate::memory::eviction::driver::{fullness, has_room};
 use crate::metrics::paths::Path;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup};
@@ -44,10 +47,7 @@ impl Worker {
         prepared: &PreparedCommand,
     ) {
         let (invocation, command) = (&call.invocation, call.invocation.command);
-        if command.takes_memory
-            && !self.admits_growth(invocation.database)
-            && !invocation.caller.has_begun
-        {
+        if self.lacks_room(invocation) && !invocation.caller.has_begun {
             self.cx.io.stats.rejected(command.id);
             return self.cx.answer_error(call.conn, call.wanted, OOM);
         }
@@ -55,6 +55,25 @@ impl Worker {
             Some(group) => self.run_on_one_key(session, call, prepared, group),
             None => self.plan_and_run(session, *call),
         }
+    }
+
+    /// Whether `maxmemory`, or the quota of a database that the command writes, refuses it.
+    #[inline(always)]
+    fn lacks_room(&mut self, call: &Invocation) -> bool {
+        match call.command.may_grow_elsewhere {
+            false => call.command.takes_memory && !self.admits_growth(call.database),
+            true => self.lacks_room_elsewhere(call),
+        }
+    }
+
+    #[inline(never)]
+    fn lacks_room_elsewhere(&mut self, call: &Invocation) -> bool {
+        let full = fullness(self);
+        self.expect_growth();
+        let is_full = |database| full.databases.contains(&database);
+        full.is_node_full && call.command.takes_memory
+            || !full.databases.is_empty()
+                && grows_any((call.command, &call.args, call.database), is_full)
     }
 
     /// Runs a command whose plan is `Plan::Group(group)`, because it has one key.
@@ -462,7 +481,10 @@ impl Dispatcher for Worker {
         }
         let invocation = forwarded.invocation();
         let command = invocation.command;
-        if command.takes_memory && !self.admits_growth(invocation.database) {
+        if self.lacks_room(&invocation) {
+            if command.command.name == EXEC_CONFINED && self.cx.has(Capability::NO_ROOM_REPLIES) {
+                return self.cx.io.complete(target, NO_ROOM);
+            }
             let is_exec = command.command.keys_within.is_some();
             let error = if is_exec { EXEC_OOM } else { OOM };
             self.cx.io.stats.cache.count_error(invocation.database);
@@ -509,7 +531,7 @@ impl Dispatcher for Worker {
 
     #[inline]
     fn admits_growth(&mut self, database: u16) -> bool {
-        let has_room = crate::memory::eviction::driver::has_room(self, Some(database));
+        let has_room = has_room(self, Some(database));
         self.expect_growth();
         has_room
     }

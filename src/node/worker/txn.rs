@@ -7,12 +7,14 @@ use crate::reply::io::Forwarded;
 use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::{Functions, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
-use ringfort_commands::{ClientReach, Host, Pending, Registered, Session, Topic};
+use ringfort_commands::transactions::Aside;
+use ringfort_commands::{ClientReach, Host, Registered, Session, Topic};
 use ringfort_protocol::{Args, Reply};
 
 use super::Worker;
 use crate::context::Context;
 use crate::dispatch::observe;
+use crate::memory::eviction::driver::{fullness, Fullness};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::plan::Plan;
@@ -62,26 +64,42 @@ impl TxnHost for Worker {
 }
 
 impl ExecHost for Worker {
-    fn has_room(&mut self, database: u16) -> bool {
-        crate::memory::eviction::driver::has_room(self, Some(database))
+    fn fullness(&mut self) -> Fullness {
+        fullness(self)
+    }
+
+    fn expect_growth(&mut self) {
+        Worker::expect_growth(self);
     }
 
     fn script_grows(&self, command: &Registered, args: &Args) -> bool {
         is_script(command) && scripts::when_full(self, command, args) == WhenFull::Refused
     }
 
-    fn pack_script(&mut self, session: &Session, packing: &mut Packing, invocation: &Invocation) {
-        scripts::pack(self, session, packing, invocation);
+    fn libraries(&self) -> Arc<Functions> {
+        self.host.functions()
     }
 
-    fn admits_to_exec(&self, session: &Session, invocation: &Invocation) -> bool {
-        // Search indexes are dropped through the meta group, and a full log has no room for a transaction.
-        let is_admitted =
-            !self.flushes_indexes(session, invocation) && self.cx.log.write_error.is_none();
-        if is_admitted {
-            observe::audit_flush(&self.cx, session, invocation);
-        }
-        is_admitted
+    fn pack_script(
+        &mut self,
+        session: &Session,
+        packing: &mut Packing,
+        invocation: &Invocation,
+        functions: &Arc<Functions>,
+    ) {
+        self.transactions.functions = Some(functions.clone());
+        scripts::pack(self, session, packing, invocation);
+        self.transactions.functions = None;
+    }
+
+    fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool {
+        let mut call = ClientCall::of(session, conn, flush.args.as_args());
+        call.invocation.database = flush.database;
+        self.flushes_indexes(session, &call.invocation)
+    }
+
+    fn audit_flush(&self, session: &Session, invocation: &Invocation) {
+        observe::audit_flush(&self.cx, session, invocation);
     }
 
     fn run_on_session(
@@ -105,22 +123,11 @@ impl ExecHost for Worker {
         caller: Caller,
     ) {
         self.dispatch(session, conn, args.parts(), self.prepare(args), caller);
-        // Nothing waits within a transaction, not even for code that this node lacks. A script was
-        // fetched when its call was queued.
-        let is_missing = |pending: &mut Pending| {
-            matches!(
-                pending,
-                Pending::UnknownFunction(_) | Pending::UnknownScript(_)
-            )
-        };
-        if session.pending.take_if(is_missing).is_some() {
-            scripts::run_after_fetch(self, session, conn, args);
-        }
     }
 }
 
 impl ScriptHost for Worker {
     fn functions(&self) -> Arc<Functions> {
-        self.host.functions()
+        (self.transactions.functions.clone()).unwrap_or_else(|| self.host.functions())
     }
 }

@@ -10,12 +10,17 @@ use ringfort_control_plane::metadata::functions;
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::on_all_workers;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
-use ringfort_node::txn::multi;
-use ringfort_node::{planted, take_reply, take_states, OpenConn, Pending, Session, Worker};
+use ringfort_node::txn::multi::{self, ExecHost};
+use ringfort_node::{
+    planted, take_states, Aside, AsideReplies, OpenConn, Pending, ReplyMode, Session, Steps, Worker,
+};
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
 use crate::deferred::search;
+
+const INDEXES_KEPT: &[u8] =
+    b"-ERR the keys were removed, but their search indexes could not be dropped: ";
 
 impl Connection {
     /// Records the state of the watched keys.
@@ -84,30 +89,58 @@ impl Connection {
 
     /// Runs the steps of EXEC, all of them even if the client leaves meanwhile.
     pub(super) async fn run_steps(&mut self) -> Vec<u8> {
-        let Some(mut steps) = self.session.steps.take() else {
+        let Some(steps) = self.session.steps.take() else {
             return Vec::new();
         };
         let was_blocked = self.handle.is_blocked.replace(true);
-        let mut out = format!("*{}\r\n", steps.replies).into_bytes();
-        let mut goes_on = true;
-        for at in 0..steps.steps.len() {
+        let (mut asides, mut mode) = (AsideReplies::default(), steps.mode);
+        self.run_asides(&steps.before, &mut asides, &mut mode).await;
+        let mut reply = Vec::new();
+        if !self.has_unknown_outcome() {
             let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-                multi::run_step(worker, session, conn, &mut steps, at);
+                multi::run_commit(worker, session, conn, &steps.commit);
             };
-            let reply = self.capture_reply(ask).await;
-            goes_on = !self.has_unknown_outcome()
-                && take_reply(&mut out, &steps.steps[at], at == 0, &reply);
-            if !goes_on {
-                break;
-            }
+            reply = self.capture_reply(ask).await;
         }
-        self.handle.is_blocked.set(was_blocked);
-        if goes_on {
+        if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
+            self.run_asides(&steps.after, &mut asides, &mut mode).await;
             self.session.database = steps.database;
         }
-        self.session.replies = steps.mode;
-        self.session.is_changed = true;
-        out
+        self.handle.is_blocked.set(was_blocked);
+        (self.session.replies, self.session.is_changed) = (mode, true);
+        steps.reply(reply, &asides)
+    }
+
+    /// `mode` is the connection's reply mode after EXEC.
+    async fn run_asides(
+        &mut self,
+        all: &[Aside],
+        replies: &mut AsideReplies,
+        mode: &mut ReplyMode,
+    ) {
+        for aside in all {
+            if self.has_unknown_outcome() {
+                return;
+            } else if aside.drops_indexes {
+                self.drop_indexes(aside, replies).await;
+                continue;
+            }
+            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                *mode = multi::run_aside(worker, session, conn, aside).unwrap_or(*mode);
+            };
+            replies.add(aside, self.capture_reply(ask).await);
+        }
+    }
+
+    async fn drop_indexes(&mut self, flush: &Aside, replies: &mut AsideReplies) {
+        let local = &self.local;
+        if !(local.worker.lock()).drops_indexes(&self.session, &self.conn, flush) {
+            return;
+        }
+        let reply = search::change_indexes(&local.shared, flush.database, &flush.args).await;
+        if let Some(error) = reply.strip_prefix(b"-") {
+            replies.add(flush, [INDEXES_KEPT, error].concat());
+        }
     }
 
     /// Runs `ask` once all earlier commands are answered, and captures its reply instead of sending

@@ -10,6 +10,7 @@ mod follower_reads;
 pub(crate) mod harness;
 mod load;
 mod monitor;
+mod multi;
 mod peers;
 mod pubsub;
 mod random_reads;

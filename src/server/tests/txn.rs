@@ -409,7 +409,7 @@ impl Counted {
     }
 }
 
-/// Increments two keys per transaction, with a command between them that splits it, until stopped
+/// Increments two keys per transaction, with a PUBLISH between them, until stopped
 /// or disconnected. `rounds` counts the transactions of all clients.
 fn count_up(
     mut client: TestClient,
@@ -424,12 +424,14 @@ fn count_up(
         match replies.as_deref() {
             Some([one, published, other]) => {
                 assert_eq!(published, ":0");
-                assert!(one.starts_with(':'), "nothing is run behind {one}");
-                counted[0].note(Some(one));
-                counted[1].note(Some(other));
+                assert!(one.starts_with(':') && other == one, "{one}, {other}");
+                counted
+                    .iter_mut()
+                    .for_each(|counted| counted.note(Some(one)));
             }
-            // The first part failed, and so nothing else was run.
-            Some([error]) => counted[0].note(Some(error)),
+            Some([error]) => counted
+                .iter_mut()
+                .for_each(|counted| counted.note(Some(error))),
             Some(other) => panic!("{other:?}"),
             None => {
                 counted.iter_mut().for_each(|counted| counted.note(None));
@@ -442,7 +444,7 @@ fn count_up(
 
 #[test]
 #[ignore = "slow"]
-fn an_exec_that_loses_a_leader_tells_what_became_of_each_part() {
+fn an_exec_that_loses_a_leader_is_applied_whole_or_not_at_all() {
     for closes in ["no", "yes"] {
         let mut nodes = three_with_separate_groups([1, 2, 1]);
         for node in &nodes {

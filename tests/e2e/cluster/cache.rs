@@ -181,6 +181,36 @@ fn hot_keys_survive_a_failover_and_a_restart() {
     assert_eq!(present(&mut client, "hot:", 0..200), 200);
 }
 
+/// Regression: the quota of the connection's database was checked, so other databases could be filled without a limit.
+#[test]
+fn a_quota_applies_to_the_database_that_is_written() {
+    let cluster = start(&[("--database-maxmemory", "1=1mb")]);
+    let [mut outside, mut inside] = [0, 1].map(|at| connect(&cluster, at));
+    assert_eq!(ask(&mut inside, &["SELECT", "1"]), "+OK");
+    assert_eq!(
+        ask(&mut inside, &["SETRANGE", "big", "2000000", "x"]),
+        ":2000001"
+    );
+    assert_eq!(ask(&mut outside, &["SET", "k", "v"]), "+OK");
+    let is_refused = |reply: String| reply.starts_with("-OOM ");
+    until("both nodes refuse writes", || {
+        is_refused(ask(&mut outside, &["COPY", "k", "k", "DB", "1"]))
+            && is_refused(ask(&mut inside, &["SET", "other", "v"]))
+    });
+    assert!(is_refused(ask(&mut outside, &["MOVE", "k", "1"])));
+    assert_eq!(ask(&mut outside, &["MULTI"]), "+OK");
+    assert_eq!(ask(&mut outside, &["SELECT", "1"]), "+QUEUED");
+    assert!(is_refused(ask(&mut outside, &["SET", "new", "v"])));
+    assert!(ask(&mut outside, &["EXEC"]).starts_with("-EXECABORT"));
+
+    assert_eq!(ask(&mut inside, &["COPY", "big", "big", "DB", "2"]), ":1");
+    assert_eq!(ask(&mut inside, &["MULTI"]), "+OK");
+    for command in [&["EXISTS", "big"][..], &["SELECT", "0"], &["INCR", "n"]] {
+        assert_eq!(ask(&mut inside, command), "+QUEUED");
+    }
+    assert_eq!(ask(&mut inside, &["EXEC"]), "*3");
+}
+
 #[test]
 fn a_cache_with_a_quota_shares_the_cluster_with_a_queue_that_is_never_evicted() {
     let cluster = start(&[

@@ -1,6 +1,8 @@
 //! Connects the [`Evictor`] to a worker: admits writes, proposes evictions or sends them to the
 //! leader, and exchanges access reports with the other replicas.
 
+use std::collections::BTreeSet;
+
 use ringfort_cluster::{GroupId, Index, NodeId};
 use ringfort_protocol::OwnedArgs;
 
@@ -57,6 +59,27 @@ pub(crate) fn has_room(host: &mut impl MemoryHost, database: Option<u16>) -> boo
     !evictor.is_limited()
         || cx.log.write_error.is_some()
         || evictor.admits(&Replicas(cx, peers.as_deref()), database)
+}
+
+/// What refuses the writes that need memory.
+#[derive(Default)]
+pub struct Fullness {
+    pub is_node_full: bool,
+    /// Those at their quotas.
+    pub databases: BTreeSet<u16>,
+}
+
+/// For writes whose database [`has_room`] cannot be told in advance.
+pub(crate) fn fullness(host: &mut impl MemoryHost) -> Fullness {
+    let (evictor, cx, peers) = host.eviction_parts();
+    if !evictor.is_limited() || cx.log.write_error.is_some() {
+        return Fullness::default();
+    }
+    let (is_node_full, databases) = evictor.fullness(&Replicas(cx, peers.as_deref()));
+    Fullness {
+        is_node_full,
+        databases: databases.clone(),
+    }
 }
 
 /// Runs at the end of each turn. Evictions join the next turn, so no write waits for them.

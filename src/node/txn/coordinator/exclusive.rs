@@ -5,20 +5,24 @@
 //! transaction fails.
 
 use ringfort_cluster::GroupMap;
-use ringfort_commands::internal::exclusive::{Listing, LIST, LOCK_ALL, PROBE};
+use ringfort_commands::internal::exclusive::{Extent, Listing, LIST, LOCK_ALL, PROBE};
 use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::OwnedArgs;
 
 use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
 use crate::group::locks::TAKEN;
+use crate::multikey::scan::pages::Page;
 
 /// A group leaves at most this many expired keys out of its sizes.
 const COUNTED_KEYS_MAX: usize = 4096;
 
-/// The calls of KEYS in a transaction.
+/// The calls of KEYS, SCAN and RANDOMKEY in a transaction.
 #[derive(Default)]
 pub(super) struct Listings {
     wanted: Vec<Listing>,
+    /// The steps that are left of the listing that was last taken from `wanted`: one for each database.
+    begun: Vec<(u16, Listing, Option<Page>)>,
+    pages: Vec<Page>,
     replies: Vec<(ListingOf, Vec<u8>)>,
 }
 
@@ -26,7 +30,7 @@ pub(super) struct Listings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListingOf {
     pub database: u16,
-    pub is_for_script: bool,
+    pub is_fetched: bool,
 }
 
 impl Coordinator {
@@ -97,15 +101,14 @@ impl Coordinator {
             self.participants[at].is_locked &= !is_error(reply, TAKEN);
             self.fail(at, reply);
         }
-        let (mut sizes, totals) = (
-            ReplyReader::new(reply),
-            self.key_totals.get_or_insert_default(),
-        );
-        if sizes.array().is_some() {
-            for (database, keys) in std::iter::from_fn(|| integer(sizes.value()?)).enumerate() {
-                totals.resize(totals.len().max(database + 1), 0);
-                totals[database] += keys as usize;
-            }
+        let mut reader = ReplyReader::new(reply);
+        if reader.array().is_some() {
+            let sizes = std::iter::from_fn(|| integer(reader.value()?));
+            let sizes: Vec<usize> = sizes.map(|keys| keys as usize).collect();
+            let totals = self.key_totals.get_or_insert_default();
+            totals.resize(totals.len().max(sizes.len()), 0);
+            (totals.iter_mut().zip(&sizes)).for_each(|(total, keys)| *total += keys);
+            self.participants[at].sizes = sizes;
         }
         self.when_all_replied(Self::lock_next_groups)
     }
@@ -114,30 +117,60 @@ impl Coordinator {
         if self.failure.is_some() {
             return self.abort();
         }
-        while let Some(listing) = self.listings.wanted.pop() {
-            let Some(database) = listing.database else {
-                let used = (0..)
-                    .zip(self.key_totals.iter().flatten())
-                    .filter(|it| *it.1 > 0);
-                self.listings.wanted.extend(used.map(|it| Listing {
-                    database: Some(it.0),
-                    ..listing.clone()
-                }));
-                continue;
-            };
-            let mut step = self.lock_all_args(LIST);
-            step.extend([database.to_string().as_bytes(), &listing.pattern]);
+        while self.listings.begun.is_empty() && self.begin_listing() {}
+        if let Some((database, listing, page)) = self.listings.begun.pop() {
+            let mut head = self.lock_all_args(LIST);
+            head.extend([database.to_string().as_bytes(), &listing.pattern]);
             let stage = Stage::Listing(ListingOf {
                 database,
-                is_for_script: listing.is_for_script,
+                is_fetched: listing.is_fetched,
             });
-            return self.broadcast(stage, Self::list_next, |_, _| Some(step.clone()));
+            return self.broadcast(stage, Self::list_next, |_, it| {
+                let mut step = head.clone();
+                match (page.map(|page| page.range_in(it.group)), listing.extent) {
+                    (Some(None), _) => return None,
+                    (Some(Some((from, end))), _) if (from, end) != Page::WHOLE_GROUP => {
+                        step.extend([from.to_string(), end.to_string()]);
+                    }
+                    (_, Extent::Sample(keys)) => step.extend([keys.to_string()]),
+                    _ => {}
+                }
+                Some(step)
+            });
         }
         if self.listings.replies.is_empty() {
             return self.fetch_keys();
         }
         (self.stage, self.action) = (Stage::Executing, Some(CoordinatorAction::Listed));
         Vec::new()
+    }
+
+    /// Plans the steps of the next listing. Returns false if there is none.
+    fn begin_listing(&mut self) -> bool {
+        let Some(listing) = self.listings.wanted.pop() else {
+            return false;
+        };
+        let totals = (0..).zip(self.key_totals.iter().flatten());
+        let is_listed = |it: &(u16, &usize)| *it.1 > 0 && listing.database.unwrap_or(it.0) == it.0;
+        let databases: Vec<u16> = totals.filter(is_listed).map(|it| it.0).collect();
+        let mut page = None;
+        if let Extent::Page { cursor, count } = listing.extent {
+            let size = |it: &Participant| {
+                let sizes = databases.iter().map(|at| it.sizes.get(usize::from(*at)));
+                (it.group, sizes.flatten().copied().max().unwrap_or(0))
+            };
+            let call = (listing.database, cursor, count);
+            page = Some(Page::new(call, self.participants.iter().map(size)));
+        }
+        self.listings.pages.extend(page);
+        let steps = databases.iter().map(|it| (*it, listing.clone(), page));
+        self.listings.begun.extend(steps);
+        true
+    }
+
+    /// The pages that the groups have listed for calls of SCAN.
+    pub fn pages(&self) -> &[Page] {
+        &self.listings.pages
     }
 
     pub(super) fn listed(&mut self, at: usize, of: ListingOf, reply: &[u8]) -> Vec<Step> {
@@ -148,7 +181,7 @@ impl Coordinator {
         self.when_all_replied(Self::list_next)
     }
 
-    /// The groups' replies to KEYS.
+    /// The names that the groups have listed.
     pub fn take_listed(&mut self) -> Vec<(ListingOf, Vec<u8>)> {
         std::mem::take(&mut self.listings.replies)
     }

@@ -17,13 +17,13 @@ use ringfort_protocol::OwnedArgs;
 
 use super::worker::start_shared;
 use crate::multikey::gathered::named_keys;
-use crate::multikey::planner::may_read_more;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 use crate::request::plan::Plan;
 use crate::request::rewrite::rewritten;
 use crate::testing::{take_replies, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
+use ringfort_commands::transactions::on_copies::may_read_more;
 
 type Line = CommandLine<OwnedArgs>;
 

@@ -1,0 +1,108 @@
+//! An EXEC with commands that cannot be part of its commit, and how their replies are put in place. Plain data.
+
+use std::collections::BTreeMap;
+
+use ringfort_protocol::replies::elements;
+use ringfort_protocol::OwnedArgs;
+
+use super::packed::Packed;
+use crate::framework::session::ReplyMode;
+
+/// What the connection has to run for an EXEC, in this order. Nothing in `after` runs unless `commit` has succeeded.
+#[derive(Clone, Debug)]
+pub struct Steps {
+    pub before: Vec<Aside>,
+    /// All guards and all commands on keys. Its reply has a placeholder for each aside.
+    pub commit: Packed,
+    pub after: Vec<Aside>,
+    /// Whether one of `before` may change something. EXEC then has to report that, whatever becomes of `commit`.
+    pub changes_before: bool,
+    /// The number of elements in the reply.
+    pub replies: usize,
+    /// The connection's database and CLIENT REPLY mode after the transaction.
+    pub database: u16,
+    pub mode: ReplyMode,
+}
+
+/// A command of a transaction that runs by itself, before or after the commit.
+#[derive(Clone, Debug)]
+pub struct Aside {
+    /// Its index in the reply of EXEC.
+    pub place: usize,
+    pub database: u16,
+    pub args: OwnedArgs,
+    /// It is a flush. The commit removes the keys, and only the search indexes are left to drop.
+    pub drops_indexes: bool,
+}
+
+/// The replies of the asides that have run, by place.
+#[derive(Default)]
+pub struct AsideReplies(BTreeMap<usize, Vec<u8>>);
+
+impl AsideReplies {
+    pub fn add(&mut self, aside: &Aside, reply: Vec<u8>) {
+        // CLIENT REPLY OFF has no reply, but the array needs an element.
+        let reply = Some(reply).filter(|it| !it.is_empty());
+        (self.0).insert(aside.place, reply.unwrap_or_else(|| b"+OK\r\n".to_vec()));
+    }
+}
+
+impl Steps {
+    /// Whether the reply of `commit` says that its commands have run.
+    pub fn has_committed(commit_reply: &[u8]) -> bool {
+        commit_reply.starts_with(b"*") && !commit_reply.starts_with(b"*-")
+    }
+
+    /// The reply of EXEC.
+    pub fn reply(&self, commit_reply: Vec<u8>, asides: &AsideReplies) -> Vec<u8> {
+        let committed = Self::has_committed(&commit_reply).then(|| elements(&commit_reply));
+        let committed = committed.flatten();
+        if committed.is_none() && !self.changes_before {
+            return commit_reply;
+        }
+        let mut out = format!("*{}\r\n", self.replies).into_bytes();
+        for place in 0..self.replies {
+            let packed = committed.as_ref().and_then(|it| it.get(place).copied());
+            let own = asides.0.get(&place).map(Vec::as_slice);
+            out.extend_from_slice(own.or(packed).unwrap_or(&commit_reply));
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply_of(changes_before: bool, commit_reply: &str) -> String {
+        let args = OwnedArgs::default();
+        let aside = Aside {
+            place: 1,
+            database: 0,
+            args: args.clone(),
+            drops_indexes: false,
+        };
+        let mut asides = AsideReplies::default();
+        asides.add(&aside, b":7\r\n".to_vec());
+        let steps = Steps {
+            before: vec![aside],
+            commit: Packed { database: 0, args },
+            after: Vec::new(),
+            changes_before,
+            replies: 3,
+            database: 0,
+            mode: ReplyMode::On,
+        };
+        let reply = steps.reply(commit_reply.replace(' ', "\r\n").into(), &asides);
+        String::from_utf8(reply).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn asides_keep_their_places_and_a_failure_hides_only_those_that_changed_nothing() {
+        assert_eq!(reply_of(false, "*3 *1 :1 + :2 "), "*3 *1 :1 :7 :2 ");
+        for failure in ["-UNKNOWN ", "*-1 ", "_ "] {
+            assert_eq!(reply_of(false, failure), failure);
+        }
+        assert_eq!(reply_of(true, "-UNKNOWN "), "*3 -UNKNOWN :7 -UNKNOWN ");
+    }
+}

@@ -1,0 +1,330 @@
+//! Divides the queued commands of an EXEC into one commit and the commands that run by themselves, its *asides*.
+//!
+//! An aside that uses no data runs after the commit, so it has no effect if the transaction aborts. One that reads data, such as a
+//! search, runs on the side of the commit on which it stands. Where no order gives the result of one step, EXEC is refused.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ringfort_commands::audit::flush_of;
+use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
+use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
+use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies, protocol_of};
+use ringfort_commands::transactions::packed::Packing;
+use ringfort_commands::transactions::{Aside, Queue, Steps};
+use ringfort_commands::{compression, Registered, Run, Session, Spread};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
+
+use super::multi::{is_script, ExecHost};
+use crate::capability::Capability;
+use crate::clients::OpenConn;
+use crate::context::Context;
+use crate::multikey::own_slots::own_slots;
+use crate::request::caller::Caller;
+use crate::request::invocation::ClientCall;
+
+/// Commands that run while the transaction is packed, because no other client can affect them.
+const RUN_AHEAD: [&str; 4] = ["echo", "ping", "select", "unwatch"];
+
+/// Stands for an aside in the reply of the commit.
+const PLACEHOLDER: &[u8] = b"+\r\n";
+
+/// What an aside does, as far as its place matters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Publishes,
+    NoData,
+    /// It changes how later commands behave. It runs first if it stands before them, and no guard can abort them.
+    Configures,
+    Reads,
+    /// It cannot share a transaction with guards or commands on keys.
+    Writes,
+}
+
+/// The places of the commit's first and last command of some kind.
+#[derive(Clone, Copy, Default)]
+struct Places(Option<(usize, usize)>);
+
+impl Places {
+    fn add(&mut self, place: usize) {
+        self.0 = Some((self.0.map_or(place, |it| it.0), place));
+    }
+
+    fn any_before(self, place: usize) -> bool {
+        self.0.is_some_and(|it| it.0 < place)
+    }
+
+    fn any_after(self, place: usize) -> bool {
+        self.0.is_some_and(|it| it.1 > place)
+    }
+}
+
+/// What a transaction's commit contains.
+#[derive(Default)]
+struct Contents {
+    has_guards: bool,
+    commands: Places,
+    writes: Places,
+}
+
+struct PlacedAside {
+    aside: Aside,
+    name: &'static str,
+    using: Use,
+}
+
+/// Packs a transaction, and takes the connection's watched keys. The error is the reply of EXEC.
+pub(super) fn plan(
+    host: &mut impl ExecHost,
+    session: &mut Session,
+    conn: &OpenConn,
+    queue: &Queue,
+) -> Result<Steps, String> {
+    let watched = session.watched.take().filter(|_| !planted!(WatchIgnored));
+    let (first_database, (args, bytes)) = (session.database, queue.size());
+    let mut packing = Packing::with_capacity(queue.len(), args, bytes);
+    packing.watched(watched.as_deref());
+    let mut contents = Contents {
+        has_guards: watched.is_some(),
+        ..Contents::default()
+    };
+    let (mut asides, mut code, mut flushes) = (Vec::new(), Code::default(), Vec::new());
+    let mut proto = session.proto;
+    for (place, (command, args)) in queue.commands().enumerate() {
+        let (database, name) = (session.database, command.full_name.as_str());
+        let aside = |drops_indexes| Aside {
+            place,
+            database,
+            args: OwnedArgs::copy_of(&args),
+            drops_indexes,
+        };
+        if let Some(error) = denial(session, command, &args) {
+            host.cx().io.stats.rejected(command.id);
+            packing.known(error);
+            continue;
+        } else if can_be_packed(command, &args) {
+            packing.command(database, command, args.from(0));
+        } else if RUN_AHEAD.contains(&name) {
+            packing.known(host.run_on_session(session, command, args));
+            host.cx().io.stats.called_often(command.id, 1, 0);
+            continue;
+        } else if is_script(command) {
+            let resolved = code.resolve(command, &args);
+            let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
+            let call = ClientCall::of(session, conn, args);
+            let functions = code.functions.get_or_insert_with(|| host.libraries());
+            host.pack_script(session, &mut packing, &call.invocation, functions);
+        } else if may_read_more(command, &args) || can_lock_all(host.cx(), session, command) {
+            packing.command_on_copies(database, command, &args);
+            if flush_of(command, &args, host.cx().databases() as u32).is_some() {
+                let flush = aside(true);
+                let creates_index = asides.iter().any(|it: &PlacedAside| it.name == "ft.create");
+                if creates_index || host.drops_indexes(session, conn, &flush) {
+                    let (aside, using) = (flush.clone(), Use::NoData);
+                    asides.push(PlacedAside { aside, name, using });
+                }
+                flushes.push(flush);
+            }
+        } else {
+            let mut using = use_of(command, &args);
+            match protocol_of(command, &args).filter(|it| *it != proto) {
+                // Its options can make it fail, and then the protocol would stay.
+                Some(_) if args.len() > 2 => {
+                    using = Use::Writes;
+                    packing.known(PLACEHOLDER);
+                }
+                Some(asked) => {
+                    proto = asked;
+                    packing.command_on_copies(database, command, &args);
+                }
+                None => packing.known(PLACEHOLDER),
+            }
+            code.follow(host, name, &args);
+            let aside = aside(false);
+            asides.push(PlacedAside { aside, name, using });
+            continue;
+        }
+        contents.commands.add(place);
+        if command.is_write {
+            contents.writes.add(place);
+        }
+    }
+    let database = std::mem::replace(&mut session.database, first_database);
+    let (before, after) = contents.divide(asides)?;
+    for flush in flushes {
+        let mut call = ClientCall::of(session, conn, flush.args.as_args());
+        call.invocation.database = flush.database;
+        host.audit_flush(session, &call.invocation);
+    }
+    let changes_before = before.iter().any(|it| it.using != Use::Reads);
+    let [before, after] = [before, after].map(|all| all.into_iter().map(|it| it.aside).collect());
+    Ok(Steps {
+        before,
+        commit: packing
+            .take(changes_before)
+            .expect("it has a guard or a command"),
+        after,
+        changes_before,
+        replies: queue.len(),
+        database,
+        mode: session.replies,
+    })
+}
+
+impl Contents {
+    /// The asides that run before the commit, and those that run after it.
+    fn divide(
+        &self,
+        all: Vec<PlacedAside>,
+    ) -> Result<(Vec<PlacedAside>, Vec<PlacedAside>), String> {
+        let refuse = |it: &PlacedAside, reason| {
+            let name = it.name.to_uppercase().replace('|', " ");
+            Err(format!(
+                "EXECABORT Transaction discarded because of: {name} {reason}"
+            ))
+        };
+        let uses_keys = self.has_guards || self.commands.0.is_some();
+        if let Some(it) = all.iter().find(|it| it.using == Use::Writes && uses_keys) {
+            return refuse(it, "cannot be combined with WATCH or commands on keys");
+        }
+        let goes_first = |it: &&PlacedAside| match it.using {
+            Use::Reads => self.writes.any_after(it.aside.place),
+            Use::Configures => self.commands.any_after(it.aside.place) && self.may_go_first(it),
+            _ => false,
+        };
+        let Some(last) = all.iter().rfind(goes_first) else {
+            return Ok((Vec::new(), all));
+        };
+        // The asides before it may affect it, so they go first too.
+        let end = last.aside.place;
+        let is_first = |it: &PlacedAside| {
+            it.aside.place <= end
+                && match it.using {
+                    Use::Publishes => false,
+                    Use::NoData => self.may_go_first(it) && !it.aside.drops_indexes,
+                    _ => true,
+                }
+        };
+        match all.iter().find(|it| is_first(it) && !self.may_go_first(it)) {
+            Some(_) => refuse(last, "must stand before or after all writes"),
+            None => Ok(all.into_iter().partition(is_first)),
+        }
+    }
+
+    fn may_go_first(&self, it: &PlacedAside) -> bool {
+        match it.using {
+            Use::Reads => !self.writes.any_before(it.aside.place),
+            _ => !self.has_guards && !self.commands.any_before(it.aside.place),
+        }
+    }
+}
+
+fn use_of(command: &Registered, args: &Args) -> Use {
+    match command.full_name.as_str() {
+        "publish" | "spublish" => Use::Publishes,
+        "ft.dropindex" if args.len() > 2 => Use::Writes,
+        "migrate" => Use::Writes,
+        "config|set" | "client|no-touch" | "ft.create" | "ft.alter" | "ft.dropindex" => {
+            Use::Configures
+        }
+        "ft.search" | "ft.aggregate" | "ft.hybrid" | "ft.tagvals" | "ft.info" => Use::Reads,
+        "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => Use::Reads,
+        _ if !command.runs_on_groups => Use::NoData,
+        _ if command.is_write => Use::Writes,
+        _ => Use::Reads,
+    }
+}
+
+/// Whether a command on whole databases can be part of the commit, which then locks all groups.
+fn can_lock_all(cx: &Context, session: &Session, command: &Registered) -> bool {
+    let capability = match command.command.spread {
+        Spread::Cursor | Spread::Draw => Capability::PARTIAL_LISTINGS,
+        _ => Capability::EXCLUSIVE_TRANSACTIONS,
+    };
+    (covers_databases(command.command) || lists_names(command.command))
+        && cx.has(capability)
+        && own_slots(cx, Caller::of(session)).is_none()
+        // A flush is the way out of a full log, whose reserve has no room for a transaction.
+        && (cx.log.write_error.is_none() || !command.is_write)
+}
+
+/// Whether a command works on exactly the keys that it names. Scripts are prepared separately.
+pub(super) fn can_be_packed(command: &'static Registered, args: &Args) -> bool {
+    let spec = command.command;
+    let by_key = matches!(
+        spec.spread,
+        Spread::Together | Spread::ByKey(_) | Spread::EachStream
+    );
+    let is_special = matches!(spec.run, Run::Meta) || spec.is_scripting();
+    command.runs_on_groups && by_key && !is_special && !needs_copies(command, args)
+}
+
+/// The error reply for a command whose permission was revoked after it was queued.
+pub(super) fn denial(
+    session: &Session,
+    command: &'static Registered,
+    args: &Args,
+) -> Option<Vec<u8>> {
+    let user = session.user.as_ref().filter(|_| session.is_limited)?;
+    let original = compression::original(args);
+    let (command, args) = original
+        .as_ref()
+        .map_or((command, *args), |it| (it.0, it.1.as_args()));
+    let denied = user.check(command, &args, session.database).err()?;
+    let mut reply = Vec::new();
+    (denied.since_queued()).write(&mut Reply::new(&mut reply, session.proto));
+    Some(reply)
+}
+
+/// The scripts and functions as the transaction's own commands leave them. These commands run after the commit, but the calls
+/// that follow them must see their effect.
+#[derive(Default)]
+struct Code {
+    /// `None` until they are needed.
+    functions: Option<Arc<Functions>>,
+    loaded: HashMap<Sha, Vec<u8>>,
+    is_flushed: bool,
+}
+
+impl Code {
+    fn follow(&mut self, host: &impl ExecHost, name: &str, args: &Args) {
+        let has_valid_mode = || {
+            let is_mode =
+                |it: &[u8]| it.eq_ignore_ascii_case(b"sync") || it.eq_ignore_ascii_case(b"async");
+            args.len() <= 3 && args.from(2).all(is_mode)
+        };
+        match name {
+            "script|load" => self.load(args.at(2)),
+            "script|flush" | "function|flush" if !has_valid_mode() => {}
+            "script|flush" => (self.loaded, self.is_flushed) = (HashMap::new(), true),
+            "function|load" | "function|delete" | "function|flush" | "function|restore" => {
+                let functions = self.functions.get_or_insert_with(|| host.libraries());
+                if let Ok((after, _)) = functions.after(args) {
+                    *functions = Arc::new(after);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn load(&mut self, text: &[u8]) {
+        self.loaded.insert(sha1_hex(text), text.to_vec());
+    }
+
+    /// The call that replaces an EVALSHA for which the node's cache would give the wrong answer.
+    fn resolve(&mut self, command: &Registered, args: &Args) -> Option<OwnedArgs> {
+        let name = command.command.name;
+        if self.is_flushed && matches!(name, "EVAL" | "EVAL_RO") {
+            self.load(args.at(1));
+        }
+        let suffix = name.strip_prefix("EVALSHA")?;
+        let (name, script) = match self.loaded.get(&parse_sha(args.at(1))?) {
+            Some(text) => (format!("EVAL{suffix}"), &text[..]),
+            // No script has this digest.
+            None => self.is_flushed.then(|| (name.into(), &b"flushed"[..]))?,
+        };
+        Some(OwnedArgs::new(
+            [name.as_bytes(), script].into_iter().chain(args.from(2)),
+        ))
+    }
+}

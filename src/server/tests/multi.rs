@@ -1,0 +1,187 @@
+//! A MULTI is one step, whatever it contains. Commands without keys used to split it into parts, so that a PUBLISH between WATCH
+//! and SET lost updates.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use ringfort_commands::scripting::sha1_hex;
+
+use super::harness::formed::both_ways;
+use super::harness::{fill, keys, rows, TestClient};
+
+/// The next reply, with its arrays in brackets.
+fn nested(client: &mut TestClient) -> String {
+    let head = client.reply();
+    let Some(Ok(count)) = head.strip_prefix('*').map(str::parse::<usize>) else {
+        return head;
+    };
+    let elements: Vec<String> = (0..count).map(|_| nested(client)).collect();
+    format!("[{}]", elements.join(" "))
+}
+
+/// Runs the commands, which are separated by semicolons, as a transaction.
+fn exec(client: &mut TestClient, commands: &str) -> String {
+    let queued: Vec<&str> = commands.split("; ").collect();
+    client.send(&[&["MULTI"], &queued[..], &["EXEC"]].concat());
+    (0..=queued.len()).for_each(|_| drop(client.reply()));
+    nested(client)
+}
+
+fn words(reply: &str) -> Vec<&str> {
+    let all = reply.split(['[', ']', ' ']);
+    all.filter(|it| !it.is_empty()).collect()
+}
+
+#[test]
+fn an_aborted_transaction_has_no_effect_whatever_stands_first() {
+    both_ways(|nodes| {
+        let (mut client, mut other, mut listener) =
+            (nodes[0].client(), nodes[1].client(), nodes[0].client());
+        listener.send(&["SUBSCRIBE news"]);
+        nested(&mut listener);
+        let sha = String::from_utf8(sha1_hex(b"return(7)").into()).unwrap();
+        let commands = format!(
+            "PUBLISH news hello; CONFIG SET slowlog-max-len 7; CLIENT SETNAME me; SCRIPT LOAD return(7); \
+             INCR n; SELECT 2; EVALSHA {sha} 0"
+        );
+        let look = "CONFIG GET slowlog-max-len; CLIENT GETNAME; GET n";
+        assert_eq!(client.ask("WATCH guard"), "+OK");
+        assert_eq!(other.ask("SET guard 1"), "+OK");
+        assert_eq!(exec(&mut client, &commands), "*-1");
+        assert_eq!(
+            exec(&mut client, look),
+            "[[slowlog-max-len 128] (nil) (nil)]"
+        );
+        assert_eq!(client.ask("WATCH guard"), "+OK");
+        assert_eq!(
+            exec(&mut client, &commands.replace("hello", "again")),
+            format!("[:1 +OK +OK {sha} :1 +OK :7]")
+        );
+        assert_eq!(nested(&mut listener), "[message news again]");
+        assert_eq!(exec(&mut client, look), "[[slowlog-max-len 7] me (nil)]");
+        let flushed = exec(
+            &mut client,
+            &format!("EVALSHA {sha} 0; SCRIPT FLUSH; EVALSHA {sha} 0"),
+        );
+        assert!(flushed.starts_with("[:7 +OK -NOSCRIPT"), "{flushed}");
+    });
+}
+
+#[test]
+fn scan_randomkey_and_sort_see_the_instant_of_their_transaction() {
+    both_ways(|nodes| {
+        let (mut reader, mut writer, stop) =
+            (nodes[0].client(), nodes[1].client(), AtomicBool::new(false));
+        assert_eq!(
+            exec(
+                &mut reader,
+                "FLUSHALL; SET key:0 here; SELECT 1; RPUSH l 0 1 2; SET key:0 here; SELECT 0"
+            ),
+            "[+OK +OK +OK :3 +OK +OK]"
+        );
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for at in (0..).take_while(|_| !stop.load(Relaxed)) {
+                    let rename = format!("RENAME key:{} key:{}", at % 3, (at + 1) % 3);
+                    let reply = exec(
+                        &mut writer,
+                        &format!("{rename}; TIME; SELECT 1; {rename}; SELECT 0"),
+                    );
+                    assert!(reply.starts_with("[+OK"), "{reply}");
+                }
+            });
+            let look = "MGET key:0 key:1 key:2; PUBLISH a b; SCAN 0; INFO nothing; RANDOMKEY; SCAN 0 TYPE string; \
+                        SELECT 1; SORT l BY nosort GET key:*; SELECT 0";
+            let replies = Vec::from_iter((0..30).map(|_| exec(&mut reader, look)));
+            stop.store(true, Relaxed);
+            for reply in replies {
+                let values = &words(&reply)[..3];
+                let at = values.iter().position(|it| *it == "here").expect(&reply);
+                let (values, page) = (values.join(" "), format!("[0 [key:{at}]]"));
+                assert_eq!(
+                    reply,
+                    format!("[[{values}] :0 {page}  key:{at} {page} +OK [{values}] +OK]")
+                );
+            }
+        });
+    });
+}
+
+#[test]
+fn scan_and_randomkey_see_the_earlier_commands_of_their_transaction() {
+    both_ways(|nodes| {
+        let mut client = nodes[2].client();
+        keys().for_each(|key| assert_eq!(client.ask(&format!("SET {key} 1")), "+OK"));
+        let others = Vec::from_iter(keys().skip(1)).join(" ");
+        let commands = format!(
+            "DEL {others}; RANDOMKEY; SADD s m; SCAN 0 COUNT 99 TYPE set; SWAPDB 0 1; SCAN 0 COUNT 99; RANDOMKEY; \
+             SELECT 1; SCAN 0 COUNT 99 MATCH k*; FLUSHDB; SCAN 0 COUNT 99; RANDOMKEY; SCAN x"
+        );
+        assert_eq!(
+            exec(&mut client, &commands),
+            "[:63 key:0 :1 [0 [s]] +OK [0 []] (nil) +OK [0 [key:0]] +OK [0 []] (nil) -ERR invalid cursor]"
+        );
+    });
+}
+
+#[test]
+fn a_scan_may_take_any_of_its_pages_in_a_transaction() {
+    both_ways(|nodes| {
+        let mut client = nodes[0].client();
+        fill(&mut client, "MSET", 2000, |at| format!(" k{at} v"));
+        let all = BTreeSet::from_iter(rows(&mut client, "KEYS *"));
+        for every in [1, 2] {
+            let (mut cursor, mut seen, mut pages) = ("0".to_string(), Vec::new(), 0);
+            while pages == 0 || cursor != "0" {
+                let scan = format!("SCAN {cursor} COUNT 100");
+                let reply = match pages % every {
+                    0 => exec(&mut client, &format!("EXISTS k1 k2; {scan}")).replacen(":2", "", 1),
+                    _ => {
+                        client.send(&[&scan]);
+                        nested(&mut client)
+                    }
+                };
+                let page = words(&reply);
+                seen.extend(page[1..].iter().map(|it| it.to_string()));
+                (cursor, pages) = (page[0].to_string(), pages + 1);
+            }
+            seen.sort();
+            assert!(
+                seen.iter().eq(&all) && (10..40).contains(&pages),
+                "{} keys on {pages} pages",
+                seen.len()
+            );
+        }
+    });
+}
+
+#[test]
+fn a_command_that_cannot_share_the_commit_refuses_the_transaction() {
+    both_ways(|nodes| {
+        let mut client = nodes[0].client();
+        for commands in [
+            "INCR n; MIGRATE 127.0.0.1 1 n 0 1",
+            "INCR n; FT.SEARCH idx *; INCR n",
+        ] {
+            let reply = exec(&mut client, commands);
+            assert!(
+                reply.starts_with("-EXECABORT Transaction discarded because of: "),
+                "{reply}"
+            );
+        }
+        assert_eq!(client.ask("GET n"), "(nil)");
+    });
+}
+
+#[test]
+fn exec_fails_after_a_refused_watch() {
+    both_ways(|nodes| {
+        let mut client = nodes[0].client();
+        let mut watch = "*100002\r\n$5\r\nWATCH\r\n".to_string();
+        watch.extend((100_000..=200_000).map(|at| format!("$6\r\n{at}\r\n")));
+        assert!(client.try_send(watch.as_bytes()));
+        assert_eq!(client.reply(), "-ERR too many watched keys");
+        assert!(exec(&mut client, "INCR n").starts_with("-EXECABORT"));
+        assert_eq!(exec(&mut client, "INCR n"), "[:1]");
+    });
+}
