@@ -154,6 +154,8 @@ bugs! {
     WatchIgnored,
     /// It does so only if it locks its keys before it runs.
     WatchIgnoredByLocks,
+    /// The commands without keys of a transaction run although it has aborted.
+    AsidesRunAfterAbort,
 
     // Commands that are rewritten.
     /// A batch joins plain and compressed MSETs under the name of its first member.

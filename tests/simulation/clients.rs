@@ -1,6 +1,7 @@
 //! The clients. They connect to random nodes, send real commands in pipelines, and record what
 //! became of each: answered, certainly refused, or unknown. They never repeat a write.
 
+mod asides;
 mod commands;
 mod connection;
 mod databases;
@@ -36,6 +37,7 @@ use crate::context::{Context, Event};
 use crate::mishaps::Departure;
 use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
+use asides::Asides;
 use connection::Connection;
 use databases::{DatabaseCall, OwnDatabases};
 use jobs::{JobCall, Jobs};
@@ -205,6 +207,8 @@ struct Client {
 
 pub struct Clients {
     rng: SimRng,
+    /// Draws what is added to transactions, if the plan has that.
+    asides_rng: Option<SimRng>,
     clients: Vec<Client>,
     /// By socket.
     connections: Vec<Connection>,
@@ -231,6 +235,7 @@ impl Clients {
         let plan = context.plan.clone();
         let mut clients = Self {
             rng: context.rng.fork(),
+            asides_rng: (plan.has_asides).then(|| SimRng::new(plan.seed ^ 0xA51DE)),
             clients: Vec::new(),
             connections: Vec::new(),
             registers: Registers::new(&plan),
@@ -565,6 +570,7 @@ impl Clients {
             input: Vec::new(),
             pending: VecDeque::new(),
             replies: Vec::new(),
+            asides: Asides::default(),
             answered: 0,
             request_ends: Vec::new(),
             unsent_bytes: 0,
@@ -603,7 +609,13 @@ impl Clients {
             context.log(|| {
                 format!("client {client}, socket {socket} to machine {machine}: {request}")
             });
-            for words in &request.commands {
+            // The failure of any machine would delay a transaction that locks all groups.
+            let may_lock_all = !context.plan.has_single_failures;
+            let rng = self
+                .asides_rng
+                .as_mut()
+                .filter(|_| !blocks && !self.is_finishing);
+            for words in &connection.asides.mix(&request.commands, rng, may_lock_all) {
                 match connection.is_memcached {
                     true => memcached::encode(words, &mut self.rng, &mut bytes),
                     false => encode(words, &mut bytes),
@@ -627,6 +639,9 @@ impl Clients {
         let (mut rest, was_waiting) = (&input[..], !self.connections[socket].pending.is_empty());
         while let Some(reply) = self.connections[socket].take_reply(&mut rest) {
             self.connections[socket].end_wait(context);
+            let Some(reply) = self.connections[socket].asides.unmix(reply, context) else {
+                continue;
+            };
             let Connection {
                 pending, replies, ..
             } = &mut self.connections[socket];

@@ -61,6 +61,8 @@ const MUST_HAPPEN: &[&str] = &[
     "expiries seen",
     "fast-path writes",
     "uploads assembled",
+    "commands without keys in MULTI",
+    "listings in MULTI compared",
     "frames reassembled",
     "scripts applied by their effects",
     "stored scripts run",

@@ -224,6 +224,8 @@ pub struct Plan {
     pub slow_scripters: usize,
     /// A client opens connections in all states, and each has a mishap. At the end the nodes must keep nothing for any client.
     pub has_rude_client: bool,
+    /// Commands without keys are added to the transactions of all workloads.
+    pub has_asides: bool,
     /// One in this many writes of the other clients has a mishap too.
     pub writes_per_mishap: Option<u64>,
     /// Clients that read a key while it expires.
@@ -339,6 +341,7 @@ impl Plan {
             searchers: 0,
             slow_scripters: 0,
             has_rude_client: false,
+            has_asides: false,
             writes_per_mishap: None,
             has_databases: false,
             flushes_all: false,
@@ -417,6 +420,7 @@ impl Plan {
         self.has_rude_client = true;
         // Each leaves outcomes unknown, which weakens the checks of its workload.
         self.writes_per_mishap = [None, Some(100), Some(25)][rng.index(3)];
+        self.has_asides = SimRng::new(self.seed ^ 0xA51D).one_in(2);
     }
 
     fn draw_slow_scripts(&mut self, rng: &mut SimRng) {
@@ -688,6 +692,7 @@ impl Plan {
             swarm_clients: 0,
             slow_scripters: 0,
             has_rude_client: false,
+            has_asides: false,
             writes_per_mishap: None,
             sharing,
             ..Self::new(seed, None)

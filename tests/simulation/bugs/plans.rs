@@ -233,10 +233,12 @@ impl Bug {
                 }
                 vec![Partition, LeaderCutOff]
             }
-            CopiesNotValidated | ReadSeesHalf | WatchIgnored | WatchIgnoredByLocks => {
+            CopiesNotValidated | ReadSeesHalf | WatchIgnored | WatchIgnoredByLocks
+            | AsidesRunAfterAbort => {
+                plan.has_asides = self == AsidesRunAfterAbort;
                 (plan.has_transactions, plan.shards) = (true, 2);
                 (plan.clients, plan.think_us) = (8, 10 * MILLISECOND);
-                plan.watchers = 2 * usize::from(matches!(self, WatchIgnored | WatchIgnoredByLocks));
+                plan.watchers = 2 * usize::from(!matches!(self, CopiesNotValidated | ReadSeesHalf));
                 plan.calm_at = 4 * SECOND;
                 vec![Transfer]
             }

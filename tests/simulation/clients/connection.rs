@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use ringfort_cluster::sim::Micros;
 
+use super::asides::Asides;
 use super::{memcached, replies, Outcome, Reply, Request};
 use crate::context::Context;
 use crate::kernel::SocketId;
@@ -18,6 +19,7 @@ pub(super) struct Connection {
     pub pending: VecDeque<(usize, Request)>,
     /// The replies to the first of them so far.
     pub replies: Vec<Reply>,
+    pub asides: Asides,
     pub answered: usize,
     /// For each request: the bytes that the client has written up to its end.
     pub request_ends: Vec<usize>,

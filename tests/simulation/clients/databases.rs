@@ -67,6 +67,14 @@ fn request(call: DatabaseCall, lines: &str) -> Request {
     }
 }
 
+/// The commands that ask for a page. Those in transactions have the same cursors as the others.
+fn page(name: &str, cursor: &str, rng: &mut SimRng) -> String {
+    match name == "SCAN" && rng.one_in(3) {
+        true => format!("MULTI\nSCAN {cursor} COUNT 2\nEXEC"),
+        false => format!("{name} {cursor} COUNT 2"),
+    }
+}
+
 impl OwnDatabases {
     pub(super) fn next(&mut self, may_flush_all: bool, unique: u64, rng: &mut SimRng) -> Request {
         if let Some(pair) = self.next_pair.take() {
@@ -81,10 +89,7 @@ impl OwnDatabases {
             4 | 5 => ("DBSIZE".into(), Step::Size),
             number @ 6..=8 => {
                 let name = if number == 8 { "CLUSTERSCAN" } else { "SCAN" };
-                (
-                    format!("{name} 0 COUNT 2"),
-                    Step::Scan(name, BTreeSet::new()),
-                )
+                (page(name, "0", rng), Step::Scan(name, BTreeSet::new()))
             }
             9..=12 => (format!("MOVE {key} {other}"), Step::Move(key)),
             16..=18 => {
@@ -126,14 +131,8 @@ impl OwnDatabases {
         is_current: bool,
         context: &mut Context,
     ) -> Result<Option<Request>, String> {
-        // While the log is full, EXEC runs in parts, each of which may be refused.
-        let is_whole = |reply: &Reply| match reply {
-            Reply::Array(parts) => parts.iter().all(|it| it.answered().is_some()),
-            reply => reply.answered().is_some(),
-        };
-        let reply = replies
-            .get(commands - 1)
-            .filter(|_| replies.iter().skip(1).all(is_whole));
+        let are_answered = replies.iter().skip(1).all(|it| it.answered().is_some());
+        let reply = replies.get(commands - 1).filter(|_| are_answered);
         let Some(reply) = reply.filter(|_| is_current && call.pair < PAIRS) else {
             // A refused command has changed nothing in any group.
             let is_refused = commands == 2
@@ -205,10 +204,14 @@ impl OwnDatabases {
         reply: &Reply,
         context: &mut Context,
     ) -> Result<Option<Request>, String> {
-        let Reply::Array(page) = reply else {
+        let Reply::Array(parts) = reply else {
             return Err(UNEXPECTED.into());
         };
-        let [Reply::Text(cursor), Reply::Array(keys)] = &page[..] else {
+        let parts = match &parts[..] {
+            [Reply::Array(within)] => within,
+            _ => parts,
+        };
+        let [Reply::Text(cursor), Reply::Array(keys)] = &parts[..] else {
             return Err(UNEXPECTED.into());
         };
         for key in keys {
@@ -218,7 +221,7 @@ impl OwnDatabases {
             seen.insert(key.clone());
         }
         if cursor != "0" {
-            let (step, line) = (Step::Scan(name, seen), format!("{name} {cursor} COUNT 2"));
+            let (step, line) = (Step::Scan(name, seen), page(name, cursor, &mut context.rng));
             return Ok(Some(request(DatabaseCall { pair, side, step }, &line)));
         }
         context.count("scans checked", 1);

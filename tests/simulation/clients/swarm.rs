@@ -14,6 +14,7 @@ use ringfort_cluster::sim::SimRng;
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
+pub(super) use corpus::names;
 use corpus::{corpus, Sample, Samples};
 pub use reference::contents;
 use reference::{comparable, Reference};
@@ -269,13 +270,7 @@ impl Swarm {
             } else {
                 Proto::Resp2
             };
-            // SORT with patterns splits a transaction into parts, each of which can be refused.
-            let is_sort = |it: &Sample| it.words[0].to_uppercase().starts_with("SORT");
-            let may_be_split = step.route == Route::Multi && step.calls.iter().any(is_sort);
             let outcomes = match outcome {
-                Outcome::Answered(Reply::Array(all)) if may_be_split => {
-                    all.into_iter().map(Outcome::from).collect()
-                }
                 Outcome::Answered(Reply::Array(all)) if step.route != Route::Plain => {
                     all.into_iter().map(Outcome::Answered).collect()
                 }

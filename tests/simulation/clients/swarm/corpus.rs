@@ -139,12 +139,12 @@ const NOT_DRAWN: &[(&str, &str)] = &[
          ft.info ft._list ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.hybrid ft.tagvals",
     ),
     (
-        "it reaches the keys of other clients, or the cache in database 1",
-        "keys randomkey",
+        "it is added to the transactions of all workloads",
+        "keys randomkey unwatch script function wait waitaof",
     ),
     (
         "no workload sends it yet",
-        "discard unwatch eval_ro evalsha_ro fcall_ro script function wait waitaof",
+        "discard eval_ro evalsha_ro fcall_ro",
     ),
     ("it needs another server", "migrate"),
     ("it is for diagnosis only", "debug pfselftest"),
