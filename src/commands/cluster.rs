@@ -6,6 +6,7 @@ pub mod port;
 mod refused;
 mod scan;
 mod show;
+mod slot_list;
 mod slot_stats;
 mod table;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tests;
 pub mod view;
 
 pub use scan::ClusterScan;
+pub use slot_list::SlotList;
 pub use slot_stats::SlotStatsQuery;
 pub use table::COMMANDS;
 pub use view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};
@@ -46,6 +48,7 @@ fn check_port(session: &Session, host: &dyn Host) -> CommandResult {
 fn shown_view(session: &mut Session, host: &dyn Host) -> std::sync::Arc<RedisClusterView> {
     let view = host.cluster_view();
     session.slot_map = KnownSlotMap::Shown(view.history.generation);
+    host.note_map_shown(&view);
     view
 }
 
@@ -117,7 +120,12 @@ fn myid(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> 
 /// What Redis calls a shard is a node here.
 fn myshardid(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    reply.bulk(host.cluster_view().own_id.as_bytes());
+    let view = host.cluster_view();
+    reply.bulk(
+        view.own_master()
+            .map_or(&view.own_id, |it| &it.id)
+            .as_bytes(),
+    );
     Ok(())
 }
 

@@ -19,6 +19,7 @@ use super::blocking::{BlockingKeyState, BlockingType, BlockingWait};
 use super::events::HASH;
 use super::large_work::expect_encoded;
 use super::{Call, CommandError, CommandResult};
+use crate::cluster::SlotList;
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
@@ -37,6 +38,10 @@ pub const SYNC_SINCE: u16 = 10;
 /// The commands with which the cluster port covers a part of a group's slots.
 pub const SLOT_KEYS: &str = "RF.SLOTKEYS";
 pub const PURGE: &str = "RF.PURGE";
+pub const PURGE_SLOTS: &str = "RF.PURGESLOTS";
+
+/// RF.PURGESLOTS leaves a larger keyspace as it is, because it would stall the nodes for longer than their peers wait.
+const PURGED_AT_ONCE_MAX: usize = 500_000;
 
 /// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
@@ -200,6 +205,19 @@ pub static COMMANDS: &[Command] = &[
         semantics: 10,
         run: Run::Write(remove),
         spread: Spread::ByKey(Merge::Sum),
+        ..Command::BASE
+    },
+    Command {
+        name: PURGE_SLOTS,
+        since: "8.8.0",
+        family: CommandFamily::Generic,
+        complexity: "O(N), N: keys in the database",
+        summary: "Removes all keys of some slots in one step. Replies 1 if the database is too large for that.",
+        arity: Arity::Exact(2),
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: 12,
+        run: Run::Write(purge_slots),
+        spread: Spread::Everywhere(Merge::Sum),
         ..Command::BASE
     },
     Command {
@@ -405,6 +423,22 @@ fn remove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
         .from(1)
         .filter(|key| keyspace.remove(key, call.now));
     reply.int(removed.count() as i64);
+    Ok(())
+}
+
+fn purge_slots(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let is_too_large = keyspace.len() > PURGED_AT_ONCE_MAX;
+    if !is_too_large {
+        let (slots, mut keys) = (SlotList(call.arg(1)), Vec::<Box<[u8]>>::new());
+        keyspace.for_each(call.now, |key, _, _| {
+            keys.extend(slots.contains_key(key).then(|| key.into()));
+        });
+        // The storage order differs between replicas.
+        keys.sort_unstable();
+        keys.iter()
+            .for_each(|key| _ = keyspace.remove(key, call.now));
+    }
+    reply.int(is_too_large.into());
     Ok(())
 }
 

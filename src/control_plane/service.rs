@@ -143,6 +143,8 @@ struct ControlPlane {
     leaders_version: Cell<u64>,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
+    /// The nodes that this process has ever reached.
+    reached: RefCell<BTreeSet<NodeId>>,
     /// When the slot map is replaced, if it is outdated.
     slot_map_changes_at: Cell<Option<Instant>>,
     /// When a meta leader last accepted this node's report.
@@ -177,6 +179,7 @@ impl ControlPlane {
             leaders: RefCell::default(),
             leaders_version: Cell::new(ringfort_node::wall_clock_us()),
             down: RefCell::default(),
+            reached: RefCell::default(),
             slot_map_changes_at: Cell::default(),
             reported_at: Cell::new(Instant::now()),
             leader_hint: Cell::default(),
@@ -205,6 +208,7 @@ impl ControlPlane {
         spawn_local(plane.clone().activity_loop());
         spawn_local(plane.clone().sentinel_master_loop());
         spawn_local(plane.clone().dismissal_loop());
+        spawn_local(plane.clone().standby_loop());
         spawn_local(crate::script_copies::copy_from_peers(plane.shared.clone()));
 
         if let Some(requests) = plane.shared.admin_queue.open() {

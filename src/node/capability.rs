@@ -131,6 +131,10 @@ impl Capability {
     pub const STREAMED_SEARCH: Self = Self::since(search::EXTENDED_SINCE);
     /// The topology has the nodes' replica ports.
     pub const REPLICA_PORTS: Self = Self::since(11);
+    /// A node that was missing from a client's slot map returns as a replica.
+    pub const STANDBYS: Self = Self::since(12);
+    /// Scripts and flushes can be limited to the slots of a master.
+    pub const SLOT_LISTS: Self = Self::since(ringfort_commands::cluster::SlotList::SEMANTICS);
     /// The topology has the nodes' memcached ports.
     pub const MEMCACHED_PORTS: Self = Self::since(11);
     /// A follower on another node answers its part of a search.

@@ -135,6 +135,7 @@ impl LoadedNode {
             loaded.node_id,
             &nobody,
             &nobody,
+            &membership::standbys::published(known),
         );
         shared.view.publish(view);
         let workers = startup.workers as u16;

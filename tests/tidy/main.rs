@@ -28,7 +28,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "control_plane",
         &["cluster", "controller", "node", "protocol", "settings"],
     ),
-    ("commands", &["protocol", "settings", "store"]),
+    ("commands", &["cluster", "protocol", "settings", "store"]),
     (
         "search",
         &["cluster", "commands", "protocol", "settings", "store"],

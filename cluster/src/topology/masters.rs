@@ -6,7 +6,7 @@ use crate::slot::{ShardMap, SLOTS};
 use crate::slot_set::{SlotBounds, SlotSet};
 use crate::{NodeId, Slot};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The first semantics version at which the slot map follows the placement. Earlier nodes show the leaders.
 pub const MASTERS_SINCE: u16 = 10;
@@ -20,6 +20,15 @@ struct Class {
     ranges: Vec<SlotBounds>,
     /// Each voter, and how many of the ranges it gets.
     shares: Vec<(NodeId, usize)>,
+}
+
+/// The nodes that can be the master of a range.
+struct Candidates {
+    slots: SlotBounds,
+    master: NodeId,
+    /// In order of preference.
+    voters: Vec<NodeId>,
+    quorum: usize,
 }
 
 /// In how many ranges a node votes, and of how many it is the master.
@@ -80,17 +89,43 @@ impl Topology {
         masters
     }
 
-    /// Like [`Topology::masters`], but the former master stands in for one that has no vote yet, and other voters for one that is unavailable. All nodes try
-    /// them in the same order, so redirections cannot form a cycle even if they disagree on which are available.
+    /// Like [`Topology::masters`], but other voters stand in for `standbys` and for a master that is unavailable. One standby
+    /// is called in for each such master, so the masters never become more, and none of them loses a slot by a failure. All
+    /// nodes try the voters in the same order, so redirections cannot form a cycle even if they disagree on which are available.
     pub fn acting_masters(
         &self,
+        standbys: &[NodeId],
         is_available: impl Fn(NodeId) -> bool,
     ) -> Vec<(SlotBounds, NodeId)> {
+        let mut ranges = self.candidates();
+        for range in &mut ranges {
+            if let Some(at) = range.voters.iter().position(|it| !standbys.contains(it)) {
+                range.voters[..=at].rotate_right(1);
+            }
+        }
+        let masters = ranges.iter().filter_map(|it| it.voters.first());
+        let failed = BTreeSet::from_iter(masters.filter(|it| !is_available(**it)));
+        let available = standbys.iter().filter(|it| is_available(**it));
+        let called = Vec::from_iter(available.take(failed.len()));
+        let acting = |range: Candidates| {
+            let first = range.voters.first().copied().unwrap_or(range.master);
+            let available = range.voters.iter().copied().filter(|it| is_available(*it));
+            // A node that is cut off must not claim all slots: clients would forget the other nodes.
+            let has_quorum = available.clone().count() >= range.quorum;
+            let best = available
+                .min_by_key(|it| (*it != first, !called.contains(&it), standbys.contains(it)));
+            (range.slots, best.filter(|_| has_quorum).unwrap_or(first))
+        };
+        ranges.into_iter().map(acting).collect()
+    }
+
+    /// The former master stands in for one that has no vote yet.
+    fn candidates(&self) -> Vec<Candidates> {
         let Some(map) = self.group_map() else {
             return Vec::new();
         };
-        let acting = |(turn, (range, [master, former])): (usize, (SlotBounds, [NodeId; 2]))| {
-            let place = &self.groups[map.group_of(Slot(range.0))];
+        let candidates = |(turn, (slots, [master, former])): (usize, (SlotBounds, [NodeId; 2]))| {
+            let place = &self.groups[map.group_of(Slot(slots.0))];
             let replicas = place
                 .members
                 .voters
@@ -110,22 +145,15 @@ impl Topology {
             let first = usize::from(voters.first() == Some(&master));
             let others = voters.len() - first;
             voters[first..].rotate_left(turn % others.max(1));
-            // A node that is cut off must not claim all slots: clients would forget the other nodes.
-            let has_quorum = voters.iter().filter(|it| is_available(**it)).count()
-                > place.members.voters.len() / 2;
-            (
-                range,
-                voters
-                    .into_iter()
-                    .find(|it| !has_quorum || is_available(*it))
-                    .unwrap_or(master),
-            )
+            Candidates {
+                slots,
+                master,
+                voters,
+                quorum: place.members.voters.len() / 2 + 1,
+            }
         };
-        self.masters_and_former()
-            .into_iter()
-            .enumerate()
-            .map(acting)
-            .collect()
+        let ranges = self.masters_and_former().into_iter();
+        ranges.enumerate().map(candidates).collect()
     }
 
     /// Cuts at the founding shards, which a split does not change.

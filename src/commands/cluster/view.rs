@@ -70,15 +70,34 @@ pub struct RedisClusterView {
     own_place: u16,
     /// Slots that the local node is about to get. It serves them already, because other nodes may redirect to it.
     pub incoming: Vec<SlotRange>,
+    pub roles: Roles,
     pub history: MapHistory,
+}
+
+/// The roles of the nodes, by their ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roles {
+    /// The masters while no node has failed.
+    pub masters: Vec<String>,
+    /// The nodes that get slots only in place of a failed master, because clients may hold a map without them.
+    pub standbys: Vec<String>,
+    /// The nodes that have no slots because they have failed or are standbys.
+    pub omitted: Vec<String>,
+    /// The slots of the local node while no node has failed or is a standby.
+    pub own_slots: Vec<SlotRange>,
 }
 
 /// What the local node remembers of earlier maps, which clients may still hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MapHistory {
-    /// How often the map has changed so that a client with an earlier one could miss keys at this node.
+    /// How often the node has lost slots, or a master has appeared.
     pub generation: u64,
-    /// When that last happened, on the monotonic clock.
+    /// The generation in which the cluster last got an additional master. A client with an earlier map would miss its keys
+    /// without noticing.
+    pub grown_in: u64,
+    /// The generation in which it last got one, or the node lost slots that a client's map may give it.
+    pub changed_in: u64,
+    /// When that happened, on the monotonic clock.
     pub changed_at_us: Option<u64>,
     /// The slots that the node has had in earlier maps.
     pub former_slots: Vec<SlotRange>,
@@ -150,6 +169,7 @@ impl RedisClusterView {
             runs,
             own_place,
             incoming: Vec::new(),
+            roles: Roles::default(),
             history: MapHistory::default(),
         }
     }
@@ -186,18 +206,39 @@ impl RedisClusterView {
                 .any(|it| (it.first..=it.last).contains(&slot))
     }
 
-    /// The master of which a node is shown as a replica. Clients such as redis-py forget the nodes that CLUSTER SLOTS omits, and
-    /// could never replace an only master. So if there is just one, the other live nodes are its replicas.
+    /// The master of which a node is shown as a replica. Clients such as redis-py forget the nodes that CLUSTER SLOTS omits, so
+    /// a standby is the replica of the first master. If there is just one master, all other live nodes are.
     #[must_use]
     pub fn master_of(&self, node: &ViewNode) -> Option<&ViewNode> {
-        let sole = self.ranges().next().filter(|_| self.runs.len() == 1)?.1;
-        (node.is_up && node.ranges.is_empty()).then_some(sole)
+        let is_replica = node.is_up
+            && node.ranges.is_empty()
+            && (self.runs.len() == 1 || self.roles.standbys.contains(&node.id));
+        Some(self.ranges().next().filter(|_| is_replica)?.1)
     }
 
     /// The same for the local node.
     #[must_use]
     pub fn own_master(&self) -> Option<&ViewNode> {
         self.master_of(self.own()?)
+    }
+
+    /// Whether the local node is the master of a slot, or shown as a replica of that.
+    #[must_use]
+    pub fn covers(&self, slot: u16) -> bool {
+        self.owns(slot)
+            || (self.own_master().zip(self.master(slot))).is_some_and(|it| it.0.id == it.1.id)
+    }
+
+    /// Whether the local node is a standby that has no slots. A client that takes it for a master has an old map.
+    #[must_use]
+    pub fn stands_by(&self) -> bool {
+        self.own_master().is_some() && self.roles.standbys.contains(&self.own_id)
+    }
+
+    /// Whether the local node is a replica of the only master, and no standby. It then has all events and shard channels too.
+    #[must_use]
+    pub fn mirrors_all(&self) -> bool {
+        self.own_master().is_some() && !self.stands_by()
     }
 
     /// The slots that a command on all keys covers at the local node.
@@ -237,16 +278,29 @@ impl RedisClusterView {
 
     /// Adds to the history how this view differs from `old`, which it replaces.
     pub fn note_changes(&mut self, old: &Self, now_us: u64) {
-        if self.incoming == old.incoming && self.has_masters_of(old) {
+        let is_added = |it: &String| !old.roles.masters.contains(it);
+        let has_grown = !old.runs.is_empty() && self.roles.masters.iter().any(is_added);
+        if !has_grown && self.incoming == old.incoming && self.has_masters_of(old) {
             return;
         }
         let has_lost = (0..SLOTS).any(|it| old.owns(it) && !self.owns(it));
         self.history.gains += u64::from((0..SLOTS).any(|it| self.serves(it) && !old.serves(it)));
-        if has_lost || self.has_new_master(old) {
-            let history = &mut self.history;
-            (history.generation, history.changed_at_us) = (history.generation + 1, Some(now_us));
+        self.history.generation += u64::from(has_grown || has_lost || self.has_new_master(old));
+        // The node has only stood in for another. Had a client seen that, there would be a standby.
+        let is_kept = |range: &SlotRange| (range.first..=range.last).all(|it| self.owns(it));
+        let was_unseen = !old.roles.omitted.is_empty()
+            && old.roles.standbys.is_empty()
+            && self.roles.standbys.is_empty()
+            && old.roles.own_slots.iter().all(is_kept);
+        let history = &mut self.history;
+        if has_grown {
+            history.grown_in = history.generation;
+        }
+        if has_grown || has_lost && !was_unseen {
+            (history.changed_in, history.changed_at_us) = (history.generation, Some(now_us));
             let mut owners = vec![NOBODY; SLOTS.into()];
-            for range in history.former_slots.iter().chain(old.covered()) {
+            let own = old.own().map_or(&[][..], |it| &it.ranges);
+            for range in history.former_slots.iter().chain(own) {
                 owners[range.first.into()..=range.last.into()].fill(0);
             }
             history.former_slots = runs_of(&owners).into_iter().map(|it| it.0).collect();

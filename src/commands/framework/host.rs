@@ -146,6 +146,9 @@ pub trait Host {
         Vec::new()
     }
 
+    /// Signals that a client is sent this slot map.
+    fn note_map_shown(&self, _view: &RedisClusterView) {}
+
     /// Signals that a connection intends to read from followers.
     fn want_follower_reads(&self) {}
 

@@ -139,8 +139,9 @@ pub enum KnownSlotMap {
 pub enum Coverage {
     #[default]
     Own,
-    /// Also those that the node had in earlier maps.
+    /// For SCAN: also those that the node had in earlier maps.
     Former,
+    /// For SCAN at a standby.
     All,
 }
 

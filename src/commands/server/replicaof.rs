@@ -46,11 +46,12 @@ impl FollowedLink {
     }
 }
 
-/// The master that this node reports to a client. On the cluster port, every node appears as a master, and on the replica port
-/// as a replica of that.
+/// The master that this node reports to a client. On the cluster port, every node but a standby appears as a master, and on the
+/// replica port as a replica.
 pub fn followed(session: &Session, host: &dyn Host) -> Option<FollowedServer> {
     if session.is_cluster {
-        let view = session.is_on_replica_port.then(|| host.cluster_view())?;
+        let view =
+            Some(host.cluster_view()).filter(|it| session.is_on_replica_port || it.stands_by())?;
         let master = view.own_master().or(view.own())?;
         return Some(FollowedServer {
             host: master.host.clone(),

@@ -60,50 +60,33 @@ impl ViewReader {
         session: &mut Session,
         command: &Registered,
     ) -> Option<&'static str> {
-        let spread = command.command.spread;
-        if !matches!(
-            spread,
-            Spread::Everywhere(_) | Spread::Cursor | Spread::Draw
-        ) || command.command.is_scripting()
-        {
+        let spec = command.command;
+        if matches!(spec.spread, Spread::Together | Spread::ByKey(_)) || spec.is_scripting() {
             return None;
         }
+        let is_total = matches!(spec.spread, Spread::Everywhere(Merge::Sum | Merge::Concat));
+        let is_flush = command.is_write && matches!(spec.spread, Spread::Everywhere(_));
         let view = self.current(&shared.view);
-        if view.own_master().is_some() || session.is_on_replica_port && command.is_write {
-            return command.is_write.then_some(READ_ONLY);
+        session.coverage = Coverage::Own;
+        let is_shown = session.slot_map == KnownSlotMap::Shown(view.history.generation);
+        if spec.name == "SCAN" && !is_shown {
+            let is_recent = |at_us: u64| monotonic_clock().0 < at_us + OLD_MAP_US;
+            session.coverage = match view.stands_by() {
+                // The client may take it for the replica of any master.
+                true if session.is_readonly || session.is_on_replica_port => Coverage::All,
+                true => return Some(refuse_old_map(session)),
+                false if has_old_map(view, session) => Coverage::Former,
+                false if view.history.changed_at_us.is_some_and(is_recent) => Coverage::Former,
+                false => Coverage::Own,
+            };
         }
-        let history = &view.history;
-        let is_recent = || {
-            history
-                .changed_at_us
-                .is_some_and(|it| monotonic_clock().0 < it + OLD_MAP_US)
-        };
-        let (is_outdated, is_in_doubt) = match session.slot_map {
-            KnownSlotMap::Shown(known) if known == history.generation => (false, false),
-            KnownSlotMap::Connected(known) if known == history.generation => (false, is_recent()),
-            _ => (true, true),
-        };
-        session.coverage = match () {
-            () if !is_in_doubt
-                || matches!(spread, Spread::Everywhere(Merge::Sum) | Spread::Draw) =>
-            {
-                Coverage::Own
-            }
-            () if command.is_write => Coverage::All,
-            () => Coverage::Former,
-        };
-        // A count or a list must not cover too much either.
-        if !is_outdated || !matches!(spread, Spread::Everywhere(Merge::Sum | Merge::Concat)) {
-            return None;
+        if (is_total || is_flush) && has_old_map(view, session) {
+            return Some(refuse_old_map(session));
         }
-        // A client that only retries usually reloads its map when it has to reconnect.
-        session.close_after_reply |=
-            std::mem::replace(&mut session.slot_map, KnownSlotMap::Outdated)
-                == KnownSlotMap::Outdated;
-        Some(MAP_CHANGED)
+        (is_flush && view.own_master().is_some()).then_some(READ_ONLY)
     }
 
-    /// The redirection of a write from the replica port to the master.
+    /// The error of a write at the replica port. A script without keys runs there, but cannot write.
     pub(crate) fn write_at_replica(
         &mut self,
         shared: &NodeState,
@@ -111,11 +94,32 @@ impl ViewReader {
         command: &Registered,
         args: &Args,
     ) -> Option<Cow<'static, str>> {
-        let is_write = session.is_on_replica_port && command.is_write;
+        let is_write = session.is_on_replica_port
+            && (command.is_write || command.command.flags.has(Flags::WRITE));
         match is_write.then(|| Slots::of(command, args))? {
             Slots::One(slot) => Some(moved(slot, self.current(&shared.view), session.is_tls)),
-            Slots::None | Slots::Several => None,
+            Slots::Several => Some(CROSS_SLOT.into()),
+            Slots::None if command.command.is_scripting() && command.runs_on_groups => None,
+            Slots::None => Some(READ_ONLY.into()),
         }
+    }
+
+    /// Whether a command reads a slot of the master of which this standby is listed as a replica. It may have no copy of that.
+    #[cold]
+    pub(crate) fn is_read_at_standby(
+        &mut self,
+        shared: &NodeState,
+        session: &Session,
+        command: &Registered,
+        args: &Args,
+    ) -> bool {
+        let view = self.current(&shared.view);
+        (session.is_readonly || session.is_on_replica_port)
+            && session.queue.is_none()
+            && view.stands_by()
+            && !command.is_write
+            && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+            && matches!(Slots::of(command, args), Slots::One(slot) if view.covers(slot))
     }
 
     /// The error that a command gets on the cluster port, if any.
@@ -132,9 +136,7 @@ impl ViewReader {
         };
         let view = self.current(&shared.view);
         if let Some(text) = redirection(slots, view, is_tls) {
-            if slots != Slots::Several
-                && command.command.name == "SSUBSCRIBE"
-                && view.own_master().is_some()
+            if slots != Slots::Several && command.command.name == "SSUBSCRIBE" && view.mirrors_all()
             {
                 return None;
             }
@@ -147,6 +149,23 @@ impl ViewReader {
         }
         None
     }
+}
+
+/// Whether the client may miss keys: it was told of slots that this node has lost, it may lack a master, or it takes a standby for one.
+pub(crate) fn has_old_map(view: &RedisClusterView, session: &Session) -> bool {
+    match session.slot_map {
+        KnownSlotMap::Shown(known) if known == view.history.generation => false,
+        KnownSlotMap::Shown(known) => known < view.history.changed_in || view.stands_by(),
+        KnownSlotMap::Connected(known) => known < view.history.grown_in || view.stands_by(),
+        KnownSlotMap::Outdated => true,
+    }
+}
+
+/// The error for such a client. One that only retries usually reloads its map when it has to reconnect.
+pub(crate) fn refuse_old_map(session: &mut Session) -> &'static str {
+    let known = std::mem::replace(&mut session.slot_map, KnownSlotMap::Outdated);
+    session.close_after_reply |= known == KnownSlotMap::Outdated;
+    MAP_CHANGED
 }
 
 impl Slots {

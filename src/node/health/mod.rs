@@ -98,11 +98,6 @@ impl NodeHealth {
         self.state.locked().run == Run::CatchingUp
     }
 
-    /// Whether the node was a member of a larger cluster before this process started.
-    pub fn has_restarted(&self) -> bool {
-        self.state.locked().run != Run::First
-    }
-
     pub fn has_critical_problem(&self) -> bool {
         self.state.locked().problems.iter().any(is_critical)
     }

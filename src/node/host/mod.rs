@@ -263,6 +263,10 @@ impl Host for NodeHost {
         self.shared.view.current()
     }
 
+    fn note_map_shown(&self, view: &RedisClusterView) {
+        self.shared.shown_maps.note(&view.roles);
+    }
+
     fn want_follower_reads(&self) {
         self.defer(Deferred::FollowerReads);
     }

@@ -34,6 +34,8 @@ pub enum NodeAttribute {
     MemcachedPort,
     /// The same with TLS.
     TlsMemcachedPort,
+    /// The nodes that were missing from a slot map that it has sent to a client. Requires `Capability::STANDBYS`.
+    Standbys,
 }
 
 impl NodeAttribute {
@@ -41,7 +43,7 @@ impl NodeAttribute {
     pub const REPLICA_PORTS: [Self; 2] = [Self::ReplicaPort, Self::TlsReplicaPort];
     pub const MEMCACHED_PORTS: [Self; 2] = [Self::MemcachedPort, Self::TlsMemcachedPort];
 
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::TlsPort,
         Self::CertificateEnd,
         Self::PeerCertificateEnd,
@@ -51,6 +53,7 @@ impl NodeAttribute {
         Self::TlsReplicaPort,
         Self::MemcachedPort,
         Self::TlsMemcachedPort,
+        Self::Standbys,
     ];
 
     /// The settings key is this prefix and the node's ID.
@@ -65,6 +68,7 @@ impl NodeAttribute {
             Self::TlsReplicaPort => "ringfort.tls-cluster-replica-port.",
             Self::MemcachedPort => "ringfort.memcached-port.",
             Self::TlsMemcachedPort => "ringfort.tls-memcached-port.",
+            Self::Standbys => "ringfort.standbys.",
         }
     }
 
@@ -77,6 +81,9 @@ impl NodeAttribute {
             | Self::TlsMemcachedPort => value.parse::<u16>().is_ok(),
             Self::CertificateEnd | Self::PeerCertificateEnd => value.parse::<i64>().is_ok(),
             Self::SentinelPorts => SentinelPorts::from_text(value).is_some(),
+            Self::Standbys => value
+                .split_whitespace()
+                .all(|it| it.parse::<NodeId>().is_ok()),
             Self::Password => {
                 let hash = value.strip_suffix(OVERRULED).unwrap_or(value);
                 hash == NO_PASSWORD || is_hash(hash)

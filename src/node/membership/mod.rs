@@ -13,6 +13,7 @@ pub mod sentinel;
 pub(crate) mod serving;
 pub mod shared_settings;
 pub(crate) mod shutdown;
+pub mod standbys;
 pub mod topology;
 pub mod versioned;
 pub mod view;

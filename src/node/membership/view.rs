@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_cluster::topology::{Leaders, Node, Topology};
 use ringfort_cluster::NodeId;
 
-use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
+use ringfort_commands::cluster::{view::Roles, RedisClusterView, SlotRange, ViewNode};
 use ringfort_settings::ClusterSettings;
 
 use super::attributes::NodeAttribute;
@@ -31,18 +31,20 @@ impl ViewCell {
     }
 }
 
-/// Maps every slot to its master, without holes (docs/design.md, "The slot map"). The nodes that are `down` or `unfit` get slots only if no other node can.
+/// Maps every slot to its master, without holes (docs/design.md, "The slot map"). The nodes that are `down` or `unfit` get slots only if no other node can,
+/// and `standbys` only in their place.
 pub fn of_topology(
     topology: &Topology,
     leaders: &Leaders,
     me: NodeId,
     down: &BTreeSet<NodeId>,
     unfit: &BTreeSet<NodeId>,
+    standbys: &[NodeId],
 ) -> RedisClusterView {
     let mut ranges: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
     if Capability::SLOT_MASTERS.is_in(topology.semantics) {
         for ((first, last), node) in
-            topology.acting_masters(|it| !down.contains(&it) && !unfit.contains(&it))
+            topology.acting_masters(standbys, |it| !down.contains(&it) && !unfit.contains(&it))
         {
             let member = Some(node)
                 .filter(|it| topology.nodes.contains_key(it))
@@ -66,6 +68,7 @@ pub fn of_topology(
             }
         }
     }
+    let roles = roles(topology, me, &ranges, down, standbys);
     let shown = |node: &Node| ViewNode {
         id: node.id.to_string(),
         host: node.host.clone(),
@@ -79,7 +82,44 @@ pub fn of_topology(
         is_up: !down.contains(&node.id),
     };
     let nodes = topology.nodes.values().map(shown).collect();
-    RedisClusterView::new(topology.epoch.0, me.to_string(), nodes)
+    let mut view = RedisClusterView::new(topology.epoch.0, me.to_string(), nodes);
+    view.roles = roles;
+    view
+}
+
+/// `acting` has the nodes that have slots now.
+fn roles(
+    topology: &Topology,
+    me: NodeId,
+    acting: &BTreeMap<NodeId, Vec<SlotRange>>,
+    down: &BTreeSet<NodeId>,
+    standbys: &[NodeId],
+) -> Roles {
+    let masters_of = |ranges: &[(_, NodeId)]| BTreeSet::from_iter(ranges.iter().map(|it| it.1));
+    let usual = topology.acting_masters(&[], |_| true);
+    let planned = masters_of(&usual);
+    let own = usual.iter().filter(|it| it.1 == me);
+    let own_slots = own.map(|&((first, last), _)| SlotRange { first, last });
+    // A node whose replicas were replaced gets new ones when it returns.
+    let is_missed = |node: &&Node| {
+        let id = &node.id;
+        let has_claim =
+            planned.contains(id) || standbys.contains(id) || down.contains(id) && !node.draining;
+        has_claim && !acting.contains_key(id)
+    };
+    let omitted = topology.nodes.values().filter(is_missed);
+    let omitted = omitted.map(|it| it.id.to_string()).collect();
+    let masters = match standbys {
+        _ if !Capability::STANDBYS.is_in(topology.semantics) => acting.keys().copied().collect(),
+        [] => planned,
+        _ => masters_of(&topology.acting_masters(standbys, |_| true)),
+    };
+    Roles {
+        masters: masters.iter().map(NodeId::to_string).collect(),
+        standbys: standbys.iter().map(NodeId::to_string).collect(),
+        omitted,
+        own_slots: own_slots.collect(),
+    }
 }
 
 /// This node with its announced addresses and no slots.
@@ -163,6 +203,7 @@ mod tests {
             NodeId(7),
             &[].into(),
             &[].into(),
+            &[],
         );
         assert!((0..ringfort_cluster::SLOTS).all(|slot| view.owns(slot)));
         let own = view.own().unwrap();
@@ -207,7 +248,7 @@ mod tests {
         let mut leaders = Leaders::default();
         let view = |leaders: &Leaders, down: &[u128]| {
             let down = down.iter().copied().map(NodeId).collect();
-            of_topology(&topology, leaders, NodeId(2), &down, &down)
+            of_topology(&topology, leaders, NodeId(2), &down, &down, &[])
         };
         let before = view(&leaders, &[]);
         assert_eq!(

@@ -1,16 +1,19 @@
 //! DBSIZE, KEYS, RANDOMKEY and flushes on the cluster port, where they cover the slots of which the node is the master.
 //!
-//! The groups are visited in turn. One that has no other slots gets the command itself. The others are read in pages
-//! (RF.SLOTKEYS), and a flush removes each page's keys. The slots of a group that changes meanwhile are visited again.
+//! The groups are visited in turn. One that has no other slots gets the command itself, and so does any for KEYS. The others are
+//! read in pages (RF.SLOTKEYS). A flush removes the keys of a database in one step, or page by page if it is too large for that.
+//! The slots of a group that changes meanwhile are visited again.
 
 use ringfort_cluster::{codec, GroupId, MapVersion, SlotSet, SLOTS};
 use ringfort_commands::audit::flush_of;
-use ringfort_commands::internal::PURGE;
+use ringfort_commands::cluster::SlotList;
+use ringfort_commands::internal::{PURGE, PURGE_SLOTS};
 use ringfort_commands::Coverage;
 use ringfort_protocol::replies::{integer, strings, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Reply};
 
 use super::spread::await_replies;
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::group::slot_keys::{slot_keys_args, PageHead};
 use crate::reply::collector::{INVALID_PEER_REPLY, PARTLY_APPLIED};
@@ -52,26 +55,32 @@ struct Visit {
     next: Option<(u16, u64)>,
     /// It began in the middle of the database.
     wraps: bool,
+    /// The database that is too large to be flushed in one step.
+    paged: Option<u16>,
     /// The count and the length of the names before it.
     before: (u64, usize),
 }
 
 /// The slots that a command on all keys covers for this caller, unless those are all.
 pub(crate) fn own_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
-    let view = (caller.is_cluster && caller.coverage != Coverage::All)
-        .then(|| cx.shared.view.current())?;
+    let view = caller.is_cluster.then(|| cx.shared.view.current())?;
+    let slots = SlotSet::from_iter(view.covered().iter().map(|it| (it.first, it.last)));
+    (slots.len() < SLOTS.into()).then_some(slots)
+}
+
+/// The same for SCAN, which may repeat keys, and so covers more in doubt.
+pub(super) fn scanned_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
+    let (own, view) = (own_slots(cx, caller)?, cx.shared.view.current());
     let former = view
         .history
         .former_slots
         .iter()
-        .filter(|_| caller.coverage == Coverage::Former);
-    let slots = SlotSet::from_iter(
-        view.covered()
-            .iter()
-            .chain(former)
-            .map(|it| (it.first, it.last)),
-    );
-    (slots.len() < SLOTS.into()).then_some(slots)
+        .map(|it| (it.first, it.last));
+    match caller.coverage {
+        Coverage::Own => Some(own),
+        Coverage::Former => Some(own.union(&former.collect())),
+        Coverage::All => None,
+    }
 }
 
 /// Runs one of these commands if it covers only some slots. Returns false, with nothing done, otherwise.
@@ -128,21 +137,22 @@ impl Sweep {
                 _ => (database, 0),
             }),
             wraps: is_draw,
+            paged: None,
             before: (self.count, self.names.len()),
         };
-        if !self.remaining.includes(&self.visit.slots) {
+        if self.job != Job::List && !self.remaining.includes(&self.visit.slots) {
             return self.read_page(host);
         }
         let args = OwnedArgs::clone(&self.request.args);
         self.ask(host, &args, database, |mut it, host, reply| {
-            let mut reader = ReplyReader::new(reply);
             match it.job {
                 Job::Count => it.count += integer(reply).unwrap_or(0) as u64,
                 Job::List => {
-                    it.count += reader.array().unwrap_or(0) as u64;
-                    it.names.extend_from_slice(reader.rest());
+                    let mut names = strings(reply).unwrap_or_default();
+                    names.retain(|name| it.remaining.contains_key(name));
+                    it.add(&names);
                 }
-                Job::Draw => it.add(reader.bulk().as_slice()),
+                Job::Draw => it.add(ReplyReader::new(reply).bulk().as_slice()),
                 Job::Flush | Job::FlushAll => {}
             }
             it.visit.next = None;
@@ -159,11 +169,7 @@ impl Sweep {
             self.remaining = self.remaining.without(&self.visit.slots);
             return self.begin_visit(host);
         };
-        let pattern = match self.job {
-            Job::Count => None,
-            Job::List => self.request.args.as_args().get(1),
-            _ => Some(&b"*"[..]),
-        };
+        let pattern = (self.job != Job::Count).then_some(&b"*"[..]);
         let args = slot_keys_args(&self.remaining, cursor, pattern);
         self.ask(host, &args, database, move |it, host, reply| {
             it.take_page(host, database, reply)
@@ -178,26 +184,48 @@ impl Sweep {
         else {
             return self.fail(host.cx_mut(), INVALID_PEER_REPLY);
         };
+        let next_database = (head.next_database)
+            .filter(|_| self.job == Job::FlushAll)
+            .zip(Some(0));
         self.visit.next = match head.next_cursor {
             Some(cursor) => Some((database, cursor)),
             None if std::mem::take(&mut self.visit.wraps) => Some((database, 0)),
-            None => head
-                .next_database
-                .filter(|_| self.job == Job::FlushAll)
-                .zip(Some(0)),
+            None => next_database,
         };
         match self.job {
             Job::Count => self.count += head.count,
             _ if names.is_empty() => {}
-            Job::List => self.add(names),
-            Job::Draw => self.add(&[names[host.cx_mut().rng.below(names.len())]]),
-            Job::Flush | Job::FlushAll => {
-                let args =
-                    OwnedArgs::new([PURGE.as_bytes()].into_iter().chain(names.iter().copied()));
-                return self.ask(host, &args, database, |it, host, _| it.read_page(host));
-            }
+            Job::List | Job::Draw => self.add(&[names[host.cx_mut().rng.below(names.len())]]),
+            Job::Flush | Job::FlushAll => return self.purge(host, database, names, next_database),
         }
         self.read_page(host);
+    }
+
+    /// Removes the keys of the slots from a database and continues with `after`. If that takes too long, it removes only `page`.
+    fn purge<D: Dispatcher>(
+        self,
+        host: &mut D,
+        database: u16,
+        page: &[&[u8]],
+        after: Option<(u16, u64)>,
+    ) {
+        let page = OwnedArgs::new([PURGE.as_bytes()].iter().chain(page));
+        let purge_page = move |it: Self, host: &mut D| {
+            it.ask(host, &page, database, |it, host, _| it.read_page(host));
+        };
+        if self.visit.paged == Some(database) || !host.cx().has(Capability::SLOT_LISTS) {
+            return purge_page(self, host);
+        }
+        let slots = SlotList::encode(self.remaining.ranges().iter().copied());
+        let args = OwnedArgs::new([PURGE_SLOTS.as_bytes(), &slots]);
+        self.ask(host, &args, database, move |mut it, host, reply| {
+            if integer(reply) == Some(0) {
+                it.visit.next = after;
+                return it.read_page(host);
+            }
+            it.visit.paged = Some(database);
+            purge_page(it, host);
+        });
     }
 
     /// Sends a command to the group. `then` gets its reply, unless that is an error or the group has changed.

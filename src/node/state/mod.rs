@@ -37,6 +37,7 @@ use crate::membership::impairment::Impairments;
 use crate::membership::leadership::Leadership;
 use crate::membership::sentinel::{MasterCheck, Roster};
 use crate::membership::serving::Readiness;
+use crate::membership::standbys::ShownMaps;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::Versioned;
 use crate::membership::view::ViewCell;
@@ -85,6 +86,7 @@ pub struct NodeState {
     pub view: ViewCell,
     /// Whether a client has ever connected to the cluster port.
     pub has_cluster_clients: AtomicBool,
+    pub shown_maps: ShownMaps,
     /// The last known leaders, as a hint.
     pub leaders: Versioned<Leaders>,
     cluster_state: OnceLock<Arc<StateKeeper>>,
@@ -142,6 +144,7 @@ impl NodeState {
             joins: Default::default(),
             view: ViewCell::default(),
             has_cluster_clients: false.into(),
+            shown_maps: ShownMaps::default(),
             leaders: Versioned::default(),
             cluster_state: OnceLock::new(),
             leadership: Leadership::default(),

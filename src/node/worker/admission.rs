@@ -85,6 +85,10 @@ impl UncheckedCall<'_> {
                 let is_tls = session.is_tls;
                 let error = (cx.view.write_at_replica(&cx.shared, session, command, args))
                     .or_else(|| cx.view.misdirected(&cx.shared, command, args, is_tls));
+                let error = error.filter(|_| {
+                    !cx.view
+                        .is_read_at_standby(&cx.shared, session, command, args)
+                });
                 if let Some(error) = error {
                     self.redirect(worker, &error, command);
                     return Break(());

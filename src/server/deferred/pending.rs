@@ -38,7 +38,7 @@ pub async fn run_deferred(
                 local.shared.view.current(),
                 SlotWalk::new(slot, database, keys_max),
             );
-            match view.owns(slot) || view.own_master().is_some() {
+            match view.covers(slot) {
                 true => walk(local, query).await,
                 false => query.reply(),
             }

@@ -6,7 +6,7 @@ use std::io::Write;
 use ringfort_cluster::{slot_of, SlotSet};
 
 use super::support::{
-    ask, both_ways, connect_to, next_reply, simulated, sleep, split_shard, until, with,
+    ask, both_ways, connect_to, exchange, next_reply, simulated, sleep, split_shard, until, with,
     TestCluster, TestConnection,
 };
 use crate::clients::own_slots;
@@ -194,11 +194,95 @@ fn a_client_that_does_not_know_a_new_master_misses_no_key() {
             format!(":{}", master.keys().len())
         );
         assert_eq!(master.scan(), master.keys());
-        reconnected
-            .iter_mut()
-            .for_each(|it| assert_eq!(ask(&mut it.client, &["FLUSHALL"]), "+OK"));
+        assert!(ask(&mut masters[2].client, &["FLUSHALL"]).starts_with("-CLUSTERDOWN "));
+        assert_eq!(cluster.ask(0, &["DBSIZE"]), format!(":{KEYS}"));
+    });
+}
+
+/// For ten minutes after a restart, a flush at one master emptied all.
+#[test]
+fn a_master_flushes_only_its_slots_after_a_failover_that_no_client_has_seen() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        let mut before = masters(&cluster);
+        before.iter_mut().for_each(Master::write_keys);
+        cluster.kill(2);
+        sleep(5 * SECOND);
+        cluster.start_node_with(2, &[]);
+        until("the cluster is whole", || cluster.is_whole());
+        sleep(2 * SECOND);
+        let mut left = KEYS;
+        for (at, master) in before.iter_mut().enumerate() {
+            if at > 0 {
+                master.client = connect_to(cluster.members[at].cluster_port);
+            }
+            assert_eq!(master.scan(), master.keys());
+            assert_eq!(ask(&mut master.client, &["FLUSHALL"]), "+OK");
+            left -= master.keys().len();
+            assert_eq!(cluster.ask(0, &["DBSIZE"]), format!(":{left}"));
+        }
+    });
+}
+
+/// With the map of a failover, new connections missed the keys of the node that had returned.
+#[test]
+fn every_map_of_a_rolling_restart_covers_all_keys_or_names_a_node_that_refuses() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        masters(&cluster).iter_mut().for_each(Master::write_keys);
+        let on_new_connection =
+            |at: usize, line: &[&str]| ask(&mut connect_to(cluster.members[at].cluster_port), line);
+        for failed in [2, 0, 1] {
+            cluster.kill(failed);
+            sleep(2 * SECOND);
+            let known = [(failed + 1) % 3, (failed + 2) % 3];
+            on_new_connection(known[0], &["CLUSTER", "NODES"]);
+            let count = |at| {
+                on_new_connection(at, &["DBSIZE"])[1..]
+                    .parse::<usize>()
+                    .ok()
+            };
+            assert_eq!(known.map(count).into_iter().sum::<Option<_>>(), Some(KEYS));
+            cluster.start_node_with(failed, &[]);
+            until("the cluster is whole", || cluster.is_whole());
+            sleep(2 * SECOND);
+            assert_eq!([0, 1].map(count).into_iter().sum::<Option<_>>(), Some(KEYS));
+            for line in [
+                &["DBSIZE"][..],
+                &["KEYS", "*"],
+                &["SCAN", "0"],
+                &["FLUSHALL"],
+            ] {
+                assert!(on_new_connection(2, line).starts_with("-CLUSTERDOWN "));
+            }
+        }
+        assert!(cluster.view(0)["warnings"]
+            .to_string()
+            .contains("rebalance"));
+        let [first, second, mut standby] = masters(&cluster);
+        let client = &mut standby.client;
+        assert!(ask(client, &["CLUSTER", "NODES"]).contains("myself,slave"));
+        assert!(ask(client, &["INFO", "replication"]).contains("role:slave"));
+        assert!(ask(client, &["FLUSHALL"]).starts_with("-READONLY "));
+        let its_master = [&first, &second]
+            .into_iter()
+            .find(|it| it.slots.ranges()[0].0 == 0);
+        let key = its_master.unwrap().keys().pop_first().unwrap();
+        assert!(ask(client, &["GET", &key]).starts_with("-MOVED "));
+        assert_eq!(ask(client, &["READONLY"]), "+OK");
+        assert_eq!(ask(client, &["GET", &key]), "v");
+        assert_eq!(
+            [0, 1].map(|at| on_new_connection(at, &["FLUSHALL"])),
+            ["+OK"; 2]
+        );
         assert_eq!(cluster.ask(0, &["DBSIZE"]), ":0");
     });
+}
+
+fn rebalance(cluster: &TestCluster) {
+    until("the cluster is whole", || cluster.is_whole());
+    let answer = exchange(cluster.members[0].http_port, "POST /v1/rebalance", "{}");
+    assert_eq!(answer.map(|it| it.0), Some(200));
 }
 
 #[test]
@@ -227,6 +311,7 @@ fn a_stand_in_has_a_new_epoch_and_ends_its_shard_subscriptions_when_the_master_r
         let header = ask(&mut stand_in.client, &["SSUBSCRIBE", &channel]);
         stand_in.elements(&header);
         cluster.start_node_with(2, &[]);
+        rebalance(&cluster);
         masters(&cluster);
         assert_eq!(
             [(); 4].map(|()| next_reply(&mut stand_in.client)),
@@ -237,7 +322,7 @@ fn a_stand_in_has_a_new_epoch_and_ends_its_shard_subscriptions_when_the_master_r
 }
 
 #[test]
-fn the_other_masters_stand_in_for_a_failed_one_until_it_returns() {
+fn the_other_masters_stand_in_for_a_failed_one_until_a_rebalance() {
     simulated(|| {
         let cluster = TestCluster::start();
         let mut before = masters(&cluster);
@@ -248,6 +333,11 @@ fn the_other_masters_stand_in_for_a_failed_one_until_it_returns() {
         assert!(first.includes(&before[0].slots) && second.includes(&before[1].slots));
         assert_eq!(SlotSet::all().without(&first), second);
         cluster.start_node_with(2, &[]);
+        assert_eq!(
+            masters(&cluster).map(|it| it.slots),
+            [first, second, SlotSet::default()]
+        );
+        rebalance(&cluster);
         assert_eq!(
             masters(&cluster).map(|it| it.slots),
             before.map(|it| it.slots)

@@ -140,7 +140,7 @@ impl ControlPlane {
             Request::PlanRemove { node, force } => self.plan_remove(node, *force).await,
             Request::PlanReplicas { count } => self.plan_replicas(*count).await,
             Request::SetReplicas { count } => self.set_replicas(*count).await,
-            Request::Rebalance => self.rebalance(),
+            Request::Rebalance => self.rebalance().await,
             Request::Functions { command } => self.change_functions(command, attempt).await,
             Request::Indexes { command } => self.change_indexes(command, attempt).await,
             Request::Users { command } => self.change_users(command, attempt).await,

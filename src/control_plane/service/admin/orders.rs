@@ -8,6 +8,7 @@ use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::{GroupId, NodeId};
 use ringfort_controller::{Order, Task};
 use ringfort_node::api::{OperatorError, Refusal};
+use ringfort_node::membership::standbys;
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
 
@@ -61,7 +62,11 @@ impl ControlPlane {
         done(reply.epoch, reply.changed, message)
     }
 
-    pub(super) fn rebalance(&self) -> OperatorResult {
+    pub(super) async fn rebalance(&self) -> OperatorResult {
+        let released = standbys::released(&self.topology());
+        if !released.is_empty() {
+            self.change_settings(&released).await?;
+        }
         let was_running = self.as_leader(|state, now| {
             let was_running = state.controller.is_rebalancing();
             state.controller.rebalance(now);
@@ -73,7 +78,11 @@ impl ControlPlane {
             true => "rebalancing is already in progress",
             false => "rebalancing started",
         };
-        done(self.topology().epoch, !was_running, message)
+        done(
+            self.topology().epoch,
+            !was_running || !released.is_empty(),
+            message,
+        )
     }
 
     /// The id and the display name of the node that an operator has named.

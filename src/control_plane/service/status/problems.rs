@@ -10,6 +10,7 @@ use ringfort_cluster::ShardId;
 use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
 use ringfort_node::health::time_text;
 use ringfort_node::membership::clock_check::off;
+use ringfort_node::membership::standbys;
 use ringfort_node::recovery::named_shards;
 
 use super::overview::{DegradedShards, Overview, Tallies};
@@ -68,6 +69,12 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
     warnings.extend(leaders::unknown_zone(all.topology, &all.leader_reasons));
     warnings.extend(describe_learners(all));
     warnings.extend(describe_crowded_zones(all));
+    for id in standbys::published(all.topology) {
+        if all.is_up(id) {
+            let name = display_name(&all.topology.nodes[&id]);
+            warnings.push(format!("node {name} is listed as a replica on the cluster port, because clients were sent a slot map without it: run `ringfort rebalance` to make it a master again"));
+        }
+    }
     if differ(all.topology) {
         warnings.push("the nodes were started with different passwords, and each accepts only its own: give all the same requirepass, or set it for all with CONFIG SET requirepass".into());
     }

@@ -246,7 +246,7 @@ fn every_node_is_the_master_of_an_equal_share_whatever_the_groups_are() {
             "{slots:?}"
         );
         join_all(&mut topology, &[1], |_| true);
-        assert_eq!(topology.acting_masters(|_| true), masters);
+        assert_eq!(topology.acting_masters(&[], |_| true), masters);
     }
 }
 
@@ -255,7 +255,7 @@ fn only_the_slots_of_a_failed_master_move_and_none_without_a_quorum() {
     let topology = founded(3, 0, 64);
     let masters = topology.masters();
     let failed = masters[0].1;
-    let acting = topology.acting_masters(|it| it != failed);
+    let acting = topology.acting_masters(&[], |it| it != failed);
     assert!(masters
         .iter()
         .zip(&acting)
@@ -263,7 +263,27 @@ fn only_the_slots_of_a_failed_master_move_and_none_without_a_quorum() {
     assert!(slots_by_master(&acting)
         .values()
         .all(|it| it.abs_diff(8192) <= 256));
-    assert_eq!(topology.acting_masters(|it| it == failed), masters);
+    assert_eq!(topology.acting_masters(&[], |it| it == failed), masters);
+}
+
+/// An old slot map is safe only if it has all masters, or one that is none any more.
+#[test]
+fn a_standby_gets_slots_only_in_place_of_a_failed_master() {
+    for nodes in [3, 5, 7] {
+        let topology = founded(nodes, 0, 64);
+        let all = Vec::from_iter(topology.nodes.keys().copied());
+        let (standbys, masters) = all.split_at(1 + all.len() / 7);
+        let usual = topology.acting_masters(standbys, |_| true);
+        assert_eq!(slots_by_master(&usual).len(), masters.len());
+        for &failed in masters {
+            let acting = topology.acting_masters(standbys, |it| it != failed);
+            assert!(slots_by_master(&acting).len() <= masters.len());
+            for (before, after) in usual.iter().zip(&acting) {
+                assert_eq!(before == after, before.1 != failed);
+                assert!(nodes > 3 || before == after || after.1 == standbys[0]);
+            }
+        }
+    }
 }
 
 /// Regression: the source left a node whose vote the target needed, which then committed nothing.

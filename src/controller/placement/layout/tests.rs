@@ -133,7 +133,7 @@ impl Model {
 
     /// Also returns how often a shard has changed its acting master.
     fn settle(&mut self) -> usize {
-        let (mut changes, mut masters) = (0, self.topology.acting_masters(|_| true));
+        let (mut changes, mut masters) = (0, self.topology.acting_masters(&[], |_| true));
         for _ in 0..500 {
             if !self.step() && !self.join() {
                 assert_eq!(
@@ -142,7 +142,7 @@ impl Model {
                 );
                 return changes;
             }
-            let next = self.topology.acting_masters(|_| true);
+            let next = self.topology.acting_masters(&[], |_| true);
             let slots = |all: &[((u16, u16), NodeId)]| {
                 Vec::from_iter(
                     all.iter()

@@ -14,7 +14,7 @@ use ringfort_protocol::{Proto, Reply};
 
 use super::{finish, parse_arguments, parse_step, run_for, with_cursor, Cursor};
 use crate::context::Context;
-use crate::multikey::own_slots::own_slots;
+use crate::multikey::own_slots::scanned_slots;
 use crate::multikey::spread::{await_replies, send_dbsize};
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::{Forwarded, RoundsTime};
@@ -150,7 +150,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     let mut progress = Progress::new(cursor, count);
     progress.slots = match &cluster_scan {
         Some(scan) => scan.slot.map(|slot| SlotSet::from_iter([(slot, slot)])),
-        None => own_slots(cx, invocation.caller),
+        None => scanned_slots(cx, invocation.caller),
     };
     if cursor != 0 && cx.scan_runs.0 == count {
         progress.runs = (cx.scan_runs.1 * 3 / 2).clamp(1, RUNS_MAX);

@@ -169,8 +169,7 @@ impl Subscribers {
     pub fn misplaced(&self, view: &RedisClusterView) -> Vec<(u64, ConnKey, Proto, Name)> {
         let of_client = |(client, it): (u64, &Subscriber)| {
             let names = it.names[Topic::ShardChannel as usize].iter();
-            let names =
-                names.filter(|name| !view.serves(slot_of(name).0) && view.own_master().is_none());
+            let names = names.filter(|name| !view.serves(slot_of(name).0) && !view.mirrors_all());
             Vec::from_iter(names.map(|name| (client, it.conn, it.proto, name.clone())))
         };
         let mut all = Vec::from_iter(self.cluster_clients().flat_map(of_client));
@@ -207,7 +206,7 @@ impl Subscribers {
         view: &RedisClusterView,
         mut send: impl FnMut(ConnKey, &[u8]),
     ) {
-        let is_elsewhere = |key| !view.owns(slot_of(key).0) && view.own_master().is_none();
+        let is_elsewhere = |key| !view.owns(slot_of(key).0) && !view.mirrors_all();
         let (topic, channel, message) = (published.topic, published.channel(), published.message());
         let mut send_to = |places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
