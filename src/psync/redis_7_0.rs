@@ -1,7 +1,8 @@
-//! Rewrites commands for a Redis 7.0 replica: older value encodings, no module types, no idempotent
-//! ids and no field TTLs. Expired fields are deleted by separate commands.
+//! Rewrites commands for a Redis 7.0 replica: older value encodings, no idempotent ids and no
+//! field TTLs. Expired fields are deleted by separate commands.
 
-use ringfort_commands::{registry, CommandFamily};
+use ringfort_commands::registry;
+use ringfort_commands::CommandFamily::{Array, Bloom, Json, VectorSet};
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use ringfort_store::rdb::for_older_replica;
 
@@ -12,8 +13,8 @@ const NO_LIMITS: ParserLimits = ParserLimits {
     authenticated: true,
 };
 
-/// The rewritten commands, and their number.
-pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
+/// The rewritten commands, and their number. Fails for a type that the replica lacks, which must not pass for a complete copy.
+pub fn downgrade(commands: &[u8]) -> Result<(Vec<u8>, u32), String> {
     let (mut out, mut count) = (Vec::with_capacity(commands.len()), 0);
     let mut bytes = commands.to_vec();
     let mut at = 0;
@@ -26,15 +27,22 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         let args = Args::new(&bytes[at..at + consumed], &spans);
         at += consumed;
         let name = args.at(0);
-        if is_unsupported(name) {
+        let refused = || {
+            let key = args.get(1).unwrap_or_default().escape_ascii();
+            Err(format!("the key '{key}' has a type that needs Redis 8"))
+        };
+        let command = registry().find(name).map(|it| it.command);
+        if command.is_some_and(|it| matches!(it.family, Array | Bloom | Json | VectorSet)) {
+            return refused();
+        }
+        if command.is_some_and(|it| matches!(it.name, "HPEXPIREAT" | "XCFGSET" | "XIDMPRECORD")) {
             continue;
         }
         let mut words: Vec<&[u8]> = args.from(0).collect();
         let payload = (name == b"RESTORE").then(|| for_older_replica(args.at(3)));
         match &payload {
             Some(Some(payload)) => words[3] = payload,
-            // The value cannot be converted, but it still replaces the old one.
-            Some(None) => words = vec![b"DEL", args.at(1)],
+            Some(None) => return refused(),
             None => {}
         }
         // As in a converted value, a released entry belongs to a consumer with an empty name.
@@ -47,15 +55,7 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         put(&mut out, &words);
         count += 1;
     }
-    (out, count)
-}
-
-fn is_unsupported(name: &[u8]) -> bool {
-    use CommandFamily::{Array, Bloom, Json, VectorSet};
-    registry().find(name).is_some_and(|it| {
-        matches!(it.command.family, Array | Bloom | Json | VectorSet)
-            || matches!(it.command.name, "HPEXPIREAT" | "XCFGSET" | "XIDMPRECORD")
-    })
+    Ok((out, count))
 }
 
 /// Appends a command in RESP.
@@ -93,16 +93,26 @@ mod tests {
             &[b"SET", b"k", b"HPEXPIREAT"],
             &[b"HPEXPIREAT", b"h", b"5000", b"FIELDS", b"1", b"f"],
             &restore,
-            &[b"arset", b"a", b"0", b"x"],
-            &[b"BF.ADD", b"f", b"x"],
-            &[b"JSON.SET", b"j", b"$", b"1"],
-            &[b"VADD", b"v", b"VALUES", b"1", b"1", b"e"],
         ]);
-        let (out, count) = downgrade(&commands);
+        let (out, count) = downgrade(&commands).unwrap();
         let plain = for_older_replica(&plain).unwrap();
         let mut restore = restore;
         restore[3] = &plain;
         let expected = encoded(&[&[b"SET", b"k", b"HPEXPIREAT"], &restore]);
         assert_eq!((out, count), (expected, 2));
+    }
+
+    /// They were dropped, and the replica reported that it was in sync.
+    #[test]
+    fn types_unknown_to_redis_7_0_end_the_stream() {
+        for line in [
+            "arset k 0 x",
+            "BF.ADD k x",
+            "JSON.SET k $ 1",
+            "VADD k VALUES 1 1 e",
+        ] {
+            let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+            assert!(downgrade(&encoded(&[&words])).unwrap_err().contains("'k'"));
+        }
     }
 }

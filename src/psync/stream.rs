@@ -208,7 +208,7 @@ impl StreamWriter<'_> {
             match self.traits.is_old() {
                 false => self.put_write(&write),
                 true => {
-                    let (bytes, commands) = downgrade(write.bytes);
+                    let (bytes, commands) = downgrade(write.bytes)?;
                     self.put_write(&PropagatedWrite {
                         commands,
                         bytes: &bytes,

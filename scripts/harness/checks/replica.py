@@ -72,7 +72,7 @@ def contents(client: Client, is_old: bool) -> Contents:
     found = import_data.contents(client)
     if not is_old:
         return found
-    return {key: without_news(held) for key, held in found.items() if not (isinstance(held, tuple) and held[0] in (b"vectorset", b"array"))}
+    return {key: without_news(held) for key, held in found.items()}
 
 
 def compare(what: str, source: servers.Server, mirror: servers.Server, is_old: bool = False) -> int:
@@ -107,7 +107,11 @@ def follow(directory: str, name: str, program: str, nodes: list[servers.Server],
     with contextlib.closing(proxy), contextlib.ExitStack() as stack:
         with source.client() as client:
             import_data.fill(client)
-        load = stack.enter_context(writers(nodes, seed))
+            if is_old:
+                client.call("DEL", "array", *client.call("KEYS", "vectors:*"))
+        # Redis 7 gets no stream while there are keys of these types.
+        lacked = (newer_commands.Vectors, newer_commands.Arrays) if is_old else ()
+        load = stack.enter_context(writers(nodes, seed, [kind for kind in newer_commands.FAMILIES if kind not in lacked]))
         time.sleep(0.3)
         stack.enter_context(running(replica))
         wait_until_up(replica)

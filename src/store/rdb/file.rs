@@ -41,8 +41,8 @@ impl<W: Write> RdbWriter<W> {
         Self::of_version(out, version, VERSION)
     }
 
-    /// Like [`RdbWriter::new`], but for Redis 7.0 and later. Omits module values (such as vector sets), arrays, and the
-    /// expiry times of hash fields.
+    /// Like [`RdbWriter::new`], but for Redis 7.0 and later. Omits the expiry times of hash fields, and fails for module
+    /// values (such as vector sets) and arrays.
     ///
     /// # Errors
     /// Returns the output's I/O errors.
@@ -88,7 +88,11 @@ impl<W: Write> RdbWriter<W> {
         if self.is_older {
             match older_value(&self.value) {
                 Some(older) => self.value = older,
-                None => return Ok(()),
+                None => {
+                    let key = key.escape_ascii();
+                    let text = format!("the key '{key}' has a type that needs Redis 8");
+                    return Err(io::Error::other(text));
+                }
             }
         }
         self.format = self.format.max(version_of(&self.value));
@@ -144,17 +148,17 @@ mod tests {
     use crate::StrRef;
 
     #[test]
-    fn an_array_raises_the_version_or_is_left_out_for_redis_7() {
+    fn an_array_raises_the_version_or_is_refused_for_redis_7() {
         let mut array = crate::Array::default();
         array.set(1, b"x");
-        for (format, wanted, len) in [(VERSION, 14, 44), (VERSION_OF_7_0, VERSION_OF_7_0, 33)] {
-            let mut file = RdbWriter::of_version(io::Cursor::new(Vec::new()), "", format).unwrap();
-            file.key(0, b"a", None, ValueRef::Array(&array)).unwrap();
-            let bytes = file.end().unwrap().into_inner();
-            let (body, sum) = bytes.split_at(bytes.len() - 8);
-            assert_eq!((&body[..9], bytes.len()), (&header(wanted)[..], len));
-            assert_eq!(sum, super::super::crc64::crc64(body).to_le_bytes());
-        }
+        let mut file = RdbWriter::new(io::Cursor::new(Vec::new()), "").unwrap();
+        file.key(0, b"a", None, ValueRef::Array(&array)).unwrap();
+        let bytes = file.end().unwrap().into_inner();
+        let (body, sum) = bytes.split_at(bytes.len() - 8);
+        assert_eq!((&body[..9], bytes.len()), (&header(14)[..], 44));
+        assert_eq!(sum, super::super::crc64::crc64(body).to_le_bytes());
+        let mut older = RdbWriter::for_older(Vec::new(), "").unwrap();
+        assert!(older.key(0, b"a", None, ValueRef::Array(&array)).is_err());
     }
 
     /// These bytes were loaded by Redis 8.2.3.
