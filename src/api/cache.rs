@@ -22,6 +22,8 @@ pub struct CacheView {
     pub history: Vec<CacheFigures>,
     /// The nodes that the figures lack, each with the reason.
     pub missing: Vec<String>,
+    /// The number of keys that each node has evicted since its start, by its run ID.
+    pub evicted_keys: BTreeMap<String, u64>,
 }
 
 /// The current figures of one database.
@@ -94,6 +96,7 @@ impl CacheView {
             databases: numbers.into_iter().map(of_database).collect(),
             history: (intervals.into_values().map(CacheFigures::together)).collect(),
             missing,
+            evicted_keys: (nodes.iter().flat_map(|node| node.evicted_keys.clone())).collect(),
         }
     }
 

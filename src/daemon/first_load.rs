@@ -78,6 +78,10 @@ impl FirstLoad {
         let Some((data, others)) = found.split_first().filter(|_| is_wanted) else {
             return warn_if_skipped(startup, found.first(), &marker, is_new).map(|()| None);
         };
+        if startup.replicaof.is_some() {
+            let data = data.display();
+            return Err(format!("replicaof needs an empty node: move {data} elsewhere to replicate, or remove the setting to load it").into());
+        }
         tracing::info!(file = %data.display(), "found Redis data; validating it");
         let refused = |error: &dyn std::fmt::Display| {
             format!(
@@ -93,7 +97,7 @@ impl FirstLoad {
         let view = check(&files, &mut |_| {}).map_err(|error| refused(&error))?;
         if let Some(what) = (view.unsupported.as_ref()).filter(|_| !startup.accept_data_loss) {
             let data = data.display();
-            return Err(format!("{data} cannot be loaded completely: {what}, which ringfort does not support. Nothing was loaded. {ACCEPT_LOSS}").into());
+            return Err(format!("{data} cannot be loaded completely: {what}, which ringfort cannot read. Nothing was loaded. {ACCEPT_LOSS}").into());
         }
         if view.databases > u64::from(startup.databases) {
             let text = format!(

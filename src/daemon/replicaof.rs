@@ -14,16 +14,20 @@ use std::time::Duration;
 use ringfort_cli::import::ImportTarget;
 use ringfort_commands::{FollowedLink, FollowedServer};
 use ringfort_import::{
-    cut_over, follow, followed_into, forget_order, order_node, ConnectAt, ConnectTo,
+    abandon, cut_over, follow, followed_into, forget_order, order_node, ConnectAt, ConnectTo,
     CutOverRequest, FollowError, FollowOrder, FollowStats, FollowedInto, NodeOrder,
 };
-use ringfort_node::changefeed::replicaof::ReplicaofRequest;
+use ringfort_node::changefeed::replicaof::{ReplicaofOrder, ReplicaofRequest};
+use ringfort_node::membership::live_import;
 use ringfort_node::tls::client::towards_servers;
 use ringfort_node::Shared;
 use ringfort_server::own_client;
 use ringfort_server::ArrivalSender;
 use ringfort_settings::HostPort;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::AnyError;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The cluster may have no leaders yet at startup.
@@ -34,6 +38,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// In the data directory: the `replicaof` source whose cut-over is complete, so that a restart does
 /// not replicate from it again.
 const ENDED_FILE: &str = "followed";
+
+const STILL_RUNNING: &str =
+    "READONLY You can't write against a read only replica. To flush it, stop the import, \
+    or end it with REPLICAOF NO ONE or ringfort import --cut-over --force";
 
 struct Running {
     is_stopped: Arc<AtomicBool>,
@@ -48,15 +56,35 @@ struct Replicaof {
 
 /// Starts the thread that takes REPLICAOF requests and resumes earlier replication. It ends with
 /// the process. Must be called within a runtime that lives as long as the node.
-pub fn start(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> std::io::Result<()> {
+///
+/// With the setting `replicaof`, it returns once the cluster is read-only, so that no client's write comes first.
+pub async fn start(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> Result<(), AnyError> {
     let (sender, requests) = mpsc::channel();
     shared.replicaof.open(sender);
     let replicaof = Replicaof {
         shared: shared.clone(),
         connect: connect_to_self(shared, workers),
     };
+    let (tell, told) = oneshot::channel();
     let named = thread::Builder::new().name("replicaof".into());
-    named.spawn(move || replicaof.serve(&requests)).map(drop)
+    named.spawn(move || replicaof.serve(&requests, tell))?;
+    let Some(HostPort { host, port }) = &shared.settings.startup().replicaof else {
+        return Ok(());
+    };
+    match told.await? {
+        None => {}
+        // Only the node that has replicated knows of the cut-over.
+        Some(why) if shared.topology.current().nodes.len() > 1 => {
+            tracing::warn!(%host, port, error = %why, "replicaof was refused");
+        }
+        Some(why) => {
+            return Err(format!(
+                "replicaof: {why}. Remove the setting to start without replicating"
+            )
+            .into())
+        }
+    }
+    Ok(())
 }
 
 fn connect_to_self(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> ConnectTo {
@@ -75,41 +103,49 @@ fn connect_to_self(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> ConnectTo
 }
 
 impl Replicaof {
-    fn serve(&self, requests: &Receiver<ReplicaofRequest>) {
+    /// `tell` gets the reason for which the setting `replicaof` was refused, if it was.
+    fn serve(&self, requests: &Receiver<ReplicaofRequest>, tell: oneshot::Sender<Option<String>>) {
         let mut running = None;
-        let mut is_known = false;
+        let mut tell = Some(tell);
         loop {
-            if !is_known {
-                if let Ok(wanted) = self.wanted_at_start() {
+            let refusal = match tell.is_some().then(|| self.wanted_at_start()) {
+                Some(Ok(wanted)) => {
                     running = wanted.map(|(host, port)| self.start(host, port));
-                    is_known = true;
+                    Some(None)
                 }
+                Some(Err(FollowError::Refused(why))) => Some(Some(why)),
+                Some(Err(_)) | None => None,
+            };
+            if let Some(refusal) = refusal {
+                let _ = tell.take().map(|tell| tell.send(refusal));
             }
-            let request = match requests.recv_timeout(POLL_INTERVAL) {
+            let ReplicaofRequest { order, answer } = match requests.recv_timeout(POLL_INTERVAL) {
                 Ok(request) => request,
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            is_known = true;
-            match request.server {
-                Some((host, port)) => {
+            // These may take long, and other requests must not wait for them.
+            let slow: fn(&Self) -> Result<(), String> = match order {
+                ReplicaofOrder::Follow(host, port) => {
                     let begun = self.order(&host, port).map(|()| {
+                        tell = None;
                         stop(running.take());
                         running = Some(self.start(host, port));
                     });
-                    let _ = request.answer.send(begun.map_err(error_reply));
+                    let _ = answer.send(begun.map_err(error_reply));
+                    continue;
                 }
-                None => {
+                ReplicaofOrder::End => {
+                    tell = None;
                     if self.has_not_begun() {
                         stop(running.take());
                     }
-                    let replicaof = self.clone();
-                    // The cut-over may take long, and other requests must not wait for it.
-                    thread::spawn(move || {
-                        let _ = request.answer.send(replicaof.end());
-                    });
+                    Self::end
                 }
-            }
+                ReplicaofOrder::Flush => Self::flush,
+            };
+            let replicaof = self.clone();
+            thread::spawn(move || answer.send(slow(&replicaof)));
         }
     }
 
@@ -126,6 +162,8 @@ impl Replicaof {
     fn wanted_at_start(&self) -> Result<Option<(String, u16)>, FollowError> {
         let own = self.shared.node_id().to_string();
         match followed_into(&self.connect)? {
+            // A cache has lost the import's keys in its restart. An import that still runs elsewhere sets the mode again.
+            FollowedInto::Nothing if self.is_read_only() => forget_order(&self.connect)?,
             FollowedInto::Nothing => {}
             FollowedInto::Waits(Some(order)) | FollowedInto::Runs(Some(order)) => {
                 return Ok((order.node == own).then_some((order.host, order.port)))
@@ -142,14 +180,11 @@ impl Replicaof {
             );
             return Ok(None);
         }
-        match self.order(&host, port) {
-            Ok(()) => Ok(Some((host, port))),
-            Err(FollowError::Refused(why)) => {
-                tracing::warn!(%host, port, error = %why, "replicaof was refused");
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        self.order(&host, port).map(|()| Some((host, port)))
+    }
+
+    fn is_read_only(&self) -> bool {
+        live_import::is_on(&self.shared.topology.current())
     }
 
     fn ended_file(&self) -> PathBuf {
@@ -160,12 +195,23 @@ impl Replicaof {
         matches!(followed_into(&self.connect), Ok(FollowedInto::Waits(_)))
     }
 
+    /// FLUSHALL while the cluster is read-only.
+    fn flush(&self) -> Result<(), String> {
+        match abandon(&self.connect).map_err(error_reply)? {
+            true => {
+                self.note_own_end();
+                Ok(())
+            }
+            false => Err(STILL_RUNNING.into()),
+        }
+    }
+
     /// REPLICAOF NO ONE: asks the replicating node to cut over once it has caught up.
     fn end(&self) -> Result<(), String> {
         match followed_into(&self.connect).map_err(error_reply)? {
-            FollowedInto::Nothing => return Ok(()),
-            FollowedInto::Waits(_) => {
-                self.shared.replicaof.set_status(None);
+            FollowedInto::Nothing if !self.is_read_only() => return Ok(()),
+            FollowedInto::Nothing | FollowedInto::Waits(_) => {
+                self.note_own_end();
                 return forget_order(&self.connect).map_err(error_reply);
             }
             FollowedInto::Runs(_) => {}
@@ -262,10 +308,26 @@ impl Replicaof {
             (server.link, server.is_stuck) = (FollowedLink::Connect, true);
             server.trouble = Some(why);
             self.shared.replicaof.set_status(Some(server.clone()));
-            if !is_transient {
-                return;
+            // The import may be ended or abandoned through any node meanwhile.
+            loop {
+                sleep(RETRY_INTERVAL);
+                if is_stopped.load(Relaxed) || self.shared.lifecycle.shutdown_requested().is_some()
+                {
+                    return;
+                }
+                if matches!(followed_into(&self.connect), Ok(FollowedInto::Nothing)) {
+                    return self.note_end(&server);
+                }
+                if is_transient {
+                    break;
+                }
             }
-            sleep(RETRY_INTERVAL);
+        }
+    }
+
+    fn note_own_end(&self) {
+        if let Some(server) = self.shared.replicaof.followed() {
+            self.note_end(&server);
         }
     }
 

@@ -254,7 +254,10 @@ pub fn serve(
         }
         let _sentinel = SentinelThread::open(ports.sentinel.take(), ports.tls.sentinel.take(), &shared)?;
         // The first client may send REPLICAOF.
-        replicaof::start(&shared, workers.entrances())?;
+        match signals.unless_caught(replicaof::start(&shared, workers.entrances())).await {
+            Some(started) => started?,
+            None => return Ok(()),
+        }
         startup_server.hand_off(&shared, workers.entrances()).await?;
         let mut accepting = Vec::new();
         let plaintext = [(Port::Plain, ports.clients.take()), (Port::Cluster, ports.cluster.take()), (Port::ClusterReplica, ports.replica.take())];

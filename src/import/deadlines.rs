@@ -4,11 +4,12 @@
 
 use std::io::Read;
 
+use ringfort_store::Limits;
+
 use crate::commands::CommandReader;
 use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
 
-/// A thousand years.
-pub const SHIFT_MS: i64 = 31_556_952_000_000;
+pub const SHIFT_MS: i64 = Limits::DEFERRAL_MS as i64;
 /// An expiry time this close may pass while the commands are replayed.
 const NEAR_MS: i64 = 24 * 3600 * 1000;
 /// The number of keys per SCAN call.
@@ -152,12 +153,22 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     let mut all = true;
     for database in databases(link)? {
         link.ask(&[b"SELECT", database.as_bytes()])?;
+        let reading = reading_command(link, "PEXPIRETIME")?;
         pages(link, &[b"SCAN"], &[b"COUNT", SCANNED], &mut |link, keys| {
-            all &= put_back_keys(link, keys)?;
+            all &= put_back_keys(link, &reading, keys)?;
             Ok(())
         })?;
     }
     Ok(all)
+}
+
+/// The variant of `PEXPIRETIME` or `HPEXPIRETIME` that shows a time as it was deferred. In a cluster with nodes of an earlier release,
+/// that is the command itself.
+pub fn reading_command(link: &mut ServerLink, name: &str) -> Result<Vec<u8>, LinkError> {
+    Ok(match link.ask(&[b"RF.PEXPIRETIME", b""])? {
+        Answer::Error(error) if error.starts_with("ERR") => name.into(),
+        _ => format!("RF.{name}").into(),
+    })
 }
 
 /// The numbers of the non-empty databases. Queries each one, because a cluster's INFO may be a second out of date.
@@ -206,7 +217,11 @@ pub fn pages(
     }
 }
 
-fn put_back_keys(link: &mut ServerLink, keys: &[Vec<u8>]) -> Result<bool, LinkError> {
+fn put_back_keys(
+    link: &mut ServerLink,
+    reading: &[u8],
+    keys: &[Vec<u8>],
+) -> Result<bool, LinkError> {
     let mut deadlines = Vec::with_capacity(keys.len());
     let mut failed = 0;
     let mut take = |answer: Answer| {
@@ -219,7 +234,7 @@ fn put_back_keys(link: &mut ServerLink, keys: &[Vec<u8>]) -> Result<bool, LinkEr
         });
     };
     for key in keys {
-        let write = |out: &mut Vec<u8>| put_command(out, &[b"PEXPIRETIME", key]);
+        let write = |out: &mut Vec<u8>| put_command(out, &[reading, key]);
         link.send(SentAs::Command, write, &mut |answered| {
             take(answered.answer)
         })?;

@@ -1,11 +1,14 @@
 //! Counts the keys that the cluster evicts during an import. A cluster at `maxmemory` acknowledges every write and still ends up without some keys.
 
+use std::collections::BTreeMap;
+
 use crate::link::{Answer, LinkError, ServerLink};
 
-/// Tracks `evicted_keys` of the node at the other end of one connection.
+/// Tracks the evictions of all nodes. Each is counted only by the node that leads the key's group.
 #[derive(Default)]
 pub struct EvictionWatch {
-    last: Option<u64>,
+    /// By the run ID of the node.
+    last: BTreeMap<String, u64>,
 }
 
 impl EvictionWatch {
@@ -14,15 +17,26 @@ impl EvictionWatch {
     /// # Errors
     /// The connection is lost.
     pub fn poll(&mut self, link: &mut ServerLink) -> Result<u64, LinkError> {
-        let Answer::Text(info) = link.ask(&[b"INFO", b"stats"])? else {
-            return Ok(0);
+        let text = |answer| match answer {
+            Answer::Text(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+            _ => None,
         };
-        let info = String::from_utf8_lossy(&info);
-        let now = info_field(&info, "evicted_keys").and_then(|count| count.parse::<u64>().ok());
-        let last = std::mem::replace(&mut self.last, now);
-        Ok(now
-            .zip(last)
-            .map_or(0, |(now, last)| now.saturating_sub(last)))
+        let counts = match text(link.ask(&[b"RF.EVICTED"])?) {
+            Some(lines) => lines,
+            // A node of an earlier release knows only its own.
+            None => {
+                let info = text(link.ask(&[b"INFO", b"stats"])?).unwrap_or_default();
+                format!(":{}", info_field(&info, "evicted_keys").unwrap_or_default())
+            }
+        };
+        let mut evicted = 0;
+        for (node, count) in counts.lines().filter_map(|line| line.split_once(':')) {
+            if let Ok(count) = count.parse::<u64>() {
+                let last = self.last.insert(node.into(), count);
+                evicted += last.map_or(0, |last| count.saturating_sub(last));
+            }
+        }
+        Ok(evicted)
     }
 }
 

@@ -7,7 +7,7 @@ use ringfort_store::rdb::{decode_value, encode_value, kind, Decoding, Form};
 use ringfort_store::{Hash, Limits, Timestamp, Value, ValueRef};
 
 use crate::commands::CommandReader;
-use crate::deadlines::{databases, own_deadline, pages, SHIFT_MS};
+use crate::deadlines::{databases, own_deadline, pages, reading_command, SHIFT_MS};
 use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
 
 /// The number of fields per HSCAN call.
@@ -90,6 +90,7 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     let mut failed = 0;
     for database in databases(link)? {
         link.ask(&[b"SELECT", database.as_bytes()])?;
+        let reading = reading_command(link, "HPEXPIRETIME")?;
         pages(
             link,
             &[b"SCAN"],
@@ -98,7 +99,7 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
                 for key in keys {
                     match link.ask(&[b"OBJECT", b"ENCODING", key])? {
                         Answer::Text(encoding) if encoding == b"listpack" => {}
-                        Answer::Text(_) => failed += put_back_fields(link, key)?,
+                        Answer::Text(_) => failed += put_back_fields(link, &reading, key)?,
                         Answer::Error(_) => failed += 1,
                         _ => {}
                     }
@@ -111,7 +112,7 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
 }
 
 /// Restores the field expiry times of one hash, and returns the number of failures.
-fn put_back_fields(link: &mut ServerLink, key: &[u8]) -> Result<u64, LinkError> {
+fn put_back_fields(link: &mut ServerLink, reading: &[u8], key: &[u8]) -> Result<u64, LinkError> {
     let mut failed = 0;
     let rest: &[&[u8]] = &[b"COUNT", SCANNED, b"NOVALUES"];
     pages(link, &[b"HSCAN", key], rest, &mut |link, fields| {
@@ -119,7 +120,7 @@ fn put_back_fields(link: &mut ServerLink, key: &[u8]) -> Result<u64, LinkError> 
             return Ok(());
         }
         let count = fields.len().to_string();
-        let mut words: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+        let mut words: Vec<&[u8]> = vec![reading, key, b"FIELDS", count.as_bytes()];
         words.extend(fields.iter().map(Vec::as_slice));
         let deadlines = link.ask_for_list(&words)?;
         failed += u64::from(matches!(deadlines.first(), Some(Answer::Error(_))));

@@ -7,6 +7,7 @@ mod catch_up;
 mod cluster_side;
 mod cut_over;
 mod ending;
+mod exclusive;
 mod grouped;
 mod masters;
 mod note;
@@ -43,8 +44,9 @@ use crate::tally::ImportTally;
 use ringfort_cluster::ShardMap;
 
 pub use cut_over::{cut_over, CutOverRequest, FollowEnd};
+pub use exclusive::as_importer;
 pub use orders::{
-    end_without_source, followed_into, forget_order, order_node, FollowedInto, NodeOrder,
+    abandon, end_without_source, followed_into, forget_order, order_node, FollowedInto, NodeOrder,
 };
 pub use state::{ConnectTo, FollowError};
 pub use verify::SampleTally;
@@ -143,6 +145,7 @@ pub fn follow(
         tally: ImportTally::default(),
         evictions: EvictionWatch::default(),
         earlier_losses: Vec::new(),
+        is_exclusive: false,
     };
     let mut is_new = following.begin_note()?;
     loop {
@@ -180,10 +183,11 @@ struct Following<'a> {
     samples: Arc<Mutex<SampleTally>>,
     /// The totals of the servers whose threads have stopped, and the evictions.
     tally: ImportTally,
-    /// Watches the node at the other end of `link`.
     evictions: EvictionWatch,
     /// Recorded by earlier runs of this import.
     earlier_losses: Vec<String>,
+    /// Whether other clients are to be kept from writing. A cluster that had keys of its own keeps serving them.
+    is_exclusive: bool,
 }
 
 impl Following<'_> {
@@ -287,6 +291,12 @@ impl Following<'_> {
         let note = self.note.clone();
         // A client that still waits for its cut-over repeats the request.
         self.insist(|link| ImportNote::withdraw_request(link).and_then(|()| note.write(link)))?;
+        self.is_exclusive = was_empty;
+        self.insist(|link| exclusive::set(link, was_empty))?;
+        if is_new && was_empty {
+            // Blocked clients must be gone before the first element arrives.
+            sleep(PAUSE);
+        }
         self.count_evictions();
         Ok(is_new)
     }
@@ -510,12 +520,16 @@ impl Following<'_> {
     fn beat(&mut self) -> Result<Option<CutOverRequest>, FollowError> {
         self.note.beat += 1;
         self.note.losses = self.losses();
-        let own = self.note.clone();
+        let (own, is_exclusive) = (self.note.clone(), self.is_exclusive);
         let found = self.ask(|link| {
             let found = ImportNote::read(link)?;
             let is_mine = |note: &ImportNote| note.writer == own.writer;
             if found.as_ref().is_none_or(is_mine) {
                 own.write(link)?;
+                // The cluster may have lacked the means, or have restarted empty.
+                if is_exclusive {
+                    exclusive::set(link, true)?;
+                }
             }
             Ok(found)
         });

@@ -25,9 +25,9 @@ mod walk;
 pub use commands::{CommandFileError, CommandProblem, CommandReader};
 pub use files::{data_files, data_of_server, FilesError};
 pub use follow::{
-    cut_over, end_without_source, follow, followed_into, forget_order, order_node, ConnectAt,
-    ConnectTo, CutOverRequest, FollowEnd, FollowError, FollowOrder, FollowStats, FollowedInto,
-    NodeOrder, SampleTally,
+    abandon, as_importer, cut_over, end_without_source, follow, followed_into, forget_order,
+    order_node, ConnectAt, ConnectTo, CutOverRequest, FollowEnd, FollowError, FollowOrder,
+    FollowStats, FollowedInto, NodeOrder, SampleTally,
 };
 pub use link::{Answer, Duplex, LinkError, ServerLink};
 pub use rdb::{RdbError, RdbItem, RdbKey, RdbProblem, RdbReader, RdbValue};

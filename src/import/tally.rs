@@ -34,7 +34,7 @@ pub struct ImportTally {
     /// Keys and commands that the options filtered out.
     pub left_out: u64,
     pub refused: BTreeMap<String, RefusedKeys>,
-    /// Keys that the cluster evicted during the import, as far as the connected node counts them.
+    /// Keys that the cluster evicted during the import.
     pub evicted: u64,
     /// Additional information for the operator.
     pub remarks: Vec<String>,

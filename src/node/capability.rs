@@ -164,6 +164,8 @@ impl Capability {
     pub const DELTA_REPORTS: Self = Self::since(ringfort_controller::DELTAS_SINCE as u16);
     /// A change of metadata leaves a receipt, so that it can be retried.
     pub const RECEIPTS: Self = Self::since(topology::RECEIPTS_SINCE as u16);
+    /// Nodes refuse the writes of other clients during a live import.
+    pub const READ_ONLY_IMPORTS: Self = Self::since(12);
     /// Nodes confirm the log positions of their groups.
     pub const POSITIONS: Self = Self::since(11);
 }

@@ -154,7 +154,7 @@ def follow_cluster(directory: str, target: servers.Server) -> None:
 
 
 def write_all_commands(client: Client, prefix: str, own_port: int) -> None:
-    """Runs each write command that the server has. MIGRATE sends a key to ringfort's database 9, which is emptied again."""
+    """Runs each write command that the server has. MIGRATE sends a key to database 9 of the node at `own_port`, which is emptied again."""
     library = f"#!lua name={prefix}\nserver.register_function('{prefix}', function(keys) return server.call('INCR', keys[1]) end)"
     commands: list[Any] = [*every_write(prefix), ["FUNCTION", "LOAD", library], ["FCALL", prefix, "1", f"{prefix}n"]]
     replies = client.pipeline(commands)
@@ -176,12 +176,13 @@ def write_all_commands(client: Client, prefix: str, own_port: int) -> None:
 
 def follow_valkey(directory: str, cluster: Cluster) -> None:
     """The first round of commands arrives in the dump, and the others in the stream."""
-    with running(redis_server(directory, "valkey", tools.need_valkey())) as old, old.client() as client:
-        write_all_commands(client, "dumped", cluster.port)
+    # The cluster is read-only during the import, so MIGRATE needs another target.
+    with running(redis_server(directory, "valkey", tools.need_valkey())) as old, old.client() as client, running(servers.ringfort(directory)) as other:
+        write_all_commands(client, "dumped", other.port)
         command = Import(old.port, [node.port for node in cluster.members], old.directory)
         try:
             command.wait_for("Replicating from")
-            write_all_commands(client, "streamed", cluster.port)
+            write_all_commands(client, "streamed", other.port)
             command.cut_over("--pause", "1")
         finally:
             command.kill()

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 use indicatif::ProgressBar;
 use ringfort_import::{
-    follow, ConnectTo, CutOverRequest, FollowError, FollowOrder, FollowStats, SampleTally,
+    as_importer, follow, CutOverRequest, FollowError, FollowOrder, FollowStats, SampleTally,
 };
 use tokio::signal::unix::{signal, SignalKind};
 
@@ -268,7 +268,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 /// Runs the operation and returns the exit code.
 pub(super) fn run(action: &FollowAction, cluster: &ImportTarget, replaces: bool) -> u8 {
     let target = cluster.clone();
-    let connect_cluster: ConnectTo = Arc::new(move || target.connect_within(ANSWER_WITHIN));
+    let connect_cluster = as_importer(Arc::new(move || target.connect_within(ANSWER_WITHIN)));
     if let Err(error) = connect_cluster() {
         complain(format_args!("ringfort: {error}"));
         return EXIT_UNREACHABLE;

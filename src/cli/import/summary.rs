@@ -40,7 +40,7 @@ pub(super) fn text(tally: &ImportTally, elapsed: Duration) -> String {
             tally.evicted,
             "key was",
             "keys were",
-            "evicted by this node: maxmemory is too low for the data",
+            "evicted meanwhile: maxmemory is too low for the data",
         ),
         (
             tally.left_out,

@@ -6,7 +6,7 @@ use ringfort_protocol::{Args, Proto};
 use ringfort_settings::DebugCommand;
 
 use super::registry::Registered;
-use super::spec::{Command, Flags};
+use super::spec::{Command, CommandFamily, Flags};
 use crate::acl::{Denied, User};
 use crate::acl_log::DeniedAttempt;
 use crate::generic::sort_refusal;
@@ -104,6 +104,18 @@ pub(crate) fn note_denied(
     let log = host.acl_log().lock();
     let mut log = log.unwrap_or_else(std::sync::PoisonError::into_inner);
     log.record(attempt, client.trim_end().to_string(), host.now());
+}
+
+/// The error for a write while a live import keeps the cluster equal to its source. Search indexes are not imported, so they may be
+/// defined meanwhile.
+#[cold]
+pub fn import_refusal(command: &Registered, args: &Args) -> Option<CommandError> {
+    let spec = command.command;
+    let writes = match spec.family {
+        CommandFamily::Search => spec.name == "FT.DROPINDEX" && args.len() > 2,
+        _ => command.is_write || spec.flags.has(Flags::WRITE) || spec.stands_for == Some("FLUSHDB"),
+    };
+    writes.then(|| CommandError::new("READONLY You can't write against a read only replica."))
 }
 
 /// Whether every node of the cluster supports the command.

@@ -262,6 +262,12 @@ pub enum Pending {
         server: Option<(String, u16)>,
         args: OwnedArgs,
     },
+    /// RF.EVICTED: a line for each node, with its run ID and the number of keys that it has evicted.
+    Evicted,
+    /// RF.IMPORT: makes the cluster read-only for all clients but a live import, or writable again.
+    Importing(bool),
+    /// FLUSHALL in such a cluster: abandons the import, if that has stopped.
+    AbandonImport(OwnedArgs),
     /// FCALL of a function that this node does not know: fetches the latest functions, then runs the command.
     UnknownFunction(OwnedArgs),
     /// EVALSHA of a script that this node does not have: requests it from the other nodes, then runs the command.

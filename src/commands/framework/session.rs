@@ -28,6 +28,10 @@ pub struct Session {
     pub is_limited: bool,
     /// The node's own internal session. It bypasses ACLs and `rename-command`.
     pub is_own: bool,
+    /// It belongs to a live import.
+    pub is_importer: bool,
+    /// A live import has made the cluster read-only for it.
+    pub refuses_writes: bool,
     /// The session serves HTTP requests, so no command may leave state on it.
     pub is_by_http: bool,
     /// The result of a deferred login, which the command consumes when it runs again.
@@ -212,6 +216,8 @@ impl Session {
             user: None,
             is_limited: false,
             is_own: false,
+            is_importer: false,
+            refuses_writes: false,
             is_by_http: false,
             login: None,
             users_version: 0,
@@ -339,6 +345,8 @@ impl Session {
             slot_map: self.slot_map,
             is_tls: self.is_tls,
             users_version: self.users_version,
+            is_importer: self.is_importer,
+            refuses_writes: self.refuses_writes,
             ..Session::new(self.id, address, local_address, default.is_open())
         };
         self.speak_as(default);

@@ -20,6 +20,8 @@ pub enum SessionCheck {
     Rights,
     /// The request arrived on the cluster port, so this node must lead its keys.
     Slot,
+    /// A live import is running, so only its connections may write.
+    Writes,
     /// A subscriber may run only a few commands.
     Subscriber,
     /// After MULTI, the command is queued.
@@ -27,7 +29,7 @@ pub enum SessionCheck {
 }
 
 impl SessionCheck {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Replies,
         Self::Order,
         Self::Tracking,
@@ -35,6 +37,7 @@ impl SessionCheck {
         Self::Http,
         Self::Rights,
         Self::Slot,
+        Self::Writes,
         Self::Subscriber,
         Self::Queue,
     ];
@@ -100,6 +103,7 @@ impl Session {
             is_by_http,
             is_limited,
             is_cluster,
+            refuses_writes,
             slot_map: _,
             coverage: _,
             subscribed,
@@ -111,6 +115,7 @@ impl Session {
             // These matter only inside one of the checks, or to individual commands.
             user: _,
             is_own: _,
+            is_importer: _,
             login: _,
             users_version: _,
             is_items: _,
@@ -146,6 +151,7 @@ impl Session {
                 | SessionCheck::Http.when(*is_by_http)
                 | SessionCheck::Rights.when(*is_limited)
                 | SessionCheck::Slot.when(*is_cluster)
+                | SessionCheck::Writes.when(*refuses_writes)
                 | SessionCheck::Subscriber.when(subscribed.is_any())
                 | SessionCheck::Queue.when(queue.is_some()),
         )
@@ -189,7 +195,7 @@ mod tests {
     #[test]
     fn each_state_of_a_session_brings_its_check_and_no_other() {
         type Change = fn(&mut Session);
-        let changes: [(Change, SessionCheck, bool); 8] = [
+        let changes: [(Change, SessionCheck, bool); 9] = [
             (
                 |it| it.replies = ReplyMode::SkipNext,
                 SessionCheck::Replies,
@@ -200,6 +206,7 @@ mod tests {
             (|it| it.is_by_http = true, SessionCheck::Http, true),
             (|it| it.is_limited = true, SessionCheck::Rights, true),
             (|it| it.is_cluster = true, SessionCheck::Slot, true),
+            (|it| it.refuses_writes = true, SessionCheck::Writes, false),
             (
                 |it| it.subscribed.commands = 1,
                 SessionCheck::Subscriber,

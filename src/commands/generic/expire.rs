@@ -11,23 +11,33 @@ pub struct DeadlineUnit {
     pub ms_per_unit: i64,
     /// Counted from now, not from the epoch.
     pub relative: bool,
+    /// With the time by which a live import has deferred it.
+    pub is_stored: bool,
 }
 
 pub const SECONDS_FROM_NOW: DeadlineUnit = DeadlineUnit {
     ms_per_unit: 1000,
     relative: true,
+    is_stored: false,
 };
 pub const MS_FROM_NOW: DeadlineUnit = DeadlineUnit {
     ms_per_unit: 1,
     relative: true,
+    is_stored: false,
 };
 pub const UNIX_SECONDS: DeadlineUnit = DeadlineUnit {
     ms_per_unit: 1000,
     relative: false,
+    is_stored: false,
 };
 pub const UNIX_MS: DeadlineUnit = DeadlineUnit {
     ms_per_unit: 1,
     relative: false,
+    is_stored: false,
+};
+pub const STORED_UNIX_MS: DeadlineUnit = DeadlineUnit {
+    is_stored: true,
+    ..UNIX_MS
 };
 
 /// The expiry options of SET, GETEX and similar commands.
@@ -68,6 +78,10 @@ pub fn expiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Comman
 
 pub fn pexpiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     show_deadline(keyspace, call, UNIX_MS, reply)
+}
+
+pub fn stored_pexpiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    show_deadline(keyspace, call, STORED_UNIX_MS, reply)
 }
 
 pub fn persist(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -146,7 +160,16 @@ impl DeadlineUnit {
         }
     }
 
+    /// The time that a reply in this unit is about.
+    pub fn meant(self, stored: Timestamp, keyspace: &Keyspace) -> Timestamp {
+        match self.is_stored {
+            true => stored,
+            false => keyspace.limits().shown_deadline(stored),
+        }
+    }
+
     fn shown(self, deadline: Timestamp, keyspace: &Keyspace, now: Timestamp) -> i64 {
+        let deadline = self.meant(deadline, keyspace);
         let ms = match self.relative {
             true => deadline.0.saturating_sub(now.0),
             false => keyspace.wall_ms(deadline),

@@ -173,6 +173,20 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
     Command {
+        name: "RF.PEXPIRETIME",
+        family: CommandFamily::Generic,
+        complexity: "O(1)",
+        summary: "Returns the expiry time of a key as a live import has deferred it.",
+        arity: Arity::Exact(2),
+        keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
+        acl: Acl::KEYSPACE,
+        flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::RESTORES),
+        semantics: 12,
+        stands_for: Some("PEXPIRETIME"),
+        run: Run::Read(expire::stored_pexpiretime),
+        ..Command::BASE
+    },
+    Command {
         name: "PTTL",
         since: "2.6.0",
         family: CommandFamily::Generic,

@@ -5,7 +5,7 @@ use super::read::write_value;
 use super::write::remove_due;
 use crate::events::HASH;
 use crate::generic::expire::{
-    Condition, DeadlineUnit, MS_FROM_NOW, SECONDS_FROM_NOW, UNIX_MS, UNIX_SECONDS,
+    Condition, DeadlineUnit, MS_FROM_NOW, SECONDS_FROM_NOW, STORED_UNIX_MS, UNIX_MS, UNIX_SECONDS,
 };
 use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
@@ -42,6 +42,14 @@ pub(super) fn hexpiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -
 
 pub(super) fn hpexpiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     show_deadlines(keyspace, call, UNIX_MS, reply)
+}
+
+pub(super) fn stored_hpexpiretime(
+    keyspace: &Keyspace,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    show_deadlines(keyspace, call, STORED_UNIX_MS, reply)
 }
 
 /// The result for one field, with its reply code.
@@ -186,7 +194,8 @@ fn show_deadlines(
             Some(None) => Outcome::HasNone as i64,
             Some(Some(at)) => {
                 let from = if unit.relative { now.0 } else { 0 };
-                (at.0 - from).div_ceil(unit.ms_per_unit as u64) as i64
+                (unit.meant(at, keyspace).0.saturating_sub(from)).div_ceil(unit.ms_per_unit as u64)
+                    as i64
             }
         });
     }

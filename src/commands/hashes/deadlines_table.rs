@@ -138,6 +138,19 @@ pub static COMMANDS: &[Command] = &[
         ..DEADLINE
     },
     Command {
+        name: "RF.HPEXPIRETIME",
+        complexity: "O(N), N: fields requested",
+        summary: "Returns the expiry times of fields as a live import has deferred them.",
+        arity: Arity::AtLeast(5),
+        keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
+        args: &[Arg::key("key"), FIELDS],
+        flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::RESTORES),
+        semantics: 12,
+        stands_for: Some("HPEXPIRETIME"),
+        run: Run::Read(deadlines::stored_hpexpiretime),
+        ..DEADLINE
+    },
+    Command {
         name: "HPTTL",
         since: "7.4.0",
         complexity: "O(N), N: fields requested",

@@ -54,6 +54,24 @@ pub static COMMANDS: &[Command] = &[
         ..REPLICAOF
     },
     Command {
+        name: "RF.EVICTED",
+        summary: "Returns how many keys each node has evicted, for an import.",
+        arity: Arity::Exact(1),
+        flags: (Flags::NOSCRIPT.and(Flags::NO_MULTI)).and(Flags::INTERNAL.and(Flags::RESTORES)),
+        stands_for: Some("INFO"),
+        run: Run::Session(evicted),
+        ..BY_OPERATORS
+    },
+    Command {
+        name: "RF.IMPORT",
+        summary: "Marks a connection of a live import, or begins or ends its read-only time.",
+        arity: Arity::Exact(2),
+        flags: (BY_OPERATORS.flags.and(Flags::NO_MULTI)).and(Flags::INTERNAL.and(Flags::RESTORES)),
+        stands_for: Some("REPLICAOF"),
+        run: Run::Session(replicaof::import),
+        ..BY_OPERATORS
+    },
+    Command {
         name: "SLAVEOF",
         deprecated: Some(("5.0.0", "`REPLICAOF`")),
         ..REPLICAOF
@@ -110,6 +128,11 @@ const MODULE: &[Command] = &[
         ..OF_MODULE
     },
 ];
+
+fn evicted(session: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
+    session.pending = Some(crate::Pending::Evicted);
+    Ok(())
+}
 
 fn failover(_: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     Err(CommandError::new(

@@ -95,6 +95,25 @@ pub fn replicaof(
     Ok(())
 }
 
+/// RF.IMPORT WRITER, BEGIN or END.
+pub fn import(
+    session: &mut Session,
+    _: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    match () {
+        () if call.is_word(1, "WRITER") => {
+            (session.is_importer, session.refuses_writes) = (true, false);
+            reply.ok();
+        }
+        () if call.is_word(1, "BEGIN") => session.pending = Some(Pending::Importing(true)),
+        () if call.is_word(1, "END") => session.pending = Some(Pending::Importing(false)),
+        () => return Err(CommandError::Syntax),
+    }
+    Ok(())
+}
+
 pub fn role(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     let Some(server) = followed(session, host) else {
         put_master_role(session, host, reply);
@@ -141,7 +160,7 @@ pub fn put_lines(server: &FollowedServer, lines: &mut Lines) {
         lines.put("master_link_down_since_seconds", heard);
     }
     lines.put("slave_priority", 100);
-    lines.put("slave_read_only", 0);
+    lines.put("slave_read_only", 1);
     lines.put("replica_announced", 0);
 }
 

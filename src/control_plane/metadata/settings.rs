@@ -5,6 +5,7 @@ use tokio::sync::oneshot;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::delayed_flush;
+use ringfort_node::membership::live_import;
 use ringfort_node::membership::shared_settings::{new_password, not_yet};
 use ringfort_node::ClusterClientCall;
 use ringfort_node::{Local, NodeHandle, Shared};
@@ -58,6 +59,19 @@ pub async fn order_flush(shared: &Shared, at_ms: u64) -> Vec<u8> {
         "the scheduled flushes",
     )
     .await
+}
+
+/// Makes the cluster read-only for all clients but a live import, or writable again, and returns the reply. It stays writable while
+/// some node would not refuse writes.
+pub async fn set_importing(shared: &Shared, is_on: bool) -> Vec<u8> {
+    let topology = shared.topology.current();
+    if live_import::is_on(&topology) == is_on
+        || !Capability::READ_ONLY_IMPORTS.is_in(topology.semantics)
+    {
+        return b"+OK\r\n".to_vec();
+    }
+    let set = vec![live_import::item(is_on)];
+    submit(shared, OperatorRequest::Settings { set }, "the settings").await
 }
 
 /// Sends a CLIENT command that has run here to the other nodes, and merges the replies.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringfort_cluster::ShardMap;
 
 use super::cut_over::CutOverRequest;
+use super::exclusive;
 use crate::link::{Answer, LinkError, ServerLink};
 
 /// A hash in database 0.
@@ -223,7 +224,7 @@ impl ImportNote {
         )
     }
 
-    /// Deletes the position keys, and stores the outcome for the client that requested the cut-over.
+    /// Deletes the position keys, lets other clients write, and stores the outcome for the client that requested the cut-over.
     pub fn end(
         link: &mut ServerLink,
         servers: usize,
@@ -236,6 +237,7 @@ impl ImportNote {
             let words: Vec<&str> = std::iter::once("DEL").chain(names).collect();
             done(link, &words)?;
         }
+        exclusive::set(link, false)?;
         done(
             link,
             &[

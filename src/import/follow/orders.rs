@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use super::cluster_side::ClusterSide;
 use super::note::{position_keys, ImportNote, NOTE_KEY, SILENCE_MAX};
 use super::state::{ConnectTo, FollowError, StreamState};
-use super::{now, put_back_deadlines, shard_map, PAUSE};
+use super::{exclusive, now, put_back_deadlines, shard_map, PAUSE};
 use crate::link::{Answer, Duplex, LinkError, ServerLink};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A running import writes a heartbeat within this time.
+const BEAT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The message for a client that is waiting for a cut-over when one is forced.
 const ENDED_BY_FORCE: &str =
@@ -127,18 +129,46 @@ pub fn order_node(connect: &ConnectTo, order: &NodeOrder) -> Result<(), FollowEr
                 waits: true,
                 ..ImportNote::default()
             };
-            note.write(&mut link).map_err(unreachable)
+            note.write(&mut link).map_err(unreachable)?;
+            exclusive::set(&mut link, true).map_err(unreachable)
         }
     }
 }
 
-/// Cancels an order whose import never started.
+/// Cancels an order whose import never started, if there is one, and lets clients write.
 ///
 /// # Errors
 /// If the cluster does not answer.
 pub fn forget_order(connect: &ConnectTo) -> Result<(), FollowError> {
     let mut link = ServerLink::new(begin(connect)?);
-    ImportNote::remove(&mut link).map_err(unreachable)
+    let note = ImportNote::read(&mut link).map_err(unreachable)?;
+    if note.is_some_and(|note| note.waits) {
+        ImportNote::remove(&mut link).map_err(unreachable)?;
+    }
+    exclusive::set(&mut link, false).map_err(unreachable)
+}
+
+/// Empties the cluster and lets clients write again, unless the import is still running. Returns whether it did.
+///
+/// # Errors
+/// If the cluster does not answer.
+pub fn abandon(connect: &ConnectTo) -> Result<bool, FollowError> {
+    let mut link = ServerLink::new(begin(connect)?);
+    let (mut first, began) = (None, Instant::now());
+    while began.elapsed() < BEAT_WITHIN {
+        let Some(note) = read(&mut link).map_err(FollowError::Unreachable)? else {
+            break;
+        };
+        if note.waits || *first.get_or_insert(note.beat) != note.beat {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL);
+    }
+    if let Answer::Error(error) = link.ask(&[b"FLUSHALL"]).map_err(unreachable)? {
+        return Err(FollowError::Unreachable(error));
+    }
+    exclusive::set(&mut link, false).map_err(unreachable)?;
+    Ok(true)
 }
 
 fn begin(connect: &ConnectTo) -> Result<Box<dyn Duplex>, FollowError> {
@@ -173,6 +203,16 @@ pub fn end_without_source(
         let whole = position_keys(number, map.clone()).pop().unwrap_or_default();
         let found = link.ask(&[b"EXISTS", whole.as_bytes()]);
         if !matches!(found, Ok(Answer::Number(1))) {
+            // Stops the import, so that FLUSHALL is accepted.
+            let stopped = ImportNote {
+                writer,
+                node: None,
+                waits: false,
+                ..note
+            };
+            stopped
+                .write(&mut link)
+                .map_err(|error| error.to_string())?;
             return Err("the connection was lost before the dump of the old server was fully received, so the imported data is incomplete. Remove it with FLUSHALL".into());
         }
         // Taking over fences off every other writer for this server.

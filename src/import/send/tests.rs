@@ -26,8 +26,8 @@ impl<A: FnMut(&str) -> String> Write for PlayedServer<A> {
         while commands.advance().map_err(io::Error::other)? {
             let words: Vec<_> = commands.arguments().map(String::from_utf8_lossy).collect();
             let command = words.join(" ");
-            if command == "INFO stats" {
-                self.answers.extend(b"$14\r\nevicted_keys:0\r\n");
+            if command == "RF.EVICTED" {
+                self.answers.extend(b"$3\r\na:0\r\n");
                 continue;
             }
             let answer = match command.as_str() {

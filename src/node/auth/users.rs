@@ -23,6 +23,7 @@ use ringfort_settings::Settings;
 
 use super::cluster_password::password_hash;
 use super::logins::Logins;
+use crate::membership::live_import;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
 use crate::os::clock::steady_clock;
@@ -82,6 +83,8 @@ impl StoredUsers {
 struct UserSet {
     stored: StoredUsers,
     requirepass: Option<String>,
+    /// See [`live_import`]. It limits what users may do, so sessions learn of it in the same way.
+    is_importing: bool,
     /// Grows with each change of the users; starts at 1.
     version: u64,
     users: Arc<Users>,
@@ -112,7 +115,10 @@ impl NodeUsers {
             .derived(self.source_version(topology, settings), |old| {
                 let (stored, requirepass) =
                     (self.stored(topology), settings.live().requirepass.clone());
-                if old.stored == stored && old.requirepass.as_ref() == Some(&requirepass) {
+                let is_importing = live_import::is_on(&topology.current());
+                if (&old.stored, old.is_importing) == (&stored, is_importing)
+                    && old.requirepass.as_ref() == Some(&requirepass)
+                {
                     return old.clone();
                 }
                 let users = Arc::new(stored.parse(&requirepass));
@@ -120,6 +126,7 @@ impl NodeUsers {
                 Arc::new(UserSet {
                     stored,
                     requirepass: Some(requirepass),
+                    is_importing,
                     version: old.version + 1,
                     users,
                 })
@@ -171,6 +178,11 @@ impl UsersReader {
     #[inline]
     pub fn version(&self, sources: UserSources) -> u64 {
         self.read(sources, |set| set.version)
+    }
+
+    /// Whether a live import keeps other clients from writing.
+    pub fn is_importing(&self, sources: UserSources) -> bool {
+        self.read(sources, |set| set.is_importing)
     }
 
     pub fn users(&self, sources: UserSources) -> Arc<Users> {

@@ -8,9 +8,17 @@ use tokio::sync::oneshot;
 
 use crate::os::lock::Lock;
 
+pub enum ReplicaofOrder {
+    /// REPLICAOF, with the source's host and port.
+    Follow(String, u16),
+    /// REPLICAOF NO ONE.
+    End,
+    /// FLUSHALL during a live import, which abandons one that has stopped.
+    Flush,
+}
+
 pub struct ReplicaofRequest {
-    /// The source's host and port; `None` for REPLICAOF NO ONE.
-    pub server: Option<(String, u16)>,
+    pub order: ReplicaofOrder,
     pub answer: oneshot::Sender<Result<(), String>>,
 }
 
@@ -26,9 +34,9 @@ impl ReplicaofBridge {
     }
 
     /// The error is the text of the reply.
-    pub async fn ask(&self, server: Option<(String, u16)>) -> Result<(), String> {
+    pub async fn ask(&self, order: ReplicaofOrder) -> Result<(), String> {
         let (answer, answered) = oneshot::channel();
-        let request = ReplicaofRequest { server, answer };
+        let request = ReplicaofRequest { order, answer };
         let sent = self.requests.get().map(|requests| requests.send(request));
         match sent {
             Some(Ok(())) => answered

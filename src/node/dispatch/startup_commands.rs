@@ -160,6 +160,8 @@ impl EarlyCommands {
         let mut reply = Reply::new(out, session.proto);
         let command = match registry().resolve(&args) {
             Ok(command) if !command.command.flags.has(Flags::INTERNAL) => command,
+            // An import would take "unknown command" for an earlier release.
+            Ok(command) if command.command.flags.has(Flags::RESTORES) => command,
             Ok(_) => return refuse(session, reply, &registry().unknown(&args)),
             Err(text) => return refuse(session, reply, &text),
         };

@@ -28,7 +28,16 @@ impl NodeHost {
             return true;
         }
         session.is_changed = true;
+        session.refuses_writes = self.is_importing() && !session.is_importer;
+        if session.refuses_writes && session.queue.as_ref().is_some_and(|queue| queue.writes) {
+            session.spoil_queue();
+        }
         apply_permissions(session, &self.users())
+    }
+
+    /// Whether a live import keeps other clients from writing.
+    pub(crate) fn is_importing(&self) -> bool {
+        self.users.is_importing(self.shared.user_sources())
     }
 
     /// Whether `user` is allowed all subscriptions of `client`.

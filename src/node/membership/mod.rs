@@ -7,6 +7,7 @@ pub mod exclusion_requests;
 pub mod group_numbers;
 pub mod impairment;
 pub(crate) mod leadership;
+pub mod live_import;
 pub mod own_address;
 pub mod script_generation;
 pub mod sentinel;

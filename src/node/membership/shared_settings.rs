@@ -18,10 +18,13 @@ pub fn not_yet(topology: &Topology) -> Option<&'static str> {
     )
 }
 
-/// The command that stores a shared setting, a node attribute or the time of a delayed flush; `None` for anything else.
+/// The command that stores a shared setting, a node attribute, the mode of a live import or the time of a delayed flush; `None` for anything else.
 pub fn keep(named: &Named) -> Option<MetaCommand> {
     let (name, value) = named;
-    let name = match is_attribute(named) || super::delayed_flush::is_item(named) {
+    let name = match is_attribute(named)
+        || super::live_import::is_item(named)
+        || super::delayed_flush::is_item(named)
+    {
         true => name,
         false => find(name).filter(|row| row.is_shared())?.name,
     };

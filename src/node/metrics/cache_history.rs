@@ -102,6 +102,7 @@ impl CacheHistory {
             databases,
             history: intervals.filter_map(|it| it.figures(database)).collect(),
             missing: Vec::new(),
+            evicted_keys: Default::default(),
         }
     }
 }

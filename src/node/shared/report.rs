@@ -51,7 +51,11 @@ impl Shared {
     /// This node's cache figures; see [`CacheHistory::view`](crate::metrics::cache_history::CacheHistory::view).
     pub fn cache_view(&self, database: Option<u16>, since: Option<u64>) -> CacheView {
         let history = self.cache_history.locked();
-        history.view(&self.cache_reading(), database, since)
+        let evicted = self.stats.totals().evicted_keys;
+        CacheView {
+            evicted_keys: [(self.identity.run_id.clone(), evicted)].into(),
+            ..history.view(&self.cache_reading(), database, since)
+        }
     }
 
     fn cache_reading(&self) -> CacheReading {

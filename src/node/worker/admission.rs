@@ -5,9 +5,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use ringfort_commands::by_http::http_refusal;
 use ringfort_commands::framework::gate;
 use ringfort_commands::{
-    registry, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
+    registry, Pending, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
 };
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{follower_reads, Worker};
 use crate::auth::users::may_call;
@@ -97,6 +97,15 @@ impl UncheckedCall<'_> {
                     self.reject(cx, error, command);
                     return Break(());
                 }
+            }
+            (SessionCheck::Writes, Some(command)) => {
+                let is_alone = session.queue.is_none() && !session.is_cluster;
+                if command.full_name == "flushall" && is_alone {
+                    session.pending = Some(Pending::AbandonImport(OwnedArgs::copy_of(args)));
+                    session.wants_pending = self.wanted;
+                    return Break(());
+                }
+                refusal = gate::import_refusal(command, args);
             }
             (SessionCheck::Queue, Some(command)) => {
                 session.last_command = command.id;

@@ -280,7 +280,10 @@ impl Worker {
     }
 
     fn log_limits(&mut self, is_due: fn(&GroupReplica, &Limits) -> bool) {
-        let limits = limits(&self.cx.live);
+        let limits = Limits {
+            defers_expiry: self.host.is_importing().into(),
+            ..limits(&self.cx.live)
+        };
         let mut changed = Vec::new();
         for group in &self.cx.groups {
             let limits = limits.known_under(group.semantics());
@@ -373,5 +376,6 @@ pub fn limits(live: &Live) -> Limits {
         stream_node_max_entries: live.stream_node_max_entries,
         stream_idmp_duration_seconds: live.stream_idmp_duration_seconds,
         stream_idmp_maxsize: live.stream_idmp_maxsize,
+        defers_expiry: 0,
     }
 }

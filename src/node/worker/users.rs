@@ -3,11 +3,15 @@
 use ringfort_commands::Host;
 
 use super::Worker;
+use crate::forward::unblock::UnblockReason;
 
 /// Closes connections whose user is gone or has lost a channel, and re-checks blocked commands.
 #[cold]
 pub(super) fn recheck_connections(worker: &mut Worker) {
     let users = worker.host.users();
+    // A live import may have begun or ended.
+    let is_importing = worker.host.is_importing();
+    worker.take_up_limits();
     for client in worker.cx.shared.clients.all() {
         let Some(conn) = client.conn().filter(|_| client.worker == worker.cx.number) else {
             continue;
@@ -21,6 +25,10 @@ pub(super) fn recheck_connections(worker: &mut Worker) {
         }
         match (is_composing, may_stay) {
             (true, _) => {}
+            // It would take the elements that the import brings.
+            (false, true) if is_importing => {
+                crate::blocking::unblock_client(worker, conn, UnblockReason::Leaving)
+            }
             (false, true) => crate::blocking::recheck_permissions(worker, conn),
             (false, false) => {
                 crate::blocking::on_disconnect(worker, conn);

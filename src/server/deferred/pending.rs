@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use ringfort_control_plane::metadata::{functions, scripts, settings, users};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::auth::audit::{self, Actor};
-use ringfort_node::{on_all_workers, Local};
+use ringfort_node::changefeed::replicaof::ReplicaofOrder;
+use ringfort_node::{on_all_workers, Local, NodeHandle};
 use ringfort_node::{registry, Client, ConnKey, Pending, SlotCounts, SlotQuery, SlotWalk};
 use ringfort_protocol::OwnedArgs;
 
@@ -65,13 +67,15 @@ pub async fn run_deferred(
             reply
         }
         Pending::Follow { server, args } => {
-            let reply = match local.shared.replicaof.ask(server).await {
-                Ok(()) => b"+OK\r\n".to_vec(),
-                Err(error) => format!("-{error}\r\n").into_bytes(),
-            };
-            audit_command(client, &args, &reply);
-            reply
+            let follow = |(host, port)| ReplicaofOrder::Follow(host, port);
+            let order = server.map_or(ReplicaofOrder::End, follow);
+            order_import(local, client, order, &args).await
         }
+        Pending::AbandonImport(args) => {
+            order_import(local, client, ReplicaofOrder::Flush, &args).await
+        }
+        Pending::Evicted => Box::pin(evicted(local)).await,
+        Pending::Importing(is_on) => settings::set_importing(&local.shared, is_on).await,
         Pending::SharedSettings { shared, args } => {
             let reply = settings::change(local, shared, args.clone()).await;
             audit_command(client, &args, &reply);
@@ -120,6 +124,31 @@ pub async fn run_deferred(
             std::future::pending().await
         }
     }
+}
+
+async fn evicted(local: &Local) -> Vec<u8> {
+    let (database, since) = (None, None);
+    let request = OperatorRequest::Cache { database, since };
+    let OperatorAnswer::Cache(view) = local.shared.operate(request).await else {
+        return b"-TRYAGAIN the figures of the nodes are not available\r\n".to_vec();
+    };
+    let lines = (view.evicted_keys.iter()).map(|(node, count)| format!("{node}:{count}"));
+    let text = Vec::from_iter(lines).join("\n");
+    format!("${}\r\n{text}\r\n", text.len()).into_bytes()
+}
+
+async fn order_import(
+    local: &Local,
+    client: &Client,
+    order: ReplicaofOrder,
+    args: &OwnedArgs,
+) -> Vec<u8> {
+    let reply = match local.shared.replicaof.ask(order).await {
+        Ok(()) => b"+OK\r\n".to_vec(),
+        Err(error) => format!("-{error}\r\n").into_bytes(),
+    };
+    audit_command(client, args, &reply);
+    reply
 }
 
 fn audit_command(client: &Client, args: &OwnedArgs, reply: &[u8]) {

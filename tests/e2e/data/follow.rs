@@ -298,3 +298,24 @@ fn acl_users_are_named_or_copied() {
     assert_eq!(ask(&mut client, "SET b 1"), "+OK");
     assert!(ask(&mut client, "SET a 1").starts_with("-NOPERM"));
 }
+
+/// The import overwrote the writes of other clients, also when it was resumed.
+#[test]
+fn the_cluster_is_read_only_until_an_interrupted_import_is_flushed() {
+    let (old, node) = (PlayedRedis::start(), NodeProcess::start(&[]));
+    let mut client = node.connect();
+    let mut follower = follow(&old, &node, &[]);
+    until(&mut client, "GET a", "1");
+    assert!(ask(&mut client, "FLUSHALL").starts_with("-READONLY"));
+    follower.kill().expect("it ran");
+    follower.wait().expect("it ends");
+    assert!(ask(&mut client, "SET a 2").starts_with("-READONLY"));
+    assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
+    assert_eq!(ask(&mut client, "SET own 1"), "+OK");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":1");
+    // A cluster with keys of its own keeps serving them.
+    let follower = follow(&old, &node, &["--replace"]);
+    until(&mut client, "GET a", "1");
+    assert_eq!(ask(&mut client, "INCR own"), ":2");
+    cut_over(&node, follower);
+}

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::support::cluster::{until, TestCluster};
 use crate::support::connection::TestConnection;
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
@@ -273,10 +274,17 @@ fn an_import_whose_keys_are_evicted_fails() {
     let value = "x".repeat(64 << 10);
     let sets = (0..200).flat_map(|key| command_bytes(&["SET", &key.to_string(), &value]));
     let path = write(dir.path(), "appendonly.aof", &sets.collect::<Vec<u8>>());
-    let node = NodeProcess::start(&["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru"]);
-    node.connect();
-    let (code, text) = outcome(&import(&path, node.port, &[]));
-    assert!(code == 1 && text.contains("evicted by this node"), "{text}");
+    // Only the leader counts evictions, and imports through the others succeeded.
+    let flags = [
+        ("--maxmemory", "8mb"),
+        ("--maxmemory-policy", "allkeys-lru"),
+    ];
+    let cluster = TestCluster::start_with(&flags);
+    for (at, member) in cluster.members.iter().enumerate() {
+        until("it is empty", || cluster.ask(at, &["FLUSHALL"]) == "+OK");
+        let (code, text) = outcome(&import(&path, member.port, &[]));
+        assert!(code == 1 && text.contains("evicted meanwhile"), "{text}");
+    }
 }
 
 /// It served the rest, and never read the file again.

@@ -3,6 +3,7 @@
 use std::io::{BufRead, Read, Write};
 use std::process::Command;
 
+use crate::support::cluster::TestCluster;
 use crate::support::connection::TestConnection;
 use crate::support::dialog::{ask, until};
 use crate::support::old_server::{PlayedRedis, ID};
@@ -140,4 +141,96 @@ fn replicaof_no_one_fails_while_data_is_missing() {
         "{refused}"
     );
     assert!(info(&mut client).contains("role:slave"));
+}
+
+/// Writes were acknowledged and then overwritten, a waiting worker took the source's jobs, and TTLs were a thousand years too long.
+#[test]
+fn every_node_is_read_only_and_shows_the_ttls_of_the_source() {
+    let (old, cluster) = (PlayedRedis::start(), TestCluster::start());
+    let connect = |at: usize| {
+        cluster.members[at]
+            .node
+            .as_ref()
+            .expect("it runs")
+            .connect()
+    };
+    let [mut first, mut other, mut worker, mut queuing] = [0, 1, 2, 2].map(connect);
+    worker
+        .0
+        .get_mut()
+        .write_all(b"BLPOP jobs 0\r\n")
+        .expect("it listens");
+    assert_eq!(ask(&mut queuing, "MULTI"), "+OK");
+    assert_eq!(ask(&mut queuing, "SET a 7"), "+QUEUED");
+    assert_eq!(
+        ask(&mut first, &format!("REPLICAOF 127.0.0.1 {}", old.port)),
+        "+OK"
+    );
+    assert!(ask(&mut other, "SET early 1").starts_with("-READONLY"));
+    assert!(ask(&mut queuing, "EXEC").starts_with("-EXECABORT"));
+    until(&mut other, "GET a", "1");
+    let fields = ["HSET hash f v", "HPEXPIREAT hash 4102444800000 FIELDS 1 f"];
+    old.write(
+        &[
+            &["SELECT 0", "RPUSH jobs 1"],
+            &fields[..],
+            &["SETEX session 600 ann"],
+        ]
+        .concat(),
+    );
+    until(&mut other, "EXISTS jobs hash session", ":3");
+    let mut line = String::new();
+    worker.0.read_line(&mut line).expect("a reply");
+    assert!(line.starts_with("-UNBLOCKED"), "{line}");
+
+    let script = |call: &str| format!("EVAL \"return redis.call({call})\" 0");
+    for write in [
+        "SET a 2",
+        "DEL a",
+        "BLPOP jobs 0",
+        "FLUSHDB",
+        "FLUSHALL",
+        "FUNCTION FLUSH",
+        &script("'INCR', 'a'"),
+    ] {
+        let refused = ask(&mut other, write);
+        assert!(refused.starts_with("-READONLY"), "{write}: {refused}");
+    }
+    assert_eq!(
+        ask(&mut other, &script("'GET', 'a'").replace("EVAL", "EVAL_RO")),
+        "1"
+    );
+    assert_eq!(ask(&mut other, "FT.CREATE index SCHEMA f TEXT"), "+OK");
+    assert!(ask(&mut other, "FT.DROPINDEX index DD").starts_with("-READONLY"));
+    assert_eq!(ask(&mut other, "RESET"), "+RESET");
+    assert!(ask(&mut other, "SET a 2").starts_with("-READONLY"));
+    let field = "EVAL_RO \"return redis.call('HPEXPIRETIME', 'hash', 'FIELDS', 1, 'f')[1]\" 0";
+    let assert_ttls = |client: &mut TestConnection| {
+        let ttl: u64 = ask(client, "TTL session")[1..].parse().expect("a number");
+        assert!((400..=600).contains(&ttl), "{ttl}");
+        assert_eq!(ask(client, field), ":4102444800000");
+    };
+    assert_ttls(&mut other);
+
+    assert_eq!(ask(&mut other, "REPLICAOF NO ONE"), "+OK");
+    assert_eq!(ask(&mut worker, "INCR a"), ":2");
+    assert_eq!(ask(&mut worker, "LLEN jobs"), ":1");
+    assert!(ask(&mut other, "RF.PEXPIRETIME session").len() <= ":4102444800000".len());
+    assert_ttls(&mut other);
+}
+
+/// A node with keys ignored the setting, and served them as a master.
+#[test]
+fn the_setting_makes_a_node_read_only_from_its_first_client_or_stops_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (port, source) = (free_port(), |port: u16| format!("127.0.0.1 {port}"));
+    let node = NodeProcess::start_in(dir.path(), port, &["--replicaof", &source(free_port())]);
+    let mut client = node.connect();
+    assert!(ask(&mut client, "SET own 1").starts_with("-READONLY"));
+    assert_eq!(ask(&mut client, "REPLICAOF NO ONE"), "+OK");
+    assert_eq!(ask(&mut client, "SET own 1"), "+OK");
+    drop(node);
+    let mut node = NodeProcess::start_in(dir.path(), port, &["--replicaof", &source(free_port())]);
+    assert_eq!(node.process.wait().expect("it ends").code(), Some(1));
+    assert!(node.log().contains("is not empty"), "{}", node.log());
 }
