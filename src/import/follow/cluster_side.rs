@@ -262,7 +262,9 @@ impl ClusterSide {
                 break;
             }
         }
-        for at in (0..self.whole()).rev() {
+        // In ascending order: a transaction that is still in flight watches only its lowest shard, so that must be fenced before
+        // the positions of its other shards are read.
+        for at in 0..self.whole() {
             loop {
                 let found = self.watch_position(at)?;
                 if self.take_key(at, found) {
@@ -726,4 +728,66 @@ enum LinkTrouble {
     Connect(String),
     #[error(transparent)]
     Link(#[from] LinkError),
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::io::{self, Read, Write};
+
+    use super::*;
+    use crate::commands::CommandReader;
+    use crate::source::ByteSource;
+
+    /// A cluster in which a transaction of the previous import advances all shards, at the last moment before its watched key is taken.
+    struct LateCommit {
+        watched: Vec<u8>,
+        offset: u64,
+        answers: VecDeque<u8>,
+    }
+
+    impl Write for LateCommit {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let mut commands = CommandReader::new(ByteSource::new(bytes));
+            while commands.advance().map_err(io::Error::other)? {
+                if commands.arguments().nth(1) == Some(&self.watched) {
+                    self.offset = 20;
+                }
+                let answer = match commands.arguments().next() {
+                    Some(b"GET") => format!("$13\r\nid {} 0 1 1 0\r\n", self.offset),
+                    Some(b"EXEC") => "*1\r\n+OK\r\n".into(),
+                    _ => "+OK\r\n".into(),
+                };
+                self.answers.extend(answer.bytes());
+            }
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Read for LateCommit {
+        fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+            self.answers.read(into)
+        }
+    }
+
+    /// The higher shards were read before the transaction was fenced, and their commands were applied twice.
+    #[test]
+    fn a_resumed_import_sees_all_of_a_transaction_that_was_in_flight() {
+        let map = ShardMap::new(4).unwrap();
+        let watched = position_keys(0, map.clone()).remove(0).into_bytes();
+        let connect: ConnectTo = Arc::new(move || {
+            Ok(Box::new(LateCommit {
+                watched: watched.clone(),
+                offset: 10,
+                answers: VecDeque::new(),
+            }))
+        });
+        let mut side = ClusterSide::new(connect, Arc::default(), map, (0, 2));
+        side.take_over().unwrap();
+        assert!((0..4).all(|shard| side.has(shard, 20)));
+    }
 }
