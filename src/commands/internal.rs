@@ -271,7 +271,7 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-const NOT_UNWRAPPED: CommandError = CommandError::Syntax;
+pub(crate) const NOT_UNWRAPPED: CommandError = CommandError::Syntax;
 
 /// The command that sets a key to a value computed elsewhere.
 pub const PUT: &str = "RF.PUT";

@@ -7,6 +7,7 @@ mod asked;
 mod binary;
 mod change;
 mod counters;
+mod discovery;
 mod listing;
 mod read;
 mod stats;
@@ -20,7 +21,8 @@ use crate::framework::spec::{
 pub use answered::ItemAnswers;
 pub use asked::{ask, Asked};
 pub use counters::ItemCounters;
-pub use stats::{ItemNode, ItemServers};
+pub use discovery::{ItemServer, ItemServers};
+pub use stats::ItemNode;
 
 /// The first semantics version that can store an item's metadata.
 const SEMANTICS: u16 = 3;
@@ -102,6 +104,17 @@ pub static COMMANDS: &[Command] = &[
         stands_for: Some("STRLEN"),
         run: Run::Read(listing::describe),
         ..READ
+    },
+    Command {
+        name: "RF.SERVERS",
+        summary: "Lists the nodes that serve memcached clients.",
+        arity: Arity::Exact(1),
+        keys: &[],
+        acl: Acl::CONNECTION,
+        // Any user may call it. A client that has not logged in is stopped before its request is translated.
+        flags: Flags::INTERNAL.and(Flags::NO_AUTH),
+        run: Run::Session(discovery::servers),
+        ..BASE
     },
     Command {
         name: "RF.FLUSHAT",

@@ -67,6 +67,9 @@ impl Capability {
     pub const BATCHED_READS: Self = Self::since(10);
     /// A leader remembers the timeout of a blocking command until it takes effect.
     pub const TIMEOUT_IF_EMPTY: Self = Self::since(11);
+    /// RF.XAFTER and RF.HASGROUP.
+    pub const CHECKED_STREAM_READS: Self =
+        Self::since(ringfort_commands::streams::CHECKED_READS_SINCE);
 
     // Transactions.
 
@@ -137,10 +140,10 @@ impl Capability {
     pub const SLOT_LISTS: Self = Self::since(ringfort_commands::cluster::SlotList::SEMANTICS);
     /// The topology has the nodes' memcached ports.
     pub const MEMCACHED_PORTS: Self = Self::since(11);
+    /// The topology says which nodes with such a port are down.
+    pub const MEMCACHED_LIVENESS: Self = Self::since(12);
     /// A follower on another node answers its part of a search.
     pub const REPLICA_SEARCH: Self = Self::since(10);
-    /// A cursor of a search remembers which keys matched when it was opened.
-    pub const CURSOR_MEMBERS: Self = Self::since(ringfort_search::format::MEMBERS_SINCE);
 
     // The control plane.
 

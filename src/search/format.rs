@@ -11,9 +11,6 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 pub use ringfort_commands::search::EXTENDED_SINCE;
 
-/// The first semantics version whose nodes know [`Pass::Members`](crate::Pass::Members).
-pub const MEMBERS_SINCE: u16 = 11;
-
 const MARKER: u8 = 255;
 /// Raise it for any change to the layout of a body, other than a new last variant or an [`Appended`] field, and write the new one only from a new semantics version on.
 const VERSION: u8 = 1;

@@ -40,7 +40,7 @@ pub enum Pass {
     Batch(usize, Option<Box<[u8]>>),
     /// The fields of these documents, if they still match.
     Fields(Vec<Vec<u8>>),
-    /// An id for each row of an aggregation without a barrier. Requires [`MEMBERS_SINCE`](crate::format::MEMBERS_SINCE).
+    /// An id for each row of an aggregation without a barrier.
     Members,
 }
 

@@ -278,6 +278,8 @@ pub enum Pending {
     FlushWithIndexes(u16, OwnedArgs),
     /// memcached's `flush_all`: orders a flush at this Unix time in milliseconds. 0 cancels that order.
     FlushAt(u64),
+    /// memcached's `config get cluster`: resolves the names of the nodes.
+    ItemServers { is_tls: bool },
     /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
     Scripts(crate::scripting::ScriptTask),
 }

@@ -137,7 +137,8 @@ impl ItemAnswers {
 
     /// The bytes held for outstanding replies.
     pub fn held_bytes(&self) -> usize {
-        self.texts.len() + self.expected.len() * std::mem::size_of::<Expected>()
+        let listed = self.listing.as_ref().map_or(0, |it| it.held_bytes());
+        self.texts.len() + self.expected.len() * std::mem::size_of::<Expected>() + listed
     }
 
     /// Appends the responses for `replies`, which must be complete. Returns false if they are unexpected, after which
@@ -185,8 +186,8 @@ impl ItemAnswers {
                     }
                     self.has_failed &= !is_last;
                 }
-                (ItemAnswer::Stats(group), Frame::Bulk(info)) => {
-                    write_stats(group, info, node, out)
+                (ItemAnswer::Stats(group), Frame::Bulk(_) | Frame::Int(_)) => {
+                    write_stats(group, reply, node, out)
                 }
                 (ItemAnswer::ListedPage, reply) => {
                     let is_over = |it: &mut Box<Listing>| it.take_page(reply, &mut replies, out);
@@ -195,7 +196,11 @@ impl ItemAnswers {
                 (ItemAnswer::ListedItem, reply) => {
                     (self.listing.iter_mut()).for_each(|it| it.take_item(text, reply, out));
                 }
-                (ItemAnswer::Servers, _) => line(out, (node.servers)().config().as_bytes()),
+                (ItemAnswer::Servers, Frame::Bulk(config)) => {
+                    line(out, format!("CONFIG cluster 0 {}", config.len()).as_bytes());
+                    line(out, config);
+                    line(out, b"END");
+                }
                 (ItemAnswer::Meta(kind), reply) => {
                     self.won.extend(write_meta(kind, text, &reply, out));
                 }
@@ -273,8 +278,8 @@ fn write_items<'a>(
     Some(replies)
 }
 
-fn write_stats(group: StatsGroup, info: &[u8], node: &ItemNode, out: &mut Vec<u8>) {
-    stats::report(group, info, node, &mut |name, value| {
+fn write_stats(group: StatsGroup, reply: Frame, node: &ItemNode, out: &mut Vec<u8>) {
+    stats::report(group, reply, node, &mut |name, value| {
         line(out, format!("STAT {name} {value}").as_bytes());
     });
     match group {

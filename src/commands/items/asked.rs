@@ -9,7 +9,7 @@ use ringfort_protocol::memcached::{
 use super::answered::{ItemAnswer, ItemAnswers, Origin};
 use super::counters::Operation;
 use super::listing::Listing;
-use super::{EXTEND_SEMANTICS, LISTING_SEMANTICS};
+use super::{stats, EXTEND_SEMANTICS, LISTING_SEMANTICS};
 
 /// The maximum bytes of calls per batch, unless a single request needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
@@ -191,11 +191,11 @@ impl Calls<'_> {
                 Listing::ask_for_page(b"0", self);
             }
             ItemRequest::Discover => {
-                self.call(&[b"PING"]);
+                self.call(&[b"RF.SERVERS"]);
                 self.expect(ItemAnswer::Servers, b"", false);
             }
             ItemRequest::Stats(group) => {
-                self.call(&[b"INFO"]);
+                self.call(&[stats::command_for(group)]);
                 self.expect(ItemAnswer::Stats(group), b"", false);
             }
             ItemRequest::Login { user, password } => {

@@ -25,12 +25,15 @@ pub(super) fn write(
             return write_item(header, if with_key { text } else { b"" }, reply, out);
         }
         (_, BinaryCommand::Touch, _) => return write_item(header, b"", reply, out),
-        (ItemAnswer::Stats(group), _, Frame::Bulk(info)) => {
+        (ItemAnswer::Servers, _, Frame::Bulk(config)) => {
+            return header.respond(BinaryStatus::Success, 0, [&[0; 4], b"", config], out);
+        }
+        (ItemAnswer::Stats(group), _, Frame::Bulk(_) | Frame::Int(_)) => {
             let mut stat = |name: &str, value: &str| {
                 let body = [b"", name.as_bytes(), value.as_bytes()];
                 header.respond(BinaryStatus::Success, 0, body, out);
             };
-            stats::report(group, info, node, &mut stat);
+            stats::report(group, reply, node, &mut stat);
             (BinaryStatus::Success, 0, &b""[..])
         }
         (ItemAnswer::Count, _, Frame::Bulk(_)) if is_quiet => return,

@@ -1,12 +1,13 @@
 //! `lru_crawler metadump` and `stats cachedump`: list the strings of database 0, one page of SCAN at a time. The next
 //! page is requested only after the previous one has been sent, so a client that does not read stalls only its own listing.
 
+use std::collections::HashSet;
 use std::io::Write;
 
 use ringfort_protocol::memcached::{ListingForm, ITEM_CLASS, ITEM_KEY_BYTES_MAX};
 use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::Reply;
-use ringfort_store::Keyspace;
+use ringfort_store::{hash_key, Keyspace};
 
 use super::answered::{write_error, ItemAnswer};
 use super::asked::Calls;
@@ -20,6 +21,8 @@ pub(super) struct Listing {
     form: ListingForm,
     /// The number of items that may still be listed.
     left: u64,
+    /// The hashes of the listed keys, if their number is limited. A key that SCAN repeats would take the place of another.
+    listed: Option<HashSet<u64>>,
     has_failed: bool,
     /// The keys of a page that has arrived, and the cursor of the next page.
     page: Option<(Vec<Vec<u8>>, Vec<u8>)>,
@@ -34,9 +37,14 @@ impl Listing {
         Self {
             form,
             left,
+            listed: (left < u64::MAX).then(HashSet::new),
             has_failed: false,
             page: None,
         }
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        (self.listed.as_ref()).map_or(0, |it| it.capacity() * size_of::<u64>())
     }
 
     /// Whether [`Listing::ask`] has calls to make.
@@ -102,6 +110,9 @@ impl Listing {
             return;
         };
         let [expires, used, cas, was_fetched, bytes] = numbers.map(i64::from_le_bytes);
+        if (self.listed.as_mut()).is_some_and(|it| !it.insert(hash_key((0, 0), key))) {
+            return;
+        }
         self.left -= 1;
         if self.form != ListingForm::Metadump {
             let sizes = format!(" [{bytes} b; {} s]\r\n", expires.max(0));
@@ -156,4 +167,21 @@ pub(super) fn describe(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> C
     ];
     reply.bulk(numbers.map(u64::to_le_bytes).as_flattened());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_key_does_not_count_against_the_limit() {
+        let (mut listing, mut out) = (
+            Listing::new(ListingForm::Cachedump { limit: 2 }),
+            Vec::new(),
+        );
+        for key in [b"a", b"a", b"b", b"c"] {
+            listing.take_item(key, Frame::Bulk(&[0; 40]), &mut out);
+        }
+        assert_eq!(out, b"ITEM a [0 b; 0 s]\r\nITEM b [0 b; 0 s]\r\n");
+    }
 }

@@ -1,6 +1,7 @@
 //! The fields of memcached's `stats`, from INFO, the settings and the port's own counters.
 
 use ringfort_protocol::memcached::{StatsGroup, ITEM_CLASS, MEMCACHED_VERSION};
+use ringfort_protocol::replies::Frame;
 use ringfort_settings::{MaxmemoryPolicy, Settings};
 
 use super::counters::ItemCounters;
@@ -12,24 +13,6 @@ pub struct ItemNode<'a> {
     pub counters: &'a [ItemCounters],
     /// The worker of the connection.
     pub worker: usize,
-    pub servers: &'a dyn Fn() -> ItemServers,
-}
-
-/// The nodes that a discovery client may use.
-pub struct ItemServers {
-    /// It grows with every change of the list.
-    pub version: u64,
-    pub addresses: Vec<(String, u16)>,
-}
-
-impl ItemServers {
-    /// The response to `config get cluster`. Clients connect to either the name or the address, so both are the announced host.
-    pub(super) fn config(&self) -> String {
-        let nodes = self.addresses.iter();
-        let nodes = Vec::from_iter(nodes.map(|(host, port)| format!("{host}|{host}|{port}")));
-        let config = format!("{}\n{}\n", self.version, nodes.join(" "));
-        format!("CONFIG cluster 0 {}\r\n{config}\r\nEND", config.len())
-    }
 }
 
 /// Fields of `stats`, and the fields of INFO that they repeat.
@@ -53,9 +36,20 @@ const FROM_INFO: &[(&str, &str)] = &[
 
 type Emit<'a> = &'a mut dyn FnMut(&str, &str);
 
-/// Emits the name and value of each field, or resets the counters. `info` is the reply to INFO.
-pub(super) fn report(group: StatsGroup, info: &[u8], node: &ItemNode, emit: Emit) {
-    let info = String::from_utf8_lossy(info);
+/// The command whose reply [`report`] needs. Tools list as many keys as `stats items` counts, so that number must be exact.
+pub(super) fn command_for(group: StatsGroup) -> &'static [u8] {
+    match group {
+        StatsGroup::Items => b"DBSIZE",
+        _ => b"INFO",
+    }
+}
+
+/// Emits the name and value of each field, or resets the counters. `reply` is that of [`command_for`].
+pub(super) fn report(group: StatsGroup, reply: Frame, node: &ItemNode, emit: Emit) {
+    let info = match reply {
+        Frame::Bulk(info) => String::from_utf8_lossy(info),
+        _ => Default::default(),
+    };
     match group {
         StatsGroup::General => general(&info, node, emit),
         StatsGroup::Settings => settings(node.settings, emit),
@@ -65,8 +59,8 @@ pub(super) fn report(group: StatsGroup, info: &[u8], node: &ItemNode, emit: Emit
         }
         StatsGroup::Sizes => emit("sizes_status", "disabled"),
         StatsGroup::Items => {
-            if let Some(count) = item_count(&info) {
-                emit(&format!("items:{ITEM_CLASS}:number"), count);
+            if let Frame::Int(count @ 1..) = reply {
+                emit(&format!("items:{ITEM_CLASS}:number"), &count.to_string());
             }
         }
         StatsGroup::Connections => {}

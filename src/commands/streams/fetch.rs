@@ -265,7 +265,7 @@ impl Wanted {
     }
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
         String::from_utf8_lossy(key),

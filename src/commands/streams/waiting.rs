@@ -4,12 +4,20 @@ use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamId, Timestamp};
 
 use super::entries_table::streams;
-use super::fetch::{claimable, has_behind, StreamsRequest};
+use super::fetch::{claimable, has_behind, no_group, StreamsRequest};
 use super::ids::{self, write_id};
 use super::BASE;
 use crate::blocking::{BlockingType, BlockingWait, TimeoutAt};
 use crate::framework::spec::{Arity, Command, Flags, KeyFlags, KeySpec, Merge, Run, Spread};
+use crate::internal::NOT_UNWRAPPED;
 use crate::{Call, CommandResult};
+
+/// The first semantics version with [`READ_AFTER`] and [`HAS_GROUP`].
+pub const CHECKED_READS_SINCE: u16 = 12;
+/// `RF.XAFTER index key XREAD ...`: what RF.AFTER is for MGET.
+pub const READ_AFTER: &str = "RF.XAFTER";
+/// `RF.HASGROUP key group`
+const HAS_GROUP: &str = "RF.HASGROUP";
 
 /// Blocks on its streams if BLOCK is given.
 pub(super) const WAITS: BlockingWait = BlockingWait {
@@ -28,6 +36,28 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::READONLY.and(Flags::INTERNAL),
         waits: Some(WAITS),
         run: Run::Read(has_any),
+        ..BASE
+    },
+    Command {
+        name: READ_AFTER,
+        complexity: "O(N), N: entries returned",
+        summary: "Runs XREAD on one stream, unless a transaction has written it after a log index.",
+        arity: Arity::AtLeast(7),
+        keys: &[KeySpec::one(2, KeyFlags::RO_ACCESS)],
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: CHECKED_READS_SINCE,
+        run: Run::Read(|_, _, _| Err(NOT_UNWRAPPED)),
+        ..BASE
+    },
+    Command {
+        name: HAS_GROUP,
+        complexity: "O(1)",
+        summary: "Fails as XREADGROUP would if a stream lacks a consumer group.",
+        arity: Arity::Exact(3),
+        keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: CHECKED_READS_SINCE,
+        run: Run::Read(has_group),
         ..BASE
     },
     Command {
@@ -118,6 +148,13 @@ pub fn split_by_stream(args: &Args) -> (Vec<OwnedArgs>, Option<usize>) {
         OwnedArgs::new(head.chain([&b"STREAMS"[..], key, id]))
     });
     (parts.collect(), words.total_max)
+}
+
+/// One call for each stream of an XREADGROUP, which fails if that stream would make it fail. Empty for XREAD.
+pub fn group_checks(args: &Args) -> Vec<OwnedArgs> {
+    let words = Words::of(args);
+    let check = |key: &&[u8]| Some(OwnedArgs::new([HAS_GROUP.as_bytes(), key, words.group?]));
+    words.keys.iter().filter_map(check).collect()
 }
 
 /// The internal command that blocks until one of these keys has new entries for the call.
@@ -245,6 +282,14 @@ fn has_any(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
         true => reply.int(1),
         false => reply.null_array(),
     }
+    Ok(())
+}
+
+fn has_group(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (key, group) = (call.arg(1), call.arg(2));
+    let stream = keyspace.peek_as::<Stream>(key, call.now)?;
+    (stream.and_then(|it| it.group(group))).ok_or_else(|| no_group(key, group))?;
+    reply.ok();
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 use ringfort_commands::acl::password::is_hash;
-use ringfort_commands::items::ItemServers;
+use ringfort_commands::items::{ItemServer, ItemServers};
 use ringfort_settings::{Named, SentinelPorts, Startup};
 
 /// The value of [`NodeAttribute::Password`] on a node without a password; otherwise it is a hash.
@@ -36,6 +36,9 @@ pub enum NodeAttribute {
     TlsMemcachedPort,
     /// The nodes that were missing from a slot map that it has sent to a client. Requires `Capability::STANDBYS`.
     Standbys,
+    /// 1 while a node with a memcached port is down. The meta leader sets it, so that all nodes list the same servers under
+    /// one version. Requires `Capability::MEMCACHED_LIVENESS`.
+    MemcachedDown,
 }
 
 impl NodeAttribute {
@@ -43,7 +46,7 @@ impl NodeAttribute {
     pub const REPLICA_PORTS: [Self; 2] = [Self::ReplicaPort, Self::TlsReplicaPort];
     pub const MEMCACHED_PORTS: [Self; 2] = [Self::MemcachedPort, Self::TlsMemcachedPort];
 
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::TlsPort,
         Self::CertificateEnd,
         Self::PeerCertificateEnd,
@@ -54,6 +57,7 @@ impl NodeAttribute {
         Self::MemcachedPort,
         Self::TlsMemcachedPort,
         Self::Standbys,
+        Self::MemcachedDown,
     ];
 
     /// The settings key is this prefix and the node's ID.
@@ -68,6 +72,7 @@ impl NodeAttribute {
             Self::TlsReplicaPort => "ringfort.tls-cluster-replica-port.",
             Self::MemcachedPort => "ringfort.memcached-port.",
             Self::TlsMemcachedPort => "ringfort.tls-memcached-port.",
+            Self::MemcachedDown => "ringfort.memcached-down.",
             Self::Standbys => "ringfort.standbys.",
         }
     }
@@ -79,6 +84,7 @@ impl NodeAttribute {
             | Self::TlsReplicaPort
             | Self::MemcachedPort
             | Self::TlsMemcachedPort => value.parse::<u16>().is_ok(),
+            Self::MemcachedDown => ["0", "1"].contains(&value),
             Self::CertificateEnd | Self::PeerCertificateEnd => value.parse::<i64>().is_ok(),
             Self::SentinelPorts => SentinelPorts::from_text(value).is_some(),
             Self::Standbys => value
@@ -109,7 +115,7 @@ impl NodeAttribute {
     }
 }
 
-/// The nodes that serve memcached clients with or without TLS. The local node is listed even before it has published its port.
+/// The live nodes that serve memcached clients with or without TLS. The local node is listed even before it has published its port.
 pub fn memcached_servers(
     topology: &Topology,
     me: NodeId,
@@ -120,14 +126,34 @@ pub fn memcached_servers(
     let attribute = NodeAttribute::MEMCACHED_PORTS[usize::from(is_tls)];
     let port = |node| match node == me {
         true => own_port,
+        false if NodeAttribute::MemcachedDown.number_by(topology, node) > 0 => 0,
         false => attribute.number_by(topology, node) as u16,
     };
-    let nodes = topology.nodes.values();
-    let addresses = nodes.map(|node| (node.host.clone(), port(node.id)));
+    let servers = topology.nodes.values().map(|node| ItemServer {
+        host: node.host.clone(),
+        address: node.host.parse().ok(),
+        port: port(node.id),
+    });
     ItemServers {
         version: topology.epoch.0,
-        addresses: addresses.filter(|(_, port)| *port > 0).collect(),
+        servers: servers.filter(|it| it.port > 0).collect(),
     }
+}
+
+/// The [`NodeAttribute::MemcachedDown`] that are out of date. `is_down` is `None` for a node whose state is not known yet.
+pub fn memcached_liveness(
+    topology: &Topology,
+    is_down: impl Fn(NodeId) -> Option<bool>,
+) -> Vec<Named> {
+    let attribute = NodeAttribute::MemcachedDown;
+    let has_port =
+        |node| (NodeAttribute::MEMCACHED_PORTS.iter()).any(|it| it.number_by(topology, node) > 0);
+    let change = |&node: &NodeId| {
+        let value = i64::from(is_down(node)?);
+        (has_port(node) && attribute.number_by(topology, node) != value)
+            .then(|| attribute.named(node, value))
+    };
+    topology.nodes.keys().filter_map(change).collect()
 }
 
 fn parse_key(name: &str) -> Option<(NodeAttribute, NodeId)> {

@@ -88,10 +88,11 @@ type Answer = Option<Result<Vec<SocketAddr>, String>>;
 
 /// The lookups in progress. Each blocks a thread for as long as the name service takes, so all dials of an address share one.
 #[derive(Default)]
-pub(super) struct Lookups(Arc<Mutex<BTreeMap<String, watch::Receiver<Answer>>>>);
+pub struct Lookups(Arc<Mutex<BTreeMap<String, watch::Receiver<Answer>>>>);
 
 impl Lookups {
-    async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    /// `address` is `host:port`.
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         let mut pending = self.begin(address)?;
         let answer = pending.wait_for(Option::is_some).await.ok();
         let answer = answer.and_then(|it| it.clone());

@@ -109,6 +109,7 @@ pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use handshake::HandshakeError;
 pub use health::{fetch_health, kill_scripts, probe, ProbeError, ReportSource};
 pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
+pub use locate::Lookups;
 pub use rotation::follow_credentials;
 pub use security::{PeerSecurity, Secret};
 pub use serve::{ControlHandler, PeerServer, SnapshotHandler};
@@ -118,7 +119,6 @@ pub use transfer::{
 };
 
 use address_book::AddressBook;
-use locate::Lookups;
 use pool::Pool;
 use routes::Routes;
 

@@ -76,6 +76,8 @@ pub struct NodeState {
     // Clients.
     pub clients: Arc<Clients>,
     pub pause: ClientPause,
+    /// For the names of nodes that memcached clients ask for.
+    pub lookups: crate::peer::Lookups,
     pub users: NodeUsers,
     /// Unset if no client port uses TLS.
     pub certificates: OnceLock<Arc<ClientCertificates>>,
@@ -137,6 +139,7 @@ impl NodeState {
             inboxes: (0..workers).map(|_| Inbox::default()).collect(),
             clients: Arc::new(Clients::new(settings.startup(), &identity.run_id)),
             pause: ClientPause::default(),
+            lookups: Default::default(),
             users: NodeUsers::default(),
             certificates: OnceLock::new(),
             hot_keys: Arc::default(),

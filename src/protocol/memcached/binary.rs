@@ -34,12 +34,18 @@ pub struct BinaryHeader {
 /// An opcode, without the distinction between normal and quiet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BinaryCommand {
-    Get { with_key: bool },
-    GetAndTouch { with_key: bool },
+    Get {
+        with_key: bool,
+    },
+    GetAndTouch {
+        with_key: bool,
+    },
     Touch,
     Store(StoreMode),
     Delete,
-    Count { is_up: bool },
+    Count {
+        is_up: bool,
+    },
     Flush,
     Stat,
     Noop,
@@ -47,6 +53,8 @@ pub enum BinaryCommand {
     Quit,
     SaslMechanisms,
     SaslAuth,
+    /// An extension of Amazon ElastiCache.
+    GetConfig,
     Unknown,
 }
 
@@ -121,6 +129,7 @@ impl BinaryHeader {
             0x10 => Stat,
             0x20 => SaslMechanisms,
             0x21 | 0x22 => SaslAuth,
+            0x60 => GetConfig,
             _ => Unknown,
         };
         let is_quiet = matches!(self.opcode, 0x09 | 0x0d | 0x11..=0x1a | 0x1e | 0x24);
@@ -158,7 +167,9 @@ impl BinaryCommand {
     fn accepts(self, extras: usize, key: usize, value: usize) -> bool {
         match self {
             _ if key > ITEM_KEY_BYTES_MAX => false,
-            Self::Get { .. } | Self::Delete => extras == 0 && key > 0 && value == 0,
+            Self::Get { .. } | Self::Delete | Self::GetConfig => {
+                extras == 0 && key > 0 && value == 0
+            }
             Self::GetAndTouch { .. } | Self::Touch => extras == 4 && key > 0 && value == 0,
             Self::Store(StoreMode::Append | StoreMode::Prepend) | Self::SaslAuth => {
                 extras == 0 && key > 0
@@ -300,6 +311,8 @@ fn request(command: BinaryCommand, body: [&[u8]; 3], version: Option<u64>) -> It
         BinaryCommand::Quit => BinaryStatus::Success.response(true),
         BinaryCommand::SaslMechanisms => respond(BinaryStatus::Success, PLAIN),
         BinaryCommand::SaslAuth => sasl(key, value),
+        BinaryCommand::GetConfig if key == b"cluster" => ItemRequest::Discover,
+        BinaryCommand::GetConfig => BinaryStatus::NotFound.response(false),
         BinaryCommand::Unknown => BinaryStatus::UnknownCommand.response(false),
     }
 }

@@ -6,7 +6,6 @@ use std::cell::RefCell;
 use std::task::{Context, Poll};
 
 use ringfort_node::items::{ask, Asked, ItemAnswers, ItemNode};
-use ringfort_node::membership::attributes::memcached_servers;
 use ringfort_node::{settings, Worker};
 use ringfort_protocol::memcached::ItemParser;
 use tokio::io::ReadBuf;
@@ -180,11 +179,6 @@ impl Handle {
             settings: settings(&worker.shared),
             counters: worker.cx.shared.stats.items(),
             worker: worker.cx.number.into(),
-            servers: &|| {
-                let shared = &worker.cx.shared;
-                let (topology, startup) = (shared.topology.current(), shared.settings.startup());
-                memcached_servers(&topology, shared.node_id(), startup, self.tls.is_some())
-            },
         };
         let was_listing = answers.borrow().is_listing();
         if !answers.borrow_mut().translate(&replies, &node, &mut text) {

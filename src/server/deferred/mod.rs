@@ -1,5 +1,6 @@
 //! Commands that outlast a turn.
 
+mod discovery;
 pub(crate) mod pending;
 pub(crate) mod search;
 mod slot_walks;

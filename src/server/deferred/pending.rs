@@ -81,6 +81,9 @@ pub async fn run_deferred(
             audit_command(client, &args, &reply);
             reply
         }
+        Pending::ItemServers { is_tls } => {
+            Box::pin(super::discovery::servers(&local.shared, client, is_tls)).await
+        }
         Pending::FlushAt(at_ms) => {
             let reply = settings::order_flush(&local.shared, at_ms).await;
             if at_ms > 0 && !reply.starts_with(b"-") {

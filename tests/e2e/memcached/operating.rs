@@ -90,19 +90,75 @@ fn a_listing_that_fails_ends_the_connection() {
     assert_eq!(client.0.read(&mut [0]).unwrap(), 0);
 }
 
+/// The version and the entries of `config get cluster`.
+fn discovered(client: &mut TestConnection) -> (u64, BTreeSet<String>) {
+    let head = ask(client, "config get cluster\r\n");
+    let [version, nodes, empty, end] = [(); 4].map(|()| line(client));
+    let bytes = version.len() + nodes.len() + 2;
+    assert_eq!(head, format!("CONFIG cluster 0 {bytes}"));
+    assert!(empty.is_empty() && end == "END");
+    let entries = nodes.split(' ').map(String::from).collect();
+    (version.parse().unwrap(), entries)
+}
+
 #[test]
-fn discovery_lists_every_node() {
-    let (_cluster, ports) = three_nodes();
-    let wanted = BTreeSet::from(ports.map(|port| format!("127.0.0.1|127.0.0.1|{port}")));
-    let mut client = connect_to(ports[2]);
-    until("all nodes are listed", || {
-        let head = ask(&mut client, "config get cluster\r\n");
-        let [version, nodes, empty, end] = [(); 4].map(|()| line(&mut client));
-        let bytes = version.len() + nodes.len() + 2;
-        assert_eq!(head, format!("CONFIG cluster 0 {bytes}"));
-        assert!(version.parse::<u64>().is_ok() && empty.is_empty() && end == "END");
-        BTreeSet::from_iter(nodes.split(' ').map(String::from)) == wanted
+fn discovery_lists_the_live_nodes_under_a_growing_version() {
+    let (mut cluster, ports) = three_nodes();
+    let (mut client, mut version) = (connect_to(ports[0]), 0);
+    let mut until_listed = |ports: &[u16]| {
+        let wanted = ports.iter().map(|it| format!("127.0.0.1|127.0.0.1|{it}"));
+        let wanted = BTreeSet::from_iter(wanted);
+        until("the list is current", || {
+            discovered(&mut client).1 == wanted
+        });
+        let before = std::mem::replace(&mut version, discovered(&mut client).0);
+        assert!(version > before);
+    };
+    until_listed(&ports);
+    cluster.members[2].node = None;
+    until_listed(&ports[..2]);
+    let port = ports[2].to_string();
+    cluster.start_node_with(2, &[("--memcached-port", &port), ("--share-groups", "no")]);
+    until_listed(&ports);
+}
+
+#[test]
+fn discovery_has_the_address_of_a_name_in_both_protocols_and_for_any_user() {
+    let both = Both::start(&["--announce-host", "localhost"]);
+    let denied = ask(&mut both.node.connect(), "ACL SETUSER default -@all\r\n");
+    assert_eq!(denied, "+OK");
+    let entry = format!("localhost|127.0.0.1|{}", both.port);
+    assert_eq!(discovered(&mut both.connect()).1, [entry.clone()].into());
+    let (mut client, mut header) = (both.connect(), [0; 24]);
+    (header[0], header[1], header[3], header[11]) = (0x80, 0x60, 7, 7);
+    let request = [&header[..], b"cluster"].concat();
+    client.0.get_mut().write_all(&request).unwrap();
+    client.0.read_exact(&mut header).unwrap();
+    let mut body = vec![0; header[11].into()];
+    client.0.read_exact(&mut body).unwrap();
+    assert_eq!(
+        header[4..8],
+        [4, 0, 0, 0],
+        "four bytes of flags, and success"
+    );
+    assert!(body.ends_with(format!("\n{entry}\n").as_bytes()));
+}
+
+/// Regression: it counted the node's own replicas, and tools listed only that many keys.
+#[test]
+fn stats_items_counts_the_keys_of_all_nodes() {
+    let (mut cluster, ports) = (TestCluster::stopped(), [(); 3].map(|()| free_port()));
+    for (at, port) in ports.map(|it| it.to_string()).iter().enumerate() {
+        cluster.start_node_with(at, &[("--memcached-port", port), ("--replicas", "1")]);
+    }
+    until("all nodes serve", || {
+        (0..3).all(|at| cluster.ask(at, &["DBSIZE"]) == ":0")
     });
+    let sets = (0..99).map(|it| format!("set k{it} 0 0 1 noreply\r\nx\r\n"));
+    let sets: String = sets.chain(["set last 0 0 1\r\nx\r\n".into()]).collect();
+    assert_eq!(ask(&mut connect_to(ports[0]), &sets), "STORED");
+    let lines = listed(&mut connect_to(ports[1]), "stats items\r\n");
+    assert_eq!(lines, ["STAT items:1:number 100"]);
 }
 
 #[test]

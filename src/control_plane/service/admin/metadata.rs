@@ -12,7 +12,8 @@ use ringfort_node::api::{Changed, OperatorAnswer, OperatorError, Packed, Refusal
 use ringfort_node::auth::cluster_password::newly_agreed;
 use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
-use ringfort_node::membership::attributes::forget_gone;
+use ringfort_node::capability::Capability;
+use ringfort_node::membership::attributes::{forget_gone, memcached_liveness};
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::os::tasks::join_all;
@@ -243,6 +244,18 @@ impl ControlPlane {
         let topology = self.topology();
         for command in forget_gone(&topology).chain(newly_agreed(&topology)) {
             self.propose_detached(&command);
+        }
+        if Capability::MEMCACHED_LIVENESS.is_in(topology.semantics) {
+            let down = self.down.borrow().clone();
+            let changes = self.as_leader(|state, now| {
+                memcached_liveness(&topology, |node| match down.contains(&node) {
+                    true => Some(true),
+                    false => state.controller.is_up(node, now).then_some(false),
+                })
+            });
+            for command in changes.iter().flatten().filter_map(keep) {
+                self.propose_detached(&command);
+            }
         }
         // What CONFIG SET changed while this node was alone also applies to nodes that join.
         let set = self.shared.settings.set_alone();
