@@ -17,4 +17,5 @@ mod rolling_restart;
 mod search;
 mod sentinel;
 mod split_workers;
+mod streams;
 mod wall_clock;

@@ -69,7 +69,7 @@ pub struct Registered {
 }
 
 /// Internal commands that wrap another one, which the group's leader runs instead.
-const UNWRAPPED_BY_LEADER: [&str; 2] = ["RF.AFTER", "RF.DELEGATE"];
+const UNWRAPPED_BY_LEADER: [&str; 3] = ["RF.AFTER", "RF.DELEGATE", "RF.XAFTER"];
 
 /// Writes that hand work to other clients or release a lock. In a pipeline they wait for the
 /// earlier writes of their connection, as do scripts that may write.

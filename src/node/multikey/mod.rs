@@ -19,6 +19,7 @@ pub(crate) mod scratch;
 pub(crate) mod slots;
 pub(crate) mod snapshot_reads;
 pub(crate) mod spread;
+pub(crate) mod stream_reads;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,6 @@
-//! MGET and EXISTS over several groups, without locks, and without seeing half a transaction.
+//! MGET, EXISTS and XREAD over several groups, without locks, and without seeing half a transaction.
 //!
-//! Each part (RF.AFTER) names a log index that its group had applied before the first part was
+//! Each part (RF.AFTER or RF.XAFTER) names a log index that its group had applied before the first part was
 //! sent. The leader answers only if no transaction has written the keys since that index. So any
 //! transaction that one part sees had committed before the read began. Its keys in the other groups
 //! were locked by then, and the other parts wait for it. If a leader refuses, the read is repeated
@@ -10,13 +10,14 @@
 //! gets more tries: a transaction would hold a copy of each value for every reader.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::streams::READ_AFTER;
 use ringfort_commands::{Registered, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::canonical_int;
 
 use super::cost::has_many_keys;
 use super::spread::split_and_join;
-use super::MultiKeyHost;
+use super::{stream_reads, MultiKeyHost};
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
@@ -39,6 +40,11 @@ fn is_covered(command: &Registered) -> bool {
     matches!(command.command.name, "MGET" | "EXISTS") && !planted!(ReadSeesHalf)
 }
 
+/// Whether a command is a part of such a read.
+pub(crate) fn is_part(command: &Registered) -> bool {
+    matches!(command.command.name, "RF.AFTER" | READ_AFTER)
+}
+
 pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
     send(
         host,
@@ -48,10 +54,10 @@ pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: Rep
 
 fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
     let (call, cx) = (read.request.invocation(), host.cx_mut());
-    let Spread::ByKey(merge) = call.command.command.spread else {
-        unreachable!("{} does not split by key", call.command.full_name)
+    let (mut parts, join) = match call.command.command.spread {
+        Spread::ByKey(merge) => split_and_join(&call, merge, |key| cx.group_of(key)),
+        _ => stream_reads::split(cx, &call),
     };
-    let (mut parts, join) = split_and_join(&call, merge, |key| cx.group_of(key));
     let database = call.database;
     let targets = wrap(cx, read, &mut parts, join);
     for (number, (group, args)) in parts.into_iter().enumerate() {
@@ -79,7 +85,15 @@ pub(super) fn wrap(
         let index = local
             .max(cx.io.seen_indexes.get(group).copied())
             .unwrap_or(0);
-        args.extend_front(["RF.AFTER", itoa::Buffer::new().format(index)]);
+        let mut digits = itoa::Buffer::new();
+        let index = digits.format(index).as_bytes();
+        match join {
+            Join::Streams(_) => {
+                let key = stream_reads::key_of(args).to_vec();
+                args.extend_front([READ_AFTER.as_bytes(), index, &key]);
+            }
+            _ => args.extend_front([b"RF.AFTER", index]),
+        }
     }
     let target = read.request.target;
     let mut collector = Collector::new(target, join, false, parts.len());
@@ -104,6 +118,9 @@ fn repeat_all(host: &mut impl MultiKeyHost) {
         let call = read.request.invocation();
         match read.tries < TRIES_MAX && read.conflicts < CONFLICTS_MAX && !has_many_keys(&call) {
             true => send(host, read),
+            false if call.command.command.spread == Spread::EachStream => {
+                stream_reads::run_locked(host, &call, read.request.target)
+            }
             false => host.run_as_transaction(&call, read.request.target),
         }
     }
@@ -119,13 +136,23 @@ pub(crate) fn unwrap<'a>(
     place: usize,
     target: ReplyTo,
 ) -> Option<Invocation<'a>> {
-    let (args, group) = (call.args.tail().tail(), &cx.groups[place]);
-    let line = CommandLine::resolve(args).filter(|it| is_covered(it.command));
+    let (rest, group) = (call.args.tail().tail(), &cx.groups[place]);
+    let (line, keys) = match call.command.command.name {
+        READ_AFTER => {
+            let is_xread = |it: &CommandLine<_>| it.command.command.name == "XREAD";
+            let line = CommandLine::resolve(rest.tail()).filter(is_xread);
+            (line, rest.from(0).take(1))
+        }
+        _ => {
+            let line = CommandLine::resolve(rest).filter(|it| is_covered(it.command));
+            (line, rest.from(1).take(usize::MAX))
+        }
+    };
     let Some((line, index)) = line.zip(canonical_int(call.args.at(1))) else {
         cx.complete_error(target, "ERR invalid read from another node");
         return None;
     };
-    if group.is_unwritten_since(index as u64, args.from(1)) {
+    if group.is_unwritten_since(index as u64, keys) {
         return Some(Invocation { line, ..*call });
     }
     let is_conflict = group.knows_commits_since(index as u64) && cx.has(Capability::READ_CONFLICTS);

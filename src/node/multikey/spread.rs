@@ -3,7 +3,7 @@
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::exclusive::covers_databases;
-use ringfort_commands::{for_each_key, streams, Begin, Find, Merge, Spread};
+use ringfort_commands::{for_each_key, Begin, Find, Merge, Spread};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
@@ -41,7 +41,7 @@ pub(crate) fn in_parts(host: &mut impl MultiKeyHost, call: &Invocation, target: 
             snapshot_reads::start(host, call, target);
         }
         Spread::ByKey(merge) => by_key(host, call, merge, target),
-        _ => each_stream(host, call, target),
+        _ => super::stream_reads::run(host, call, target),
     }
 }
 
@@ -67,18 +67,6 @@ pub(crate) fn by_key(host: &mut impl Dispatcher, call: &Invocation, merge: Merge
         }
     });
     host.cx_mut().flush_wanted = true;
-}
-
-/// Reads each stream of an XREAD or XREADGROUP separately.
-fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
-    let group = |args: Args| host.cx().group_of(args.at(args.len() - 2));
-    let (parts, total_max) = streams::split_by_stream(&invocation.args);
-    let parts = parts
-        .into_iter()
-        .map(|args| (group(args.as_args()), args))
-        .collect();
-    let join = Join::Streams(total_max);
-    send_parts(host, invocation, parts, join, target);
 }
 
 /// Sends the command to each group of `parts`, with that part's arguments.

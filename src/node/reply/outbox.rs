@@ -115,6 +115,8 @@ pub struct Outbox {
     is_composing: bool,
     /// Push messages wait for the reply that is being composed.
     keeps_messages: bool,
+    /// The client writes EVAL and FCALL in lower case, as SLOWLOG must show them. The form in which they run has lost that.
+    pub(crate) has_lower_case_scripts: bool,
 }
 
 impl Outbox {

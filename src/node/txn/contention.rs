@@ -15,6 +15,7 @@ use crate::capability::Capability;
 use crate::context::Context;
 use crate::metrics::paths::Path;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::snapshot_reads;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
@@ -160,7 +161,7 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         let names_keys = !it.command.keys.is_empty() || it.command.keys_within.is_some();
         (names_keys || it.command.is_scripting())
             && it.runs_on_groups
-            && it.command.name != "RF.AFTER"
+            && !snapshot_reads::is_part(it)
             && can_run(it.command, &args, cx.databases())
     };
     let Some(line) = CommandLine::resolve(args).filter(is_valid) else {

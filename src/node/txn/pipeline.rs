@@ -199,7 +199,9 @@ fn footprint_of(cx: &Context, call: &Invocation, plan: Plan, finds_keys: bool) -
         has_unknown_keys: finds_keys || may_read_more(command, args),
         is_transaction: plan == Plan::Atomic,
         may_repeat: plan == Plan::Atomic
-            || plan == Plan::Split && snapshot_reads::applies_to(cx, command),
+            || plan == Plan::Split
+                && (snapshot_reads::applies_to(cx, command)
+                    || command.command.spread == ringfort_commands::Spread::EachStream),
         ..Footprint::default()
     };
     for_each_key(command.command, args, |at, _| {

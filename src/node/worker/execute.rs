@@ -147,7 +147,11 @@ impl Worker {
             return session.run_later(call.wanted);
         }
         match plan {
-            Plan::Script => scripts::run(self, session, call),
+            Plan::Script => {
+                let is_lower_case = invocation.args.at(0)[0].is_ascii_lowercase();
+                self.cx.io.outbox(call.conn).has_lower_case_scripts = is_lower_case;
+                scripts::run(self, session, call)
+            }
             Plan::Blocking if blocking::begin(self, session, call) => {}
             Plan::Blocking => self.run_now(call),
             Plan::Keyspace if self.flushes_indexes(session, invocation) => {
@@ -362,7 +366,7 @@ impl Worker {
         self.cx.io.stats.changes.add(u64::from(command.is_write));
         self.cx.count(Path::Leader);
         let group = &mut self.cx.groups[place];
-        let added = if command.is_special && command.command.name == "RF.AFTER" {
+        let added = if command.is_special && snapshot_reads::is_part(command) {
             self.cx.flush_wanted = true;
             let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) else {
                 return;

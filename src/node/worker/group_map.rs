@@ -12,7 +12,7 @@ use crate::context::Dispatcher;
 use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
 use crate::multikey::spread::send_parts;
-use crate::multikey::{planner, scan, snapshot_reads};
+use crate::multikey::{planner, scan, snapshot_reads, stream_reads};
 use crate::raft::leadership;
 use crate::reply::collector::{Join, NEWER};
 use crate::request::invocation::Invocation;
@@ -147,7 +147,7 @@ impl Worker {
             (Waiter::Client { .. }, ..) if is_blocking => {
                 self.task(target.worker, move |there| blocking::restart(there, target));
             }
-            _ if command.name == "RF.AFTER" => {
+            _ if snapshot_reads::is_part(call.command) => {
                 let refusal = format!("{NEWER}{group} 0\r\n");
                 self.cx.io.complete(target, refusal.as_bytes());
             }
@@ -166,6 +166,8 @@ impl Worker {
             _ if snapshot_reads::applies_to(&self.cx, call.command) => {
                 self.cx.complete_error(target, SPLIT_APART);
             }
+            // For the same reason, it cannot take several rounds.
+            (_, Plan::Split, Spread::EachStream) => stream_reads::send_each(self, call, target),
             (_, Plan::Split, _) => planner::send(self, call, plan, target),
             // It was planned before this node knew of the split. As a transaction, it could be
             // overtaken by the commands that its connection has sent since.

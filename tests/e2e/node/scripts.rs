@@ -405,3 +405,14 @@ fn every_way_of_running_a_command_is_in_the_slow_log_of_its_clients_node() {
     let counted_us: u64 = (0..3).map(counted_us).sum();
     assert!(counted_us >= scripts_us, "{counted_us} us of {scripts_us}");
 }
+
+#[test]
+fn slowlog_shows_a_script_in_the_case_in_which_it_was_sent() {
+    let node = NodeProcess::start(&["--slowlog-log-slower-than", "0"]);
+    let mut client = node.connect();
+    for name in ["eval", "EVAL"] {
+        flat_reply(&mut client, &[&format!("{name} \"for i = 1, 2 do end\" 0")]);
+        let log = flat_reply(&mut client, &["SLOWLOG GET 1"]);
+        assert!(format!("{log:?}").contains(name), "{log:?}");
+    }
+}

@@ -239,7 +239,14 @@ impl ReplyRouter {
             (None, Some((_, address, name))) => (&address[..], name.clone()),
             (None, None) => ("", Vec::new()),
         };
-        for timed in commands {
+        let is_lower_case = (self.outbox_of(conn)).is_some_and(|it| it.has_lower_case_scripts);
+        for mut timed in commands {
+            let is_script = |name: &&mut Vec<u8>| {
+                is_lower_case && (registry().find(name)).is_some_and(|it| it.command.is_scripting())
+            };
+            if let Some(name) = timed.arguments.first_mut().filter(is_script) {
+                name.make_ascii_lowercase();
+            }
             self.slow.record(timed, (address, &name));
         }
     }
