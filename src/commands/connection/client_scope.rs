@@ -1,5 +1,5 @@
-//! CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK with `admin-scope cluster`: every node runs the command on its own clients, and the replies are merged
-//! here. Asking the other nodes is the server's job.
+//! CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK in a cluster: every node in the scope runs the command on its own clients, and the replies are
+//! merged here. Asking the other nodes, and waiting for commands in flight, is the server's job.
 
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
 use ringfort_settings::AdminScope;
@@ -18,13 +18,17 @@ pub const CLUSTER_CLIENT_COMMANDS: [&str; 5] = [
     "client|unpause",
 ];
 
-/// A CLIENT command that has run on this node and has yet to run on the others.
+/// The id of the session in which a node runs such a command for another. No client has it.
+pub(super) const OF_OTHER_NODE: u64 = 0;
+
+/// A CLIENT command that has run on this node, and whose reply has to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterClientCall {
     pub args: OwnedArgs,
     /// This node's reply, in RESP2.
     own: String,
     proto: Proto,
+    scope: AdminScope,
 }
 
 pub(super) fn list(s: &mut Session, h: &dyn Host, c: &Call, r: &mut Reply) -> CommandResult {
@@ -47,7 +51,7 @@ pub(super) fn unblock(s: &mut Session, h: &dyn Host, c: &Call, r: &mut Reply) ->
     in_scope(client::unblock, s, h, c, r)
 }
 
-/// Runs the command here, which also validates it, and leaves the other nodes to the server if the scope includes them.
+/// Runs the command here, which also validates it, and leaves the rest to the server.
 fn in_scope(
     run: Handler,
     session: &mut Session,
@@ -56,7 +60,7 @@ fn in_scope(
     reply: &mut Reply,
 ) -> CommandResult {
     let settings = host.settings();
-    if session.admin_scope(settings) == AdminScope::Node || !settings.has_others() {
+    if !settings.has_others() || session.id == OF_OTHER_NODE {
         return run(session, host, call, reply);
     }
     let mut own = Vec::new();
@@ -69,14 +73,20 @@ fn in_scope(
         args: OwnedArgs::copy_of(&call.args),
         own: String::from_utf8_lossy(&own).into_owned(),
         proto: session.proto,
+        scope: session.admin_scope(settings),
     })));
     Ok(())
 }
 
 impl ClusterClientCall {
-    /// Whether the command names a single client, and this node had it.
+    /// The session in which a node runs the command for a client of another.
+    pub fn remote_session() -> Session {
+        Session::new(OF_OTHER_NODE, String::new(), String::new(), true)
+    }
+
+    /// Whether no other node has to run it: they are not in its scope, or it names a single client that this node had.
     pub fn is_complete(&self) -> bool {
-        self.names_one_client() && has_found(&self.own)
+        self.scope == AdminScope::Node || self.names_one_client() && has_found(&self.own)
     }
 
     /// The client's reply. `others` has the RESP2 reply of each other node by its name, or why there is none. If a node is missing that could
@@ -157,6 +167,7 @@ mod tests {
             args: OwnedArgs::new(line.split(' ')),
             own: own.into(),
             proto: Proto::Resp3,
+            scope: AdminScope::Cluster,
         };
         let reply = |reply: Option<&str>| reply.map(String::from).ok_or("timed out".to_string());
         let [b, c] = others.map(reply);

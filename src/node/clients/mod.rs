@@ -307,6 +307,8 @@ pub struct Clients {
     pub(super) held: AtomicU64,
     /// The number of [`ConnectionPermit`]s.
     permits: Arc<AtomicUsize>,
+    /// The connections that CLIENT KILL has named, and that are not hung up yet.
+    pub(crate) being_killed: AtomicUsize,
 }
 
 /// One of the `maxclients` slots, held from accept to close. Clones share the slot.
@@ -395,6 +397,11 @@ impl Clients {
 
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.by_id.locked().get(&id).cloned()
+    }
+
+    /// Whether a client that CLIENT KILL has named may still have commands in flight.
+    pub fn is_any_being_killed(&self) -> bool {
+        self.being_killed.load(Relaxed) > 0
     }
 
     /// The number of `maxclients` slots in use.

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringfort_cluster::Monotonic;
 use ringfort_commands::acl::{DeniedWhat, Users};
 use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::cluster::RedisClusterView;
@@ -34,7 +35,7 @@ use crate::shared::Shared;
 
 /// Work that a command leaves for after its handler has returned. A `u16` is the client's worker.
 pub enum Deferred {
-    HangUp(u16, ConnKey),
+    Kill(u16, ConnKey),
     Unblock(u16, ConnKey, UnblockReason),
     Snapshot,
     FollowerReads,
@@ -45,6 +46,8 @@ pub struct NodeHost {
     shared: Arc<Shared>,
     worker: u16,
     pub(crate) deferred: RefCell<Vec<Deferred>>,
+    /// Killed connections that stay open for their commands in flight, each until a deadline.
+    pub(crate) killed: Vec<(ConnKey, Monotonic)>,
     functions: FunctionsReader,
     users: UsersReader,
     /// The version of the users that this worker has applied.
@@ -67,6 +70,7 @@ impl NodeHost {
             shared,
             worker,
             deferred: RefCell::default(),
+            killed: Vec::new(),
             functions: FunctionsReader::default(),
             users: UsersReader::default(),
             taken_users: 0,
@@ -176,7 +180,8 @@ impl Host for NodeHost {
         };
         client.set_closing();
         if let Some(conn) = client.conn() {
-            self.defer(Deferred::HangUp(client.worker, conn));
+            self.shared.clients.being_killed.fetch_add(1, Relaxed);
+            self.defer(Deferred::Kill(client.worker, conn));
         }
         true
     }

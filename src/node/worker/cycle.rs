@@ -103,6 +103,7 @@ impl Worker {
         notify::report_gaps(self);
         notify::run_actions(self);
         crate::blocking::on_cycle(self, now);
+        self.close_killed();
         super::key_load::cycle(self);
         if self.feeds.poll_readers(&mut self.cx, &self.shared.backups) {
             let files = self.snapshots.files(&self.cx);

@@ -1,5 +1,6 @@
 //! Connects [`NodeHost`](crate::host::NodeHost), notifications and blocking commands to the worker.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
@@ -14,17 +15,21 @@ use crate::forward::LinkContext;
 use crate::host::Deferred;
 use crate::notify::{Notifier, NotifyHost};
 use crate::request::invocation::Invocation;
-use crate::request::target::ReplyTo;
+use crate::request::target::{ConnKey, ReplyTo, Seq};
+
+/// How long a killed connection may stay open for its commands in flight.
+const KILL_WAIT_US: u64 = 2_000_000;
+
+/// The commands that a worker's connections had in flight at one moment: for each connection, those before a number.
+#[derive(Clone)]
+pub struct InFlight(Vec<(ConnKey, Seq)>);
 
 /// Does the work that the last command has deferred.
 #[inline]
 pub(crate) fn run_deferred(worker: &mut Worker) {
     for deferred in worker.host.deferred.take() {
         match deferred {
-            Deferred::HangUp(owner, conn) => worker.task(owner, move |there| {
-                there.cx.io.hang_up(conn);
-                there.cx.flush_wanted = true;
-            }),
+            Deferred::Kill(owner, conn) => worker.task(owner, move |there| there.kill(conn)),
             Deferred::Unblock(owner, conn, reason) => worker.task(owner, move |there| {
                 blocking::unblock_client(there, conn, reason);
             }),
@@ -35,6 +40,52 @@ pub(crate) fn run_deferred(worker: &mut Worker) {
                 worker.task_everywhere(|there| there.follower_reads.enable(&mut there.cx));
             }
         }
+    }
+}
+
+impl Worker {
+    /// CLIENT KILL. Its reply has to wait for what the connection has sent to other nodes, and only an open one learns the end of that.
+    fn kill(&mut self, conn: ConnKey) {
+        blocking::on_disconnect(self, conn);
+        let wait_us = match self.shared.settings.has_others() {
+            true => KILL_WAIT_US,
+            false => 0,
+        };
+        let deadline = self.cx.monotonic().plus_us(wait_us);
+        self.host.killed.push((conn, deadline));
+        self.close_killed();
+    }
+
+    /// Closes the killed connections that have nothing in flight any more, or have waited long enough.
+    pub fn close_killed(&mut self) {
+        let (cx, clients) = (&mut self.cx, &self.shared.clients);
+        self.host.killed.retain(|&(conn, deadline)| {
+            let stays = cx.io.is_waiting(conn) && cx.monotonic() < deadline;
+            if !stays {
+                cx.io.hang_up(conn);
+                cx.flush_wanted = true;
+                clients.being_killed.fetch_sub(1, Relaxed);
+            }
+            stays
+        });
+    }
+
+    /// The commands in flight now, except for blocking ones.
+    pub fn in_flight(&self) -> InFlight {
+        let without_blocked = |(conn, next): (ConnKey, Seq)| {
+            let is_blocked = self.blocking.timeout_ms(conn).is_some();
+            (conn, Seq(next.0 - u64::from(is_blocked)))
+        };
+        let waiting = self.cx.io.waiting_connections();
+        InFlight(waiting.map(without_blocked).collect())
+    }
+
+    /// Whether all these commands are answered, or their connections closed.
+    pub fn has_answered(&self, commands: &InFlight) -> bool {
+        commands.0.iter().all(|(conn, before)| {
+            let outbox = self.cx.io.outbox_of(*conn);
+            outbox.is_none_or(|it| it.first_unanswered() >= before.0)
+        })
     }
 }
 

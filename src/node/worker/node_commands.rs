@@ -2,7 +2,8 @@
 
 use ringfort_commands::scripting::busy::is_idle;
 use ringfort_commands::{
-    registry, Call, Flags, Pending, Registered, ReplyMode, Run, Session, CLUSTER_CLIENT_COMMANDS,
+    registry, Call, ClusterClientCall, Flags, Pending, Registered, ReplyMode, Run, Session,
+    CLUSTER_CLIENT_COMMANDS,
 };
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
@@ -100,9 +101,7 @@ impl Worker {
         let args = Some(args.as_args()).filter(|args| !args.is_empty())?;
         let command = registry().resolve(&args).ok();
         let command = command.filter(|it| CLUSTER_CLIENT_COMMANDS.contains(&&*it.full_name))?;
-        // No client has the id 0. As on the cluster port, the command covers only this node.
-        let mut session = Session::new(0, String::new(), String::new(), true);
-        session.is_cluster = true;
+        let mut session = ClusterClientCall::remote_session();
         self.cx.refresh_clock();
         let reply = self.run_on_session(&mut session, command, args);
         run_deferred(self);

@@ -322,17 +322,10 @@ fn a_node_that_is_down_is_named_and_catches_up(cluster: &mut TestCluster) {
     };
     let address = format!("127.0.0.1:{}", cluster.members[down].port);
     cluster.members[down].node = None;
-    for words in [
-        &["CLIENT", "LIST"][..],
-        &["CLIENT", "UNPAUSE"],
-        &["CLIENT", "KILL", "ID", "1"],
-    ] {
-        let reply = cluster.ask(0, words);
-        assert!(
-            reply.contains("only 2 of 3 nodes") && reply.contains(&address),
-            "{reply}"
-        );
-    }
+    // A process that has exited has no clients.
+    assert!(cluster.ask(0, &["CLIENT", "LIST"]).starts_with("id="));
+    assert_eq!(cluster.ask(0, &["CLIENT", "UNPAUSE"]), "+OK");
+    assert_eq!(cluster.ask(0, &["CLIENT", "KILL", "ID", "1"]), ":0");
     let said = succeeds(cluster, 0, "config set maxmemory 3gb");
     assert!(
         said.contains("2 of 3 nodes") && said.contains(&address),

@@ -113,7 +113,7 @@ impl ControlPlane {
             Request::NodeKeys => Ok(OperatorAnswer::Keys(self.own_key_survey().await)),
             Request::NodePositions => Ok(OperatorAnswer::Positions(self.own_positions().await)),
             Request::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
-            Request::NodeClients { command } => self.run_for_other_node(command),
+            Request::NodeClients { command } => self.run_for_other_node(command).await,
             Request::SampleBytes { shard } => {
                 (self.sample_own_bytes(*shard).await).map(OperatorAnswer::Sample)
             }

@@ -86,7 +86,9 @@ pub(crate) fn fullness(host: &mut impl MemoryHost) -> Fullness {
 #[inline]
 pub(crate) fn end_turn(host: &mut impl MemoryHost) {
     let (evictor, cx, _) = host.eviction_parts();
-    if evictor.is_limited() && cx.log.write_error.is_none() {
+    // As in Redis, CLIENT PAUSE freezes the data.
+    let is_paused = || cx.shared.pause.is_set() && cx.shared.pause.active(cx.now()).is_some();
+    if evictor.is_limited() && cx.log.write_error.is_none() && !is_paused() {
         evict(host);
     }
     if let (evictor, cx, Some(peers)) = host.eviction_parts() {
