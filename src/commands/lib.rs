@@ -118,6 +118,7 @@ static FAMILIES: &[&[Command]] = &[
     strings::COMPARING,
     strings::INCREX,
     transactions::COMMANDS,
+    transactions::guards::COMMANDS,
     transactions::packed::COMMANDS,
     vectors::COMMANDS,
     wait::COMMANDS,

@@ -20,6 +20,7 @@ mod names;
 mod propagation;
 mod sorting;
 mod strings;
+mod tombstones;
 mod traces;
 mod undo;
 mod versions;
@@ -51,6 +52,7 @@ pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
 pub use propagation::{PropagatedCommands, TouchedKeys};
+pub(crate) use tombstones::Tombstones;
 pub(crate) use undo::KeyspaceUndo;
 pub use versions::KeyState;
 

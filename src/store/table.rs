@@ -281,6 +281,16 @@ impl KeyTable {
         }
     }
 
+    /// The entries whose keys may have this hash.
+    pub fn candidates(&self, hash: u64) -> impl Iterator<Item = &KeyEntry> {
+        let of_child = (self.sorting.is_some()).then(|| self.slot_on(Side::Child, hash));
+        let slots = std::iter::once(self.slot_of(hash)).chain(of_child);
+        (slots.filter_map(|slot| self.segment(slot))).flat_map(move |segment| {
+            let placed = ones(segment.candidates(fingerprint(hash)));
+            (placed.map(|index| segment.entry(index))).chain(&segment.overflow)
+        })
+    }
+
     #[inline(never)]
     fn find_in<'a>(
         segment: &'a TableSegment,

@@ -2,7 +2,7 @@
 //! of the `wall` keyspace, which exist only at the instant when a capture begins.
 
 use super::databases::{SLOTS, WALL};
-use super::keyspace::KeyHistory;
+use super::keyspace::{KeyHistory, Tombstones};
 use super::transactions::FENCE;
 use super::{Databases, Deadline, Timestamp, SESSIONS_KEY};
 
@@ -16,6 +16,10 @@ pub(super) const HISTORY: &str = "history ";
 
 fn history_key(database: usize) -> Vec<u8> {
     format!("{HISTORY}{database}").into_bytes()
+}
+
+fn tombstones_key(database: usize) -> Vec<u8> {
+    format!("{HISTORY}{database} tombstones").into_bytes()
 }
 
 /// Whether a record of a snapshot or digest counts as a key.
@@ -57,7 +61,18 @@ impl Databases {
         let histories = histories.enumerate().filter(|(_, bytes)| !bytes.is_empty());
         let marker = self.has_versions().then(|| (MARKER.into(), b"on".into()));
         let histories = histories.map(|(number, bytes)| (history_key(number), bytes));
-        marker.into_iter().chain(histories).collect()
+        let tombstones = self
+            .iter()
+            .map(|it| it.versions.history.tombstones.encode());
+        let tombstones = tombstones
+            .enumerate()
+            .filter(|(_, bytes)| !bytes.is_empty());
+        let tombstones = tombstones.map(|(number, bytes)| (tombstones_key(number), bytes));
+        marker
+            .into_iter()
+            .chain(histories)
+            .chain(tombstones)
+            .collect()
     }
 
     /// Runs `begin`, which starts a capture, with `records` in the `wall` keyspace.
@@ -89,6 +104,12 @@ impl Databases {
                 self.keyspace_mut(number as u16).versions.history = history;
                 self.wall.remove(&key, ANY_TIME);
             }
+            let key = tombstones_key(number);
+            if let Ok(Some(bytes)) = self.wall.peek_str(&key, ANY_TIME) {
+                let tombstones = bytes.with_bytes(Tombstones::decode);
+                self.keyspace_mut(number as u16).versions.history.tombstones = tombstones;
+                self.wall.remove(&key, ANY_TIME);
+            }
         }
     }
 }
@@ -110,6 +131,7 @@ mod tests {
         }
         let keyspace = databases.keyspace_mut(1);
         keyspace.remove(b"gone", now);
+        keyspace.put_tombstone(b"never", 0, now);
         drop(keyspace.edit_or_default::<Stream>(b"stream", now));
         let watched = keyspace.key_state(b"stream", now);
         let before = databases.key_stamp(None, b"stream", now);
@@ -132,6 +154,7 @@ mod tests {
         assert!(loaded.keyspace(1).is_unchanged(b"stream", watched, now));
         assert!(!loaded.keyspace(1).is_unchanged(b"gone", missing, now));
         assert!(loaded.keyspace(1).is_unchanged(b"never", missing, now));
+        assert!(loaded.keyspace(1).has_tombstone(b"never", 8));
         let mut stepwise: Digest = loaded.begin_digest();
         while !loaded.digest_step(usize::MAX, &mut stepwise) {}
         assert!(stepwise == databases.digest());

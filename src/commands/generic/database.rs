@@ -49,6 +49,13 @@ pub fn swapdb(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Comm
     };
     let (first, second) = (known(first)?, known(second)?);
     databases.swap(first as u16, second as u16);
+    if first != second {
+        for number in [first, second] {
+            databases
+                .keyspace_mut(number as u16)
+                .note_arrivals(call.now);
+        }
+    }
     reply.ok();
     Ok(())
 }

@@ -247,7 +247,11 @@ impl GroupReplica {
                     self.databases.begin_branch(branch);
                     databases.begin_branch(branch + 1);
                 }
+                (self.databases)
+                    .retain_tombstones(&|it| split.slots.contains(ringfort_cluster::Slot(it)));
                 self.split.child = split.child().cloned().map(|group| {
+                    databases
+                        .retain_tombstones(&|it| group.slots.contains(ringfort_cluster::Slot(it)));
                     store_ownership(&mut databases, &owned(group.slots.clone()));
                     Box::new(SplitChild {
                         group,

@@ -40,6 +40,13 @@ impl Databases {
         }
     }
 
+    /// After a division: drops the tombstones of the slots that it does not own.
+    pub fn retain_tombstones(&mut self, owns: &dyn Fn(u16) -> bool) {
+        for keyspace in &mut self.keyspaces {
+            keyspace.versions.history.tombstones.retain_slots(owns);
+        }
+    }
+
     /// Adds the result of another group's [`Databases::take_keys`], and adds `shift_ms` to its deadlines. The two have no key
     /// in common. This takes time per key only for a shift, or for a table that still has two sides. Abandons a running
     /// capture, and voids the walks over key names. With `branch`, as for [`Databases::begin_branch`], WATCH is not disturbed.

@@ -6,8 +6,10 @@
 
 use std::collections::VecDeque;
 
-/// How many creations are remembered. If more keys than this are created while a missing key is
-/// watched, and any key is removed, the watched key counts as changed.
+use super::Tombstones;
+
+/// How many creations are remembered. If more keys than this are created while a missing key
+/// without a tombstone is watched, and any key is removed, the watched key counts as changed.
 pub(super) const CREATIONS_MAX: usize = 2048;
 /// A join keeps this many of its source's creations.
 const JOINED_CREATIONS_MAX: usize = 256;
@@ -32,6 +34,8 @@ pub struct KeyHistory {
     /// Ancestors of earlier branches may have been dropped.
     oldest_branch: u32,
     ancestors: Vec<Ancestor>,
+    /// They are encoded separately.
+    pub(crate) tombstones: Tombstones,
 }
 
 /// A moment in a [`KeyHistory`].
@@ -62,12 +66,14 @@ impl KeyHistory {
                 .concat()
                 .into(),
             ancestors: self.ancestors.clone(),
+            tombstones: self.tombstones.clone(),
             ..*self
         }
     }
 
     #[inline]
     pub(super) fn note_creation(&mut self, hash: u32) {
+        self.tombstones.note_creation(hash);
         self.push(self.stored(hash));
     }
 
@@ -102,10 +108,11 @@ impl KeyHistory {
         self.creations = self.creations.wrapping_add(1);
     }
 
+    /// `later` must have begun with this history's tombstones.
     pub(super) fn append(&mut self, later: Self) {
         let creations = self.creations.wrapping_add(later.creations);
         (later.created.into_iter()).for_each(|hash| self.note_creation(hash));
-        self.creations = creations;
+        (self.creations, self.tombstones) = (creations, later.tombstones);
         self.removals = self.removals.wrapping_add(later.removals);
     }
 
@@ -197,6 +204,7 @@ impl KeyHistory {
             };
             return;
         };
+        self.tombstones.join(&other.tombstones);
         let mut ancestors = Vec::from_iter(self.branches());
         self.set_branch(branch, Vec::new());
         self.push(JOINED_BEGIN);
@@ -273,6 +281,7 @@ impl KeyHistory {
             branch,
             oldest_branch,
             ancestors: ancestors.as_chunks().0.iter().map(ancestor).collect(),
+            tombstones: Tombstones::default(),
         }
     }
 }

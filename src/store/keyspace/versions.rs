@@ -2,7 +2,7 @@
 //! replicated data: snapshots carry them and digests include them.
 //!
 //! Each write in the log has a random, non-zero 32-bit version, and every key that it changes
-//! stores that. A missing key stores nothing, so the keyspace also remembers the hashes of the
+//! stores that. A missing key stores nothing, so WATCH gives it a tombstone, and the keyspace also remembers the hashes of the
 //! keys that were created last. Before semantics version 6 all versions are 0.
 //!
 //! A stream has a second version for its consumer groups and other metadata. Transactions on
@@ -172,6 +172,36 @@ impl Keyspace {
         }
     }
 
+    /// Gives a key of this slot a tombstone, if it is missing.
+    pub fn put_tombstone(&mut self, key: &[u8], slot: u16, now: Timestamp) {
+        if self.find_live(key, now).is_none() {
+            let (hash, id) = (self.hash(key), self.versions.current);
+            self.versions.history.tombstones.put(hash, slot, id);
+        }
+    }
+
+    /// After a swap of databases: the keys with tombstones that it has brought here count as created.
+    pub fn note_arrivals(&mut self, now: Timestamp) {
+        let mut hashes = Vec::from_iter(self.versions.history.tombstones.hashes());
+        hashes.retain(|&hash| {
+            (self.table.candidates(hash)).any(|it| self.hash(it.key()) == hash && !is_due(it, now))
+        });
+        hashes.sort_unstable();
+        (hashes.into_iter()).for_each(|hash| self.versions.note_creation(hash));
+    }
+
+    /// The id of a missing key's tombstone, unless that may be dropped soon.
+    pub fn lasting_tombstone(&self, key: &[u8]) -> Option<u32> {
+        let found = self.versions.history.tombstones.get(self.hash(key) as u32);
+        found.and_then(|(id, is_young)| is_young.then_some(id))
+    }
+
+    /// Whether a key has been missing since it got the tombstone with this id. If not, it may still have been.
+    pub fn has_tombstone(&self, key: &[u8], id: u32) -> bool {
+        let found = self.versions.history.tombstones.get(self.hash(key) as u32);
+        found.is_some_and(|it| it.0 == id)
+    }
+
     /// Whether a prepared transaction will write the key.
     pub fn is_pinned(&self, key: &[u8]) -> bool {
         !self.versions.pins.is_empty() && self.versions.is_pinned(self.hash(key))
@@ -182,6 +212,7 @@ impl Keyspace {
     pub fn for_offloaded_write(&self) -> Keyspace {
         let mut keyspace = self.elsewhere();
         keyspace.seed = self.seed;
+        keyspace.versions.history.tombstones = self.versions.history.tombstones.clone();
         keyspace
     }
 
@@ -246,6 +277,26 @@ mod tests {
         set(&mut keyspace, "k", Deadline::None);
         keyspace.remove(b"k", NOW);
         assert!(!keyspace.is_unchanged(b"k", state, NOW));
+    }
+
+    #[test]
+    fn a_tombstone_lasts_until_its_key_is_created_here_or_by_an_offloaded_write() {
+        let mut keyspace = keyspace();
+        keyspace.use_version(7);
+        for key in ["k", "large", "untouched"] {
+            keyspace.put_tombstone(key.as_bytes(), 0, NOW);
+        }
+        let mut offloaded = keyspace.for_offloaded_write();
+        set(&mut offloaded, "large", Deadline::None);
+        for number in 0..CREATIONS_MAX {
+            set(&mut offloaded, &number.to_string(), Deadline::None);
+        }
+        keyspace.append_history(offloaded.take_history());
+        set(&mut keyspace, "k", Deadline::None);
+        keyspace.remove(b"k", NOW);
+        keyspace.put_tombstone(b"k", 0, NOW);
+        let has = |key: &str| keyspace.has_tombstone(key.as_bytes(), 7);
+        assert_eq!(["k", "large", "untouched"].map(has), [false, false, true]);
     }
 
     #[test]
