@@ -233,7 +233,11 @@ pub(crate) fn run_recorded(
                 && metadata_version(database, key).is_some_and(|it| it != 0);
             let (key, seed) = (key.to_vec(), call.seed);
             let command = command.map(|(args, is_timeless)| RecordedCommand {
-                args,
+                args: if keeps_version {
+                    without_mkstream(args)
+                } else {
+                    args
+                },
                 seed,
                 is_timeless,
             });
@@ -287,6 +291,19 @@ pub(crate) fn run_recorded(
         }
     });
     result
+}
+
+/// A change of a stream's metadata that does not create the stream again if it has expired by then.
+fn without_mkstream(args: OwnedArgs) -> OwnedArgs {
+    /// XGROUP CREATE key group id
+    const OPTIONS_AT: usize = 5;
+    let words = args.as_args();
+    if !words.at(0).eq_ignore_ascii_case(b"XGROUP") {
+        return args;
+    }
+    let options =
+        (words.from(0).skip(OPTIONS_AT)).filter(|it| !it.eq_ignore_ascii_case(b"MKSTREAM"));
+    OwnedArgs::new(words.from(0).take(OPTIONS_AT).chain(options))
 }
 
 /// The arguments that repeat a write on one key, and whether they are timeless.

@@ -209,6 +209,10 @@ impl ScratchDatabases {
             });
             if let Some(commands) = commands {
                 outcome.effects.extend(commands.into_iter().map(effect));
+                if keeps_version {
+                    // They cannot create the key or change its expiry time.
+                    continue;
+                }
                 let deadline = self.databases.keyspace(database).marks(key, now).deadline;
                 let expiry = deadline
                     .map(|at| OwnedArgs::new([b"PEXPIREAT", key, at.0.to_string().as_bytes()]));

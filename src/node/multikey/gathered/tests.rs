@@ -234,3 +234,54 @@ fn ended(writes: RecordedWrites, reply: Vec<u8>) -> EndedRun {
         messages: Vec::new(),
     }
 }
+
+/// Regression: two-phase commit stored the stream or its expiry time again, which aborted the transactions that watched it.
+#[test]
+fn consumer_groups_of_an_expiring_stream_change_without_a_new_version_or_a_revival() {
+    for line in [
+        "XGROUP CREATE s h 0 MKSTREAM",
+        "XREADGROUP GROUP g c STREAMS s >",
+    ] {
+        let mut group = TestGroup::new();
+        group.databases.use_version(7);
+        for line in ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "PEXPIRE s 100000"] {
+            group.run(line);
+        }
+        let (args, now) = (OwnedArgs::new(line.split(' ')), group.now);
+        let invocation = Invocation::internal(args.as_args(), 0);
+        let found = Gathered {
+            database: 0,
+            key: b"s".to_vec(),
+            held: group.databases.keyspace_mut(0).lend(b"s", now).unwrap(),
+        };
+        let mut table = ScratchDatabases::new(TestGroup::new().databases, vec![found], now);
+        let (_, writes) = record(&invocation.call(now), |call| {
+            let mut out = Vec::new();
+            let reply = &mut Reply::new(&mut out, Proto::Resp2);
+            run_on(&mut table.databases, invocation.command, call, reply)
+        });
+        let mut outcome = table.outcome(ended(writes, Vec::new()), now, group.semantics, |_| {
+            GroupId(0)
+        });
+        outcome.allow_for_expiry();
+        let effects = Effects::new(outcome.effects.into_iter().map(|it| it.1).collect());
+        let commit = commit_args(TransactionId([1; 16]), &[], Receipts(&[]), effects);
+        let seen = |group: &TestGroup| {
+            let keyspace = group.databases.keyspace(0);
+            (
+                keyspace.key_state(b"s", now),
+                keyspace.metadata_version(b"s", now),
+            )
+        };
+        let before = seen(&group);
+        group.databases.use_version(8);
+        group.raw(&commit.as_args());
+        assert!(
+            seen(&group).0 == before.0 && seen(&group).1 != before.1,
+            "{line}"
+        );
+        group.run("DEL s");
+        group.raw(&commit.as_args());
+        assert_eq!(group.run("EXISTS s"), ":0", "{line}");
+    }
+}
