@@ -33,7 +33,10 @@ pub(crate) use finding::misses;
 pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
-pub use listing::{is_stand_in, wanted_names, whole_listings, with_keys, CursorBlock, WantedNames};
+pub use listing::{
+    is_stand_in, locked_listings, wanted_names, with_keys, CursorBlock, WantedNames,
+};
+pub(crate) use lua::is_in_script;
 pub use lua::{
     keep_published, lua_bytes, published_count, sha1_hex, take_published, take_published_after,
     Borrower, Loan, Said, PUT_OFF, WANTS,

@@ -71,6 +71,28 @@ pub struct ScriptDenial {
     pub client: Option<ScriptClient>,
 }
 
+/// A client that caches the result of its script (CLIENT TRACKING).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScriptReader {
+    pub client: ScriptClient,
+    /// How far its worker had followed the changes of keys when the script was called.
+    pub since: u64,
+}
+
+impl ScriptReader {
+    /// The first semantics version whose nodes report reads.
+    pub const SEMANTICS: u16 = 12;
+}
+
+/// The keys that a script has read although its caller has not declared them.
+#[derive(Clone, Debug)]
+pub struct ScriptReads {
+    pub reader: ScriptReader,
+    /// Empty if they `are_too_many`.
+    pub keys: Vec<Box<[u8]>>,
+    pub are_too_many: bool,
+}
+
 /// Script calls to report to monitors and logs.
 #[derive(Clone, Default)]
 pub struct ScriptCalls {
@@ -83,6 +105,8 @@ pub struct ScriptCalls {
     pub flushes: Vec<ScriptFlush>,
     /// For ACL LOG.
     pub denied: Vec<ScriptDenial>,
+    /// For client-side caching.
+    pub reads: Vec<ScriptReads>,
 }
 
 /// A command that a script has called, for monitors.
@@ -179,6 +203,14 @@ pub fn denied(denial: ScriptDenial) {
             denied.push(denial);
         }
     });
+}
+
+/// Records the reads of a script that has ended.
+#[cold]
+pub fn read_by_script(reads: ScriptReads) {
+    if IS_COUNTED.get() {
+        TALLY.with_borrow_mut(|tally| tally.shown.get_or_insert_default().reads.push(reads));
+    }
 }
 
 /// Called when a script has run an all-shard command. Records it if it is a flush.

@@ -77,9 +77,7 @@ fn wait(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> Comm
 }
 
 fn waitaof(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let local = call.int_within(1, 0, 1)? as u64;
-    let replicas = call.int_at_least(2, 0, "ERR value is out of range, must be positive")? as u64;
-    let timeout_ms = timeout_in_ms(call, 3)?;
+    let (local, replicas, timeout_ms) = waitaof_arguments(call)?;
     match host.settings().startup().durability {
         Durability::None if local > 0 => {
             return Err(CommandError::new(
@@ -101,5 +99,28 @@ fn waitaof(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -
         synced: Some(local),
         timeout_ms,
     }));
+    Ok(())
+}
+
+fn waitaof_arguments(call: &Call) -> Result<(u64, u64, Option<u64>), CommandError> {
+    let local = call.int_within(1, 0, 1)? as u64;
+    let replicas = call.int_at_least(2, 0, "ERR value is out of range, must be positive")? as u64;
+    Ok((local, replicas, timeout_in_ms(call, 3)?))
+}
+
+/// A script cannot block, and no replica has its writes before it ends.
+pub(crate) fn wait_in_script(call: &Call, reply: &mut Reply) -> CommandResult {
+    call.int(1)?;
+    timeout_in_ms(call, 2)?;
+    reply.int(0);
+    Ok(())
+}
+
+/// As [`wait_in_script`].
+pub(crate) fn waitaof_in_script(call: &Call, reply: &mut Reply) -> CommandResult {
+    waitaof_arguments(call)?;
+    reply.array(2);
+    reply.int(0);
+    reply.int(0);
     Ok(())
 }

@@ -5,6 +5,7 @@ use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
 use ringfort_cluster::{heal, meta, topology, SPLITS_SINCE};
 use ringfort_commands::internal::{self, exclusive, sessions, uploads};
 use ringfort_commands::scripting::{supervised, ScriptCaller};
+use ringfort_commands::tally::ScriptReader;
 use ringfort_commands::transactions::{confined, guards};
 use ringfort_commands::{compression, search, SORT_AS_READ_SINCE};
 
@@ -85,6 +86,8 @@ impl Capability {
     pub const EXCLUSIVE_TRANSACTIONS: Self = Self::since(exclusive::EXCLUSIVE_SINCE);
     /// The watch of a missing key outlasts a join.
     pub const WATCH_ACROSS_JOINS: Self = Self::since(guards::BRANCHES_SINCE);
+    /// RF.TOMBSTONE.
+    pub const TOMBSTONES: Self = Self::since(guards::TOMBSTONES_SINCE);
     /// A coordinator renews its locks.
     pub const LOCK_RENEWALS: Self = Self::since(11);
     /// The groups can list a part of their keys for a transaction, for SCAN and RANDOMKEY.
@@ -104,6 +107,8 @@ impl Capability {
     pub const NO_ROOM_REPLIES: Self = Self::since(12);
     /// A long script takes effect only after a verdict.
     pub const VERDICTS: Self = Self::since(supervised::VERDICTS_SINCE);
+    /// The node that runs a script reports its reads to a caller that tracks them.
+    pub const SCRIPT_READS: Self = Self::since(ScriptReader::SEMANTICS);
 
     // Replication.
 

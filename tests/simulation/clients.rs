@@ -515,8 +515,7 @@ impl Clients {
             (Role::Cache, _) => unchecked::on_cache(&context.plan, rng),
             (Role::Watcher, ledger) => {
                 let ledger = ledger.as_ref().expect("watchers use its accounts");
-                let joins = context.probe.state().joins_applied;
-                watches::begin(ledger.two_accounts(rng), tags, unique, joins, rng)
+                watches::begin(ledger.two_accounts(rng), tags, unique, rng)
             }
             (Role::Pipeliner, _) if rng.one_in(2) => self.jobs.next(unique, rng),
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),

@@ -11,7 +11,6 @@ use ringfort::node::os::reached;
 use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort::node::testing::{Observer, OBSERVER};
 use ringfort::node::{monotonic_clock, raft, Shared, Worker};
-use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{LogEntry, NodeId, Replica};
 use ringfort_controller::{carry_out, BegunOrder, Order, OrderRefused};
@@ -47,8 +46,6 @@ pub struct ProbeState {
     is_reinjecting: bool,
     /// By machine, in a scenario.
     pub logs: BTreeMap<usize, String>,
-    /// How often a replica has applied a join.
-    pub joins_applied: u64,
     pub long_commands: LongCommands,
     /// Draws the times of slow scripts, if the plan has that workload.
     computations: Option<SimRng>,
@@ -131,8 +128,6 @@ impl Observer for Probe {
     fn applied(&self, group: &GroupReplica, entry: &LogEntry) {
         let state = &mut *self.state();
         state.oracle.applied(group, entry);
-        let is_join = RegroupEntry::of(&entry.data).is_some_and(|it| it.source().is_some());
-        state.joins_applied += u64::from(is_join);
     }
 
     fn computing(&self) {

@@ -18,6 +18,8 @@ pub struct Tracking {
     pub prefixes: Vec<Vec<u8>>,
     /// CLIENT CACHING: the next command is an exception to the mode.
     pub is_marked: bool,
+    /// Set if the current command has scripts whose reads are tracked; see [`crate::tally::ScriptReader::since`].
+    pub scripts_since: Option<u64>,
 }
 
 /// The keys for which a client receives invalidations.
@@ -151,6 +153,7 @@ impl Options {
                 _ => Vec::new(),
             },
             is_marked: before.is_some_and(|before| before.is_marked),
+            scripts_since: None,
         })
     }
 }

@@ -126,23 +126,23 @@ pub fn names_in(
     keys
 }
 
-/// SCAN with the same reply on every replica, which stops at the cursor `end` at the latest. Returns the number of keys
-/// that it has looked at, and whether the value of one was a placeholder.
+/// SCAN with the same reply on every replica, from one position up to `end` at the latest. `shown` makes a cursor of the next position.
+/// Returns the number of keys that it has looked at, and whether the value of one was a placeholder.
 pub fn scan_in_order(
     keyspace: &Keyspace,
-    end: u64,
+    (cursor, end): (u64, u64),
+    shown: impl FnOnce(u64) -> u64,
     call: &Call,
     reply: &mut Reply,
 ) -> Result<(usize, bool), CommandError> {
-    let cursor = cursor_in_order(call)?;
     let (mut seen, mut has_placeholders) = (0, false);
     answer_scan(call, reply, |count, visit| {
         let step = (cursor, end, count.max(STEP_KEYS_MIN));
-        step_in_order(keyspace, step, call.now, |key, value| {
+        shown(step_in_order(keyspace, step, call.now, |key, value| {
             seen += 1;
             has_placeholders |= value.is_placeholder();
             visit(key, value);
-        })
+        }))
     })?;
     Ok((seen, has_placeholders))
 }

@@ -8,7 +8,7 @@ use super::two_phase::{Effect, EFFECTS_AT};
 use crate::audit::is_flush;
 use crate::generic::{names_from, names_in, write_names, STEP_KEYS_MIN};
 use crate::scan::{parse_cursor, ScanOptions};
-use crate::scripting::whole_listings;
+use crate::scripting::{locked_listings, CursorBlock};
 use crate::transactions::packed::{may_find_keys, Item, Items};
 use crate::{Call, Command, CommandResult, Spread};
 
@@ -91,18 +91,25 @@ pub enum Extent {
         cursor: u64,
         count: usize,
     },
+    /// Those between two cursors of a script's SCAN.
+    Between(u64, u64),
     /// So many from each group, for RANDOMKEY.
     Sample(usize),
 }
 
 /// What an exclusive transaction has to list.
 pub fn listings(args: &Args) -> Vec<Listing> {
-    let mut all = Vec::from_iter(whole_listings(args).map(|(database, pattern)| Listing {
-        database: Some(database),
-        pattern: pattern.to_vec(),
-        extent: Extent::All,
-        is_fetched: true,
-    }));
+    let mut all = Vec::from_iter(
+        locked_listings(args).map(|(database, block, pattern)| Listing {
+            database: Some(database),
+            pattern: pattern.to_vec(),
+            extent: match block {
+                CursorBlock::ALL => Extent::All,
+                block => Extent::Between(block.start, block.end()),
+            },
+            is_fetched: true,
+        }),
+    );
     if !may_find_keys(args) {
         return all;
     }

@@ -60,6 +60,8 @@ pub struct PreparedEval {
     pub may_loop: bool,
     /// Whether it uses only the keys that its caller declares.
     pub names_its_keys: bool,
+    /// Whether it asks how its keys were used, which copies of them do not show.
+    pub asks_for_use: bool,
     /// Whether its terms allow deferring it. Its connection must then wait for the reply.
     pub may_be_put_off: bool,
     /// The script's digest; `None` for a function.
@@ -96,6 +98,7 @@ impl PreparedEval {
             no_cluster: flags.has(ScriptFlags::NO_CLUSTER),
             may_loop: true,
             names_its_keys: true,
+            asks_for_use: false,
             may_be_put_off: false,
             sha: None,
             text: None,
@@ -160,6 +163,7 @@ pub fn prepare(
     Ok(PreparedEval {
         may_loop,
         names_its_keys,
+        asks_for_use: compiled.asks_for_use,
         sha: Some(sha),
         text: found.map(|body| ScriptText { sha, body }),
         ..prepared

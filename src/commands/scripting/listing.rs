@@ -12,7 +12,7 @@ use ringfort_store::Databases;
 
 use super::terms::Terms;
 use super::wanted_keys::WantedKeys;
-use crate::generic::{cursor_in_order, CURSOR_BITS, STEP_KEYS_MIN};
+use crate::generic::{cursor_in_order, CURSOR_BITS, CURSOR_END, STEP_KEYS_MIN};
 use crate::internal::recording::original_number;
 use crate::scan::ScanOptions;
 use crate::transactions::packed;
@@ -23,6 +23,8 @@ use crate::{Call, Command, CommandError};
 /// and first cursor of its block unless that is the whole database.
 const WANTED: &str = "\0to be listed ";
 const LISTED: &str = "\0was listed ";
+/// Accompanies the result for a block that the script's transaction has to list itself, as it does any whole database.
+const LOCKED: &str = "\0listed under lock ";
 
 /// A block of level `n` has one in `2^n` of the keys. Lower levels would save too little.
 const LEVELS: Range<u32> = 3..33;
@@ -46,7 +48,7 @@ pub struct WantedNames {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorBlock {
     level: u32,
-    start: u64,
+    pub(crate) start: u64,
 }
 
 impl CursorBlock {
@@ -60,7 +62,7 @@ impl CursorBlock {
         }
     }
 
-    fn end(self) -> u64 {
+    pub(crate) fn end(self) -> u64 {
         self.start + (1 << (CURSOR_BITS - self.level))
     }
 
@@ -98,14 +100,15 @@ pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<
 
 /// How far a SCAN can go on the keys that were listed.
 pub(super) enum ScanReach {
-    Until(u64),
+    /// The position of its cursor, and the end of that position's block.
+    Between(u64, u64),
     /// Its cursor is in no listed block. This placeholder requests one.
     Unlisted(Vec<u8>),
 }
 
 pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach, CommandError> {
     let (cursor, count) = (
-        cursor_in_order(call)?,
+        position_on_copies(call)?,
         ScanOptions::parse(call, 2, true)?.count,
     );
     let (database, pattern) = (original_number(call.database), pattern_of(call));
@@ -115,7 +118,7 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
         .map(|level| CursorBlock::around(cursor, level));
     let listed = blocks.find(|block| databases.may_hold(&block.stand_in(database, pattern)));
     Ok(match listed {
-        Some(block) => ScanReach::Until(block.end()),
+        Some(block) => ScanReach::Between(cursor, block.end()),
         None => ScanReach::Unlisted(placeholder(
             WANTED,
             &[database.into(), cursor, count as u64],
@@ -124,9 +127,25 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
     })
 }
 
+/// The cursor with which a script on copies resumes at a position. It is odd and just below that, so any other SCAN can continue with it.
+pub(super) fn cursor_on_copies(position: u64) -> u64 {
+    match position {
+        0 => 0,
+        _ => (position & !1).max(2) - 1,
+    }
+}
+
+/// An even cursor is from a SCAN outside of scripts, which has passed its position in one group only. Starting again misses no key.
+fn position_on_copies(call: &Call) -> Result<u64, CommandError> {
+    Ok(match cursor_in_order(call)? {
+        cursor if cursor % 2 == 1 => (cursor + 1) % CURSOR_END,
+        _ => 0,
+    })
+}
+
 /// Whether a key is such a placeholder.
 pub fn is_stand_in(key: &[u8]) -> bool {
-    [WANTED, LISTED]
+    [WANTED, LISTED, LOCKED]
         .iter()
         .any(|word| key.starts_with(word.as_bytes()))
 }
@@ -138,15 +157,23 @@ fn found_places(args: &Args) -> Vec<usize> {
     }
 }
 
-/// The databases and patterns of which a script expects to have all matching keys.
-pub fn whole_listings<'a>(args: &Args<'a>) -> impl Iterator<Item = (u16, &'a [u8])> + 'a {
+/// The databases, blocks and patterns that a script's transaction must list while it has locked all groups.
+pub fn locked_listings<'a>(
+    args: &Args<'a>,
+) -> impl Iterator<Item = (u16, CursorBlock, &'a [u8])> + 'a {
     let args = *args;
-    let listed = found_places(&args)
-        .into_iter()
-        .filter_map(move |at| parse(LISTED, args.at(at)));
-    listed.filter_map(|(numbers, pattern)| match numbers[..] {
-        [database] => Some((u16::try_from(database).ok()?, pattern)),
-        _ => None,
+    found_places(&args).into_iter().filter_map(move |at| {
+        let whole = parse(LISTED, args.at(at)).filter(|it| it.0.len() == 1);
+        let (numbers, pattern) = whole.or_else(|| parse(LOCKED, args.at(at)))?;
+        let block = match numbers[1..] {
+            [] => CursorBlock::ALL,
+            [level, start] => {
+                let level = u32::try_from(level).ok().filter(|it| LEVELS.contains(it))?;
+                CursorBlock::around(start % CURSOR_END, level)
+            }
+            _ => return None,
+        };
+        Some((u16::try_from(numbers[0]).ok()?, block, pattern))
     })
 }
 
@@ -225,6 +252,14 @@ impl WantedNames {
                 end.as_bytes(),
             ]),
         }
+    }
+
+    /// The arguments with which the script's transaction lists a block itself. `None` if there are too many.
+    pub fn under_lock(&self, args: &Args, block: CursorBlock) -> Option<OwnedArgs> {
+        let numbers = [self.database.into(), block.level.into(), block.start];
+        let marker =
+            (block != CursorBlock::ALL).then(|| placeholder(LOCKED, &numbers, &self.pattern));
+        self.found(args, block, Vec::from_iter(marker))
     }
 
     /// The arguments with the names of a block added. `None` if there are too many.

@@ -12,6 +12,7 @@ mod loan;
 mod msgpack;
 mod own;
 mod pattern;
+mod reads;
 mod redis;
 mod replies;
 mod running;
@@ -39,7 +40,7 @@ use ringfort_store::{Databases, Limits, Timestamp};
 
 use super::finding;
 use super::key_predictor;
-use super::own_keys::names_its_keys;
+use super::own_keys::{asks_for_use, names_its_keys};
 use super::shebang::{self, ScriptFlags};
 use super::supervised::{self, Runner};
 use super::terms::Terms;
@@ -54,8 +55,8 @@ pub use library::{is_name, Function, NAME};
 pub use loan::{Borrower, Loan};
 pub use redis::sha1_hex;
 pub use running::{
-    keep_published, published_count, take_published, take_published_after, Data, RunningScript,
-    Said,
+    is_in_script, keep_published, published_count, take_published, take_published_after, Data,
+    RunningScript, Said,
 };
 
 /// The maximum number and total text size of a thread's compiled scripts. Beyond that the cache is cleared, so that a
@@ -85,6 +86,8 @@ pub struct Compiled {
     pub may_loop: bool,
     /// Whether it uses only the keys in KEYS.
     pub names_its_keys: bool,
+    /// See [`asks_for_use`].
+    pub asks_for_use: bool,
     code: Code,
     /// The function's reference in the Lua registry.
     function: c_int,
@@ -270,6 +273,7 @@ impl Lua {
             sha: sha1_hex(&body),
             may_loop: may_loop(&body),
             names_its_keys: code == Code::Library || names_its_keys(&body),
+            asks_for_use: code == Code::Script && asks_for_use(&body),
             flags,
             code,
             function,
@@ -398,6 +402,9 @@ impl Lua {
                 tally::go_back_to(before);
                 running.published.clear();
             }
+        }
+        if let Some(reads) = running.reads.take() {
+            reads.report(&running.call.args, running.found_keys);
         }
         if !running.published.is_empty() {
             keep_published(running.published);

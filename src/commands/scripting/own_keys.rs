@@ -210,12 +210,26 @@ pub fn names_its_keys(body: &[u8]) -> bool {
         };
         match command.single_key {
             Some(1) => arguments.first().is_none_or(is_key),
+            _ if command.command.name == "OBJECT" => arguments.iter().skip(1).all(is_key),
             // These use all keys.
             _ if lists_keys(command.command) || covers_databases(command.command) => false,
             _ if command.command.keys.is_empty() && command.subcommands.is_empty() => true,
             _ => arguments.iter().all(is_key),
         }
     })
+}
+
+/// Whether a script may call OBJECT IDLETIME or OBJECT FREQ, as far as its text shows. Copies of keys do not have these.
+pub fn asks_for_use(body: &[u8]) -> bool {
+    let is_it = |it: &[Token]| match it {
+        [Token::Text(command), Token::Sign(b','), Token::Text(option)] => {
+            command.eq_ignore_ascii_case(b"object")
+                && (option.eq_ignore_ascii_case(b"idletime")
+                    || option.eq_ignore_ascii_case(b"freq"))
+        }
+        _ => false,
+    };
+    tokens(body).is_some_and(|tokens| tokens.windows(3).any(is_it))
 }
 
 /// Whether a call of EVAL or of a variant certainly touches no other keys than it declares. Locks rely on this, so it

@@ -4,6 +4,8 @@
 //! *Work* estimates the time and memory that scripts take, in Lua instructions. It depends only on the log. The two limits
 //! are part of the semantics version, and the factor between them allows for small differences in the estimate.
 
+pub mod answers;
+
 use std::cell::RefCell;
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -38,6 +40,8 @@ pub enum Ending {
     Short,
     /// Their writes must wait for a verdict. With `is_certain`, they take effect whatever it says.
     Long { is_certain: bool },
+    /// They have got these [`answers`]. Their writes must wait for a verdict that has them.
+    Answered(Vec<u8>),
     /// Their writes must be undone. This is the text of the error; it is empty for a [`Runner::Replica`].
     Stopped(String),
 }
@@ -48,6 +52,11 @@ struct Supervision {
     /// Of the scripts that have ended.
     work: i64,
     error: Option<String>,
+    /// Set once they have asked a question. A [`Runner::Replica`] gets no answers.
+    answers: Option<Vec<u8>>,
+    /// An answer did not fit, so they get no further ones.
+    is_full: bool,
+    has_asked_early: bool,
 }
 
 thread_local! {
@@ -60,15 +69,26 @@ pub fn supervise<T>(runner: Runner, command: impl FnOnce() -> T) -> (T, Ending) 
         runner,
         work: 0,
         error: None,
+        answers: None,
+        is_full: false,
+        has_asked_early: false,
     }));
     let result = command();
-    let Supervision { work, error, .. } = CURRENT.take().expect("supervisions do not nest");
+    let Supervision {
+        work,
+        error,
+        answers,
+        ..
+    } = CURRENT.take().expect("supervisions do not nest");
     let is_certain = work <= CERTAIN_WORK_MAX;
-    let ending = match (runner, error) {
-        (Runner::Replica, _) if !is_certain => Ending::Stopped(String::new()),
-        (_, Some(error)) => Ending::Stopped(error),
-        (Runner::Proposer, None) if work > UNCONFIRMED_WORK_MAX => Ending::Long { is_certain },
-        (_, None) => Ending::Short,
+    let ending = match (runner, error, answers) {
+        (Runner::Replica, _, answers) if !is_certain || answers.is_some() => {
+            Ending::Stopped(String::new())
+        }
+        (_, Some(error), _) => Ending::Stopped(error),
+        (_, None, Some(answers)) => Ending::Answered(answers),
+        (Runner::Proposer, ..) if work > UNCONFIRMED_WORK_MAX => Ending::Long { is_certain },
+        _ => Ending::Short,
     };
     (result, ending)
 }
@@ -112,10 +132,10 @@ pub(super) fn script_ended(work: i64, error: Option<String>) {
     });
 }
 
-/// What became of a long command on the leader that has proposed it.
+/// What became of a long command, or of one that has asked questions, on the leader that has proposed it.
 ///
 /// ```text
-/// RF.VERDICT index position error
+/// RF.VERDICT index position error [answers]
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
@@ -125,12 +145,16 @@ pub struct Verdict {
     pub position: u64,
     /// The text of its reply if it was stopped, and empty if it has finished.
     pub error: String,
+    /// The [`answers`] that its scripts have got, if they have asked.
+    pub answers: Option<Vec<u8>>,
 }
 
 impl Verdict {
     pub fn to_args(&self) -> OwnedArgs {
         let (index, position) = (self.index.to_string(), self.position.to_string());
-        OwnedArgs::new([VERDICT, &index, &position, &self.error])
+        let mut args = OwnedArgs::new([VERDICT, &index, &position, &self.error]);
+        args.extend(&self.answers);
+        args
     }
 
     /// `None` for any other command.
@@ -141,6 +165,7 @@ impl Verdict {
             index: number(1)?,
             position: number(2)?,
             error: String::from_utf8_lossy(args.get(3)?).into_owned(),
+            answers: args.get(4).map(<[u8]>::to_vec),
         })
     }
 }

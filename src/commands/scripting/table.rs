@@ -114,10 +114,22 @@ pub static COMMANDS: &[Command] = &[
         family: CommandFamily::Server,
         complexity: "O(1)",
         summary: "Says whether a long script of an earlier entry has finished.",
-        arity: Arity::Exact(4),
+        arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::INTERNAL),
         run: Run::Databases(supervised::verdict),
         semantics: supervised::VERDICTS_SINCE,
+        ..Command::BASE
+    },
+    Command {
+        name: supervised::answers::ANSWERED,
+        since: "7.2.0",
+        family: CommandFamily::Server,
+        complexity: "Depends on the command within",
+        summary: "Runs a command of a backup with the answers that its scripts have got.",
+        arity: Arity::AtLeast(3),
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        run: Run::Databases(supervised::answers::answered),
+        semantics: supervised::answers::ANSWERS_SINCE,
         ..Command::BASE
     },
     Command {

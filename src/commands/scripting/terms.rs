@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::wanted_keys::WantedKeys;
+use crate::tally::ScriptReader;
 use crate::{Call, CommandError, Session};
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -34,6 +35,9 @@ const BY: &[u8] = b" by:";
 const AS: &[u8] = b" as ";
 /// The prefix of the renamed commands field.
 const CALLS: &[u8] = b" calls:";
+
+/// The prefix of the reader field.
+const READER: &str = " reader:";
 
 /// The connection that has called a script. Scripts run on other nodes too, and report their ACL denials to its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +86,8 @@ pub struct Terms<'a> {
     /// An encoded [`ScriptCaller`]. Present if the script has `rights`, or can flush because the
     /// cluster has one group.
     pub caller: Option<&'a [u8]>,
+    /// Set if the keys that it reads must be reported to its caller's node.
+    pub reader: Option<ScriptReader>,
     /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
     pub is_full: bool,
     /// If it runs long before its first write, it is stopped and deferred to a background thread; see
@@ -116,6 +122,7 @@ impl<'a> Terms<'a> {
                 false => INSTRUCTIONS_ONCE,
             },
             caller: None,
+            reader: None,
             is_full: false,
             may_be_put_off: false,
             on_copies: false,
@@ -151,8 +158,11 @@ impl<'a> Terms<'a> {
             counted("names", self.without_values),
             counted("runs", self.runs),
         );
+        let reader = (self.reader).map_or(String::new(), |ScriptReader { client, since }| {
+            format!("{READER}{:x},{:x},{since:x}", client.node, client.id)
+        });
         let terms = format!(
-            "{}{full}{first}{copies}{found}{names}{runs}",
+            "{}{full}{first}{copies}{found}{names}{runs}{reader}",
             self.instructions_max
         );
         let names = self.names.map(|names| [CALLS, names].concat());
@@ -177,6 +187,7 @@ impl<'a> Terms<'a> {
         let mut terms = Self {
             instructions_max: ringfort_store::canonical_int(words.next()?)?,
             caller: None,
+            reader: None,
             is_full: false,
             may_be_put_off: false,
             on_copies: false,
@@ -191,6 +202,9 @@ impl<'a> Terms<'a> {
             match word {
                 b"full" => terms.is_full = true,
                 word if word.starts_with(&BY[1..]) => terms.caller = Some(&word[BY.len() - 1..]),
+                word if word.starts_with(&READER.as_bytes()[1..]) => {
+                    terms.reader = Some(decode_reader(&word[READER.len() - 1..])?)
+                }
                 b"first" => terms.may_be_put_off = true,
                 b"copies" => terms.on_copies = true,
                 word if word.starts_with(&CALLS[1..]) => {
@@ -306,6 +320,14 @@ impl<'a> Terms<'a> {
     }
 }
 
+fn decode_reader(word: &[u8]) -> Option<ScriptReader> {
+    let mut fields = std::str::from_utf8(word).ok()?.split(',');
+    let mut hex = || u128::from_str_radix(fields.next()?, 16).ok();
+    let (node, id, since) = (hex()?, hex()?.try_into().ok()?, hex()?.try_into().ok()?);
+    let client = ScriptClient { node, id };
+    Some(ScriptReader { client, since })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,6 +350,13 @@ mod tests {
             let terms = Terms {
                 instructions_max: 7,
                 caller: (bits % 3 == 0).then_some(b"[::1]:5\nas"),
+                reader: (bits % 5 == 0).then_some(ScriptReader {
+                    client: ScriptClient {
+                        node: u128::MAX,
+                        id: 9,
+                    },
+                    since: 31,
+                }),
                 is_full: bits & 1 > 0,
                 may_be_put_off: bits & 2 > 0,
                 on_copies: bits & 4 > 0,

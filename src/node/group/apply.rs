@@ -124,7 +124,7 @@ impl GroupReplica {
         };
         let Some(mut turn) = turn else {
             let _counted_by_the_leader = tally::uncounted();
-            let mut large = None;
+            let (mut large, own_messages) = (None, scripting::published_count());
             pending::in_chunks(&batch(), applying.progress.writes, |cursor, chunk| {
                 let has_more = chunk.decode(cursor, data, &self.databases);
                 let run = || self.run_commands(chunk, &mut applying, replies);
@@ -132,7 +132,7 @@ impl GroupReplica {
                 has_more && large.is_none()
             });
             // The node that proposed the entry publishes the messages of its scripts.
-            drop(scripting::take_published());
+            drop(scripting::take_published_after(own_messages));
             let progress = Progress::after(applying.progress.writes, 0);
             return large.is_none_or(|(_, why)| self.pause(entry, why, None, progress));
         };

@@ -1,11 +1,14 @@
 //! Applies a command whose scripts may run long (docs/design.md, "A long script needs a verdict").
 //!
-//! Every replica runs it with an undo log. If it turns out to be long, the replica takes its writes back and pauses, until a later
+//! Every replica runs it with an undo log. If it turns out to be long, or asks what only its leader may answer, the replica takes its writes back and pauses, until a later
 //! entry says whether it counts.
 
 use bytes::Bytes;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, BatchBuilder, Index, LogEntry, Stamp};
+use ringfort_commands::scripting::supervised::answers::{
+    answered_args, has_asked_early, with_answers,
+};
 use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner, Verdict};
 use ringfort_commands::scripting::{self, Said};
 use ringfort_commands::transactions::packed::holds_scripts;
@@ -22,6 +25,9 @@ use crate::os::reached;
 const INTERRUPTED: &str =
     "ERR the script was ended because the node that ran it stopped or lost its leadership; it has changed nothing";
 
+/// The same for a script that has waited only for its answers.
+const UNANSWERED: &str = "TRYAGAIN the leader changed while the script ran; it has changed nothing";
+
 /// A command that waits for its verdict.
 pub(super) struct Undecided {
     /// The number of commands before it in its entry.
@@ -31,10 +37,14 @@ pub(super) struct Undecided {
     call: SuspendedCall,
     /// The error of the verdict that its leader has yet to log; empty if it has finished.
     unproposed: Option<String>,
+    /// Its error if no verdict is committed in its term.
+    interrupted: &'static str,
     /// The last entry that was searched for the verdict.
     searched: Index,
     /// The error of the verdict, once that is committed.
     error: Option<String>,
+    /// What its scripts have been told: from the verdict, or from its run on the replica that has proposed it.
+    answers: Option<Vec<u8>>,
 }
 
 /// The results of a command that has run to its end, while they are hidden.
@@ -64,8 +74,8 @@ pub(super) struct ScriptCommand {
 pub(super) struct Verdicts {
     /// The log has only commands that count, as in a backup.
     pub are_settled: bool,
-    /// The commands of the last entry with any that were skipped.
-    skipped: Vec<Verdict>,
+    /// The commands of the last entry with any that were skipped, or have got answers.
+    decisive: Vec<Verdict>,
     /// The entry whose first commands came with a snapshot.
     pub begun_elsewhere: Option<Index>,
 }
@@ -113,12 +123,15 @@ impl Undecided {
             }
             self.searched = entry.index;
             if entry.term != own.term {
-                self.error = Some(INTERRUPTED.into());
+                self.error = Some(self.interrupted.into());
             }
             for_each_command(entry, |_, args| {
                 let is_its = |it: &Verdict| (it.index, it.position) == (own.index.0, self.position);
-                let found = Verdict::of(args).filter(is_its).map(|it| it.error);
-                self.error = self.error.take().or(found);
+                if let Some(found) =
+                    Verdict::of(args).filter(|it| is_its(it) && self.error.is_none())
+                {
+                    (self.error, self.answers) = (Some(found.error), found.answers);
+                }
             });
         }
         self.error.is_some()
@@ -156,7 +169,8 @@ impl GroupReplica {
             self.databases.begin_undo();
         }
         let earlier_messages = scripting::published_count();
-        let (effects, ending) = supervise(runner, || self.run_recorded(pending, call));
+        let run = || (self.run_recorded(pending, call), has_asked_early());
+        let ((effects, has_asked), mut ending) = supervise(runner, run);
         let undo = self.databases.end_undo();
         let is_long = matches!(ending, Ending::Long { .. });
         if ending == Ending::Short || is_long && planted!(LongScriptUnconfirmed) {
@@ -165,6 +179,11 @@ impl GroupReplica {
         }
         let messages = scripting::take_published_after(earlier_messages);
         let (mut undo, call) = (undo.unwrap_or_default(), replies.suspend_call());
+        let is_certain = ending == Ending::Long { is_certain: true };
+        let answers = match &mut ending {
+            Ending::Answered(answers) => Some(std::mem::take(answers)),
+            _ => None,
+        };
         let (finished, error) = match ending {
             Ending::Stopped(error) => {
                 if !planted!(StoppedScriptNotUndone) {
@@ -177,9 +196,10 @@ impl GroupReplica {
                 self.databases.undo(&mut undo);
                 let finished = Finished {
                     undo,
-                    is_certain: ending == Ending::Long { is_certain: true },
+                    is_certain,
                     reply: std::mem::take(&mut self.scratch),
-                    effects,
+                    // A follower must read the answers from the verdict, for its change feeds.
+                    effects: effects.filter(|_| answers.is_none()),
                     events,
                     propagation,
                     messages,
@@ -194,8 +214,10 @@ impl GroupReplica {
             finished,
             call,
             unproposed: (runner == Runner::Proposer).then_some(error),
+            interrupted: if has_asked { UNANSWERED } else { INTERRUPTED },
             searched: Index::ZERO,
             error: None,
+            answers,
         }))
     }
 
@@ -208,7 +230,8 @@ impl GroupReplica {
         is_local: bool,
         replies: &mut impl ReplySink,
     ) {
-        let error = decided.error.expect("it resumes only with a verdict");
+        let mut error = decided.error.expect("it resumes only with a verdict");
+        let answers = decided.answers;
         match decided.finished {
             Some(mut run) if error.is_empty() || run.is_certain => {
                 self.databases.redo(&mut run.undo);
@@ -218,25 +241,31 @@ impl GroupReplica {
                 scripting::keep_published(run.messages);
                 self.scratch = run.reply;
                 self.add_effects(call.seed, run.effects);
+                error.clear();
             }
-            None if error.is_empty() => {
-                if is_local || !self.apply_later_effects(call) {
-                    self.run_write(pending, call, usize::MAX);
+            None if error.is_empty() => match &answers {
+                Some(answers) => {
+                    _ = with_answers(answers, || self.run_write(pending, call, usize::MAX))
                 }
-            }
+                None if !is_local && self.apply_later_effects(call) => {}
+                None => _ = self.run_write(pending, call, usize::MAX),
+            },
             _ => {
                 reached("scripts skipped", 1);
-                let error = error_for(pending.command, &error);
+                error = error_for(pending.command, &error);
                 self.scratch.clear();
                 Reply::new(&mut self.scratch, call.proto).error(&error);
-                let (index, position) = (self.applied.0.next().0, decided.position);
-                self.verdicts.skipped.retain(|it| it.index == index);
-                self.verdicts.skipped.push(Verdict {
-                    index,
-                    position,
-                    error,
-                });
             }
+        }
+        if !error.is_empty() || answers.is_some() {
+            let (index, position) = (self.applied.0.next().0, decided.position);
+            self.verdicts.decisive.retain(|it| it.index == index);
+            self.verdicts.decisive.push(Verdict {
+                index,
+                position,
+                answers: answers.filter(|_| error.is_empty()),
+                error,
+            });
         }
         replies.resume_call(decided.call);
     }
@@ -282,6 +311,7 @@ impl GroupReplica {
             index: entry.index.0,
             position: undecided.position,
             error: undecided.unproposed.clone().filter(|_| leads)?,
+            answers: undecided.answers.clone(),
         };
         let semantics = self.semantics;
         Some(move |clock_ms| {
@@ -297,19 +327,30 @@ impl GroupReplica {
         }
     }
 
-    /// The entry that has just been applied, with its skipped commands replaced by their verdicts. `None` if there were none.
+    /// The entry that has just been applied, as it can be applied without later ones: skipped commands are replaced by their verdicts, and
+    /// others come with their answers. `None` if it needs no change.
     #[inline]
     pub fn without_skipped(&self, entry: &LogEntry) -> Option<LogEntry> {
-        let skipped = &self.verdicts.skipped;
-        skipped.last().filter(|it| it.index == entry.index.0)?;
+        let decisive = &self.verdicts.decisive;
+        decisive.last().filter(|it| it.index == entry.index.0)?;
         let (old, mut new) = (Batch::decode(&entry.data).ok()?, BatchBuilder::new());
         let mut positions = 0..;
         for_each_command(entry, |database, args| {
             let position = positions.next();
-            match skipped.iter().find(|it| Some(it.position) == position) {
+            match decisive.iter().find(|it| Some(it.position) == position) {
+                Some(Verdict {
+                    answers: Some(answers),
+                    ..
+                }) => {
+                    push(&mut new, database, &answered_args(answers, args).as_args());
+                }
                 Some(verdict) => {
-                    let error = String::new();
-                    let verdict = Verdict { error, ..*verdict };
+                    let (error, answers) = (String::new(), None);
+                    let verdict = Verdict {
+                        error,
+                        answers,
+                        ..*verdict
+                    };
                     push(&mut new, database, &verdict.to_args().as_args());
                 }
                 None => push(&mut new, database, args),

@@ -129,7 +129,7 @@ fn rerun_script<H: MultiKeyHost>(
         Ok(args) => {
             let line = CommandLine::of(args.as_args());
             let call = Invocation::new(line, database, caller);
-            match scripting::whole_listings(&call.args).next() {
+            match scripting::locked_listings(&call.args).next() {
                 Some(_) => host.run_as_transaction(&call, target),
                 None => run_for(host, &call, target),
             }

@@ -16,6 +16,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
+use ringfort_commands::scripting::ScriptClient;
+use ringfort_commands::tally::{ScriptReader, ScriptReads};
 use ringfort_commands::Session;
 
 use crate::capability::Capability;
@@ -29,7 +31,7 @@ use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver};
 use pubsub::{PubSub, PubsubAction};
-use tracking::{Caches, KeyChanges, TrackingAction};
+use tracking::{script_reads, Caches, KeyChanges, TrackingAction};
 use wire::NotifyRecord;
 
 /// What notifications need from the worker.
@@ -349,7 +351,7 @@ pub(crate) fn on_node_lost(worker: &mut impl NotifyHost, node: NodeId) {
 /// Processes notifications from a worker of another node. Returns false if they are malformed.
 pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes: &[u8]) -> bool {
     let (mut changes, source) = (KeyChanges::default(), from.into());
-    let mut is_valid = true;
+    let (mut is_valid, mut reads) = (true, Vec::new());
     while is_valid && !bytes.is_empty() {
         let (
             Notifier {
@@ -376,6 +378,11 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             Some(NotifyRecord::Changed { by, key }) => {
                 changes.keys.push((key.into(), ChangedBy::Request(by)));
             }
+            Some(NotifyRecord::Read { client, since, key }) => {
+                let (node, id) = (shared.node_id().0, client);
+                let client = ScriptClient { node, id };
+                add_read(&mut reads, ScriptReader { client, since }, key);
+            }
             Some(NotifyRecord::AllChanged) => changes.all = true,
             Some(NotifyRecord::EventSetting(setting)) => {
                 event_setting.receive(setting, &shared.settings);
@@ -400,8 +407,21 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
         }
         run_actions(worker);
     }
+    (reads.into_iter()).for_each(|it| script_reads::deliver(worker, it));
     worker.notifier().0.caches.report_locally(changes);
     report_gap(worker, Receiver::Node(from.node));
     run_actions(worker);
     is_valid
+}
+
+/// Joins the consecutive keys of one reader.
+fn add_read(reads: &mut Vec<ScriptReads>, reader: ScriptReader, key: &[u8]) {
+    match reads.last_mut().filter(|it| it.reader == reader) {
+        Some(last) => last.keys.push(key.into()),
+        None => reads.push(ScriptReads {
+            reader,
+            keys: vec![key.into()],
+            are_too_many: false,
+        }),
+    }
 }

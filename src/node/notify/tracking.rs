@@ -17,11 +17,14 @@
 //! 5. A follower with a read lease has each entry before the leader reports its keys, and answers
 //!    for them only after applying it. Other followers can lag, so READONLY has no effect here.
 //! 6. If there are too many keys to send or to keep, everything is invalidated.
+//! 7. A script's undeclared keys are remembered late, and checked against the changes since it was
+//!    called (`script_reads`).
 //!
 //! Invalidating everything sends `null`, as after FLUSHALL. Groups report this one by one, so it is
 //! delayed by a few milliseconds and sent once, after the reply to FLUSHALL.
 
 mod caches;
+pub(crate) mod script_reads;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@
 //! events       9 u8 | since u64 | kinds u32          notify-keyspace-events
 //! missed      10 u8 | topic u8 | length u32 | channel    messages were dropped
 //! missed all  11 u8                        any message may be lost
+//! read        12 u8 | client u64 | since u64 | length u32 | key    by a script of that tracking client
 //! ```
 //!
 //! Numbers are little-endian. Topics: 0 channel, 1 pattern, 2 shard channel, 3 MONITOR (no name).
@@ -33,6 +34,7 @@ const ALL_CHANGED: u8 = GapMarker::AllChanged as u8;
 const EVENT_SETTING: u8 = 9;
 const MISSED: u8 = 10;
 const MISSED_ALL: u8 = 11;
+const READ: u8 = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotifyRecord<'a> {
@@ -52,6 +54,11 @@ pub enum NotifyRecord<'a> {
     EventSetting(EventSetting),
     Missed(Topic, &'a [u8]),
     MissedAll,
+    Read {
+        client: u64,
+        since: u64,
+        key: &'a [u8],
+    },
 }
 
 impl Notification for NotifyRecord<'_> {
@@ -59,6 +66,7 @@ impl Notification for NotifyRecord<'_> {
         match self {
             Self::Interest(_, text, _)
             | Self::Missed(_, text)
+            | Self::Read { key: text, .. }
             | Self::Changed { key: text, .. } => text.len(),
             Self::Message(_, channel, message) => channel.len() + message.len(),
             _ => 0,
@@ -97,6 +105,11 @@ impl Notification for NotifyRecord<'_> {
                 out.extend([MISSED, topic as u8]);
                 put_sized(out, channel);
             }
+            Self::Read { client, since, key } => {
+                put_number(READ, client);
+                out.extend(since.to_le_bytes());
+                put_sized(out, key);
+            }
             Self::MissedAll => out.push(MISSED_ALL),
             Self::AllChanged => out.push(ALL_CHANGED),
             Self::EventSetting(EventSetting { since, kinds }) => {
@@ -127,6 +140,11 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
             key: take_sized(bytes)?,
         },
         MISSED => NotifyRecord::Missed(take_topic(bytes)?, take_sized(bytes)?),
+        READ => NotifyRecord::Read {
+            client: u64::from_le_bytes(take_array(bytes)?),
+            since: u64::from_le_bytes(take_array(bytes)?),
+            key: take_sized(bytes)?,
+        },
         MISSED_ALL => NotifyRecord::MissedAll,
         ALL_CHANGED => NotifyRecord::AllChanged,
         EVENT_SETTING => NotifyRecord::EventSetting(EventSetting {
@@ -146,7 +164,12 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 9] = [
+    const ITEMS: [NotifyRecord; 10] = [
+        NotifyRecord::Read {
+            client: 5,
+            since: 3,
+            key: b"read",
+        },
         NotifyRecord::Resync,
         NotifyRecord::Interest(Topic::Pattern, b"news.*", 70_000),
         NotifyRecord::Message(Topic::ShardChannel, b"", b"hello"),

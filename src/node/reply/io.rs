@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, MapVersion};
-use ringfort_commands::tally::ScriptDenial;
+use ringfort_commands::tally::{ScriptDenial, ScriptReads};
 use ringfort_store::KeyEvents;
 use slab::Slab;
 
@@ -130,6 +130,8 @@ pub struct Queues {
     pub(crate) monitor: MonitorQueue,
     /// ACL denials in scripts that are not logged yet.
     pub(crate) script_denials: Vec<ScriptDenial>,
+    /// Reads of scripts that are not reported to their tracking clients yet.
+    pub(crate) script_reads: Vec<ScriptReads>,
 }
 
 pub(crate) struct Connection {

@@ -1,5 +1,5 @@
-//! Scripts that call KEYS or SCAN: all groups list the matching keys before the script runs again. A whole database is
-//! listed by the script's transaction instead, while it has locked all groups.
+//! Scripts that call KEYS or SCAN: the script runs again in a transaction that locks all groups and lists the matching keys. While
+//! older nodes cannot do that, the groups list them beforehand.
 
 use ringfort_cluster::SlotSet;
 use ringfort_commands::{scripting, Merge};
@@ -30,8 +30,12 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
     let block = wanted.block(estimated_keys(cx, wanted.database));
-    if block == scripting::CursorBlock::ALL && cx.has(Capability::EXCLUSIVE_TRANSACTIONS) {
-        return match wanted.found(&args.as_args(), block, Vec::new()) {
+    let needed = match block {
+        scripting::CursorBlock::ALL => Capability::EXCLUSIVE_TRANSACTIONS,
+        _ => Capability::PARTIAL_LISTINGS,
+    };
+    if cx.has(needed) {
+        return match wanted.under_lock(&args.as_args(), block) {
             Some(args) => with_listed_keys(host, args, target, then),
             None => then(host, Err(format!("-{TOO_MANY_KEYS}\r\n").into_bytes())),
         };

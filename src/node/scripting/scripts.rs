@@ -2,7 +2,10 @@
 //! name, and refuses scripts that must not run.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::scripting::{self, PreparedEval, ScriptCaller, Terms, WhenFull};
+use ringfort_commands::scripting::{
+    self, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
+};
+use ringfort_commands::tally::ScriptReader;
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{Call, CommandError, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -10,6 +13,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use super::ScriptHost;
 use crate::capability::Capability;
 use crate::clients::OpenConn;
+use crate::context::Context;
 use crate::metrics::paths::Path;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::{gather, planner};
@@ -116,7 +120,8 @@ fn reads_locally(
             Plan::Group(group) => cx.shared.leadership.leads(group),
             plan => plan == Plan::NoKeys,
         };
-    let is_eligible = !script.is_write && !has_shortcut && !caller.is_cluster;
+    let is_eligible =
+        !script.is_write && !script.asks_for_use && !has_shortcut && !caller.is_cluster;
     let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
     let invocation = call.invocation.with_args(args);
     is_eligible
@@ -259,6 +264,7 @@ fn prepare(
         instructions_max: cx.live.script_instructions_max as i64,
         is_full: !has_room,
         caller: caller.as_deref(),
+        reader: reader_of(cx, session),
         may_be_put_off: defer != Defer::Never && script.may_loop,
         on_copies: defer == Defer::Always && script.may_loop,
         found_keys: may_find.then_some(0),
@@ -296,6 +302,14 @@ fn prepare(
         script.args = Some(scripting::carefully(&args));
     }
     Ok(script)
+}
+
+/// The session as the reader of a script, if it tracks the keys of its current command.
+fn reader_of(cx: &Context, session: &Session) -> Option<ScriptReader> {
+    let since = session.tracking.as_ref()?.scripts_since?;
+    let (node, id) = (cx.shared.node_id().0, session.id);
+    let client = ScriptClient { node, id };
+    (cx.has(Capability::SCRIPT_READS)).then_some(ScriptReader { client, since })
 }
 
 /// Runs a script that another worker or node has prepared. Memory may be full here.

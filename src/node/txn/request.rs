@@ -431,7 +431,7 @@ impl TransactionRequest {
         self.runs_scripts && scripting::wanted_names(&self.args.as_args()).is_some()
     }
 
-    /// Makes it exclusive if its scripts list a whole database.
+    /// Makes it exclusive if its scripts list keys.
     pub(super) fn note_listings(&mut self, semantics: u16) {
         if self.runs_scripts && lists_database(semantics, &self.args.as_args()) {
             (self.is_exclusive, self.only_database) = (true, None);
@@ -529,10 +529,10 @@ impl TransactionRequest {
     }
 }
 
-/// Whether the scripts of a call list a whole database, for which all groups are locked.
+/// Whether the scripts of a call list keys, for which all groups are locked.
 fn lists_database(semantics: u16, args: &Args) -> bool {
     Capability::EXCLUSIVE_TRANSACTIONS.is_in(semantics)
-        && scripting::whole_listings(args).next().is_some()
+        && scripting::locked_listings(args).next().is_some()
 }
 
 fn runs_scripts(command: &Registered, args: &Args) -> bool {

@@ -41,12 +41,14 @@ mod txn;
 mod upkeep;
 pub(crate) mod usage;
 mod users;
+mod watch;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::context::Dispatcher;
 use ringfort_cluster::GroupMap;
+use ringfort_commands::scripting::supervised::answers::set_audience;
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;
@@ -135,6 +137,7 @@ impl Worker {
     fn new(parts: WorkerParts) -> Self {
         let host = NodeHost::new(parts.shared.clone(), parts.number);
         parts.shared.busy_scripts.join(Some(parts.number));
+        set_audience(parts.shared.interests.clone());
         let first = parts.groups.first();
         let key_load = KeyLoadSampler::new(parts.shared.hot_keys.clone());
         let hash_seed = first.map_or_else(HashSeed::default, |group| group.databases.seed());
@@ -195,6 +198,7 @@ impl Worker {
     pub fn begin_thread(&self) {
         begin_worker_memory(self.cx.number);
         self.cx.shared.busy_scripts.join(Some(self.cx.number));
+        set_audience(self.shared.interests.clone());
         self.cx.io.configure_thread();
     }
 

@@ -110,6 +110,9 @@ impl Worker {
         self.cx.io.stats.turns.add(1);
         // Before the replies leave, so that a client finds its script's denial in ACL LOG.
         denials::settle(&mut self.cx, self.peers.as_mut());
+        if !self.cx.io.queues.script_reads.is_empty() {
+            notify::tracking::script_reads::report(self);
+        }
         self.send_messages(may_wait);
         enforce::check_congestion(&self.cx, &self.forwarding);
         self.cx.io.large_replies.end_turn();

@@ -29,7 +29,14 @@ impl Connection {
         let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             multi::fetch_watched(worker, session, conn);
         };
-        let states = self.capture_reply(ask).await;
+        let mut states = self.capture_reply(ask).await;
+        if let Some(request) = Worker::tombstone_request(&self.session, &states) {
+            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                request.send(worker, session, conn);
+            };
+            let reply = self.capture_reply(ask).await;
+            states = request.merge(&states, &reply).unwrap_or(states);
+        }
         self.handle.is_blocked.set(was_blocked);
         take_states(&mut self.session, &states)
     }

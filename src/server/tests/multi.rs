@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ringfort_commands::scripting::sha1_hex;
 
-use super::harness::formed::both_ways;
+use super::harness::formed::{both_ways, three_with_separate_groups};
 use super::harness::{fill, keys, rows, TestClient};
 
 /// The next reply, with its arrays in brackets.
@@ -183,5 +183,65 @@ fn exec_fails_after_a_refused_watch() {
         assert_eq!(client.reply(), "-ERR too many watched keys");
         assert!(exec(&mut client, "INCR n").starts_with("-EXECABORT"));
         assert_eq!(exec(&mut client, "INCR n"), "[:1]");
+    });
+}
+
+/// Regression: a script's SCAN listed its keys before it had any locks, and missed those that were created in between.
+/// It also took a cursor of another SCAN for its own, and skipped keys.
+#[test]
+fn a_scan_in_a_script_sees_the_instant_of_its_other_reads_and_continues_any_cursor() {
+    const PAGE: &str = "EVAL \"return #redis.call('scan', ARGV[1], 'count', 1000)[2]\" 0";
+    // The new keys are created and removed all at once, and every page has some.
+    const STEP: &str =
+        "EVAL \"local found = #redis.call('scan', 0, 'match', 'new:*', 'count', 40)[2] \
+        return redis.call('exists', KEYS[1]) - math.min(found, 1)\" 1 new:0";
+    let nodes = three_with_separate_groups();
+    let (mut client, mut writer) = (nodes[0].client(), nodes[1].client());
+    fill(&mut client, "MSET", 600, |it| format!(" old:{it} v"));
+    let all = client.ask("DBSIZE");
+    client.send(&["SCAN 0 COUNT 1"]);
+    assert_eq!(client.reply(), "*2");
+    let cursor = client.reply();
+    let found: usize = client.reply()[1..].parse().unwrap();
+    (0..found).for_each(|_| _ = client.reply());
+    assert_eq!(client.ask(&format!("{PAGE} {cursor}")), all);
+    assert_eq!(client.ask(&format!("{PAGE} {}", 1u64 << 47)), all);
+
+    let pairs: String = (0..600).map(|it| format!(" new:{it} v")).collect();
+    let remove = format!(
+        "EVAL \"redis.call('del', unpack(KEYS))\" 600{}",
+        pairs.replace(" v", "")
+    );
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for _ in 0..10 {
+                assert_eq!(writer.ask(&format!("MSET{pairs}")), "+OK");
+                assert_eq!(writer.ask(&remove), "(nil)");
+            }
+        });
+        while !writing.is_finished() {
+            assert_eq!(client.ask(STEP), ":0");
+        }
+    });
+}
+
+/// Regression: EXEC aborted if many other keys were created while a missing one was watched.
+#[test]
+fn a_watched_missing_key_is_changed_by_no_other_key() {
+    both_ways(|nodes| {
+        let mut clients = Vec::from_iter(nodes.iter().map(|it| it.client()));
+        for (client, key) in clients.iter_mut().zip(["{t}quiet", "{t}quiet", "{t}0"]) {
+            assert_eq!(client.ask(&format!("WATCH a b c {key}")), "+OK");
+        }
+        let mut other = nodes[0].client();
+        fill(&mut other, "MSET", 3000, |it| format!(" {{t}}{it} v"));
+        assert_eq!(other.ask("DEL {t}0"), ":1");
+        for (client, expected) in clients.iter_mut().zip(["*1", "*1", "*-1"]) {
+            client.send(&["MULTI", "INCR n", "EXEC"]);
+            assert_eq!(
+                [(); 3].map(|()| client.reply()),
+                ["+OK", "+QUEUED", expected]
+            );
+        }
     });
 }

@@ -195,3 +195,35 @@ fn a_subscriber_that_does_not_read_is_cut_and_others_miss_nothing() {
     assert_eq!((&*counts[0], &*counts[MESSAGES - 1]), (":2", ":1"));
     assert_eq!(publisher.ask("PUBSUB NUMSUB news"), "*2");
 }
+
+/// Regression: PUBLISH returned 0, so a script that queues what nobody has heard delivered twice.
+#[test]
+fn a_script_counts_its_receivers_in_its_group_on_copies_and_in_a_transaction() {
+    const SEND: &str = "EVAL \"local n = redis.call('publish', 'inbox', 'm') \
+        for _, key in ipairs(KEYS) do redis.call('incrby', key, n) end \
+        return n + redis.call('pubsub', 'numsub', 'inbox')[2]\"";
+    formed::both_ways(|nodes| {
+        until("the nodes have met", || met(&nodes));
+        let mut subscribers = [nodes[1].client(), nodes[2].client()];
+        subscribe(&mut subscribers[0], "SUBSCRIBE inbox");
+        subscribe(&mut subscribers[1], "PSUBSCRIBE in*");
+        let keys = Vec::from_iter((0..8).map(|it| format!("n{it}"))).join(" ");
+        let first = keys.split(' ').next().unwrap();
+        for mut client in nodes.iter().map(TestNode::client) {
+            for declared in ["0".into(), format!("1 {first}"), format!("8 {keys}")] {
+                let call = format!("{SEND} {declared}");
+                assert_eq!(client.ask(&call), ":3");
+                client.send(&["MULTI", &call, &call, "EXEC"]);
+                let replies = Vec::from_iter((0..6).map(|_| client.reply()));
+                assert_eq!(replies[3..], ["*2", ":3", ":3"]);
+            }
+        }
+        for subscriber in &mut subscribers {
+            (0..27).for_each(|_| assert_eq!(message(subscriber).last().unwrap(), "m"));
+        }
+        // Reads from each replica show that all have got the same answers.
+        for mut client in nodes.iter().map(TestNode::client) {
+            assert_eq!(client.ask(&format!("GET {first}")), "36");
+        }
+    });
+}

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use super::harness::{both_ways, three_with_separate_groups, until, TestClient, TestNode};
+use super::harness::{both_ways, formed, three_with_separate_groups, until, TestClient, TestNode};
 
 const KEYS: u64 = 24;
 /// Commands that a client sends before it reads a reply.
@@ -216,6 +216,33 @@ fn a_key_is_heard_of_at_every_node_and_of_all_at_a_flush() {
                 cacher.agrees_with(&mut writers[0]) && cacher.values.is_empty()
             });
             assert!(cacher.heard.1 > before);
+        }
+    });
+}
+
+/// Regression: only the keys that a script had declared were tracked.
+#[test]
+fn the_undeclared_reads_of_a_script_are_tracked_wherever_it_runs() {
+    const READ: &str = "\"return redis.call('get', redis.call('get', KEYS[1]))\" 1 pointer";
+    formed::both_ways(|nodes| {
+        let mut writer = nodes[0].client();
+        for (number, node) in (0..).zip(&nodes) {
+            let mut cacher = Cacher::new(node, "");
+            for (call, number) in ["EVAL_RO", "EVAL", "MULTI"].into_iter().zip(3 * number..) {
+                let key = key(number);
+                assert_eq!(writer.ask(&format!("MSET pointer {key} {key} old")), "+OK");
+                if call == "MULTI" {
+                    (cacher.client).send(&["MULTI", &format!("EVAL {READ}"), "EXEC"]);
+                    assert_eq!([(); 3].map(|()| cacher.reply()), ["+OK", "+QUEUED", "*1"]);
+                } else {
+                    cacher.client.send(&[&format!("{call} {READ}")]);
+                }
+                let value = cacher.reply();
+                assert_eq!(value, "old");
+                cacher.values.insert(key.clone(), value);
+                assert_eq!(writer.ask(&format!("SET {key} new")), "+OK");
+                until("it has heard", || cacher.agrees_with(&mut writer));
+            }
         }
     });
 }

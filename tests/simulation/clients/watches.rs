@@ -1,7 +1,7 @@
 //! WATCH. Each request depends on the reply to the previous one. There are four sequences:
 //! - A transfer reads two accounts and sets them. The ledger's sum shows a lost update.
 //! - A missing key is set and deleted again. EXEC must abort.
-//! - No client writes the watched key. EXEC must not abort, unless groups have joined meanwhile.
+//! - No client writes the watched key. EXEC must not abort.
 //! - A group consumes a watched stream. Each read gets the next entry, and EXEC must not abort.
 
 use ringfort_cluster::sim::SimRng;
@@ -21,25 +21,17 @@ pub enum WatchCall {
     WatchAccounts(Keys),
     ReadAccounts(Keys),
     Transfer,
-    /// With the number of joins that replicas had applied when it was sent.
-    WatchMissing(Keys, u64),
+    WatchMissing(Keys),
     SetAndDelete(Keys),
     /// With the number of entries that have been delivered, including the one that this request reads.
     Consume(Keys, u64),
     DeleteStream,
     Exec {
         must_abort: bool,
-        joins: u64,
     },
 }
 
-pub fn begin(
-    accounts: Keys,
-    tags: &[String],
-    unique: u64,
-    joins: u64,
-    rng: &mut SimRng,
-) -> Request {
+pub fn begin(accounts: Keys, tags: &[String], unique: u64, rng: &mut SimRng) -> Request {
     let first = rng.index(tags.len());
     // The previous sequence may have ended early.
     let mut commands = vec![words("UNWATCH")];
@@ -47,7 +39,7 @@ pub fn begin(
     let other = format!("watches{{{}}}", tags[(first + 1) % tags.len()]);
     let (watched, call) = match rng.below(5) {
         0 | 1 => (accounts.join(" "), WatchCall::WatchAccounts(accounts)),
-        2 | 3 => (key.clone(), WatchCall::WatchMissing([key, other], joins)),
+        2 | 3 => (key.clone(), WatchCall::WatchMissing([key, other])),
         _ => {
             let entries = (1..=STREAM_ENTRIES).map(|id| format!("XADD {key} {id}-0 f v"));
             let lines = entries.chain([format!("XGROUP CREATE {key} g 0")]);
@@ -86,21 +78,16 @@ pub fn record(
             }
             (exec(&lines, rng), WatchCall::Transfer)
         }
-        (WatchCall::WatchMissing(keys, joins), Reply::Status(_)) if rng.one_in(3) => {
-            let (must_abort, joins) = (false, *joins);
-            (count_in(keys, rng), WatchCall::Exec { must_abort, joins })
+        (WatchCall::WatchMissing(keys), Reply::Status(_)) if rng.one_in(3) => {
+            (count_in(keys, rng), WatchCall::Exec { must_abort: false })
         }
-        (WatchCall::WatchMissing(keys, _), Reply::Status(_)) => {
+        (WatchCall::WatchMissing(keys), Reply::Status(_)) => {
             let next = WatchCall::SetAndDelete(keys.clone());
             (set_and_delete(keys, rng), next)
         }
-        (WatchCall::SetAndDelete(keys), Reply::Int(1) | Reply::Array(_)) => (
-            count_in(keys, rng),
-            WatchCall::Exec {
-                must_abort: true,
-                joins: 0,
-            },
-        ),
+        (WatchCall::SetAndDelete(keys), Reply::Int(1) | Reply::Array(_)) => {
+            (count_in(keys, rng), WatchCall::Exec { must_abort: true })
+        }
         (WatchCall::Consume(keys, delivered), Reply::Status(_) | Reply::Array(_)) => {
             if *delivered > 0 && !format!("{reply:?}").contains(&format!("\"{delivered}-0\"")) {
                 return Err(format!("XREADGROUP does not return entry {delivered}"));
@@ -124,12 +111,11 @@ pub fn record(
             context.count("watched transfers", matches!(reply, Reply::Array(_)).into());
             return Ok(None);
         }
-        (WatchCall::Exec { must_abort, joins }, Reply::Nil | Reply::Array(_)) => {
+        (WatchCall::Exec { must_abort }, Reply::Nil | Reply::Array(_)) => {
             match (must_abort, matches!(reply, Reply::Nil)) {
                 (true, true) => context.count("undone changes seen", 1),
                 (false, false) => context.count("quiet watches", 1),
                 (true, false) => return Err("WATCH has missed a change that was undone".into()),
-                (false, true) if context.probe.state().joins_applied > *joins => {}
                 (false, true) => return Err("EXEC has aborted without a change".into()),
             }
             return Ok(None);

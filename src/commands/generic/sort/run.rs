@@ -49,8 +49,8 @@ pub fn chosen(
                 elements.reverse();
             }
         }
-        // A set's iteration order is not determined by its members, so the stored result must not depend on it.
-        Some(SortBy::Nothing) if options.store.is_some() => {
+        // A set's iteration order is not determined by its members, so neither a stored result nor a script may depend on it.
+        Some(SortBy::Nothing) if options.store.is_some() || is_sorted_for_script(call) => {
             elements = ordered(elements, options.descending, |_| Ok(Weight::Element))?;
         }
         Some(SortBy::Nothing) => {}
@@ -63,6 +63,11 @@ pub fn chosen(
     elements.truncate(range.end);
     elements.drain(..range.start);
     Ok(elements)
+}
+
+fn is_sorted_for_script(call: &Call) -> bool {
+    const SORTED_IN_SCRIPTS_SINCE: u16 = 12;
+    call.semantics >= SORTED_IN_SCRIPTS_SINCE && crate::scripting::is_in_script()
 }
 
 fn rows(

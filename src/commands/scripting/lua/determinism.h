@@ -2,6 +2,7 @@
  *
  * - Tables hash objects by serial numbers instead of addresses, so iteration order is the same on all replicas.
  * - Lua counts the bytes that it processes, in a way that does not depend on what earlier scripts have left behind.
+ * - A library function can tell whether its results are used. If not, they need not be the same on all replicas.
  */
 
 #include <stdint.h>
@@ -95,5 +96,19 @@ static double ringfort_number(const char *text, char **end) {
 
 #undef lua_str2number
 #define lua_str2number(text, end) ringfort_number(text, end)
+
+#endif
+
+#if defined(lzio_c)
+
+/* lua.h defines these only after it has included this file. */
+struct lua_Debug;
+typedef LUA_NUMBER lua_Number;
+typedef void (*lua_Hook)(lua_State *state, struct lua_Debug *debug);
+
+#include "lstate.h"
+
+/* How many results the caller of the running function takes; -1 for all. */
+int ringfort_lua_wanted_results(lua_State *state) { return state->ci->nresults; }
 
 #endif

@@ -1,18 +1,58 @@
 //! Commands whose replies depend on node-local state: key order, memory usage, encodings and access statistics. A
-//! script that may write runs on all replicas and must behave identically, so it gets a deterministic reply or an error
-//! instead.
+//! script that may write runs on all replicas and must behave identically, so it gets a deterministic reply, or its
+//! leader's.
 
 use crate::generic::{
-    keys_in_order, randomkey_in_order, scan_in_order, shared_encoding, shared_refcount, CURSOR_END,
+    cursor_in_order, keys_in_order, randomkey_in_order, scan_in_order, shared_encoding,
+    shared_refcount, CURSOR_END,
 };
 use crate::server::contents_usage;
-use crate::{Call, CommandError, Registered, Spread};
+use crate::{Call, CommandError, Registered, Run, Spread};
 use ringfort_protocol::Reply;
 use ringfort_store::Databases;
 
+use super::super::supervised::answers::{self, ANSWERS_SINCE};
 use super::limits::cost;
+use super::running::RunningScript;
 
-/// Answers such a command for a script that may write, and returns the cost in instructions. `None` if the command is
+/// Whether a call is answered by [`inspect`].
+pub fn is_inspection(command: &Registered, call: &Call) -> bool {
+    command.is_subcommand
+        && call.semantics >= ANSWERS_SINCE
+        && (command.full_name.starts_with("object|") || command.full_name == "memory|usage")
+}
+
+/// Answers OBJECT or MEMORY USAGE for any script.
+pub fn inspect(
+    running: &mut RunningScript,
+    command: &Registered,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<(), CommandError> {
+    let (Run::Read(run), databases) = (command.command.run, running.data.databases()) else {
+        unreachable!("{} only reads", command.full_name)
+    };
+    let keyspace = databases.keyspace(call.database);
+    let asks_for_use = ["object|freq", "object|idletime"].contains(&command.full_name.as_str());
+    if asks_for_use && running.works_on_copies() && keyspace.contains(call.arg(2), call.now) {
+        return Err(CommandError::new(format!(
+            "ERR '{}' is unknown for the copies on which this script runs: call it outside of the script, or declare keys of one hash tag",
+            command.full_name
+        )));
+    }
+    let is_answered = answers::ask(running.is_short(), reply, |_, reply| {
+        if let Err(error) = run(keyspace, call, reply) {
+            reply.rewind(0);
+            error.write(reply);
+        }
+    });
+    match is_answered {
+        true => Ok(()),
+        false => Err(running.await_verdict()),
+    }
+}
+
+/// Answers any other such command for a script that may write, and returns the cost in instructions. `None` if the command is
 /// already deterministic.
 pub fn run(
     databases: &Databases,
@@ -62,7 +102,9 @@ pub fn walk(
 ) -> Result<i64, CommandError> {
     let keyspace = databases.keyspace(call.database);
     if command.command.spread == Spread::Cursor {
-        return scan_in_order(keyspace, CURSOR_END, call, reply).map(|(keys, _)| keys as i64);
+        let range = (cursor_in_order(call)?, CURSOR_END);
+        return scan_in_order(keyspace, range, |next| next, call, reply)
+            .map(|(keys, _)| keys as i64);
     }
     randomkey_in_order(keyspace, call, reply);
     Ok(0)

@@ -16,7 +16,7 @@ use ringfort_protocol::{format_double, Args, Proto, Reply};
 use ringfort_store::Databases;
 use ringfort_store::ValueRef;
 
-use super::super::listing::{lists_keys, missing_listing, scan_reach, ScanReach};
+use super::super::listing::{cursor_on_copies, lists_keys, missing_listing, scan_reach, ScanReach};
 use super::super::{busy, effects};
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::replies;
@@ -133,6 +133,7 @@ fn run_command(stack: Stack) -> Result<(), Raise> {
     // SAFETY: a command runs no Lua code and charges the budget through this reference, whose last
     // use is before `spend`.
     let script = unsafe { running() };
+    script.uses_reply = stack.are_results_used();
     let done = take_arguments(stack, script).and_then(|()| run_taken(script));
     if let Data::Lent(borrower) = &script.data {
         // SAFETY: the command has ended, and its reply is a copy.
@@ -285,6 +286,9 @@ fn run_found(
         tally::refused(Some(command), error.text());
         return Err(error);
     }
+    if let Some(reads) = &mut running.reads {
+        reads.note(command, &call.args);
+    }
     let names = running.names.as_deref();
     tally::called_by_script(command, call.database, &call.args, names);
     if let Data::Write(databases) = &running.data {
@@ -384,6 +388,9 @@ fn run_allowed(
     if command.command.spread == Spread::Cursor {
         return scan_copies(running, call, reply);
     }
+    if super::own::is_inspection(command, call) {
+        return super::own::inspect(running, command, call, reply);
+    }
     let goes_to_replicas = match running.data {
         Data::Write(_) => true,
         Data::Lent(_) => !running.is_read_only,
@@ -431,9 +438,14 @@ fn scan_copies(
 ) -> Result<(), CommandError> {
     let databases = running.data.databases();
     match scan_reach(databases, call)? {
-        ScanReach::Until(end) => {
-            let (keys, has_placeholders) =
-                scan_in_order(databases.keyspace(call.database), end, call, reply)?;
+        ScanReach::Between(from, end) => {
+            let (keys, has_placeholders) = scan_in_order(
+                databases.keyspace(call.database),
+                (from, end),
+                cursor_on_copies,
+                call,
+                reply,
+            )?;
             if has_placeholders && ScanOptions::parse(call, 2, true)?.type_name.is_some() {
                 return Err(running.want_values());
             }

@@ -18,6 +18,7 @@ use super::json::JsonOptions;
 use super::library::Loading;
 use super::limits::{Budget, Excess, ScriptMemory};
 use super::loan::Borrower;
+use super::reads::ReadKeys;
 use super::redis::not_allowed;
 use super::watch::Watch;
 
@@ -138,6 +139,10 @@ pub struct RunningScript<'a> {
     pub live_bytes: usize,
     /// See [`Terms::caller`].
     pub caller: Option<Box<[u8]>>,
+    /// Set if its caller tracks the keys that it reads.
+    pub reads: Option<Box<ReadKeys>>,
+    /// Whether it uses the reply to the command that it is calling.
+    pub uses_reply: bool,
     pub watch: Watch<'a>,
     /// It has been stopped, and its writes will not stand.
     pub is_undone: bool,
@@ -185,6 +190,8 @@ impl<'a> RunningScript<'a> {
             collects: terms.collects,
             live_bytes: 0,
             caller: terms.caller.map(Box::from),
+            reads: terms.reader.map(ReadKeys::new),
+            uses_reply: true,
             ended_at: String::new(),
             excess: None,
             loading: None,
@@ -224,6 +231,11 @@ impl RunningScript<'_> {
         self.watch.work(&self.budget, unsafe { &*self.memory })
     }
 
+    /// Whether its command needs no verdict for its length so far.
+    pub fn is_short(&self) -> bool {
+        !self.watch.needs_verdict(self.work())
+    }
+
     /// Records that the script accesses keys that it does not have. It continues as if they did not exist. The run will
     /// be discarded, but this way it discovers most of the keys that the next run needs.
     ///
@@ -260,6 +272,12 @@ impl RunningScript<'_> {
         not_allowed()
     }
 
+    /// Ends the run, which is repeated with the answers in its verdict.
+    pub fn await_verdict(&mut self) -> CommandError {
+        self.excess = Some(Excess::Undecided);
+        not_allowed()
+    }
+
     /// Whether its writes are invisible until it ends.
     pub fn works_on_copies(&self) -> bool {
         (self.on_copies || self.found_keys.is_some()) && !self.is_confined
@@ -290,6 +308,11 @@ pub fn while_running<R>(script: &mut RunningScript, f: impl FnOnce() -> R) -> R 
     RUNNING.set(std::ptr::from_mut(script).cast());
     let _ended = Ended;
     f()
+}
+
+/// Whether the command that this thread is running was called by a script.
+pub fn is_in_script() -> bool {
+    !RUNNING.get().is_null()
 }
 
 fn running_ptr<'r>() -> *mut RunningScript<'r> {

@@ -1,9 +1,12 @@
-//! The few keyless commands that scripts may call: PING, ECHO, PUBLISH, and script-local versions of TIME and SELECT.
+//! The few keyless commands that scripts may call: PING, ECHO, PUBLISH, PUBSUB, and script-local versions of TIME, SELECT and WAIT.
 
+use crate::framework::registry::subcommand_syntax;
 use crate::generic::OUT_OF_RANGE;
+use crate::wait;
 use crate::{Call, CommandError, Registered, Topic};
 use ringfort_protocol::Reply;
 
+use super::super::supervised::answers::{self, Audience, ANSWERS_SINCE};
 use super::redis::{not_allowed, read_only};
 use super::running::{RunningScript, Said};
 
@@ -38,13 +41,65 @@ pub fn run(
         }
         "publish" => publish(running, Topic::Channel, call, reply)?,
         "spublish" => publish(running, Topic::ShardChannel, call, reply)?,
+        _ if call.semantics < ANSWERS_SINCE => return Err(not_allowed()),
+        "pubsub|channels" => list_names(running, Topic::Channel, call, reply)?,
+        "pubsub|shardchannels" => list_names(running, Topic::ShardChannel, call, reply)?,
+        "pubsub|numsub" => count_subscribers(running, Topic::Channel, call, reply)?,
+        "pubsub|shardnumsub" => count_subscribers(running, Topic::ShardChannel, call, reply)?,
+        "pubsub|numpat" => ask(running, reply, |audience, reply| {
+            reply.int(audience.names(Topic::Pattern, None).len() as i64);
+        })?,
+        "wait" => wait::wait_in_script(call, reply)?,
+        "waitaof" => wait::waitaof_in_script(call, reply)?,
         _ => return Err(not_allowed()),
     }
     Ok(())
 }
 
-/// The message is sent after the script ends, by the node that answers the client. No replica can know the number of
-/// receivers, and all must behave identically, so the reply is 0.
+/// Answers a question from what this node knows, or ends the run if only a verdict can.
+fn ask(
+    running: &mut RunningScript,
+    reply: &mut Reply,
+    question: impl FnOnce(&dyn Audience, &mut Reply),
+) -> Result<(), CommandError> {
+    match answers::ask(running.is_short(), reply, question) {
+        true => Ok(()),
+        false => Err(running.await_verdict()),
+    }
+}
+
+fn list_names(
+    running: &mut RunningScript,
+    topic: Topic,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<(), CommandError> {
+    if call.len() > 3 {
+        return Err(CommandError::new(subcommand_syntax(&call.args)));
+    }
+    ask(running, reply, |audience, reply| {
+        let names = audience.names(topic, call.args.get(2));
+        reply.array(names.len());
+        names.iter().for_each(|name| reply.bulk(name));
+    })
+}
+
+fn count_subscribers(
+    running: &mut RunningScript,
+    topic: Topic,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<(), CommandError> {
+    ask(running, reply, |audience, reply| {
+        reply.array(2 * (call.len() - 2));
+        for name in call.args.from(2) {
+            reply.bulk(name);
+            reply.int(audience.subscribers_of(topic, name) as i64);
+        }
+    })
+}
+
+/// The message is sent after the script ends, by the node that answers the client.
 fn publish(
     running: &mut RunningScript,
     topic: Topic,
@@ -63,12 +118,19 @@ fn publish(
             BYTES_MAX >> 20
         )));
     }
+    // Most scripts drop the number of receivers, and so need no verdict.
+    if running.uses_reply && call.semantics >= ANSWERS_SINCE {
+        ask(running, reply, |audience, reply| {
+            reply.int(audience.receivers(topic, call.arg(1)) as i64);
+        })?;
+    } else {
+        reply.int(0);
+    }
     running.published.push(Said {
         topic,
         channel: call.arg(1).into(),
         message: call.arg(2).into(),
     });
-    reply.int(0);
     Ok(())
 }
 

@@ -109,6 +109,16 @@ pub(super) use functions;
 // the library functions of this module's parent, their only callers, follow: an index is valid, a
 // value has the type that a raw operation expects, and `has_room` precedes deep pushes.
 impl<'a> Stack<'a> {
+    /// False if the running library function was called as a statement, so that Lua drops its results.
+    pub fn are_results_used(self) -> bool {
+        extern "C" {
+            /// In `determinism.h`.
+            fn ringfort_lua_wanted_results(state: *mut lua_State) -> c_int;
+        }
+        // SAFETY: it only reads the current call of an open state.
+        unsafe { ringfort_lua_wanted_results(self.state) != 0 }
+    }
+
     /// # Safety
     /// `state` must be open, and no other code may use it while the result is alive.
     pub unsafe fn new(state: *mut lua_State) -> Self {

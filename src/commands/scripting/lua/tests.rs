@@ -1,6 +1,7 @@
 //! Scripts end, whatever they do; and end alike on all replicas.
 
 use super::*;
+use crate::scripting::supervised::answers::ANSWERS_SINCE;
 use crate::testing::TestGroup;
 use crate::Call;
 use ringfort_protocol::{OwnedArgs, Proto};
@@ -321,6 +322,8 @@ fn a_replica_that_began_with_a_snapshot_goes_on_alike() {
     one.run("SETBIT long 33000 1");
     let mut other = TestGroup::new();
     other.databases = Databases::new(16, (7, 9), Limits::default());
+    // Later versions log the leader's answers instead.
+    (one.semantics, other.semantics) = (ANSWERS_SINCE - 1, ANSWERS_SINCE - 1);
     let keyspace = one.databases.keyspace(0);
     keyspace.for_each(one.now, |key, value, deadline| {
         let mut record = Vec::new();

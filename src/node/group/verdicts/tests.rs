@@ -1,7 +1,11 @@
 //! Long scripts on a leader, and on replicas that get its log or a part of it.
 
+use std::sync::Arc;
+
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::Term;
+use ringfort_commands::scripting::supervised::answers::{set_audience, Audience};
+use ringfort_commands::Topic;
 use ringfort_store::rdb::put_record;
 use ringfort_store::{Copied, Digest, Limits, Rng, Timestamp, WriteId};
 
@@ -322,4 +326,42 @@ fn undoing_and_redoing_any_writes_is_exact() {
             "seed {seed}: memory accounting"
         );
     }
+}
+
+/// An audience that grows with every question.
+struct Growing(std::sync::atomic::AtomicU64);
+
+impl Audience for Growing {
+    fn receivers(&self, _: Topic, _: &[u8]) -> u64 {
+        self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
+    }
+
+    fn subscribers_of(&self, topic: Topic, name: &[u8]) -> u64 {
+        self.receivers(topic, name)
+    }
+
+    fn names(&self, _: Topic, _: Option<&[u8]>) -> Vec<Arc<[u8]>> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn replicas_and_backups_get_the_numbers_of_receivers_that_the_leader_has_seen() {
+    set_audience(Arc::new(Growing(5.into())));
+    let script = "local n = redis.pcall('publish', 'c', 'm') redis.call('publish', 'c', 'm') \
+        return redis.call('incrby', 'k', n + redis.call('pubsub', 'numsub', 'c')[2])";
+    let (mut leader, call) = (replica(), ["EVAL", script, "0"]);
+    let drops_it = ["EVAL", "redis.call('publish', 'c', 'm')", "0"];
+    assert_eq!(lead(&mut leader, &[&call, &drops_it, &call]), 2);
+    assert_eq!(leader.recorded.0[..3], [":11\r\n", "$-1\r\n", ":26\r\n"]);
+    // Regression: applying a verdict dropped the messages of the entry before it.
+    assert_eq!(scripting::take_published().len(), 5);
+    assert!(digest(&follower_of(&leader.entries)) == digest(&leader));
+    assert!(!has(&follower_of(&interrupted(&leader.entries[..2])), "k"));
+
+    let mut restored = replica();
+    restored.group.expect_settled_entries();
+    let settled = leader.group.without_skipped(&leader.entries[1]).unwrap();
+    assert!(restored.group.apply(&settled, &mut restored.recorded));
+    assert!(digest(&restored) == digest(&leader));
 }

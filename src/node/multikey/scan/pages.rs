@@ -34,8 +34,8 @@ impl Page {
             let expected = (keys as u128 * ((1 << 64) - from)) >> 64;
             if expected > left {
                 let hash = (from + (left << 64) / keys as u128) as u64;
-                // A cursor has only the top bits of a hash.
-                let end = Some(Cursor::decode(Cursor { group, hash }.encode()));
+                // A cursor has only the top bits of a hash. The odd ones are those of scripts.
+                let end = Some(Cursor::decode(Cursor { group, hash }.encode() & !1));
                 return Self { call, end };
             }
             left -= expected;

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use ringfort_cluster::NodeId;
 use ringfort_commands::report::PubSubReport;
+use ringfort_commands::scripting::supervised::answers::Audience;
 use ringfort_commands::tally::show_scripts;
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::glob::matches;
@@ -248,6 +249,22 @@ impl Interests {
             patterns: self.count(ClientReach::Node, Topic::Pattern),
             shard_channels: self.count(ClientReach::Node, Topic::ShardChannel),
         }
+    }
+}
+
+/// A script may run on any node, so it sees the whole cluster on every port.
+impl Audience for Interests {
+    fn receivers(&self, topic: Topic, channel: &[u8]) -> u64 {
+        let to = self.destinations(topic, channel);
+        to.here + to.elsewhere
+    }
+
+    fn subscribers_of(&self, topic: Topic, name: &[u8]) -> u64 {
+        self.subscribers(ClientReach::Cluster, topic, name)
+    }
+
+    fn names(&self, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
+        self.topics(ClientReach::Cluster, topic, glob)
     }
 }
 

@@ -6,10 +6,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
+use ringfort_commands::tally::ScriptReads;
 use ringfort_commands::{for_each_key, Registered, Session};
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::Rng;
 
+use super::script_reads::RecentChanges;
 use super::table::{Invalidation, Invalidations, ReplyProgress, TrackingTable};
 use super::{KeyChanges, Trackers};
 use crate::clients::Clients;
@@ -46,6 +48,8 @@ pub struct Caches {
     pub(in crate::notify) has_new_client: Cell<bool>,
     /// Since when a full invalidation is pending, in nanoseconds.
     all_since: Option<u64>,
+    /// Kept once a tracking client has called a script.
+    recent: Option<RecentChanges>,
     actions: RefCell<VecDeque<TrackingAction>>,
 }
 
@@ -58,6 +62,7 @@ impl Caches {
             table: RefCell::default(),
             has_new_client: Cell::new(false),
             all_since: None,
+            recent: None,
             actions: RefCell::default(),
         }
     }
@@ -133,7 +138,9 @@ impl Caches {
             return;
         };
         let (table, reply_end) = (self.table.get_mut(), Seq(io.next_seq(conn).0 + 1));
+        let mut has_scripts = false;
         let mut remember = |command: &Registered, args: &Args| {
+            has_scripts |= command.command.is_scripting();
             if command.runs_on_groups && (!command.is_write || command.command.is_scripting()) {
                 for_each_key(command.command, args, |at, _| {
                     table.remember(session.id, args.at(at), reply_end);
@@ -150,9 +157,22 @@ impl Caches {
             }
             _ => {}
         }
+        tracking.scripts_since =
+            has_scripts.then(|| self.recent.get_or_insert_default().position());
         // Before MULTI, it applies to the whole transaction.
         let ends_transaction = ["exec", "discard", "reset"].contains(&name);
         tracking.is_marked &= name == "multi" || session.queue.is_some() && !ends_transaction;
+    }
+
+    /// Remembers the undeclared keys that a client's script has read, or invalidates them if they may have changed since.
+    pub fn note_script_reads(&mut self, reads: &ScriptReads, io: &ReplyRouter) {
+        if reads.are_too_many {
+            return self.invalidate_all(io);
+        }
+        let changes = (self.recent.as_ref()).and_then(|it| it.since(reads.reader.since));
+        let (table, client) = (self.table.get_mut(), reads.reader.client.id);
+        let stale = table.remember_late(client, &reads.keys, changes, io);
+        self.send_all(stale);
     }
 
     /// Records the author of a NOLOOP client's forwarded request.
@@ -184,7 +204,10 @@ impl Caches {
     }
 
     /// Sends invalidations for these changes to this worker's clients.
-    pub fn invalidate(&mut self, changes: &KeyChanges, io: &ReplyRouter) {
+    pub fn invalidate(&mut self, changes: &Arc<KeyChanges>, io: &ReplyRouter) {
+        if let Some(recent) = &mut self.recent {
+            recent.push(changes);
+        }
         if changes.all {
             self.invalidate_all(io);
         }

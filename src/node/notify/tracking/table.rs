@@ -208,6 +208,34 @@ impl TrackingTable {
         }
     }
 
+    /// Records keys that a client has read already. Returns the invalidation of those among `changes`, or of all if these are unknown.
+    pub fn remember_late<'a>(
+        &mut self,
+        client: u64,
+        keys: &[Key],
+        changes: Option<impl Iterator<Item = &'a (Key, ChangedBy)>>,
+        replies: &impl ReplyProgress,
+    ) -> Invalidations {
+        let Some(&Tracker { conn, author, .. }) = self.clients.get(&client) else {
+            return Vec::new();
+        };
+        let mut fresh = BTreeSet::from_iter(keys);
+        let stale = match changes {
+            None => Invalidation::of(std::mem::take(&mut fresh)),
+            Some(changes) => {
+                let by_others = changes.filter(|(_, by)| self.author(*by) != Some(author));
+                Invalidation::of(by_others.filter_map(|(key, _)| fresh.take(key)))
+            }
+        };
+        let reply_end = replies.next_seq(conn);
+        (fresh.into_iter()).for_each(|key| self.remember(client, key, reply_end));
+        if stale.is_empty() {
+            return Vec::new();
+        }
+        self.repeats.schedule(client, conn, None, &stale, replies);
+        vec![(client, stale)]
+    }
+
     pub fn note_own_request(&mut self, request: u64, author: u32) {
         self.own_requests.insert(request, author);
         self.own_request_order.push_back(request);

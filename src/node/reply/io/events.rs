@@ -76,6 +76,7 @@ impl ReplyRouter {
                 .extend_from_slice(&shown.calls);
             self.stats.messages_dropped.add(shown.dropped);
             self.queues.script_denials.extend_from_slice(&shown.denied);
+            self.queues.script_reads.extend_from_slice(&shown.reads);
         }
     }
 }

@@ -132,6 +132,9 @@ impl Coordinator {
                     (Some(Some((from, end))), _) if (from, end) != Page::WHOLE_GROUP => {
                         step.extend([from.to_string(), end.to_string()]);
                     }
+                    (_, Extent::Between(from, end)) => {
+                        step.extend([from.to_string(), end.to_string()])
+                    }
                     (_, Extent::Sample(keys)) => step.extend([keys.to_string()]),
                     _ => {}
                 }
