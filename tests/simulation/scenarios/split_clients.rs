@@ -63,8 +63,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// `if_missing` is the reply of an EXEC that has watched a key that stays missing.
-    fn begin(node: usize, port: u16, if_missing: &'static str) -> Self {
+    fn begin(node: usize, port: u16) -> Self {
         let block = |line: &str, reply: &str| {
             let mut client = connect_to(port);
             send(&mut client, &line.replace('#', &node.to_string()));
@@ -93,7 +92,7 @@ impl Clients {
             ],
             watching: vec![
                 watch("{low}same {high}same", "+PONG"),
-                watch("{high}missing", if_missing),
+                watch("{high}missing", "+PONG"),
                 watch("{low}same {high}before", "*-1"),
                 watch("{low}same {high}after", "*-1"),
                 watch("{high}created", "*-1"),
@@ -140,7 +139,7 @@ impl Clients {
 #[test]
 fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash() {
     both_ways(|| {
-        check_clients_across("1", "+PONG", |cluster, step| {
+        check_clients_across("1", |cluster, step| {
             let (shard, at) = [(0, 8192), (1, 12_000), (0, 100)][step];
             split_shard(cluster.members[0].http_port, shard, Some(at));
         });
@@ -150,7 +149,7 @@ fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash()
 #[test]
 fn they_also_go_on_while_groups_join() {
     with_separate_groups(|| {
-        check_clients_across("4", "*-1", |cluster, step| {
+        check_clients_across("4", |cluster, step| {
             assert_eq!(
                 cluster.ask(0, &["CONFIG", "SET", "share-groups", "yes"]),
                 "+OK"
@@ -164,7 +163,7 @@ fn they_also_go_on_while_groups_join() {
 }
 
 /// `change` is called three times, and leaves four shards.
-fn check_clients_across(shards: &str, if_missing: &'static str, change: fn(&TestCluster, usize)) {
+fn check_clients_across(shards: &str, change: fn(&TestCluster, usize)) {
     let flags = [("--shards", shards), ("--auto-split", "no")];
     let cluster = TestCluster::start_with(&flags);
     until("the shards have three copies", || {
@@ -181,7 +180,7 @@ fn check_clients_across(shards: &str, if_missing: &'static str, change: fn(&Test
                    function(keys) return redis.call('GET', keys[1]) end)";
     assert_eq!(ask(writer, &["FUNCTION", "LOAD", library]), "lib");
 
-    let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node], if_missing));
+    let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node]));
     expect(writer, "SET {high}before new", "+OK");
     expect(writer, "SET {high}created x", "+OK");
     expect(writer, "DEL {high}created", ":1");
