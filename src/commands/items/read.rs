@@ -93,30 +93,41 @@ fn write_item(item: Option<Item>, reply: &mut Reply) -> CommandResult {
 pub fn wholes(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     reply.array(call.len() - 1);
     for key in call.args.from(1) {
-        match keyspace.get_item(key, call.now)? {
-            Some(item) => write_whole(call, &item, (true, false), reply)?,
-            None => reply.null(),
-        }
+        write_found(
+            keyspace,
+            keyspace.get_item(key, call.now)?,
+            call,
+            true,
+            reply,
+        )?;
     }
     Ok(())
 }
 
 pub fn whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    write_found(keyspace.get_item(call.arg(1), call.now)?, call, reply)
+    let item = keyspace.get_item(call.arg(1), call.now)?;
+    write_found(keyspace, item, call, call.is_word(2, "c"), reply)
 }
 
 pub fn peek(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    write_found(
-        keyspace.get_item_untouched(call.arg(1), call.now)?,
-        call,
-        reply,
-    )
+    let item = keyspace.get_item_untouched(call.arg(1), call.now)?;
+    write_found(keyspace, item, call, call.is_word(2, "c"), reply)
 }
 
 #[inline]
-fn write_found(item: Option<Item>, call: &Call, reply: &mut Reply) -> CommandResult {
+fn write_found(
+    keyspace: &Keyspace,
+    item: Option<Item>,
+    call: &Call,
+    with_version: bool,
+    reply: &mut Reply,
+) -> CommandResult {
     match item {
-        Some(item) => write_whole(call, &item, (call.is_word(2, "c"), false), reply)?,
+        Some(mut item) => {
+            let deadline = &mut item.marks.deadline;
+            *deadline = deadline.map(|at| keyspace.limits().shown_deadline(at));
+            write_whole(call, &item, (with_version, false), reply)?
+        }
         None => reply.null(),
     }
     Ok(())
