@@ -4,6 +4,7 @@ pub mod exclusive;
 pub mod propagation;
 pub mod recording;
 pub mod sessions;
+pub mod sizes;
 pub mod split;
 pub mod staged;
 pub mod two_phase;
@@ -65,6 +66,19 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(4),
         flags: Flags::READONLY.and(Flags::INTERNAL),
         run: Run::Group,
+        ..Command::BASE
+    },
+    Command {
+        name: sizes::SIZES,
+        since: "7.2.0",
+        family: CommandFamily::Server,
+        complexity: "O(N), N: databases",
+        summary: "Returns the sizes of a group's databases.",
+        arity: Arity::Exact(1),
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: sizes::SIZES_SINCE,
+        run: Run::View(sizes::sizes),
+        spread: Spread::Everywhere(Merge::Concat),
         ..Command::BASE
     },
     Command {

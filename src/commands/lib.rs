@@ -73,7 +73,8 @@ pub use geo::distance_m;
 pub use internal::{evict_args, limits_args, put_args, wall_args, FIELDS_SWEPT, PUT};
 pub use json::JsonPath;
 pub use server::{
-    new_password, set_here, FollowedLink, FollowedServer, PsyncRequest, ReplconfOptions,
+    info_sections, new_password, set_here, FollowedLink, FollowedServer, PsyncRequest,
+    ReplconfOptions,
 };
 pub use wait::Acknowledged;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ringfort_settings::{Live, MaxmemoryPolicy};
-use ringfort_store::{FreedElsewhere, Timestamp};
+use ringfort_store::{Databases, FreedElsewhere, Timestamp};
 
 use super::cluster::ClusterStats;
 use super::histogram::Histogram;
@@ -40,6 +40,7 @@ pub struct InfoReport {
     pub databases: Vec<DatabaseSize>,
     /// The same for the slots of which this node is the master.
     pub own_databases: Vec<DatabaseSize>,
+    pub gathered: GatheredInfo,
     /// Databases that were read or had keys evicted, ascending.
     pub database_counts: Vec<(u16, DatabaseCounts)>,
     pub workers: Vec<WorkerReport>,
@@ -416,7 +417,39 @@ pub struct DatabaseSize {
     pub bytes: u64,
 }
 
+/// What only INFO needs, and is collected for each call.
+#[derive(Clone, Debug, Default)]
+pub struct GatheredInfo {
+    /// The databases of the whole cluster that hold keys. `None` if those of this node are meant.
+    pub databases: Option<Vec<DatabaseSize>>,
+    /// The keys on which this node's clients are blocked, and those of them whose deletion unblocks one.
+    pub blocking_keys: u64,
+    pub blocking_keys_on_nokey: u64,
+}
+
 impl DatabaseSize {
+    /// The sizes of the databases that hold keys.
+    pub fn of_all(databases: &Databases, now: Timestamp) -> impl Iterator<Item = Self> + '_ {
+        let keyspaces = (0..).zip(databases.in_use());
+        let keyspaces = keyspaces.filter(|(_, it)| !it.is_empty());
+        keyspaces.map(move |(number, keyspace)| Self {
+            number,
+            keys: keyspace.len() as u64,
+            expires: keyspace.len_with_deadline() as u64,
+            ttl_ms_mean: keyspace.ttl_ms_mean(now),
+            with_timed_fields: keyspace.len_with_field_deadline() as u64,
+            bytes: keyspace.bytes() as u64,
+        })
+    }
+
+    /// Adds it to a list that is sorted by database.
+    pub fn add_to(self, sizes: &mut Vec<Self>) {
+        match sizes.binary_search_by_key(&self.number, |of| of.number) {
+            Ok(at) => sizes[at].add(&self),
+            Err(at) => sizes.insert(at, self),
+        }
+    }
+
     /// Adds the same database's size on another shard or worker.
     pub fn add(&mut self, part: &DatabaseSize) {
         let expires = self.expires + part.expires;

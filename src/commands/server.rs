@@ -23,6 +23,7 @@ pub use by_hand::{put_modules, COMMANDS as BY_HAND};
 pub use config::{new_password, set_here};
 pub use external_replicas::{PsyncRequest, ReplconfOptions, COMMANDS as REPLICATION_COMMANDS};
 pub use hot_keys::COMMANDS as HOT_KEYS;
+pub use info::info_sections;
 pub use memory::contents_usage;
 pub use replicaof::{followed, FollowedLink, FollowedServer};
 pub use table::COMMANDS;

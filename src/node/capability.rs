@@ -133,6 +133,12 @@ impl Capability {
     pub const SHARED_SENTINEL: Self = Self::since(8);
     /// A node can be told that its subscribers have missed messages.
     pub const GAP_REPORTS: Self = Self::since(9);
+    /// The ack of a barrier says when its node last published.
+    pub const PUBLISH_TIMES: Self = Self::since(12);
+    /// RF.SIZES. Before, INFO counts the keys of the node's own replicas.
+    pub const KEYSPACE_SIZES: Self = Self::since(internal::sizes::SIZES_SINCE);
+    /// A node tells those that connect to it of a CLIENT PAUSE.
+    pub const SHARED_PAUSE: Self = Self::since(12);
     /// The slot map follows the placement. Before, it shows the leaders.
     pub const SLOT_MASTERS: Self = Self::since(topology::MASTERS_SINCE);
     /// An aggregation merges its parts as they arrive. Before, it needs all its matches.

@@ -19,6 +19,7 @@ mod json;
 mod large_values;
 mod leader_placement;
 mod long_commands;
+mod one_server;
 mod one_shard;
 mod restarted_publisher;
 mod script_cache;

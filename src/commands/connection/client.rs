@@ -1,10 +1,12 @@
 //! The CLIENT subcommands, which act on the calling connection or on others.
 
 use ringfort_protocol::Reply;
+use ringfort_settings::AdminScope;
 
 use super::super::{Call, CommandError, CommandResult, Host, ReplyMode, Session};
 use super::client_filter::Filter;
 use super::client_line::{line, own_report};
+use super::client_scope::OF_OTHER_NODE;
 use crate::framework::host::{ClientReport, Pause};
 use crate::framework::registry::subcommand_syntax;
 use ringfort_store::Timestamp;
@@ -163,7 +165,7 @@ pub(super) fn kill(
 }
 
 pub(super) fn pause(
-    _: &mut Session,
+    session: &mut Session,
     host: &dyn Host,
     call: &Call,
     reply: &mut Reply,
@@ -188,6 +190,8 @@ pub(super) fn pause(
     host.pause_clients(Pause {
         until: Timestamp(until),
         writes_only,
+        covers_cluster: session.id == OF_OTHER_NODE
+            || session.admin_scope(host.settings()) == AdminScope::Cluster,
     });
     reply.ok();
     Ok(())

@@ -211,6 +211,8 @@ pub struct Pause {
     pub until: Timestamp,
     /// If set, reads are not paused.
     pub writes_only: bool,
+    /// It also applies to nodes that start or join before its end.
+    pub covers_cluster: bool,
 }
 
 /// Slow work that a handler defers to the node. The handler writes no reply. The node writes it when the work is done,
@@ -251,7 +253,7 @@ pub enum Pending {
     Login(OwnedArgs),
     /// ACL SETUSER and similar commands: changes the cluster's users.
     Users(OwnedArgs),
-    /// CLIENT LIST and similar commands with `admin-scope cluster`: runs the command on the other nodes too.
+    /// CLIENT LIST and similar commands in a cluster: runs the command on the other nodes too, and waits until it has taken effect.
     Clients(Box<ClusterClientCall>),
     /// CONFIG SET of cluster-wide settings: the cluster stores `shared` and any new password of the `default` user,
     /// then this node applies the remaining settings.

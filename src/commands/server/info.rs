@@ -4,7 +4,7 @@ mod memory;
 mod sections;
 mod usage;
 
-use ringfort_protocol::Reply;
+use ringfort_protocol::{Args, Reply};
 use ringfort_settings::Live;
 
 use super::super::report::InfoReport;
@@ -117,7 +117,7 @@ pub fn info(
     };
     let mut lines = Lines::default();
     for (name, heading, shown, write) in SECTIONS {
-        if !is_wanted(call, name, *shown) {
+        if !is_wanted(&call.args, name, *shown) {
             continue;
         }
         if !lines.0.is_empty() {
@@ -130,16 +130,23 @@ pub fn info(
     Ok(())
 }
 
-fn is_wanted(call: &Call, name: &str, shown: Shown) -> bool {
+/// The names of the sections that a call of INFO shows.
+pub fn info_sections(args: &Args) -> Vec<&'static str> {
+    let wanted = SECTIONS.iter().filter(|it| is_wanted(args, it.0, it.2));
+    wanted.map(|it| it.0).collect()
+}
+
+fn is_wanted(args: &Args, name: &str, shown: Shown) -> bool {
     let by_default = matches!(shown, Shown::Default | Shown::Modules);
-    if call.len() == 1 {
+    if args.len() == 1 {
         return by_default;
     }
-    (1..call.len()).any(|at| {
-        call.is_word(at, name)
-            || call.is_word(at, "everything")
-            || call.is_word(at, "all") && matches!(shown, Shown::Default | Shown::All)
-            || call.is_word(at, "modules") && shown == Shown::OfModule
-            || call.is_word(at, "default") && by_default
+    args.from(1).any(|word| {
+        let is = |text: &str| word.eq_ignore_ascii_case(text.as_bytes());
+        is(name)
+            || is("everything")
+            || is("all") && matches!(shown, Shown::Default | Shown::All)
+            || is("modules") && shown == Shown::OfModule
+            || is("default") && by_default
     })
 }

@@ -108,10 +108,9 @@ impl Blocking {
             return;
         };
         let (call, waiter) = (&client.call, client.call.target.waiter);
-        let outbox = cx.io.outbox_of(conn).zip(waiter.client());
         if cx.turn.is_distributed
             && !matches!(client.location, Location::Resolving)
-            && outbox.is_some_and(|(outbox, (_, seq))| outbox.awaits(seq))
+            && cx.io.awaits(waiter)
         {
             client.is_abandoned = true;
             let call = Forwarded::new(&call.invocation(), GroupId(0), call.target);

@@ -12,6 +12,8 @@ use crate::os::lock::Lock;
 pub struct ClientPause {
     pause: Mutex<Option<Pause>>,
     is_set: AtomicBool,
+    /// This node has run CLIENT UNPAUSE since it started.
+    has_unpaused: AtomicBool,
 }
 
 impl ClientPause {
@@ -36,12 +38,27 @@ impl ClientPause {
         if let Some(running) = current.filter(|running| running.until > now) {
             pause.until = pause.until.max(running.until);
             pause.writes_only &= running.writes_only;
+            pause.covers_cluster |= running.covers_cluster;
         }
         *current = Some(pause);
         self.is_set.store(true, Relaxed);
     }
 
+    /// Another node is in a pause that this one may have started too late for. One that has ended a pause is told of all by itself,
+    /// and may be ahead of the other.
+    pub(crate) fn adopt(&self, left_ms: u64, writes_only: bool, now: Timestamp) {
+        let pause = Pause {
+            until: Timestamp(now.0.saturating_add(left_ms)),
+            writes_only,
+            covers_cluster: true,
+        };
+        if !self.has_unpaused.load(Relaxed) {
+            self.extend(pause, now);
+        }
+    }
+
     pub fn clear(&self) {
+        self.has_unpaused.store(true, Relaxed);
         let mut pause = self.pause.locked();
         *pause = None;
         self.is_set.store(false, Relaxed);

@@ -10,6 +10,7 @@ use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{timers, Index, Monotonic};
 use ringfort_commands::internal::exclusive::{changes_databases, LOCK_ALL};
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
+use ringfort_commands::internal::sizes::SIZES;
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::scripting::is_confined_to_its_keys;
@@ -326,7 +327,10 @@ impl Locks {
         now: Monotonic,
         command: impl FnOnce() -> Forwarded,
     ) -> Admission {
-        let claim = claim_of(invocation);
+        let claim = match invocation.command.command.name {
+            SIZES => self.bound_claim(),
+            _ => claim_of(invocation),
+        };
         let is_free = match invocation.command.command.name {
             // Its reads see no lock, only writes that are waiting, or decided and not yet applied.
             ANCHOR | POSITION => self.waiting.is_empty() && !self.is_closed && !self.has_bound(),
@@ -353,6 +357,13 @@ impl Locks {
         }
         self.enqueue(Waiting::new(command, claim, now));
         Admission::Waits
+    }
+
+    /// The keys of the transactions that may have been acknowledged. INFO waits for these alone, so that it holds up no other key.
+    fn bound_claim(&self) -> Claim {
+        let bound = self.holds.values().filter(|hold| hold.is_bound);
+        let keys = bound.flat_map(|hold| hold.keys.iter().copied());
+        (!self.has_bound_exclusive()).then(|| keys.collect())
     }
 
     fn is_full(&self) -> bool {

@@ -3,7 +3,7 @@
 mod sentinel;
 mod users;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::latency::LatencyLog;
-use ringfort_commands::report::{CommandUse, ExternalReplicaReport, InfoReport};
+use ringfort_commands::report::{CommandUse, ExternalReplicaReport, GatheredInfo, InfoReport};
 use ringfort_commands::scripting::{Functions, Scripts};
 use ringfort_commands::slowlog::SlowLog;
 use ringfort_commands::{
@@ -48,6 +48,8 @@ pub struct NodeHost {
     pub(crate) deferred: RefCell<Vec<Deferred>>,
     /// Killed connections that stay open for their commands in flight, each until a deadline.
     pub(crate) killed: Vec<(ConnKey, Monotonic)>,
+    /// For the INFO that is about to run.
+    pub(crate) gathered_info: Cell<GatheredInfo>,
     functions: FunctionsReader,
     users: UsersReader,
     /// The version of the users that this worker has applied.
@@ -70,6 +72,7 @@ impl NodeHost {
             shared,
             worker,
             deferred: RefCell::default(),
+            gathered_info: Cell::default(),
             killed: Vec::new(),
             functions: FunctionsReader::default(),
             users: UsersReader::default(),
@@ -96,7 +99,10 @@ impl Host for NodeHost {
     }
 
     fn report(&self) -> InfoReport {
-        self.shared.full_report()
+        InfoReport {
+            gathered: self.gathered_info.take(),
+            ..self.shared.full_report()
+        }
     }
 
     fn external_replicas(&self) -> Vec<ExternalReplicaReport> {

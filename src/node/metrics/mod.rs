@@ -18,3 +18,6 @@ pub mod slowlog;
 pub mod stats;
 pub(crate) mod worker_health;
 pub(crate) mod write_times;
+
+pub use ringfort_commands::info_sections;
+pub use ringfort_commands::report::{DatabaseSize, GatheredInfo};

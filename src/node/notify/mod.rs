@@ -30,7 +30,7 @@ use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver};
-use pubsub::{PubSub, PubsubAction};
+use pubsub::{Ack, PubSub, PubsubAction};
 use tracking::{script_reads, Caches, KeyChanges, TrackingAction};
 use wire::NotifyRecord;
 
@@ -108,13 +108,15 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         PubsubAction::ToWorker(to, published) => pass_on(worker, Receiver::Worker(to), published),
         PubsubAction::Deliver(published) => notifier.deliver(links.cx, &published),
         PubsubAction::Confirm((target, reply)) => links.cx.io.complete(target, &reply),
-        PubsubAction::PassAck { to, id, node } if to < links.cx.reader.workers => {
+        PubsubAction::PassAck(to, ack) if to < links.cx.reader.workers => {
             worker.task(to, move |there| {
-                there.notifier().0.pubsub.on_barrier_ack(id, node);
+                let now = there.cx_mut().refresh_monotonic();
+                there.notifier().0.pubsub.on_barrier_ack(ack, now);
                 run_actions(there);
             });
         }
-        PubsubAction::PassAck { .. } => {} // The ID is invalid.
+        PubsubAction::PassAck(..) => {} // The ID is invalid.
+        PubsubAction::Disconnect(client, conn) => disconnect(worker, vec![(client, conn)]),
         PubsubAction::InvalidateAll => notifier.caches.invalidate_all(&links.cx.io),
     }
 }
@@ -278,11 +280,11 @@ pub(crate) fn answer(
     needs_barrier: bool,
 ) {
     let (notifier, links) = worker.notifier();
-    let has_joined =
-        notifier.pubsub.has_new_subscriber.take() | notifier.caches.has_new_client.take();
-    if (needs_barrier || has_joined) && !links.nodes().is_empty() {
+    let subscriber = (notifier.pubsub.has_new_subscriber.take()).then_some(session.id);
+    let is_news = notifier.pubsub.has_new_receiver.take() | notifier.caches.has_new_client.take();
+    if (needs_barrier || is_news || subscriber.is_some()) && !links.nodes().is_empty() {
         let target = links.cx.io.target(conn, Caller::of(session), wanted);
-        answer_after_barrier(worker, target, reply.to_vec());
+        confirm_after_barrier(worker, target, reply.to_vec(), subscriber);
     } else {
         links.cx.answer(conn, wanted, reply);
     }
@@ -293,6 +295,15 @@ pub(crate) fn answer(
 
 /// Answers once all reachable nodes have processed the notifications sent so far.
 pub(crate) fn answer_after_barrier(worker: &mut impl NotifyHost, target: ReplyTo, reply: Vec<u8>) {
+    confirm_after_barrier(worker, target, reply, None);
+}
+
+fn confirm_after_barrier(
+    worker: &mut impl NotifyHost,
+    target: ReplyTo,
+    reply: Vec<u8>,
+    subscriber: Option<u64>,
+) {
     let (
         Notifier {
             pubsub, interests, ..
@@ -304,7 +315,7 @@ pub(crate) fn answer_after_barrier(worker: &mut impl NotifyHost, target: ReplyTo
     if nodes.is_empty() {
         return links.cx.io.complete(target, &reply);
     }
-    pubsub.confirm_after_barrier(nodes, (target, reply), links.cx.monotonic());
+    pubsub.confirm_after_barrier(nodes, (target, reply), subscriber, links.cx.monotonic());
     run_actions(worker);
 }
 
@@ -329,6 +340,18 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
         return;
     };
     cx.flush_wanted = true;
+    // It comes first, because a starting node serves once it has the subscriptions.
+    let pause = cx.shared.pause.active(cx.now());
+    if let Some(it) = pause.filter(|it| it.covers_cluster && cx.has(Capability::SHARED_PAUSE)) {
+        let (left_ms, writes_only) = (it.until.0.saturating_sub(cx.now().0), it.writes_only);
+        peers.push_notification(
+            node,
+            &NotifyRecord::Pause {
+                left_ms,
+                writes_only,
+            },
+        );
+    }
     let setting = notifier.event_setting.record(&cx.shared.settings);
     peers.resync_subscriptions(node, setting.into_iter().chain(notifier.pubsub.interests()));
     if !notifier.caches.is_empty() {
@@ -348,9 +371,33 @@ pub(crate) fn on_node_lost(worker: &mut impl NotifyHost, node: NodeId) {
     run_actions(worker);
 }
 
+/// The link from another node's worker has ended. Unless that `has_left` in good order, its last messages may be lost, and a node
+/// that has crashed will not report this.
+pub(crate) fn on_publisher_lost(worker: &mut impl NotifyHost, peer: PeerWorker, has_left: bool) {
+    let (notifier, LinkContext { cx, .. }) = worker.notifier();
+    let heard_from = &mut notifier.pubsub.heard_from;
+    let was_heard = heard_from.contains(&peer);
+    heard_from.retain(|it| *it != peer);
+    // A first message waits for no ack if it is an event, or once the ack is overdue.
+    let may_have_published = was_heard || cx.live.notify_keyspace_events != 0;
+    if may_have_published && !has_left || cx.shared.impairments.is_silent(peer.node) {
+        worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
+    }
+}
+
+/// A node has sent its subscriptions anew, so what this worker has published so far may have missed some.
+fn after_resync(worker: &mut impl NotifyHost, node: NodeId) {
+    let notifier = worker.notifier().0;
+    if notifier.pubsub.has_published.get() {
+        notifier.gaps.0.insert(Receiver::Node(node), Gap::All);
+        report_gap(worker, Receiver::Node(node));
+    }
+}
+
 /// Processes notifications from a worker of another node. Returns false if they are malformed.
 pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes: &[u8]) -> bool {
     let (mut changes, source) = (KeyChanges::default(), from.into());
+    let (node, mut is_resync) = (from.node, false);
     let (mut is_valid, mut reads) = (true, Vec::new());
     while is_valid && !bytes.is_empty() {
         let (
@@ -369,6 +416,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             // The unreadable rest may contain changes.
             None => (changes, is_valid) = (KeyChanges::ALL, false),
             Some(NotifyRecord::Resync) => {
+                is_resync = true;
                 interests.begin(source);
                 trackers.set(source, false);
                 // The changes that it could not send are lost.
@@ -391,25 +439,48 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 interests.set(source, topic, &name.into(), count);
             }
             Some(NotifyRecord::Message(topic, channel, message)) => {
+                if !pubsub.heard_from.contains(&from) {
+                    pubsub.heard_from.push(from);
+                }
                 pubsub.on_remote_message(topic, channel, message);
             }
             Some(NotifyRecord::Missed(topic, channel)) => {
                 let gap = Gap::Channels(vec![(topic, channel.into())]);
                 worker.task_everywhere(move |there| disconnect_subscribers(there, &gap));
             }
+            Some(NotifyRecord::Pause {
+                left_ms,
+                writes_only,
+            }) => {
+                shared.pause.adopt(left_ms, writes_only, links.cx.now());
+            }
             Some(NotifyRecord::MissedAll) => {
                 worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
             }
             Some(NotifyRecord::Barrier(id)) => {
-                send(&mut links, from.node, &NotifyRecord::BarrierAck(id));
+                let quiet_us = interests.activity.quiet_us(links.cx.monotonic());
+                let ack = match links.cx.has(Capability::PUBLISH_TIMES) {
+                    true => NotifyRecord::TimedAck { id, quiet_us },
+                    false => NotifyRecord::BarrierAck(id),
+                };
+                send(&mut links, node, &ack);
             }
-            Some(NotifyRecord::BarrierAck(id)) => pubsub.on_barrier_ack(id, from.node),
+            Some(NotifyRecord::BarrierAck(id)) => {
+                let quiet_us = 0;
+                pubsub.on_barrier_ack(Ack { id, node, quiet_us }, links.cx.monotonic());
+            }
+            Some(NotifyRecord::TimedAck { id, quiet_us }) => {
+                pubsub.on_barrier_ack(Ack { id, node, quiet_us }, links.cx.monotonic());
+            }
         }
         run_actions(worker);
     }
     (reads.into_iter()).for_each(|it| script_reads::deliver(worker, it));
     worker.notifier().0.caches.report_locally(changes);
-    report_gap(worker, Receiver::Node(from.node));
+    if is_resync {
+        worker.task_everywhere(move |there| after_resync(there, node));
+    }
+    report_gap(worker, Receiver::Node(node));
     run_actions(worker);
     is_valid
 }

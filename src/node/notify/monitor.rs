@@ -1,5 +1,5 @@
 //! MONITOR. A command is reported by its client's worker, and a script's calls by the leader that
-//! runs it. The lines travel as pub/sub messages, and like those are dropped under overload.
+//! runs it. The lines travel as pub/sub messages, so a monitor that misses one is disconnected.
 
 use ringfort_commands::monitor::{is_shown, line, put_args, redacted};
 use ringfort_commands::{compression, ClientReach, Registered, Session, Topic};

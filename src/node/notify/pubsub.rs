@@ -5,11 +5,17 @@
 //! Each worker announces its subscriptions in order over its own links, and resends all of them
 //! after a reconnect. SUBSCRIBE is answered once the reachable nodes have acknowledged a barrier,
 //! so every later message arrives, whichever node publishes it. A publisher's messages take one
-//! path and keep their order. Delivery is at most once: subscribers that may have missed a message
-//! are disconnected (`gaps.rs`).
+//! path and keep their order. Delivery is at most once, and a subscriber that may have missed a
+//! message is disconnected:
+//!
+//! - if a node dropped the message, or published while it did not know all subscriptions (`gaps.rs`);
+//! - if a node acknowledges the subscription only after its confirmation, and has published since;
+//! - if a node vanishes that has sent messages here. A worker's first PUBLISH for a node waits for
+//!   a barrier, so that the node knows of it.
 //!
 //! [`PubSub`] does no I/O; it emits [`PubsubAction`]s.
 
+mod activity;
 mod confirmations;
 pub mod interests;
 mod subscribers;
@@ -28,15 +34,16 @@ use ringfort_protocol::{Proto, Reply};
 use super::gaps::Gap;
 use super::wire::NotifyRecord;
 use crate::forward::wire::{id_of_worker, worker_of_id};
+use crate::peer::PeerWorker;
 use crate::reply::io::Published;
 use crate::request::target::ConnKey;
+pub(super) use confirmations::Ack;
 use confirmations::{Confirmation, Confirmations};
 use interests::{Interests, SubscribedWorker};
 use subscribers::Subscribers;
 
-/// How long a confirmation waits for other nodes. A slower node may miss the subscription until it
-/// catches up or reconnects.
-const BARRIER_TIMEOUT_US: u64 = 200_000;
+/// How long a confirmation waits for other nodes.
+const BARRIER_TIMEOUT_US: u64 = 900_000;
 /// What a message counts towards a worker's inbox limit in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
@@ -97,11 +104,9 @@ pub(super) enum PubsubAction {
     /// Send a reply that has waited for a barrier.
     Confirm(Confirmation),
     /// A node has acknowledged another worker's barrier.
-    PassAck {
-        to: u16,
-        id: u64,
-        node: NodeId,
-    },
+    PassAck(u16, Ack),
+    /// This client has missed messages.
+    Disconnect(u64, ConnKey),
     /// A node acknowledged a barrier that no reply waits for. It may not have reported key changes
     /// in the meantime.
     InvalidateAll,
@@ -117,6 +122,12 @@ pub struct PubSub {
     pub(super) has_new_subscriber: Cell<bool>,
     /// Otherwise no subscriber can have missed a message of this worker.
     pub(super) has_published: Cell<bool>,
+    /// The nodes to which it has sent messages on the current links.
+    sent_to: RefCell<Vec<NodeId>>,
+    /// The current command has added one, so its reply must wait for a barrier.
+    pub(super) has_new_receiver: Cell<bool>,
+    /// The workers of other nodes that have sent messages on their current links.
+    pub(super) heard_from: Vec<PeerWorker>,
     barriers_sent: u64,
     confirmations: Confirmations,
     actions: RefCell<VecDeque<PubsubAction>>,
@@ -130,6 +141,9 @@ impl PubSub {
             subscribers: RefCell::default(),
             has_new_subscriber: Cell::new(false),
             has_published: Cell::new(false),
+            sent_to: RefCell::default(),
+            has_new_receiver: Cell::new(false),
+            heard_from: Vec::new(),
             barriers_sent: 0,
             confirmations: Confirmations::default(),
             actions: RefCell::default(),
@@ -214,10 +228,11 @@ impl PubSub {
         &mut self,
         nodes: Vec<NodeId>,
         reply: Confirmation,
+        subscriber: Option<u64>,
         now: Monotonic,
     ) {
         let (id, until) = (self.send_barrier(&nodes), now.plus_us(BARRIER_TIMEOUT_US));
-        self.confirmations.wait(id, nodes, until, reply);
+        self.confirmations.wait(id, nodes, until, reply, subscriber);
     }
 
     /// If no reply waits for the barrier, its ack results in [`PubsubAction::InvalidateAll`].
@@ -229,31 +244,34 @@ impl PubSub {
         id
     }
 
-    pub(super) fn on_barrier_ack(&mut self, id: u64, node: NodeId) {
-        let to = worker_of_id(id);
+    pub(super) fn on_barrier_ack(&mut self, ack: Ack, now: Monotonic) {
+        let to = worker_of_id(ack.id);
         if to != self.worker {
-            self.act(PubsubAction::PassAck { to, id, node });
-        } else if !self.confirmations.is_pending(id) {
+            self.act(PubsubAction::PassAck(to, ack));
+        } else if !self.confirmations.is_pending(ack.id) {
             self.act(PubsubAction::InvalidateAll);
-        } else if let Some(reply) = self.confirmations.ack(id, node) {
+            let client = self.confirmations.ack_late(ack, now);
+            let conn = client.and_then(|it| self.subscribers.borrow().conn_of(it));
+            if let Some((client, conn)) = client.zip(conn) {
+                self.act(PubsubAction::Disconnect(client, conn));
+            }
+        } else if let Some(reply) = self.confirmations.ack(ack.id, ack.node) {
             self.act(PubsubAction::Confirm(reply));
         }
     }
 
-    /// Stops waiting for a node's acks, which may be lost.
+    /// Stops waiting for a node's acks, which may be lost. It reports a gap when it is back.
     pub(super) fn on_node_lost(&mut self, node: NodeId) {
+        self.sent_to.get_mut().retain(|it| *it != node);
         for reply in self.confirmations.ack_all(node) {
             self.act(PubsubAction::Confirm(reply));
         }
     }
 
-    /// Sends the replies whose barrier has timed out.
-    pub fn confirm_overdue(&mut self, now: Monotonic) {
-        while let Some((reply, nodes)) = self.confirmations.take_overdue(now) {
-            tracing::debug!(
-                ?nodes,
-                "subscription or setting not acknowledged; replying anyway"
-            );
+    /// To be called in every cycle. Sends the replies whose barrier has timed out.
+    pub fn on_cycle(&mut self, now: Monotonic, is_silent: impl Fn(NodeId) -> bool) {
+        self.interests.activity.quiet_us(now);
+        for reply in self.confirmations.take_overdue(now, is_silent) {
             self.act(PubsubAction::Confirm(reply));
         }
     }
@@ -261,10 +279,15 @@ impl PubSub {
     /// See [`ringfort_commands::Host::publish`].
     pub fn publish(&self, reach: ClientReach, topic: Topic, channel: &[u8], message: &[u8]) -> u64 {
         self.has_published.set(true);
+        self.interests.activity.note();
         let to = self.interests.destinations(topic, channel);
         if !to.is_empty() {
             let published = Arc::new(Published::new(topic, channel, message));
             for &node in &to.nodes {
+                if !self.sent_to.borrow().contains(&node) {
+                    self.sent_to.borrow_mut().push(node);
+                    self.has_new_receiver.set(true);
+                }
                 self.act(PubsubAction::ToNode(node, published.clone()));
             }
             self.send_to_workers(&to.workers, &published);

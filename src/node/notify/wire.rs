@@ -13,6 +13,8 @@
 //! missed      10 u8 | topic u8 | length u32 | channel    messages were dropped
 //! missed all  11 u8                        any message may be lost
 //! read        12 u8 | client u64 | since u64 | length u32 | key    by a script of that tracking client
+//! timed ack   13 u8 | id u64 | quiet us u64          a barrier ack, with the time since the node last published
+//! pause       14 u8 | left ms u64 | writes only u8   CLIENT PAUSE is in effect
 //! ```
 //!
 //! Numbers are little-endian. Topics: 0 channel, 1 pattern, 2 shard channel, 3 MONITOR (no name).
@@ -34,6 +36,8 @@ const ALL_CHANGED: u8 = GapMarker::AllChanged as u8;
 const EVENT_SETTING: u8 = 9;
 const MISSED: u8 = 10;
 const MISSED_ALL: u8 = 11;
+const PAUSE: u8 = 14;
+const TIMED_ACK: u8 = 13;
 const READ: u8 = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,10 @@ pub enum NotifyRecord<'a> {
     Message(Topic, &'a [u8], &'a [u8]),
     Barrier(u64),
     BarrierAck(u64),
+    TimedAck {
+        id: u64,
+        quiet_us: u64,
+    },
     Tracks(bool),
     Changed {
         by: u64,
@@ -54,6 +62,10 @@ pub enum NotifyRecord<'a> {
     EventSetting(EventSetting),
     Missed(Topic, &'a [u8]),
     MissedAll,
+    Pause {
+        left_ms: u64,
+        writes_only: bool,
+    },
     Read {
         client: u64,
         since: u64,
@@ -96,6 +108,17 @@ impl Notification for NotifyRecord<'_> {
             }
             Self::Barrier(id) => put_number(BARRIER, id),
             Self::BarrierAck(id) => put_number(BARRIER_ACK, id),
+            Self::TimedAck { id, quiet_us } => {
+                put_number(TIMED_ACK, id);
+                out.extend(quiet_us.to_le_bytes());
+            }
+            Self::Pause {
+                left_ms,
+                writes_only,
+            } => {
+                put_number(PAUSE, left_ms);
+                out.push(writes_only.into());
+            }
             Self::Tracks(tracks) => out.extend([TRACKS, u8::from(tracks)]),
             Self::Changed { by, key } => {
                 put_number(CHANGED, by);
@@ -134,6 +157,14 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
         }
         BARRIER => NotifyRecord::Barrier(u64::from_le_bytes(take_array(bytes)?)),
         BARRIER_ACK => NotifyRecord::BarrierAck(u64::from_le_bytes(take_array(bytes)?)),
+        TIMED_ACK => NotifyRecord::TimedAck {
+            id: u64::from_le_bytes(take_array(bytes)?),
+            quiet_us: u64::from_le_bytes(take_array(bytes)?),
+        },
+        PAUSE => NotifyRecord::Pause {
+            left_ms: u64::from_le_bytes(take_array(bytes)?),
+            writes_only: take_array(bytes)? != [0],
+        },
         TRACKS => NotifyRecord::Tracks(take_array(bytes)? != [0]),
         CHANGED => NotifyRecord::Changed {
             by: u64::from_le_bytes(take_array(bytes)?),
@@ -164,7 +195,7 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 10] = [
+    const ITEMS: [NotifyRecord; 11] = [
         NotifyRecord::Read {
             client: 5,
             since: 3,
@@ -175,6 +206,7 @@ mod tests {
         NotifyRecord::Message(Topic::ShardChannel, b"", b"hello"),
         NotifyRecord::Barrier(7 << 48 | 1),
         NotifyRecord::BarrierAck(u64::MAX),
+        NotifyRecord::TimedAck { id: 2, quiet_us: 5 },
         NotifyRecord::Tracks(true),
         NotifyRecord::Changed {
             by: 9 << 48 | 3,

@@ -52,7 +52,7 @@ pub struct ReplyRouter {
     pub(crate) is_one_group: bool,
     pub(crate) connections: ConnTable<Connection>,
     /// Client replies that go to a blocked command instead, with that command's number.
-    redirected: Vec<(ConnKey, Seq, u64)>,
+    redirected: BTreeMap<(ConnKey, u64), u64>,
     /// Addresses and names of clients that closed with a command in flight, newest first.
     departed: VecDeque<(ConnKey, String, Vec<u8>)>,
     /// The connections with deferred commands, open or closed.
@@ -166,7 +166,7 @@ impl ReplyRouter {
             is_one_group: false,
             anchored: AnchoredReads::default(),
             connections: ConnTable::new(),
-            redirected: Vec::new(),
+            redirected: BTreeMap::new(),
             departed: VecDeque::new(),
             deferring: BTreeSet::new(),
             lingering: BTreeMap::new(),
@@ -435,7 +435,15 @@ impl ReplyRouter {
 
     /// Treats the reply for a client as the reply to a retry of the blocked command `number`.
     pub(crate) fn redirect(&mut self, waiter: Waiter, number: u64) {
-        (self.redirected).extend(waiter.client().map(|(conn, seq)| (conn, seq, number)));
+        (self.redirected).extend(waiter.client().map(|(conn, seq)| ((conn, seq.0), number)));
+    }
+
+    /// Whether an open connection still lacks this reply, and will get it.
+    pub(crate) fn awaits(&self, waiter: Waiter) -> bool {
+        waiter.client().is_some_and(|(conn, seq)| {
+            self.outbox_of(conn).is_some_and(|it| it.awaits(seq))
+                && !self.redirected.contains_key(&(conn, seq.0))
+        })
     }
 
     /// Whether a connection is closed instead of getting this reply, which says that the outcome
@@ -584,11 +592,9 @@ impl ReplyRouter {
     /// Returns whether the reply was [redirected](ReplyRouter::redirect).
     #[cold]
     fn complete_redirected(&mut self, conn: ConnKey, seq: Seq, reply: &[u8]) -> bool {
-        let is_it = |entry: &(ConnKey, Seq, u64)| (entry.0, entry.1) == (conn, seq);
-        let Some(at) = self.redirected.iter().position(is_it) else {
+        let Some(number) = self.redirected.remove(&(conn, seq.0)) else {
             return false;
         };
-        let (.., number) = self.redirected.swap_remove(at);
         // The first wait was cancelled only so that the second can start: that is not an error.
         let is_cancelled = reply == UNBLOCKED;
         let reply = if is_cancelled { b"*-1\r\n" } else { reply };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{slot_of, GroupId, GroupMap, MapVersion, Slot};
-use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
+use ringfort_commands::{registry, CommandNames, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
 
@@ -81,18 +81,6 @@ impl PreparedCommand {
     pub fn stores_data(&self) -> bool {
         self.command
             .is_some_and(|it| it.takes_memory && !it.is_writing_script)
-    }
-
-    /// Whether CLIENT PAUSE holds the command. CLIENT passes, so that the pause can be ended.
-    pub(crate) fn waits_for(&self, pause: Pause, session: &Session) -> bool {
-        let Some(command) = self.command else {
-            return false;
-        };
-        let is_client = command.full_name.starts_with("client|");
-        let queue = session.queue.as_ref();
-        let runs_writes = || command.full_name == "exec" && queue.is_some_and(|queue| queue.writes);
-        let writes = command.is_write || command.command.flags.has(Flags::AFTER_OTHERS);
-        !is_client && (!pause.writes_only || writes || runs_writes())
     }
 }
 

@@ -339,7 +339,7 @@ pub(crate) fn when_full(host: &impl ScriptHost, command: &Registered, args: &Arg
     scripting::when_full(command, args, known)
 }
 
-/// Whether CLIENT PAUSE holds a command back. Scripts that declare no writes count as reads.
+/// Whether CLIENT PAUSE holds a command back. CLIENT passes, so that the pause can be ended.
 pub(crate) fn is_paused(
     host: &impl ScriptHost,
     session: &Session,
@@ -347,13 +347,21 @@ pub(crate) fn is_paused(
     args: &Args,
 ) -> bool {
     let cx = host.cx();
-    let pause = cx.shared.pause.active(cx.now());
-    let Some(pause) = pause.filter(|pause| prepared.waits_for(*pause, session)) else {
+    let Some((pause, command)) = cx.shared.pause.active(cx.now()).zip(prepared.command) else {
         return false;
     };
     let known = (&*cx.shared.scripts, &*host.functions());
-    let only_reads = |it: &Registered| is_script(it) && scripting::only_reads(it, args, known);
-    !(pause.writes_only && prepared.command.is_some_and(only_reads))
+    // As in Redis: whatever it may replicate. Scripts that declare no writes count as reads.
+    let writes = |command: &Registered, args: &Args| match is_script(command) {
+        true => !scripting::only_reads(command, args, known),
+        false => {
+            command.is_write || matches!(&*command.full_name, "publish" | "spublish" | "pfcount")
+        }
+    };
+    let queue = (session.queue.as_ref()).filter(|_| command.full_name == "exec");
+    let runs_writes = || queue.is_some_and(|it| it.commands().any(|it| writes(it.0, &it.1)));
+    !command.full_name.starts_with("client|")
+        && (!pause.writes_only || writes(command, args) || runs_writes())
 }
 
 #[cfg(test)]

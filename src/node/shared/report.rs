@@ -111,6 +111,7 @@ impl Shared {
                 .map_or(0, |state| state.behind_ms(wall_clock().0)),
             external_replicas: self.external_replicas.report(steady_clock().0),
             databases: self.stats.databases(),
+            gathered: Default::default(),
             own_databases: self.stats.own_databases(),
             database_counts: self.stats.database_counts(),
             workers: self.stats.worker_reports(),

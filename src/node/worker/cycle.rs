@@ -99,7 +99,8 @@ impl Worker {
             self.transactions.held_bytes(),
         );
         let now = self.cx.monotonic();
-        self.host.notifier.pubsub.confirm_overdue(now);
+        let is_silent = |node| self.shared.impairments.is_silent(node);
+        self.host.notifier.pubsub.on_cycle(now, is_silent);
         notify::report_gaps(self);
         notify::run_actions(self);
         crate::blocking::on_cycle(self, now);

@@ -206,6 +206,8 @@ pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
     // Its subscribers get no messages until it sends a resync.
     worker.shared.interests.forget(peer.into());
     worker.shared.trackers.set(peer.into(), false);
+    let has_left = worker.forwarding.handshake.has_left(peer.node);
+    notify::on_publisher_lost(worker, peer, has_left);
     worker.task_everywhere(move |there| {
         let can_reply = there.cx.shared.links.can_reply(peer.node, there.cx.number);
         there.forwarding.set_can_reply(peer.node, can_reply);

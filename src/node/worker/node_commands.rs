@@ -1,5 +1,8 @@
 //! Commands that run on the connection or the node, and touch no group.
 
+use ringfort_cluster::GroupId;
+use ringfort_commands::internal::sizes;
+use ringfort_commands::report::{DatabaseSize, GatheredInfo};
 use ringfort_commands::scripting::busy::is_idle;
 use ringfort_commands::{
     registry, Call, ClusterClientCall, Flags, Pending, Registered, ReplyMode, Run, Session,
@@ -11,8 +14,9 @@ use super::host::run_deferred;
 use super::Worker;
 use crate::auth::audit::{self, Actor};
 use crate::clients::OpenConn;
+use crate::context::Dispatcher;
 use crate::notify;
-use crate::request::invocation::ClientCall;
+use crate::request::invocation::{ClientCall, Invocation};
 use crate::scripting::{denials, speculation};
 use crate::txn::pipeline;
 
@@ -108,14 +112,44 @@ impl Worker {
         Some(reply)
     }
 
+    /// Asks a group's leader for the sizes of its databases.
+    pub fn ask_sizes(
+        &mut self,
+        group: GroupId,
+        then: impl FnOnce(Option<Vec<DatabaseSize>>) + Send + 'static,
+    ) {
+        if !self.cx.reader.map.knows(group) {
+            return then(None);
+        }
+        self.cx.refresh_clock();
+        let args = OwnedArgs::new([sizes::SIZES]);
+        let target = (self.cx.io).call_back(Box::new(|reply| then(sizes::read(reply))));
+        self.send(&Invocation::internal(args.as_args(), 0), group, target);
+    }
+
+    /// The sizes of the databases in each of this worker's replicas.
+    pub fn replica_sizes(&self) -> Vec<(GroupId, Vec<DatabaseSize>)> {
+        let held = self.cx.groups.iter().filter(|it| it.standing.is_held);
+        let sizes = held.map(|group| {
+            let now = group.read_clock(self.cx.now());
+            (
+                group.id,
+                DatabaseSize::of_all(&group.databases, now).collect(),
+            )
+        });
+        sizes.collect()
+    }
+
     /// The reply to INFO. Call it after every worker has run [`Worker::publish`].
     pub fn write_info(
         &mut self,
         session: &mut Session,
         conn: &OpenConn,
         args: &OwnedArgs,
+        gathered: GatheredInfo,
     ) -> Vec<u8> {
         let command = registry().find(b"INFO").expect("the table has it");
+        self.host.gathered_info.set(gathered);
         let out = self.run_on_session(session, command, args.as_args());
         self.cx.io.count(command, &args.as_args(), &out, conn.key());
         out

@@ -304,6 +304,33 @@ mod tests {
     }
 
     #[test]
+    fn a_write_pause_holds_what_redis_would_replicate() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let worker = &mut alone.worker;
+        for (command, is_held) in [
+            (&["EVAL", "#!lua flags=no-writes\nreturn 1", "0"][..], false),
+            (&["EVAL", "return 1", "0"], true),
+            (&["GET", "a"], false),
+            (&["PFCOUNT", "a"], true),
+            (&["PUBLISH", "a", "b"], true),
+        ] {
+            let mut caller = FakeClient::of(worker);
+            caller.send(worker, &["CLIENT", "UNPAUSE"]);
+            caller.send(worker, &["MULTI"]);
+            caller.send(worker, command);
+            FakeClient::of(worker).send(worker, &["CLIENT", "PAUSE", "60000", "WRITE"]);
+            let (_, stop) = caller.send_part(worker, &["EXEC"]);
+            assert_eq!(
+                matches!(stop, Some(PartStop::Paused)),
+                is_held,
+                "{command:?}"
+            );
+        }
+        alone.stop();
+    }
+
+    #[test]
     fn a_part_runs_until_a_command_wants_something_of_its_connection() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");

@@ -68,20 +68,16 @@ fn publish_sizes(
     let (mut sizes, mut led_sizes) = (Vec::new(), Vec::new());
     let mut compressed = CompressedTotals::default();
     for shard in shards {
-        let keyspaces = (0..).zip(shard.databases.in_use());
-        for (number, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
-            compressed.add(keyspace.compressed_totals());
-            let size = DatabaseSize {
-                number,
-                keys: keyspace.len() as u64,
-                expires: keyspace.len_with_deadline() as u64,
-                ttl_ms_mean: keyspace.ttl_ms_mean(shard.read_clock(now)),
-                with_timed_fields: keyspace.len_with_field_deadline() as u64,
-                bytes: keyspace.bytes() as u64,
-            };
-            add_size(&mut sizes, size);
+        for size in DatabaseSize::of_all(&shard.databases, shard.read_clock(now)) {
+            compressed.add(
+                shard
+                    .databases
+                    .keyspace(size.number as u16)
+                    .compressed_totals(),
+            );
+            size.add_to(&mut sizes);
             if shard.leads() {
-                add_size(&mut led_sizes, size);
+                size.add_to(&mut led_sizes);
             }
         }
     }
@@ -98,13 +94,6 @@ fn publish_sizes(
     stats
         .compressed_original_bytes
         .set(compressed.original_bytes);
-}
-
-fn add_size(sizes: &mut Vec<DatabaseSize>, size: DatabaseSize) {
-    match sizes.binary_search_by_key(&size.number, |of| of.number) {
-        Ok(at) => sizes[at].add(&size),
-        Err(at) => sizes.insert(at, size),
-    }
 }
 
 /// Returns the number of lookups by reads.
@@ -152,7 +141,7 @@ pub(super) fn publish_own_sizes(cx: &Context) {
                 with_timed_fields: part(keyspace.len_with_field_deadline()),
                 bytes: part(keyspace.bytes()),
             };
-            add_size(&mut sizes, size);
+            size.add_to(&mut sizes);
         }
     }
     cx.io.stats.publish_own_databases(sizes);

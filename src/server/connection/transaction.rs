@@ -8,7 +8,6 @@ use std::task::Poll;
 
 use ringfort_control_plane::metadata::functions;
 use ringfort_control_plane::script_copies::fetch;
-use ringfort_node::on_all_workers;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi::{self, ExecHost};
 use ringfort_node::{
@@ -17,7 +16,7 @@ use ringfort_node::{
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
-use crate::deferred::search;
+use crate::deferred::{info, search};
 
 const INDEXES_KEPT: &[u8] =
     b"-ERR the keys were removed, but their search indexes could not be dropped: ";
@@ -89,9 +88,12 @@ impl Connection {
         let was_blocked = self.handle.is_blocked.replace(true);
         self.all_answered().await;
         self.handle.is_blocked.set(was_blocked);
-        on_all_workers(&self.local.shared, |worker| worker.publish()).await;
+        let gathered = match Box::pin(info::gather(&self.local, &self.session, args)).await {
+            Ok(gathered) => gathered,
+            Err(reply) => return reply,
+        };
         let mut worker = self.local.worker.lock();
-        worker.write_info(&mut self.session, &self.conn, args)
+        worker.write_info(&mut self.session, &self.conn, args, gathered)
     }
 
     /// Runs the steps of EXEC, all of them even if the client leaves meanwhile.

@@ -1,6 +1,7 @@
 //! Commands that outlast a turn.
 
 mod discovery;
+pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod search;
 mod slot_walks;

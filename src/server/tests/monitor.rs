@@ -15,12 +15,7 @@ fn line(monitor: &mut TestClient) -> String {
 #[test]
 fn a_monitor_sees_the_clients_of_all_nodes_or_those_of_its_own() {
     let nodes = three_with_separate_groups([1, 2, 1]);
-    let others = nodes.len() - 1;
-    until("the nodes have met", || {
-        nodes
-            .iter()
-            .all(|node| node.shared().interests.nodes().len() == others)
-    });
+    until("the nodes have met", || super::pubsub::met(&nodes));
     let mut clients: Vec<TestClient> = nodes.iter().map(|node| node.client()).collect();
     // Once every shard has accepted a write, each has a leader.
     keys().for_each(|key| assert_eq!(clients[0].ask(&format!("SET {key} v")), "+OK"));

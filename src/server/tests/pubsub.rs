@@ -5,11 +5,12 @@ use super::harness::{
 };
 
 /// Every node knows what the workers of the others are subscribed to.
-fn met(nodes: &[TestNode]) -> bool {
-    let others = nodes.len() - 1;
-    nodes
-        .iter()
-        .all(|node| node.shared().interests.nodes().len() == others)
+pub(super) fn met(nodes: &[TestNode]) -> bool {
+    nodes.iter().all(|node| {
+        let (interests, id) = (&node.shared().interests, node.shared().node_id());
+        let mut others = nodes.iter().map(TestNode::shared);
+        others.all(|it| it.node_id() == id || interests.knows_all_of(it.node_id(), it.workers()))
+    })
 }
 
 /// The elements of an array or a push.

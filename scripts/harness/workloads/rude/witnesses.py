@@ -175,7 +175,7 @@ def blocking(visit: Visit) -> None:
 
 
 def messages(visit: Visit) -> None:
-    # Both use one node: on a busy machine, another one may learn of the subscription after it has been confirmed.
+    # Both use one node: on a busy machine, another one may learn of the subscription late, which disconnects the subscriber.
     subscriber, publisher, channel = visit.connect(), visit.connect(Port.PLAIN), visit.key.encode()
     visit.is_subscribed = True
     visit.expect(subscriber.call("SUBSCRIBE", channel), [b"subscribe", channel, 1])

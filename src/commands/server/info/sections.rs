@@ -76,11 +76,13 @@ pub fn clients(source: &Source, lines: &mut Lines) {
     lines.put("pubsub_clients", clients.subscribed);
     lines.put("watching_clients", clients.watching);
     lines.put("total_watched_keys", clients.watched_keys);
-    lines.zeros(&[
-        "clients_in_timeout_table",
-        "total_blocking_keys",
+    lines.zeros(&["clients_in_timeout_table"]);
+    let gathered = &source.report.gathered;
+    lines.put("total_blocking_keys", gathered.blocking_keys);
+    lines.put(
         "total_blocking_keys_on_nokey",
-    ]);
+        gathered.blocking_keys_on_nokey,
+    );
 }
 
 pub fn persistence(source: &Source, lines: &mut Lines) {

@@ -194,7 +194,7 @@ pub fn databases(source: &Source, lines: &mut Lines) {
 pub fn keyspace(source: &Source, lines: &mut Lines) {
     let databases = match source.session.is_cluster && !source.host.cluster_view().covers_all() {
         true => &source.report.own_databases,
-        false => &source.report.databases,
+        false => (source.report.gathered.databases.as_ref()).unwrap_or(&source.report.databases),
     };
     for database in databases {
         lines.put(

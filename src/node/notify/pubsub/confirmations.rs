@@ -1,5 +1,5 @@
 //! Replies that wait until other nodes have acknowledged a barrier: those to SUBSCRIBE, CLIENT
-//! TRACKING and CONFIG SET.
+//! TRACKING, CONFIG SET and a first PUBLISH. Also remembers the subscribers that were confirmed without an ack.
 
 use std::collections::BTreeMap;
 
@@ -10,50 +10,95 @@ use crate::request::target::ReplyTo;
 /// A reply and its recipient.
 pub type Confirmation = (ReplyTo, Vec<u8>);
 
+/// A node has processed everything before a barrier.
+#[derive(Clone, Copy)]
+pub struct Ack {
+    pub id: u64,
+    pub node: NodeId,
+    /// For this long before, it has published nothing.
+    pub quiet_us: u64,
+}
+
 struct Pending {
     reply: Confirmation,
+    /// The id of the client, if it has subscribed.
+    subscriber: Option<u64>,
     /// The nodes that have not acknowledged.
     nodes: Vec<NodeId>,
     until: Monotonic,
 }
 
-/// One worker's waiting replies, by barrier ID.
+/// One worker's barriers.
 #[derive(Default)]
-pub struct Confirmations(BTreeMap<u64, Pending>);
+pub struct Confirmations {
+    /// By barrier ID.
+    pending: BTreeMap<u64, Pending>,
+    /// By the node that has yet to acknowledge, and the barrier: a subscriber, and when it was confirmed.
+    late: BTreeMap<(NodeId, u64), (u64, Monotonic)>,
+}
 
 impl Confirmations {
-    pub fn wait(&mut self, id: u64, nodes: Vec<NodeId>, until: Monotonic, reply: Confirmation) {
+    pub fn wait(
+        &mut self,
+        id: u64,
+        nodes: Vec<NodeId>,
+        until: Monotonic,
+        reply: Confirmation,
+        subscriber: Option<u64>,
+    ) {
         let pending = Pending {
             reply,
+            subscriber,
             nodes,
             until,
         };
-        self.0.insert(id, pending);
+        self.pending.insert(id, pending);
     }
 
     pub fn is_pending(&self, id: u64) -> bool {
-        self.0.contains_key(&id)
+        self.pending.contains_key(&id)
     }
 
     /// Records an ack. Returns the reply if it was the last one.
     pub fn ack(&mut self, id: u64, node: NodeId) -> Option<Confirmation> {
-        let nodes = &mut self.0.get_mut(&id)?.nodes;
+        let nodes = &mut self.pending.get_mut(&id)?.nodes;
         nodes.retain(|waiting| *waiting != node);
-        let pending = nodes.is_empty().then(|| self.0.remove(&id))?;
+        let pending = nodes.is_empty().then(|| self.pending.remove(&id))?;
         pending.map(|pending| pending.reply)
+    }
+
+    /// Records an ack that no reply waits for. Returns the subscriber if the node has published since that was confirmed.
+    pub fn ack_late(&mut self, ack: Ack, now: Monotonic) -> Option<u64> {
+        let (subscriber, confirmed) = self.late.remove(&(ack.node, ack.id))?;
+        (ack.quiet_us <= now.0.saturating_sub(confirmed.0)).then_some(subscriber)
     }
 
     /// Acts as if a node had acknowledged every barrier.
     pub fn ack_all(&mut self, node: NodeId) -> Vec<Confirmation> {
-        let ids: Vec<u64> = self.0.keys().copied().collect();
+        self.late.retain(|(of, _), _| *of != node);
+        let ids: Vec<u64> = self.pending.keys().copied().collect();
         ids.iter().filter_map(|&id| self.ack(id, node)).collect()
     }
 
-    /// A reply that has timed out, and the nodes that have not acknowledged.
-    pub fn take_overdue(&mut self, now: Monotonic) -> Option<(Confirmation, Vec<NodeId>)> {
-        let first = self.0.first_entry();
-        let pending = first.filter(|first| now >= first.get().until)?.remove();
-        Some((pending.reply, pending.nodes))
+    /// The replies that have timed out, or wait only for silent nodes.
+    pub fn take_overdue(
+        &mut self,
+        now: Monotonic,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) -> Vec<Confirmation> {
+        let mut replies = Vec::new();
+        for (id, it) in std::mem::take(&mut self.pending) {
+            if now < it.until && !it.nodes.iter().copied().all(&is_silent) {
+                self.pending.insert(id, it);
+                continue;
+            }
+            if let Some(subscriber) = it.subscriber {
+                let late = |node: &NodeId| ((*node, id), (subscriber, now));
+                self.late.extend(it.nodes.iter().map(late));
+            }
+            replies.push(it.reply);
+        }
+        replies
     }
 }
 
@@ -72,7 +117,7 @@ mod tests {
         let mut confirmations = Confirmations::default();
         for (id, text) in [(1, "first"), (2, "second"), (3, "third")] {
             let reply = (ReplyTo::NOBODY, text.as_bytes().to_vec());
-            confirmations.wait(id, vec![a, b], Monotonic(10), reply);
+            confirmations.wait(id, vec![a, b], Monotonic(10), reply, Some(id));
         }
         for (node, is_pending, reply) in [
             (a, true, ""),
@@ -85,9 +130,22 @@ mod tests {
         }
         assert!(confirmations.ack(2, a).is_none());
         assert_eq!(texts(confirmations.ack_all(b)), ["second"]);
-        assert!(confirmations.take_overdue(Monotonic(9)).is_none());
-        let (overdue, silent) = confirmations.take_overdue(Monotonic(10)).unwrap();
-        assert_eq!((texts([overdue]), silent), (vec!["third".into()], vec![a]));
-        assert!(confirmations.take_overdue(Monotonic(10)).is_none());
+        let mut overdue = |now| texts(confirmations.take_overdue(Monotonic(now), |_| false));
+        assert!(overdue(9).is_empty());
+        assert_eq!(overdue(10), ["third"]);
+        assert!(overdue(10).is_empty());
+    }
+
+    #[test]
+    fn a_late_ack_names_the_subscriber_if_its_node_has_published_since_the_confirmation() {
+        let (nodes, mut confirmations) = ([1, 2].map(NodeId), Confirmations::default());
+        let reply = (ReplyTo::NOBODY, Vec::new());
+        confirmations.wait(1, nodes.into(), Monotonic(900), reply, Some(77));
+        assert_eq!(confirmations.take_overdue(Monotonic(10), |_| true).len(), 1);
+        for (at, quiet_us, missed) in [(0, 41, None), (1, 40, Some(77)), (1, 0, None)] {
+            let (id, node) = (1, nodes[at]);
+            let ack = Ack { id, node, quiet_us };
+            assert_eq!(confirmations.ack_late(ack, Monotonic(50)), missed);
+        }
     }
 }

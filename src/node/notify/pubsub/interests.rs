@@ -12,6 +12,7 @@ use ringfort_commands::tally::show_scripts;
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::glob::matches;
 
+use super::activity::PublishActivity;
 use crate::notify::prefixes::Patterns;
 use crate::peer::PeerWorker;
 
@@ -115,6 +116,7 @@ struct Table {
 pub struct Interests {
     table: RwLock<Table>,
     is_monitored: MonitorFlag,
+    pub(crate) activity: PublishActivity,
 }
 
 /// Read for each batch of commands. It has its own cache line because every PUBLISH writes to the

@@ -48,6 +48,11 @@ impl Subscribers {
         self.places.contains_key(&client)
     }
 
+    pub fn conn_of(&self, client: u64) -> Option<ConnKey> {
+        let subscriber = self.subscribers[*self.places.get(&client)? as usize].as_ref();
+        subscriber.map(|it| it.conn)
+    }
+
     /// Registers a connection before its first subscription.
     pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, is_cluster: bool) {
         let place = conn.place as usize;
@@ -129,7 +134,7 @@ impl Subscribers {
         })
     }
 
-    /// The clients that subscribe to a channel of the gap. MONITOR does not count.
+    /// The clients that subscribe to a channel of the gap.
     pub fn affected_by(&self, gap: &Gap) -> Vec<(u64, ConnKey)> {
         let affected = self.places.iter().filter_map(|(&client, &place)| {
             let subscriber = self.subscribers[place as usize].as_ref()?;
@@ -140,10 +145,8 @@ impl Subscribers {
                         && names(Topic::Pattern).iter().any(|it| matches(it, channel))
             };
             let is_affected = match gap {
-                Gap::All => Topic::ALL
-                    .iter()
-                    .any(|it| *it != Topic::Commands && !names(*it).is_empty()),
-                Gap::Channels(all) => all.iter().any(|it| it.0 != Topic::Commands && hears(it)),
+                Gap::All => true,
+                Gap::Channels(all) => all.iter().any(hears),
             };
             is_affected.then_some((client, subscriber.conn))
         });

@@ -33,7 +33,8 @@ fn done(pubsub: &mut PubSub) -> Vec<String> {
                 format!("deliver to {places:?}")
             }
             PubsubAction::Confirm((_, reply)) => String::from_utf8(reply).unwrap(),
-            PubsubAction::PassAck { to, .. } => format!("ack to {to}"),
+            PubsubAction::PassAck(to, _) => format!("ack to {to}"),
+            PubsubAction::Disconnect(client, _) => format!("disconnect {client}"),
             PubsubAction::InvalidateAll => "invalidate all".into(),
         });
     }
@@ -72,13 +73,15 @@ fn a_subscription_is_announced_before_its_barrier() {
     assert!(subscribe(&first, 1, "news") && first.has_new_subscriber.take());
     assert!(!subscribe(&first, 1, "news") && !first.has_new_subscriber.take());
     let confirmed = (ReplyTo::NOBODY, b"subscribed".to_vec());
-    first.confirm_after_barrier(vec![OTHER], confirmed, Monotonic(0));
+    first.confirm_after_barrier(vec![OTHER], confirmed, Some(1), Monotonic(0));
     assert_eq!(done(&mut first), ["announce 1", "barrier 1 to 7"]);
     // The ack can arrive at any worker.
-    second.on_barrier_ack(1, OTHER);
+    let (id, node, quiet_us) = (1, OTHER, 0);
+    let ack = Ack { id, node, quiet_us };
+    second.on_barrier_ack(ack, Monotonic(0));
     assert_eq!(done(&mut second), ["ack to 0"]);
-    first.on_barrier_ack(1, OTHER);
-    first.on_barrier_ack(1, OTHER);
+    first.on_barrier_ack(ack, Monotonic(0));
+    first.on_barrier_ack(ack, Monotonic(0));
     assert_eq!(done(&mut first), ["subscribed", "invalidate all"]);
     first.unsubscribe_all(1);
     assert_eq!(done(&mut first), ["announce 0"]);

@@ -1,0 +1,42 @@
+//! RF.SIZES, from which INFO adds up the keyspace of the whole cluster.
+
+use ringfort_protocol::replies::{elements, integer};
+use ringfort_protocol::Reply;
+use ringfort_store::Databases;
+
+use crate::report::DatabaseSize;
+use crate::{Call, CommandResult};
+
+pub const SIZES: &str = "RF.SIZES";
+/// The first semantics version with it.
+pub const SIZES_SINCE: u16 = 12;
+
+/// An array of numbers for each database that holds keys.
+pub(super) fn sizes(databases: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    let sizes: Vec<_> = DatabaseSize::of_all(databases, call.now).collect();
+    reply.array(sizes.len());
+    for it in sizes {
+        let (number, timed) = (it.number.into(), it.with_timed_fields);
+        let fields = [number, it.keys, it.expires, it.ttl_ms_mean, timed, it.bytes];
+        reply.array(fields.len());
+        fields.into_iter().for_each(|it| reply.int(it as i64));
+    }
+    Ok(())
+}
+
+/// Decodes the reply; `None` if it is an error.
+pub fn read(reply: &[u8]) -> Option<Vec<DatabaseSize>> {
+    let size = |fields| {
+        let fields = elements(fields)?;
+        let field = |at: usize| Some(integer(fields.get(at)?)? as u64);
+        Some(DatabaseSize {
+            number: field(0)? as u32,
+            keys: field(1)?,
+            expires: field(2)?,
+            ttl_ms_mean: field(3)?,
+            with_timed_fields: field(4)?,
+            bytes: field(5)?,
+        })
+    };
+    elements(reply)?.into_iter().map(size).collect()
+}

@@ -1,0 +1,120 @@
+//! On the plain port, CLIENT and INFO treat the cluster as one server.
+
+use std::io::Write;
+
+use ringfort_cluster::sim::Shape;
+
+use super::support::{
+    ask, both_ways, connect_to, next_reply, simulated, sleep, until, with, with_six_machines,
+    TestCluster, TestConnection,
+};
+use crate::plan::{MILLISECOND, SECOND};
+
+fn send(client: &mut TestConnection, lines: &str) {
+    client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+}
+
+/// A cluster, a node that leads the key `k`, and one that does not.
+fn with_leader() -> (TestCluster, usize, usize) {
+    let cluster = TestCluster::start();
+    until("the cluster is whole", || cluster.is_whole());
+    let leader = (0..3).find(|at| cluster.leads(*at) > 0).expect("a leader");
+    (cluster, leader, (leader + 1) % 3)
+}
+
+fn stall(at: usize, duration_ms: u64) {
+    with(|it| it.nodes[at].paused_until = it.context.now() + duration_ms * MILLISECOND);
+}
+
+/// The reply came before the leader knew, so the next job went to the client that was gone.
+#[test]
+fn kill_and_unblock_return_once_the_leader_has_ended_the_wait() {
+    simulated(|| {
+        let (cluster, leader, follower) = with_leader();
+        for command in [&["CLIENT", "KILL", "ID"][..], &["CLIENT", "UNBLOCK"]] {
+            let (mut waiter, mut admin) = (cluster.connect(follower), cluster.connect(follower));
+            let id = ask(&mut waiter, &["CLIENT", "ID"]);
+            send(&mut waiter, "BLMOVE k taken LEFT LEFT 0\r\n");
+            sleep(100 * MILLISECOND);
+            assert_eq!(admin.stat("clients", "total_blocking_keys"), 1);
+            let began = with(|it| it.context.now());
+            stall(leader, 200);
+            assert_eq!(ask(&mut admin, &[command, &[&id[1..]]].concat()), ":1");
+            assert!(with(|it| it.context.now()) - began >= 200 * MILLISECOND);
+            assert_eq!(cluster.ask(leader, &["RPUSH", "k", "job"]), ":1");
+            assert_eq!(cluster.ask(leader, &["DEL", "k"]), ":1");
+        }
+    });
+}
+
+#[test]
+fn a_pause_waits_for_earlier_writes_and_covers_a_node_that_restarts() {
+    simulated(|| {
+        let (cluster, leader, follower) = with_leader();
+        let (mut writer, mut admin) = (cluster.connect(follower), cluster.connect(follower));
+        let other = (follower + 1) % 3;
+        // Without a quorum for a moment, the write cannot commit.
+        stall(leader, 200);
+        send(&mut writer, "INCR k\r\n");
+        sleep(10 * MILLISECOND);
+        assert_eq!(
+            ask(&mut admin, &["CLIENT", "PAUSE", "60000", "WRITE"]),
+            "+OK"
+        );
+        assert_eq!(cluster.ask(other, &["GET", "k"]), "1");
+        assert_eq!(next_reply(&mut writer), ":1");
+
+        cluster.kill(other);
+        sleep(SECOND);
+        cluster.start_node_with(other, &[]);
+        let mut late = connect_to(cluster.members[other].port);
+        until("it serves", || ask(&mut late, &["GET", "k"]) == "1");
+        send(&mut late, "INCR k\r\n");
+        sleep(SECOND);
+        assert_eq!(ask(&mut admin, &["GET", "k"]), "1");
+        assert_eq!(ask(&mut admin, &["CLIENT", "UNPAUSE"]), "+OK");
+        assert_eq!(next_reply(&mut late), ":2");
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_is_left_out_of_a_listing_but_fails_a_kill() {
+    simulated(|| {
+        let (cluster, leader, follower) = with_leader();
+        with(|it| it.context.network.links.set(Shape::Isolated(follower), 0));
+        sleep(5 * SECOND);
+        assert!(cluster.ask(leader, &["CLIENT", "LIST"]).starts_with("id="));
+        let killed = cluster.ask(leader, &["CLIENT", "KILL", "TYPE", "pubsub"]);
+        assert!(killed.contains("only 2 of 3 nodes"), "{killed}");
+    });
+}
+
+/// INFO counted the replicas of one node.
+#[test]
+fn info_counts_the_keys_of_all_nodes() {
+    with_six_machines(|| {
+        let (cluster, _) = TestCluster::start_four(&[]);
+        let mut client = cluster.connect(0);
+        for number in 0..50 {
+            let [a, b] = ["a", "b"].map(|it| format!("{it}{number}"));
+            assert_eq!(ask(&mut client, &["SET", &a, "1", "EX", "999"]), "+OK");
+            assert_eq!(ask(&mut client, &["MSET", &a[1..], "1", &b, "1"]), "+OK");
+            let info = cluster.ask(number % 3, &["INFO"]);
+            let expected = format!("db0:keys={},expires={},", 3 * (number + 1), number + 1);
+            assert!(info.contains(&expected), "{expected} in {info}");
+        }
+    });
+}
+
+#[test]
+fn info_answers_without_a_quorum() {
+    both_ways(|| {
+        let (cluster, ..) = with_leader();
+        assert_eq!(cluster.ask(0, &["SET", "k", "1"]), "+OK");
+        sleep(SECOND);
+        (1..3).for_each(|at| cluster.kill(at));
+        for words in [&["INFO"][..], &["INFO", "keyspace"], &["INFO"]] {
+            assert!(cluster.ask(0, words).contains("db0:keys=1,"));
+        }
+    });
+}
