@@ -6,6 +6,7 @@ pub mod guards;
 pub mod on_copies;
 pub mod packed;
 mod queue;
+pub mod searches;
 mod steps;
 #[cfg(test)]
 mod tests;

@@ -92,6 +92,8 @@ impl Capability {
     pub const LOCK_RENEWALS: Self = Self::since(11);
     /// The groups can list a part of their keys for a transaction, for SCAN and RANDOMKEY.
     pub const PARTIAL_LISTINGS: Self = Self::since(exclusive::PARTIAL_LISTINGS_SINCE);
+    /// The groups answer a search for the transaction that has locked them.
+    pub const SEARCH_IN_TRANSACTIONS: Self = Self::since(12);
 
     // Scripts.
 

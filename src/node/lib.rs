@@ -81,6 +81,7 @@ pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
 pub use ringfort_commands::items;
+pub use ringfort_commands::transactions::searches::SearchView;
 pub use ringfort_commands::transactions::{Aside, AsideReplies, Queue, Steps, WatchedKeys};
 pub use ringfort_commands::{
     login_in, registry, Acknowledged, ClusterClientCall, CommandError, MigrateOrder, Pending,

@@ -160,6 +160,26 @@ impl Catalog {
         })
     }
 
+    /// The catalog after a command of [`change_catalog`].
+    ///
+    /// # Errors
+    /// Those of the command.
+    pub fn after(
+        self: &Arc<Self>,
+        semantics: u16,
+        database: u16,
+        command: &[Vec<u8>],
+    ) -> crate::Result<Arc<Self>> {
+        let mut stored = self.stored.clone();
+        for (key, value) in change_catalog(&self.stored, semantics, database, command)? {
+            match value {
+                Some(value) => stored.insert(key, value),
+                None => stored.remove(&key),
+            };
+        }
+        Ok(self.updated(&stored))
+    }
+
     /// The definition in a stored item. It is not parsed again if this catalog has it.
     fn definition_in(&self, key: &str, value: &Vec<u8>) -> Result<(u16, Arc<Definition>), String> {
         let (database, arguments) = decode(key, value)?;

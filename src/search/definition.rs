@@ -21,6 +21,8 @@ pub const EF_MAX: usize = 1_000_000;
 
 pub struct Definition {
     pub name: String,
+    /// What it was parsed from.
+    pub arguments: Vec<Vec<u8>>,
     /// A hash of the arguments. Equal definitions give equal indexes.
     pub id: u64,
     pub is_json: bool,
@@ -136,6 +138,7 @@ impl Definition {
         let name = checked_name(args.value("the index name")?)?;
         let mut definition = Self {
             name: name.into(),
+            arguments: arguments.to_vec(),
             id: 0,
             language: Language::default(),
             language_field: None,
@@ -209,6 +212,11 @@ impl Definition {
     /// Whether it is the definition with this id, or that one with further fields.
     pub fn extends(&self, id: u64) -> bool {
         self.shorter_ids.contains(&id)
+    }
+
+    /// Whether a key has one of its prefixes.
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|it| key.starts_with(it))
     }
 
     /// The names and types of its fields.

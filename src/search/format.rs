@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 
 /// A field at the end of a message. Earlier releases ignore it, and do not send it.
 #[derive(Clone, Debug, Default, Encode)]
-pub(crate) struct Appended<T>(pub T);
+pub struct Appended<T>(pub T);
 
 impl<C, T: Decode<C> + Default> Decode<C> for Appended<T> {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {

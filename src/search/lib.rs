@@ -47,7 +47,7 @@ pub use index::{Clock, Index, Summary, View};
 pub use info::Info;
 pub use memory::{Account, SearchMemory, CROWDED, TOO_LARGE};
 pub use part::{KeyFilter, Part, Pass};
-pub use query::Query;
+pub use query::{Query, RESULTS_MAX};
 pub use reply::Table;
 pub use scoring::Statistics;
 

@@ -10,6 +10,7 @@ use crate::generic::{names_from, names_in, write_names, STEP_KEYS_MIN};
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::scripting::{locked_listings, CursorBlock};
 use crate::transactions::packed::{may_find_keys, Item, Items};
+use crate::transactions::searches::is_search;
 use crate::{Call, Command, CommandResult, Spread};
 
 /// The first semantics version with exclusive transactions.
@@ -32,12 +33,14 @@ pub fn covers_databases(command: &Command) -> bool {
         && (command.name == "DBSIZE" || is_flush(command.name.as_bytes()))
 }
 
-/// Whether a call is such a command, or an RF.EXEC with one.
+/// Whether a call is such a command, or an RF.EXEC with one or with a search.
 pub fn is_exclusive(command: &Command, args: &Args) -> bool {
     let mut within = Items::new(*args).filter_map(Item::command);
     covers_databases(command)
         || may_find_keys(args)
-            && within.any(|it| covers_databases(it.1.command) || lists_names(it.1.command))
+            && within.any(|(_, it, args)| {
+                covers_databases(it.command) || lists_names(it.command) || is_search(it, &args)
+            })
 }
 
 /// Whether a command returns the names of keys. Outside a transaction, it takes no locks.

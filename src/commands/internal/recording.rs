@@ -143,6 +143,44 @@ pub(crate) fn original_number(database: u16) -> u16 {
     DATABASE_WRITES.with_borrow(|writes| writes.iter().rev().fold(database, undo))
 }
 
+/// The same, or `None` if the command has flushed that database.
+pub(crate) fn origin_of(database: u16) -> Option<u16> {
+    let undo = |number, write: &DatabaseWrite| write.destination_of(number);
+    DATABASE_WRITES.with_borrow(|writes| writes.iter().rev().try_fold(database, undo))
+}
+
+/// How much has been recorded at some time.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    databases: usize,
+    keys: usize,
+}
+
+impl Progress {
+    pub(crate) fn now() -> Self {
+        Self {
+            databases: DATABASE_WRITES.with_borrow(Vec::len),
+            keys: WRITES.with_borrow(Vec::len),
+        }
+    }
+
+    /// Whether no flush or swap lies between them.
+    pub(crate) fn has_same_databases(self, other: Self) -> bool {
+        self.databases == other.databases
+    }
+}
+
+/// The keys of a database that were written since the start, or since a time after the last flush or swap. They may repeat.
+pub(crate) fn keys_written(database: u16, since: Progress) -> Vec<Vec<u8>> {
+    WRITES.with_borrow(|writes| {
+        let own = writes
+            .iter()
+            .skip(since.keys)
+            .filter(|it| it.database == database);
+        own.map(|it| it.key.clone()).collect()
+    })
+}
+
 /// Runs a flush or a swap, and moves the earlier writes behind it.
 fn run_on_databases(write: DatabaseWrite, run: impl FnOnce() -> CommandResult) -> CommandResult {
     if DATABASE_WRITES.with_borrow(Vec::len) >= DATABASE_WRITES_MAX {

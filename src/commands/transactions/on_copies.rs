@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::{Databases, Keyspace};
 
+use super::searches::{self, is_search};
 use crate::framework::run_on::run_on;
 use crate::generic::write_page;
 use crate::scan::{parse_cursor, ScanOptions};
@@ -53,6 +54,7 @@ pub fn needs_copies(command: &Registered, args: &Args) -> bool {
     matches!(command.command.spread, Spread::Cursor | Spread::Draw)
         || may_read_more(command, args)
         || protocol_of(command, args).is_some()
+        || is_search(command, args)
 }
 
 /// Runs one command. `proto` is the protocol of its reply, which HELLO changes for the later ones.
@@ -84,6 +86,9 @@ fn run_one(
     call: &Call,
     reply: &mut Reply,
 ) -> CommandResult {
+    if is_search(command, &call.args) {
+        return searches::run(copies, command, call, reply);
+    }
     let keyspace = copies.keyspace(call.database);
     if let Some(more_keys) = command.command.more_keys {
         // If the call is invalid, its handler reports the error.

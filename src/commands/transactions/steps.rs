@@ -14,6 +14,8 @@ pub struct Steps {
     pub before: Vec<Aside>,
     /// All guards and all commands on keys. Its reply has a placeholder for each aside.
     pub commit: Packed,
+    /// The searches in `commit`. The connection runs them while that is paused.
+    pub searches: Vec<Aside>,
     pub after: Vec<Aside>,
     /// Whether one of `before` may change something. EXEC then has to report that, whatever becomes of `commit`.
     pub changes_before: bool,
@@ -44,6 +46,15 @@ impl AsideReplies {
         // CLIENT REPLY OFF has no reply, but the array needs an element.
         let reply = Some(reply).filter(|it| !it.is_empty());
         (self.0).insert(aside.place, reply.unwrap_or_else(|| b"+OK\r\n".to_vec()));
+    }
+
+    /// Adds replies by their places.
+    pub fn extend(&mut self, replies: BTreeMap<usize, Vec<u8>>) {
+        self.0.extend(replies);
+    }
+
+    pub fn has(&self, aside: &Aside) -> bool {
+        self.0.contains_key(&aside.place)
     }
 }
 
@@ -87,6 +98,7 @@ mod tests {
         let steps = Steps {
             before: vec![aside],
             commit: Packed { database: 0, args },
+            searches: Vec::new(),
             after: Vec::new(),
             changes_before,
             replies: 3,

@@ -10,7 +10,7 @@ use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::internal::SLOT_KEYS;
-use ringfort_commands::search::POSITION;
+use ringfort_commands::search::{LOCKED_POSITION, POSITION};
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
@@ -83,7 +83,7 @@ impl GroupReplica {
                     locks.renew(id, mode == RUNNING, now);
                     Admission::Refused(RENEWED)
                 }
-                b"MORE" | LIST if !locks.holds(id) => Admission::Refused(LOST),
+                b"MORE" | LIST | LOCKED_POSITION if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.holds(id) => Admission::GoesOn,
                 RESERVE => locks.reserve(call, id, now, copy()),
@@ -259,6 +259,9 @@ impl GroupReplica {
                 reply.error(LOST)
             }
             b"RF.LOCK" => self.reply_to_lock(call, into, reply),
+            b"RF.LOCKALL" if call.arg(2) == LOCKED_POSITION => {
+                self.reply_with_position(call, reply)
+            }
             b"RF.LOCKALL" if call.arg(2) == LIST && !lists_all(&call.args) => {
                 let listed = list_some(self.databases.keyspace(call.database), call, reply);
                 listed.unwrap_or_else(|error| error.write(reply));

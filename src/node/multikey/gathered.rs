@@ -12,6 +12,7 @@ use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::packed::needs_one_database;
+use ringfort_commands::transactions::searches::SearchView;
 use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
@@ -42,6 +43,8 @@ pub struct GatheredOutcome {
     /// The large values in `effects`, so that local groups need not decode them from the log.
     pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
+    /// For the searches that have to run before the commit.
+    pub views: Vec<SearchView>,
 }
 
 /// A script run that is valid only if the keys that it could not see are missing.
@@ -72,6 +75,7 @@ impl GatheredOutcome {
             extended: BTreeMap::new(),
             values: Vec::new(),
             notifications: Notifications::default(),
+            views: Vec::new(),
         }
     }
 
@@ -179,6 +183,7 @@ impl ScratchDatabases {
         group_of: impl Fn(&[u8]) -> GroupId,
     ) -> GatheredOutcome {
         let (recorded, mut outcome) = (run.writes, GatheredOutcome::without_effects(run.reply));
+        outcome.views = run.views;
         outcome.notifications = Notifications {
             events: self.databases.take_key_events(None).events,
             messages: run.messages,

@@ -29,10 +29,11 @@ use crate::os::pool::{Job, ThreadPool};
 use crate::state::budgets::MemoryBudgets;
 use feed::Feed;
 use local_index::LocalIndex;
-pub use request::{Outcome, ReplicaRequest, Request, Work};
+pub use request::{InTransaction, Outcome, ReplicaRequest, Request, Unindexed, Work};
 pub use ringfort_search::{
     stored_definitions, CursorAnswer, CursorId, CursorRequest, StoredDefinition,
 };
+pub use ringfort_store::SharedDocument;
 
 /// More than the cores of a worker may be, so that a few slow queries do not delay all others.
 const QUERY_THREADS_PER_WORKER: usize = 8;

@@ -11,6 +11,7 @@ use ringfort_commands::acl::User;
 use ringfort_commands::{registry, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
+use ringfort_search::format::Appended;
 use ringfort_search::{
     format, Account, Budget, Definition, KeyFilter, Part, Pass, Query, Statistics, Summary, View,
 };
@@ -30,6 +31,25 @@ pub struct Request {
     pub deadline: Instant,
     /// Counts the rows that this node has for it.
     pub memory: Arc<Account>,
+    pub transaction: Option<Arc<InTransaction>>,
+}
+
+/// For a search within a transaction, which has locked all groups.
+#[derive(Encode, Decode)]
+pub struct InTransaction {
+    /// The owner of the locks.
+    pub id: [u8; 16],
+    /// The keys that the groups leave out, because the transaction has its own values. Sorted.
+    pub replaced: Vec<Vec<u8>>,
+    pub unindexed: Option<Unindexed>,
+}
+
+/// Keys that the groups index only for this request, because the transaction has changed the definition, or swapped databases.
+#[derive(Encode, Decode)]
+pub struct Unindexed {
+    pub database: u16,
+    /// See [`Definition::arguments`].
+    pub definition: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Encode, Decode)]
@@ -68,6 +88,8 @@ pub(super) struct WireRequest {
     pub arguments: Vec<Vec<u8>>,
     pub rights: Option<Vec<u8>>,
     pub timeout: Duration,
+    /// Requires [`Capability::SEARCH_IN_TRANSACTIONS`].
+    pub transaction: Appended<Option<Arc<InTransaction>>>,
 }
 
 /// Asks a particular replica of a group, as a control request. The response is that to an RF.SEARCH.
@@ -112,6 +134,7 @@ impl WireRequest {
                 .unwrap_or_default(),
             rights: request.rights.clone(),
             timeout: request.deadline.saturating_duration_since(Instant::now()),
+            transaction: Appended(request.transaction.clone()),
         };
         let mut bytes = format::header(semantics).to_vec();
         bincode::encode_into_std_write(wire, &mut bytes, ENCODING)
@@ -129,6 +152,15 @@ impl WireRequest {
 impl Request {
     pub fn budget(&self) -> Budget {
         Budget::new(self.deadline, self.memory.clone())
+    }
+
+    /// The keys that the groups leave out.
+    pub(super) fn replaced(&self) -> &[Vec<u8>] {
+        self.transaction.as_ref().map_or(&[], |it| &it.replaced)
+    }
+
+    pub fn unindexed(&self) -> Option<&Unindexed> {
+        self.transaction.as_ref()?.unindexed.as_ref()
     }
 
     /// Decodes an outcome from another node, and counts its part.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_cluster::{GroupId, Monotonic, SlotSet};
-use ringfort_commands::search::{POSITION, SEARCH_PART};
+use ringfort_commands::internal::exclusive::LOCK_ALL;
+use ringfort_commands::search::{LOCKED_POSITION, POSITION, SEARCH_PART};
 use ringfort_protocol::OwnedArgs;
-use ringfort_search::{Clock, Part, TIMED_OUT};
+use ringfort_search::{Clock, Definition, Index, Part, TIMED_OUT};
+use ringfort_store::{Keyspace, SharedDocument, Timestamp};
 
 use super::local_index::{Demand, LocalIndex};
 use super::request::{ReplicaRequest, WireRequest, BUILDING};
@@ -22,6 +24,9 @@ use crate::request::target::ReplyTo;
 /// How long a search waits for this replica to reach the leader's position.
 const CATCH_UP_US_MAX: u64 = 50_000;
 
+/// The size of a temporary index is counted after this many documents.
+const COUNTED_DOCUMENTS: usize = 256;
+
 const NO_REPLICA: &str = "the group has moved";
 const LAGGING: &str = "the replica has not caught up";
 const REGROUPED: &str = "the group is being divided or joined";
@@ -33,8 +38,15 @@ pub type Done = Box<dyn FnOnce(Outcome) + Send>;
 /// Like [`Done`], but gets the index instead if it remains to be searched.
 pub type Found = Box<dyn FnOnce(Result<Ready, Outcome>) + Send>;
 
+/// What remains to be searched.
+pub enum Ready {
+    Indexed(Indexed),
+    /// Documents of a transaction that get a temporary index, and the time by which they expire.
+    Unindexed(Vec<(Vec<u8>, SharedDocument)>, Clock),
+}
+
 /// An index that was given all acknowledged writes of some groups.
-pub struct Ready {
+pub struct Indexed {
     index: Arc<LocalIndex>,
     demands: Vec<Demand>,
 }
@@ -162,8 +174,12 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
     };
     let (search, cx) = host.search_parts();
     search.take_up_catalog(cx);
-    let definition = search.catalog.find(database, wire.index.0.as_bytes());
-    let Some(definition) = definition.filter(|it| it.id == wire.index.1).cloned() else {
+    let transaction = wire.transaction.0;
+    let definition = match transaction.as_ref().and_then(|it| it.unindexed.as_ref()) {
+        Some(unindexed) => Definition::parse(&unindexed.definition).ok().map(Arc::new),
+        None => (search.catalog.find(database, wire.index.0.as_bytes())).cloned(),
+    };
+    let Some(definition) = definition.filter(|it| it.id == wire.index.1) else {
         return done(Outcome::retry(REDEFINED));
     };
     let request = Arc::new(Request {
@@ -176,6 +192,7 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
         memory: search
             .node
             .account(cx.live.maxmemory_bytes, &cx.shared.topology),
+        transaction,
     });
     let (node, asked) = (search.node.clone(), request.clone());
     let run = move |found: Result<Ready, Outcome>| match found {
@@ -237,7 +254,11 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
         let position = local.position(now);
         return wait_for(host, call, position);
     }
-    let args = OwnedArgs::new([POSITION]);
+    let args = match &call.request.transaction {
+        // Like a renewal, it names no map version: the lock keeps the group as it is.
+        Some(it) => OwnedArgs::new([LOCK_ALL.as_bytes(), &it.id, LOCKED_POSITION, b"-"]),
+        None => OwnedArgs::new([POSITION]),
+    };
     let post = poster::<H>(cx);
     let target = host
         .cx_mut()
@@ -301,6 +322,13 @@ impl WorkerSearch {
         if !group.has_keys_of(slots) || group.standing.is_misaligned {
             return Err(Outcome::retry(REGROUPED));
         }
+        if let Some(unindexed) = request.unindexed() {
+            let databases = &mut cx.groups[place].databases;
+            let exists = databases.unobserved(unindexed.database).is_some();
+            let keyspace = exists.then(|| databases.keyspace_for_indexes(unindexed.database));
+            let documents = keyspace.map(|it| documents_of(it, request));
+            return Ok(Ready::Unindexed(documents.unwrap_or_default(), clock));
+        }
         let index = index.ok_or_else(|| Outcome::retry(REDEFINED))?.clone();
         let version = index
             .version(slots)
@@ -314,19 +342,36 @@ impl WorkerSearch {
             version,
             clock,
         }];
-        Ok(Ready { index, demands })
+        Ok(Ready::Indexed(Indexed { index, demands }))
     }
+}
+
+fn documents_of(keyspace: &mut Keyspace, request: &Request) -> Vec<(Vec<u8>, SharedDocument)> {
+    let mut keys = Vec::new();
+    let is_replaced =
+        |key: &[u8]| (request.replaced().binary_search_by(|it| it[..].cmp(key))).is_ok();
+    keyspace.for_each(Timestamp(0), |key, _, _| {
+        if request.definition.covers(key) && !is_replaced(key) {
+            keys.push(key.to_vec());
+        }
+    });
+    let shared = |key: Vec<u8>| keyspace.share_document(&key).map(|it| (key, it));
+    keys.into_iter().filter_map(shared).collect()
 }
 
 impl Ready {
     /// Adds it to those for other groups of the same map. Groups that share an index are searched in one pass.
     pub fn add_to(self, all: &mut Vec<Self>) {
-        match all
-            .iter_mut()
-            .find(|it| Arc::ptr_eq(&it.index, &self.index))
-        {
-            Some(same) => same.demands.extend(self.demands),
-            None => all.push(self),
+        let Self::Indexed(new) = self else {
+            return all.push(self);
+        };
+        let same = all.iter_mut().find_map(|it| match it {
+            Self::Indexed(it) if Arc::ptr_eq(&it.index, &new.index) => Some(it),
+            _ => None,
+        });
+        match same {
+            Some(same) => same.demands.extend(new.demands),
+            None => all.push(Self::Indexed(new)),
         }
     }
 
@@ -335,14 +380,41 @@ impl Ready {
         if Instant::now() >= request.deadline {
             return Outcome::Failed(TIMED_OUT.into());
         }
-        let Some(index) = self.index.read(&self.demands) else {
-            return Outcome::retry(BUILDING);
+        let outcome = match self {
+            Self::Indexed(Indexed { index, demands }) => {
+                let Some(index) = index.read(&demands) else {
+                    return Outcome::retry(BUILDING);
+                };
+                let mut view = index.view(demands.iter().map(|it| &it.slots));
+                view.remove(request.replaced());
+                request.run(arguments, &view, earlier)
+            }
+            Self::Unindexed(documents, clock) => {
+                with_index(request, documents, clock, |index, slots| {
+                    request.run(arguments, &index.view([slots]), earlier)
+                })
+            }
         };
-        let outcome = request.run(
-            arguments,
-            &index.view(self.demands.iter().map(|it| &it.slots)),
-            earlier,
-        );
         outcome.unwrap_or_else(|error| Outcome::Failed(error.text().into()))
     }
+}
+
+/// Runs `search` on a temporary index, within the time and the memory of the request.
+fn with_index(
+    request: &Request,
+    documents: Vec<(Vec<u8>, SharedDocument)>,
+    clock: Clock,
+    search: impl FnOnce(&Index, &SlotSet) -> ringfort_search::Result<Outcome>,
+) -> ringfort_search::Result<Outcome> {
+    let (mut index, budget) = (Index::new(request.definition.clone()), request.budget());
+    let (memory, slots) = (request.memory.remainder(), SlotSet::all());
+    for (done, (key, document)) in (1usize..).zip(documents) {
+        index.set(&key, Some(document));
+        if done.is_multiple_of(COUNTED_DOCUMENTS) {
+            budget.spend(COUNTED_DOCUMENTS)?;
+            memory.hold((index.summary().bytes as usize).saturating_sub(memory.bytes()))?;
+        }
+    }
+    index.prepare(&slots, clock);
+    search(&index, &slots)
 }

@@ -178,6 +178,8 @@ pub enum CoordinatorAction {
     Execute,
     /// All keys are listed: call [`Coordinator::take_listed`] and [`Coordinator::fetch_instead`].
     Listed,
+    /// The command has run, but its searches have not: call [`Coordinator::executed`] after them.
+    Pause,
     /// The transaction can commit: call [`Coordinator::seal`].
     Seal,
     /// It has aborted, because the sender of a delegated write has given that write up.
@@ -381,6 +383,12 @@ impl Coordinator {
             Stage::Aborting => self.when_all_replied(Self::aborted),
             Stage::Executing | Stage::Over => Vec::new(),
         }
+    }
+
+    /// Keeps the locks while the searches of its command run.
+    pub(super) fn pause(&mut self) -> Vec<Step> {
+        self.action = Some(CoordinatorAction::Pause);
+        Vec::new()
     }
 
     /// The command has run, with this reply and these effects on the groups of its keys.

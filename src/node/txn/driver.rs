@@ -23,6 +23,7 @@ use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, U
 use super::local_copy::{self, LocalCopies};
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::Orphans;
+use super::pause::{self, Paused, UNFINISHED};
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::{execute_locked, lock_more, take_listed};
 use super::steps::LargeStep;
@@ -147,6 +148,7 @@ pub(super) struct RunningTransaction {
     outputs: BTreeMap<GroupId, Vec<Gathered>>,
     /// The events and messages to publish after the commit.
     pub notifications: Notifications,
+    pub paused: Option<Paused>,
 }
 
 pub(super) fn new_id(cx: &mut Context) -> TransactionId {
@@ -220,6 +222,7 @@ pub(super) fn run(
         has_predicted: false,
         outputs: BTreeMap::new(),
         notifications: Notifications::default(),
+        paused: None,
     };
     transactions.running.insert(number, running);
     advance(host, number, steps);
@@ -249,7 +252,7 @@ pub(crate) fn on_worked(host: &mut impl TxnHost, number: u32, worked: Worked) {
 }
 
 /// Sends steps and performs the coordinator's actions, until it waits for replies or is over.
-fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
+pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
     loop {
         send_steps(host, number, std::mem::take(&mut steps));
         let transactions = host.transactions();
@@ -274,6 +277,14 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
                 });
             }
             Some(CoordinatorAction::Listed) => steps = with_request(host, number, take_listed),
+            Some(CoordinatorAction::Pause) => {
+                let target = running
+                    .request
+                    .as_ref()
+                    .expect("it has no reply yet")
+                    .target;
+                return host.cx_mut().io.complete(target, UNFINISHED);
+            }
             Some(CoordinatorAction::Seal) => {
                 let request = running.request.as_ref().expect("it has no reply yet");
                 let receipts = request.receipts(running.coordinator.reply());
@@ -409,6 +420,7 @@ pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
 
 /// Renews the locks of the transactions that are taking long. To be called every [`timers::LOCK_CHECK`].
 pub(super) fn renew_locks(host: &mut impl TxnHost) {
+    pause::abort_deserted(host);
     let mut steps = Vec::new();
     for running in host.transactions().running.values_mut() {
         running.age += 1;
@@ -575,7 +587,7 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
 }
 
 /// Takes a transaction out of the table while `act` needs both it and the host.
-fn with_request<H: TxnHost>(
+pub(super) fn with_request<H: TxnHost>(
     host: &mut H,
     number: u32,
     act: impl FnOnce(&mut H, &mut RunningTransaction, &mut TransactionRequest) -> Vec<Step>,
@@ -722,6 +734,10 @@ impl RunningTransaction {
         result: Result<(GatheredOutcome, Vec<(GroupId, Effects)>), CommandError>,
     ) -> Vec<Step> {
         match result {
+            Ok(ran) if !ran.0.views.is_empty() => {
+                self.paused = Some(Box::new(ran));
+                self.coordinator.pause()
+            }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
                 for (group, value) in outcome.values {

@@ -1,7 +1,7 @@
 //! Divides the queued commands of an EXEC into one commit and the commands that run by themselves, its *asides*.
 //!
-//! An aside that uses no data runs after the commit, so it has no effect if the transaction aborts. One that reads data, such as a
-//! search, runs on the side of the commit on which it stands. Where no order gives the result of one step, EXEC is refused.
+//! An aside that uses no data runs after the commit, so it has no effect if the transaction aborts. One that reads data runs
+//! on the side of the commit on which it stands. Where no order gives the result of one step, EXEC is refused.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies, protocol_of};
 use ringfort_commands::transactions::packed::Packing;
+use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
 use ringfort_commands::transactions::{Aside, Queue, Steps};
 use ringfort_commands::{compression, Registered, Run, Session, Spread};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -90,6 +91,7 @@ pub(super) fn plan(
     };
     let (mut asides, mut code, mut flushes) = (Vec::new(), Code::default(), Vec::new());
     let mut proto = session.proto;
+    let (mut searches, mut packs_searches) = (Vec::new(), None);
     for (place, (command, args)) in queue.commands().enumerate() {
         let (database, name) = (session.database, command.full_name.as_str());
         let aside = |drops_indexes| Aside {
@@ -114,6 +116,28 @@ pub(super) fn plan(
             let call = ClientCall::of(session, conn, args);
             let functions = code.functions.get_or_insert_with(|| host.libraries());
             host.pack_script(session, &mut packing, &call.invocation, functions);
+        } else if may_pack(command, &args)
+            && *packs_searches
+                .get_or_insert_with(|| should_pack_searches(host.cx(), queue, contents.has_guards))
+        {
+            searches.push(aside(false));
+            if deletes_documents(command, &args) {
+                contents.writes.add(place);
+                // The commit deletes the documents, and an aside then drops the index.
+                packing.command_on_copies(database, command, &args);
+                let args = OwnedArgs::new(args.from(0).take(2));
+                let (aside, using) = (
+                    Aside {
+                        args,
+                        ..aside(false)
+                    },
+                    Use::NoData,
+                );
+                asides.push(PlacedAside { aside, name, using });
+            } else {
+                packing.command(database, command, args.from(0));
+                packing.may_find_keys();
+            }
         } else if may_read_more(command, &args) || can_lock_all(host.cx(), session, command) {
             packing.command_on_copies(database, command, &args);
             if flush_of(command, &args, host.cx().databases() as u32).is_some() {
@@ -163,6 +187,7 @@ pub(super) fn plan(
         commit: packing
             .take(changes_before)
             .expect("it has a guard or a command"),
+        searches,
         after,
         changes_before,
         replies: queue.len(),
@@ -222,12 +247,12 @@ impl Contents {
 fn use_of(command: &Registered, args: &Args) -> Use {
     match command.full_name.as_str() {
         "publish" | "spublish" => Use::Publishes,
-        "ft.dropindex" if args.len() > 2 => Use::Writes,
+        "ft.dropindex" if may_pack(command, args) => Use::Writes,
         "migrate" => Use::Writes,
         "config|set" | "client|no-touch" | "ft.create" | "ft.alter" | "ft.dropindex" => {
             Use::Configures
         }
-        "ft.search" | "ft.aggregate" | "ft.hybrid" | "ft.tagvals" | "ft.info" => Use::Reads,
+        _ if is_search(command, args) => Use::Reads,
         "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => Use::Reads,
         _ if !command.runs_on_groups => Use::NoData,
         _ if command.is_write => Use::Writes,
@@ -246,6 +271,12 @@ fn can_lock_all(cx: &Context, session: &Session, command: &Registered) -> bool {
         && own_slots(cx, Caller::of(session)).is_none()
         // A flush is the way out of a full log, whose reserve has no room for a transaction.
         && (cx.log.write_error.is_none() || !command.is_write)
+}
+
+/// Whether searches are part of the commit, which then locks all groups. One that is alone needs no locks.
+fn should_pack_searches(cx: &Context, queue: &Queue, has_guards: bool) -> bool {
+    let mut on_data = (queue.commands()).filter(|it| it.0.runs_on_groups || is_search(it.0, &it.1));
+    cx.has(Capability::SEARCH_IN_TRANSACTIONS) && (has_guards || on_data.nth(1).is_some())
 }
 
 /// Whether a command works on exactly the keys that it names. Scripts are prepared separately.

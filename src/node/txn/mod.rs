@@ -19,6 +19,7 @@ mod local_copy;
 pub mod multi;
 pub mod offload;
 pub(crate) mod orphans;
+pub mod pause;
 pub(crate) mod pipeline;
 mod plan;
 pub(crate) mod request;

@@ -236,6 +236,7 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
         }
         Ok(steps)
             if steps.before.is_empty()
+                && steps.searches.is_empty()
                 && steps.after.is_empty()
                 && steps.database == session.database =>
         {

@@ -192,7 +192,7 @@ impl Index {
 impl View<'_> {
     /// Documents and failures are exact. The other figures are those of the index, in proportion to the documents.
     pub fn summary(&self) -> Summary {
-        let (index, invalid) = (self.index, self.invalid.iter().copied().union());
+        let (index, invalid) = (self.index, self.invalid.iter().map(|it| &**it).union());
         let share = (self.valid.len() + invalid.len()) as f64 / index.ids.len().max(1) as f64;
         let mut summary = Summary {
             documents: self.valid.len(),

@@ -22,7 +22,21 @@ pub struct View<'a> {
     /// Those without invalid values.
     pub(crate) valid: Cow<'a, RoaringBitmap>,
     pub(crate) total_length: u64,
-    pub(super) invalid: Vec<&'a RoaringBitmap>,
+    pub(super) invalid: Vec<Cow<'a, RoaringBitmap>>,
+}
+
+impl View<'_> {
+    /// Leaves out the documents with these keys, also from the statistics.
+    pub fn remove(&mut self, keys: &[Vec<u8>]) {
+        for &id in keys.iter().filter_map(|it| self.index.ids.get(&it[..])) {
+            if self.valid.contains(id) {
+                self.valid.to_mut().remove(id);
+                self.total_length -= u64::from(self.index.document(id).length);
+            } else if let Some(invalid) = self.invalid.iter_mut().find(|it| it.contains(id)) {
+                invalid.to_mut().remove(id);
+            }
+        }
+    }
 }
 
 impl Index {
@@ -42,7 +56,7 @@ impl Index {
                 false => *view.valid.to_mut() |= &scope.valid,
             }
             view.total_length += scope.total_length;
-            view.invalid.push(&scope.invalid);
+            view.invalid.push(Cow::Borrowed(&scope.invalid));
         }
         view
     }

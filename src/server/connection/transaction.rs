@@ -10,12 +10,14 @@ use ringfort_control_plane::metadata::functions;
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi::{self, ExecHost};
+use ringfort_node::txn::pause;
 use ringfort_node::{
     planted, take_states, Aside, AsideReplies, OpenConn, Pending, ReplyMode, Session, Steps, Worker,
 };
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
+use crate::deferred::search::Searches;
 use crate::deferred::{info, search};
 
 const INDEXES_KEPT: &[u8] =
@@ -106,10 +108,10 @@ impl Connection {
         self.run_asides(&steps.before, &mut asides, &mut mode).await;
         let mut reply = Vec::new();
         if !self.has_unknown_outcome() {
-            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-                multi::run_commit(worker, session, conn, &steps.commit);
+            reply = match steps.searches.is_empty() {
+                true => self.commit(&steps).await,
+                false => Box::pin(self.commit_with_searches(&steps, &mut asides)).await,
             };
-            reply = self.capture_reply(ask).await;
         }
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
             self.run_asides(&steps.after, &mut asides, &mut mode).await;
@@ -118,6 +120,38 @@ impl Connection {
         self.handle.is_blocked.set(was_blocked);
         (self.session.replies, self.session.is_changed) = (mode, true);
         steps.reply(reply, &asides)
+    }
+
+    async fn commit(&mut self, steps: &Steps) -> Vec<u8> {
+        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+            multi::run_commit(worker, session, conn, &steps.commit);
+        };
+        self.capture_reply(ask).await
+    }
+
+    /// Runs the searches whenever the commit pauses for them. Only the replies of the attempt that commits count.
+    async fn commit_with_searches(&mut self, steps: &Steps, replies: &mut AsideReplies) -> Vec<u8> {
+        let (local, mut searches) = (self.local.clone(), Searches::begin());
+        let mut reply = self.commit(steps).await;
+        loop {
+            let paused = pause::take(&mut *local.worker.lock(), &self.conn);
+            reply = if let Some(paused) = paused {
+                let number = paused.number;
+                let how = searches.run(&local, &self.session, steps, paused).await;
+                let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                    pause::resume(worker, session, conn, number, how);
+                };
+                self.capture_reply(ask).await
+            } else if searches.await_index(&local, &self.session).await {
+                self.commit(steps).await
+            } else {
+                break;
+            };
+        }
+        if Steps::has_committed(&reply) {
+            replies.extend(searches.replies);
+        }
+        reply
     }
 
     /// `mode` is the connection's reply mode after EXEC.
@@ -130,6 +164,9 @@ impl Connection {
         for aside in all {
             if self.has_unknown_outcome() {
                 return;
+            } else if replies.has(aside) {
+                // An FT.DROPINDEX that could not delete its documents.
+                continue;
             } else if aside.drops_indexes {
                 self.drop_indexes(aside, replies).await;
                 continue;

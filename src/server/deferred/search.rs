@@ -3,6 +3,7 @@
 mod cursors;
 mod groups;
 mod queries;
+mod transaction;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,9 +15,12 @@ use ringfort_node::Local;
 use ringfort_node::{registry, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
-    unknown_index, Account, Definition, Info, Pass, Query, Result, Summary, UnreadableIndex,
-    NO_INDEX_TO_DROP,
+    unknown_index, Account, Catalog, Definition, Info, Pass, Query, Result, Summary,
+    UnreadableIndex, NO_INDEX_TO_DROP, RESULTS_MAX,
 };
+
+use transaction::Place;
+pub use transaction::Searches;
 
 /// The documents that FT.DROPINDEX with DD finds and deletes at a time.
 const DELETED_AT_ONCE: usize = 5000;
@@ -25,6 +29,7 @@ const NO_RIGHTS: &str =
 const UNEXPECTED: CommandError = CommandError::Fixed(&"ERR unexpected reply from another node");
 
 /// One command.
+#[derive(Clone, Copy)]
 struct Search<'a> {
     local: &'a Local,
     session: &'a Session,
@@ -32,19 +37,15 @@ struct Search<'a> {
     args: &'a OwnedArgs,
     /// Its timeout counts from here.
     began: Instant,
+    proto: Proto,
+    /// Set if it is part of a transaction.
+    place: Option<&'a Place<'a>>,
 }
 
 /// Runs the command and returns its reply.
 pub async fn run(local: &Local, session: &Session, database: u16, args: &OwnedArgs) -> Vec<u8> {
-    let search = Search {
-        local,
-        session,
-        database,
-        args,
-        began: Instant::now(),
-    };
-    let reply = search.run().await;
-    let reply = reply.unwrap_or_else(|error| written(session.proto, |reply| error.write(reply)).0);
+    let search = Search::new(local, session, database, args);
+    let reply = search.reply().await;
     search.count(&reply, search.began.elapsed());
     reply
 }
@@ -72,14 +73,35 @@ fn is_redefined<T>(result: &Result<T>, definition: &Definition) -> bool {
         .is_err_and(|it| *it == unknown_index(definition.name.as_bytes()))
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(local: &'a Local, session: &'a Session, database: u16, args: &'a OwnedArgs) -> Self {
+        Self {
+            local,
+            session,
+            database,
+            args,
+            began: Instant::now(),
+            proto: session.proto,
+            place: None,
+        }
+    }
+
+    fn began_at(self, began: Instant) -> Self {
+        Self { began, ..self }
+    }
+
+    async fn reply(&self) -> Vec<u8> {
+        let reply = self.run().await;
+        reply.unwrap_or_else(|error| written(self.proto, |reply| error.write(reply)).0)
+    }
+
     async fn run(&self) -> Result<Vec<u8>> {
-        let (args, proto) = (self.args.as_args(), self.session.proto);
+        let (args, proto) = (self.args.as_args(), self.proto);
         let words = || args.from(0).map(<[u8]>::to_vec).collect::<Vec<_>>();
         match &args.at(0).to_ascii_uppercase()[..] {
             b"FT.CREATE" => {
                 self.check_prefixes(&Definition::parse(&words()[1..])?, false)?;
-                Ok(change_indexes(&self.local.shared, self.database, self.args).await)
+                Ok(self.submit(self.args).await)
             }
             b"FT.DROPINDEX" => self.drop_index().await,
             b"FT._LIST" => Ok(written(proto, |reply| self.list(reply)).0),
@@ -121,7 +143,24 @@ impl Search<'_> {
         let words = [args.at(0), definition.name.as_bytes()]
             .into_iter()
             .chain(args.from(2));
-        change_indexes(&self.local.shared, self.database, &OwnedArgs::new(words)).await
+        self.submit(&OwnedArgs::new(words)).await
+    }
+
+    /// Changes the definitions. A transaction does so after its commit.
+    async fn submit(&self, args: &OwnedArgs) -> Vec<u8> {
+        let Some(place) = self.place else {
+            return change_indexes(&self.local.shared, self.database, args).await;
+        };
+        place.note_change(self.database, args);
+        b"+OK\r\n".to_vec()
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        let shared = &self.local.shared;
+        match self.place {
+            Some(place) => place.catalog(shared),
+            None => shared.search.catalog(&shared.topology),
+        }
     }
 
     /// It needs the permissions for the alias's old index and its new one.
@@ -137,7 +176,7 @@ impl Search<'_> {
                 found => self.check_prefixes(&*found?, false)?,
             }
         }
-        Ok(change_indexes(&self.local.shared, self.database, self.args).await)
+        Ok(self.submit(self.args).await)
     }
 
     /// The command was counted when it was deferred, but without its outcome and duration.
@@ -167,13 +206,7 @@ impl Search<'_> {
     /// The index with this name or alias. It may be so new that only the meta leader knows it.
     async fn resolve(&self, name: &[u8]) -> Result<Arc<Definition>> {
         let shared = &self.local.shared;
-        let find = || {
-            shared
-                .search
-                .catalog(&shared.topology)
-                .resolve(self.database, name)
-                .cloned()
-        };
+        let find = || self.catalog().resolve(self.database, name).cloned();
         if let Some(definition) = find() {
             return Ok(definition);
         }
@@ -190,8 +223,7 @@ impl Search<'_> {
 
     /// The index with this name, if this node cannot read its definition.
     fn unreadable(&self, name: &[u8]) -> Option<UnreadableIndex> {
-        let shared = &self.local.shared;
-        let catalog = shared.search.catalog(&shared.topology);
+        let catalog = self.catalog();
         let mut indexes = catalog.unreadable_in(self.database);
         indexes.find(|it| it.name.as_bytes() == name).cloned()
     }
@@ -221,11 +253,7 @@ impl Search<'_> {
     }
 
     fn list(&self, reply: &mut Reply) {
-        let catalog = self
-            .local
-            .shared
-            .search
-            .catalog(&self.local.shared.topology);
+        let catalog = self.catalog();
         let definitions = catalog
             .databases
             .get(&self.database)
@@ -262,7 +290,9 @@ impl Search<'_> {
             .user
             .as_ref()
             .filter(|_| query.is_some() && !self.covers(definition, false));
+        let place = self.place.filter(|_| !matches!(work, Work::Touch(_)));
         Request {
+            transaction: place.map(|it| Arc::new(it.for_groups(&self.local.shared, definition))),
             database: self.database,
             definition: definition.clone(),
             work,
@@ -274,8 +304,8 @@ impl Search<'_> {
     }
 
     async fn info(&self, definition: &Arc<Definition>) -> Result<Vec<u8>> {
-        let outcomes =
-            groups::ask_all(self.local, self.request(definition, Work::Summary, None)).await?;
+        let request = self.request(definition, Work::Summary, None);
+        let outcomes = groups::ask_all(self.local, request, self.place).await?;
         let summaries = outcomes.into_iter().map(|it| {
             if let Outcome::Summary(it) = it {
                 Ok(it)
@@ -296,7 +326,7 @@ impl Search<'_> {
             cursors: groups::offloaded(self.local, u64::MAX, count).await?,
             shows_keys: self.covers(definition, false),
         };
-        Ok(written(self.session.proto, |reply| info.write(reply)).0)
+        Ok(written(self.proto, |reply| info.write(reply)).0)
     }
 
     async fn drop_index(&self) -> Result<Vec<u8>> {
@@ -309,7 +339,7 @@ impl Search<'_> {
         };
         // Its prefixes are unknown, so it takes a user without restrictions, and DD cannot find its keys.
         if self.unreadable(args.at(1)).is_some() && !deletes && !self.session.is_limited {
-            return Ok(change_indexes(&self.local.shared, self.database, self.args).await);
+            return Ok(self.submit(self.args).await);
         }
         let definition =
             self.definition()
@@ -319,27 +349,25 @@ impl Search<'_> {
                     false => error,
                 })?;
         self.check_prefixes(&definition, deletes)?;
-        let mut has_more = deletes;
+        if let Some(place) = self.place.filter(|_| deletes) {
+            place.note_deleted(self.keys(&definition, RESULTS_MAX).await?)?;
+        }
+        let mut has_more = deletes && self.place.is_none();
         while has_more {
-            let words = [
-                "FT.SEARCH",
-                &definition.name,
-                "*",
-                "NOCONTENT",
-                "LIMIT",
-                "0",
-                &DELETED_AT_ONCE.to_string(),
-            ];
-            let query = Query::parse(definition.clone(), words.map(Vec::from).into())?;
-            let round = Search {
-                began: Instant::now(),
-                ..*self
-            };
-            let table = round.find(&Arc::new(query), Pass::Whole).await?;
-            let keys = Vec::from_iter(table.keys().map(<[u8]>::to_vec));
+            let round = self.began_at(Instant::now());
+            let keys = round.keys(&definition, DELETED_AT_ONCE).await?;
             has_more = keys.len() == DELETED_AT_ONCE;
             groups::delete(self.local, self.database, keys).await?;
         }
         Ok(self.change(&definition).await)
+    }
+
+    /// The keys of up to `count` documents.
+    async fn keys(&self, definition: &Arc<Definition>, count: usize) -> Result<Vec<Vec<u8>>> {
+        let (name, count) = (&definition.name, count.to_string());
+        let words = ["FT.SEARCH", name, "*", "NOCONTENT", "LIMIT", "0", &count];
+        let query = Query::parse(definition.clone(), words.map(Vec::from).into())?;
+        let table = self.find(&Arc::new(query), Pass::Whole).await?;
+        Ok(table.keys().map(<[u8]>::to_vec).collect())
     }
 }

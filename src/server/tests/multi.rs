@@ -1,6 +1,8 @@
 //! A MULTI is one step, whatever it contains. Commands without keys used to split it into parts, so that a PUBLISH between WATCH
 //! and SET lost updates.
 
+mod searches;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -161,7 +163,7 @@ fn a_command_that_cannot_share_the_commit_refuses_the_transaction() {
         let mut client = nodes[0].client();
         for commands in [
             "INCR n; MIGRATE 127.0.0.1 1 n 0 1",
-            "INCR n; FT.SEARCH idx *; INCR n",
+            "INCR n; HELLO 3 SETNAME me",
         ] {
             let reply = exec(&mut client, commands);
             assert!(

@@ -232,6 +232,7 @@ fn ended(writes: RecordedWrites, reply: Vec<u8>) -> EndedRun {
         reply,
         writes,
         messages: Vec::new(),
+        views: Vec::new(),
     }
 }
 

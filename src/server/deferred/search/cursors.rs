@@ -144,7 +144,7 @@ impl Search<'_> {
             CursorAnswer::Closed => 0,
             _ => return Ok(None),
         };
-        Reply::new(&mut out, self.session.proto).int(id as i64);
+        Reply::new(&mut out, self.proto).int(id as i64);
         Ok(Some(out))
     }
 

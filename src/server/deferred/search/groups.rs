@@ -15,6 +15,8 @@ use ringfort_search::{unknown_index, Part, Result, CROWDED, TIMED_OUT, TOO_LARGE
 use tokio::sync::{oneshot, Mutex};
 use tokio::time::{sleep, timeout_at};
 
+use super::Place;
+
 pub const BACKOFF_MIN: Duration = Duration::from_millis(1);
 pub const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// Bounds the memory of replies that are on their way.
@@ -42,13 +44,18 @@ pub fn are_several(local: &Local) -> bool {
 }
 
 /// The outcome of every group, or for a pass their merged parts. It retries while groups change, and while an index is being built.
-pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
+/// A transaction adds a part of its own, and does not wait for an index while it has locked everything.
+pub(super) async fn ask_all(
+    local: &Local,
+    request: Request,
+    place: Option<&Place<'_>>,
+) -> Result<Vec<Outcome>> {
     let (request, mut backoff) = (Arc::new(request), BACKOFF_MIN);
     let (mut error, mut in_flight_max) = (CommandError::Fixed(&TIMED_OUT), GROUPS_IN_FLIGHT_MAX);
     loop {
         request.memory.set(0);
         let merged = Merged::new(Some(Part::default()));
-        let attempt = ask_once(local, &request, &merged, in_flight_max);
+        let attempt = ask_once(local, &request, place, &merged, in_flight_max);
         let Ok(mut outcomes) = timeout_at(request.deadline.into(), attempt).await else {
             return Err(error);
         };
@@ -70,6 +77,11 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
                 _ => {}
             }
         }
+        let is_unbuilt = !is_complete && outcomes.iter().any(Outcome::is_unbuilt);
+        if let Some(place) = place.filter(|_| is_unbuilt) {
+            place.unbuilt.replace(Some(request.definition.clone()));
+            return Err(error);
+        }
         if let Some(all) = merged.into_inner().filter(|_| is_complete) {
             outcomes.retain(|it| !matches!(it, Outcome::Done));
             outcomes.extend(request.work.pass().map(|_| Outcome::Part(all)));
@@ -77,7 +89,8 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
         }
         let catalog = local.shared.search.catalog(&local.shared.topology);
         let current = catalog.find(request.database, request.definition.name.as_bytes());
-        if current.is_none_or(|it| it.id != request.definition.id) {
+        if current.is_none_or(|it| it.id != request.definition.id) && request.unindexed().is_none()
+        {
             return Err(unknown_index(request.definition.name.as_bytes()));
         } else if Instant::now() + backoff >= request.deadline {
             return Err(error);
@@ -90,11 +103,13 @@ pub async fn ask_all(local: &Local, request: Request) -> Result<Vec<Outcome>> {
 async fn ask_once(
     local: &Local,
     request: &Arc<Request>,
+    place: Option<&Place<'_>>,
     merged: &Merged,
     in_flight_max: usize,
 ) -> Vec<Outcome> {
     let (map, mut indexes, mut outcomes) = (&map_of(local), Vec::new(), Vec::new());
-    let asked = map.serving().iter().map(|group| async move {
+    let groups = (map.serving().iter()).filter(|_| place.is_none_or(Place::uses_groups));
+    let asked = groups.map(|group| async move {
         if merged.lock().await.is_none() {
             return Err(Outcome::Done);
         }
@@ -115,6 +130,7 @@ async fn ask_once(
         .iter()
         .any(|it| matches!(it, Outcome::Retry(_) | Outcome::Failed(_)))
     {
+        indexes.extend(place.and_then(|it| it.own_part(&request.definition)));
         let runs = (indexes.into_iter()).map(|ready| run_here(local, request, merged, ready));
         outcomes.extend(join_bounded(runs, in_flight_max).await);
     }

@@ -12,7 +12,7 @@ use ringfort_search::{
 use tokio::time::{sleep, timeout_at};
 
 use super::groups::{self, BACKOFF_MAX, BACKOFF_MIN};
-use super::{Search, UNEXPECTED};
+use super::{Place, Search, UNEXPECTED};
 
 /// Attempts in which a search finds the memory taken, before it tries with less. Idle cursors do not free theirs.
 const CROWDED_ATTEMPTS_MAX: usize = 3;
@@ -72,7 +72,7 @@ impl Search<'_> {
         table: Table,
         mut out: Vec<u8>,
     ) -> Result<(Vec<u8>, Vec<Vec<u8>>)> {
-        let (proto, took) = (self.session.proto, self.began.elapsed());
+        let (proto, took) = (self.proto, self.began.elapsed());
         let budget = Budget::new(self.deadline(Some(&table.query)), self.account());
         let bytes = if table.query.has_markup() {
             u64::MAX
@@ -174,9 +174,12 @@ impl Search<'_> {
             ..self.request(&query.definition, work, Some(query))
         };
         let mut statistics = None;
-        if query.needs_statistics(pass) && groups::are_several(self.local) {
+        let has_own_part = self.place.is_some_and(Place::has_documents);
+        if query.needs_statistics(pass) && (has_own_part || groups::are_several(self.local)) {
             let all: &mut Statistics = statistics.get_or_insert_default();
-            for outcome in groups::ask_all(self.local, request(Work::Statistics)).await? {
+            for outcome in
+                groups::ask_all(self.local, request(Work::Statistics), self.place).await?
+            {
                 let Outcome::Statistics(part) = outcome else {
                     return Err(UNEXPECTED);
                 };
@@ -188,7 +191,7 @@ impl Search<'_> {
             _ => Work::Pass(statistics, pass.clone()),
         });
         let budget = request.budget();
-        match <[Outcome; 1]>::try_from(groups::ask_all(self.local, request).await?) {
+        match <[Outcome; 1]>::try_from(groups::ask_all(self.local, request, self.place).await?) {
             Ok([Outcome::Part(all)]) => Ok((all, budget)),
             _ => Err(UNEXPECTED),
         }
