@@ -84,6 +84,7 @@ const MUST_HAPPEN: &[&str] = &[
     "values omitted",
     "twins compared",
     "searches checked",
+    "searches in MULTI checked",
     "cursors read to their end",
     "searches at a follower",
     "searches at the leader",

@@ -179,6 +179,7 @@ fn draw(rng: &mut SimRng, is_last: bool, may_lock_all: bool) -> Vec<Vec<String>>
         7..=12 => vec![CALLS[rng.index(CALLS.len())].into()],
         13..=16 => {
             let all = registry().by_id.iter().filter(|it| is_added(it));
+            let all = all.filter(|it| may_lock_all || !it.full_name.starts_with("ft."));
             let all: Vec<_> = all.filter(|it| is_last || !may_read_data(it)).collect();
             vec![meaningless_call(all[rng.index(all.len())])]
         }
@@ -201,8 +202,7 @@ fn is_added(command: &Registered) -> bool {
 
 /// A transaction with such a command between two writes is refused.
 fn may_read_data(command: &Registered) -> bool {
-    let name = &command.full_name;
-    name.starts_with("ft.") || name.starts_with("cluster|") || command.runs_on_groups
+    command.full_name.starts_with("cluster|") || command.runs_on_groups
 }
 
 fn meaningless_call(command: &Registered) -> String {

@@ -1,11 +1,12 @@
 //! Searches beside writes. Each shard has a document whose counter only grows, so a search must return at least the value
 //! that was acknowledged or seen before it began. Other documents are deleted or expire, and must not come back.
+//! In a transaction, a search must agree exactly with the commands around it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::sim::SimRng;
 
-use super::commands::atomically;
+use super::commands::{atomically, multi};
 use super::replies::{Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
@@ -57,6 +58,13 @@ pub enum SearchCall {
     Expire(String),
     Exists(String),
     Search(Known),
+    /// A transaction with three searches. Before the second it increments `counter` and creates `brief`, which it then deletes.
+    /// At the end it reads `all` counters.
+    Transaction {
+        counter: String,
+        brief: String,
+        all: Vec<String>,
+    },
     /// Opens a cursor, or reads on.
     Page(Cursor),
     Info(Known),
@@ -68,12 +76,13 @@ pub enum SearchCall {
 }
 
 impl Searches {
+    /// `may_disturb`: it may drop the index, and lock all groups.
     pub(super) fn next(
         &mut self,
         client: u32,
         tags: &[String],
         unique: u64,
-        may_drop: bool,
+        may_disturb: bool,
         rng: &mut SimRng,
     ) -> Request {
         let key = |tag: &String| format!("found{{{tag}}}");
@@ -83,7 +92,7 @@ impl Searches {
         let (commands, call) = match rng.below(16) {
             _ if self.cursors.contains_key(&client) => self.read_cursor(client, rng),
             _ if !self.has_index => (lines(&[CREATE.into()]), SearchCall::Define),
-            0 if may_drop && rng.one_in(4) => (
+            0 if may_disturb && rng.one_in(4) => (
                 lines(&["FT.DROPINDEX idx".into(), CREATE.into()]),
                 SearchCall::Define,
             ),
@@ -125,11 +134,16 @@ impl Searches {
                 };
                 (lines(&[line]), SearchCall::Unchecked)
             }
+            9 if may_disturb => transaction(one, brief, tags.iter().map(key).collect(), rng),
             _ => self.search(client, rng),
         };
-        if let SearchCall::Increment(keys) = &call {
-            keys.iter()
-                .for_each(|key| self.counters.entry(key.clone()).or_default().most += 1);
+        let incremented = match &call {
+            SearchCall::Increment(keys) => &keys[..],
+            SearchCall::Transaction { counter, .. } => std::slice::from_ref(counter),
+            _ => &[],
+        };
+        for key in incremented {
+            self.counters.entry(key.clone()).or_default().most += 1;
         }
         Request {
             commands,
@@ -227,6 +241,29 @@ impl Searches {
             (SearchCall::Expire(key) | SearchCall::Exists(key), Reply::Int(1)) => {
                 self.expiring.push(key.clone())
             }
+            (
+                SearchCall::Transaction {
+                    counter,
+                    brief,
+                    all,
+                },
+                Reply::Array(replies),
+            ) => {
+                let [first, _, _, second, _, third, values @ ..] = &replies[..] else {
+                    return Err(UNEXPECTED.into());
+                };
+                self.note_values(all, values)?;
+                self.gone.push(brief.clone());
+                let values = values.iter().filter_map(Reply::number);
+                let mut expected = BTreeMap::from_iter(all.iter().zip(values));
+                expected.insert(brief, 0);
+                check_instant(third, &expected, context)?;
+                expected.insert(brief, HIGH);
+                check_instant(second, &expected, context)?;
+                expected.insert(brief, 0);
+                *expected.entry(counter).or_default() -= 1;
+                check_instant(first, &expected, context)?;
+            }
             (SearchCall::Unchecked, _) => {}
             (
                 SearchCall::Search(_)
@@ -236,11 +273,7 @@ impl Searches {
                 Reply::Error(text),
             ) => {
                 self.has_index &= !text.starts_with("Unknown index name 'idx'");
-                // A cursor is lost with its node or its index, and FT.ALTER may not have added a field yet.
-                let expected = ["Unknown index", "ERR Timeout", "Cursor not found"];
-                if !(expected.iter().any(|it| text.starts_with(it))
-                    || text.contains("Unknown field") && text.contains("near m"))
-                {
+                if !is_expected(text) {
                     return Err(UNEXPECTED.into());
                 }
             }
@@ -322,6 +355,75 @@ impl Searches {
             None => Ok(found.len()),
         }
     }
+}
+
+fn transaction(
+    counter: String,
+    brief: String,
+    all: Vec<String>,
+    rng: &mut SimRng,
+) -> (Vec<Vec<String>>, SearchCall) {
+    let mut search = || {
+        let fields = "2 __key n LIMIT 0 1000";
+        match rng.below(3) {
+            0 => format!("FT.SEARCH idx @n:[1,+inf] RETURN {fields}"),
+            1 => format!("FT.AGGREGATE idx @n:[1,+inf] LOAD {fields}"),
+            _ => "FT.AGGREGATE idx @n:[1,+inf] GROUPBY 1 @__key REDUCE MAX 1 @n".into(),
+        }
+    };
+    let mut lines = vec![
+        search(),
+        format!("HINCRBY {counter} n 1"),
+        format!("HSET {brief} n {HIGH} t hello v ab"),
+        search(),
+        format!("DEL {brief}"),
+        search(),
+    ];
+    lines.extend(all.iter().map(|it| format!("HGET {it} n")));
+    let call = SearchCall::Transaction {
+        counter,
+        brief,
+        all,
+    };
+    (multi(&lines), call)
+}
+
+/// A cursor is lost with its node or its index, and FT.ALTER may not have added a field yet.
+fn is_expected(error: &str) -> bool {
+    let expected = ["Unknown index", "ERR Timeout", "Cursor not found"];
+    expected.iter().any(|it| error.starts_with(it))
+        || error.contains("Unknown field") && error.contains("near m")
+}
+
+/// `expected` has the counters of some documents, and 0 for those that the search must not return.
+fn check_instant(
+    reply: &Reply,
+    expected: &BTreeMap<&String, i64>,
+    context: &mut Context,
+) -> Result<(), String> {
+    let rows = match reply.answered() {
+        Some(Reply::Array(rows)) => rows,
+        Some(Reply::Error(text)) if is_expected(text) => return Ok(()),
+        Some(_) => return Err(UNEXPECTED.into()),
+        None => return Ok(()),
+    };
+    for (key, counter) in expected {
+        let found = rows.iter().filter_map(|row| match row {
+            Reply::Array(fields) => match &fields[..] {
+                [.., Reply::Text(it), _, value] if it == *key => value.number(),
+                _ => None,
+            },
+            _ => None,
+        });
+        let found = Vec::from_iter(found);
+        if found != Vec::from_iter(Some(*counter).filter(|it| *it > 0)) {
+            return Err(format!(
+                "a search in a transaction has returned {found:?} for {key}, instead of {counter}"
+            ));
+        }
+    }
+    context.count("searches in MULTI checked", 1);
+    Ok(())
 }
 
 fn check_tags(known: &Known, tags: &[Reply]) -> Result<(), String> {
