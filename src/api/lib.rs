@@ -28,7 +28,7 @@ pub use key_survey::{BigKey, KeySample, KeySurveyView, SurveyedKey, BIGGEST_KEYS
 pub use packed::{shown, Packed};
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingAdminRequest};
 pub use recover::{RecoverView, RecoveredGroup};
-pub use request::{Changed, OperatorAnswer, OperatorError, OperatorRequest, Refusal};
+pub use request::{Changed, FlushStep, OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 pub use splits::{CauseKind, SampledKey, SkewCause, SkewKind, SkewedShard, SplitView};
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,

@@ -115,6 +115,8 @@ pub enum OperatorRequest {
     Users { command: Vec<Packed> },
     /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 8.
     FlushScripts,
+    /// A step of memcached's delayed `flush_all`. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 12.
+    DelayedFlush { step: FlushStep },
     /// A client's SENTINEL FAILOVER. Answered by [`OperatorAnswer::Changed`]. Needs semantics
     /// version 8.
     SwitchMaster,
@@ -149,6 +151,18 @@ pub enum OperatorRequest {
         #[serde(default)]
         accept_data_loss: bool,
     },
+}
+
+/// What happens to the cluster's delayed flush.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FlushStep {
+    /// Replaces the order by one for this Unix time. 0 cancels it.
+    Order { at_ms: u64 },
+    /// Gives the order a number if it is due.
+    Begin,
+    /// All groups have applied the flush with this number.
+    End { number: u64 },
 }
 
 /// JSON encoding for node-to-node messages. It is instantiated here, once, to save compile time.
@@ -198,6 +212,7 @@ impl OperatorRequest {
             | Self::Indexes { .. }
             | Self::Users { .. }
             | Self::FlushScripts
+            | Self::DelayedFlush { .. }
             | Self::SwitchMaster
             | Self::Settings { .. }
             | Self::Configure { .. }

@@ -4,6 +4,7 @@
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{canonical_int, Timestamp};
 
+use super::items::FLUSH_ONCE;
 use super::monitor::redacted;
 use super::scripting::ScriptCaller;
 use super::{Call, Registered};
@@ -32,7 +33,7 @@ pub fn change_of(command: &Registered, args: &Args) -> Option<(&'static str, Str
 
 /// Whether a command of this name empties or exchanges whole databases.
 pub fn is_flush(name: &[u8]) -> bool {
-    let names: [&[u8]; 3] = [b"FLUSHALL", b"FLUSHDB", b"SWAPDB"];
+    let names: [&[u8]; 4] = [b"FLUSHALL", b"FLUSHDB", b"SWAPDB", FLUSH_ONCE.as_bytes()];
     names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
@@ -45,6 +46,7 @@ pub fn flush_of(command: &Registered, args: &Args, databases: u32) -> Option<Str
     let is_valid = match command.command.name {
         "FLUSHALL" | "FLUSHDB" => args.len() <= 2 && args.from(1).all(is_mode),
         "SWAPDB" => args.from(1).all(is_database),
+        FLUSH_ONCE => return Some("FLUSHDB".into()),
         _ => false,
     };
     let name = std::iter::once(command.command.name.as_bytes());

@@ -32,6 +32,11 @@ const LATER_SEMANTICS: u16 = 8;
 const EXTEND_SEMANTICS: u16 = 9;
 /// The first version with key listings and delayed flushes.
 const LISTING_SEMANTICS: u16 = 11;
+/// The first version with [`FLUSH_ONCE`].
+pub const FLUSH_ONCE_SINCE: u16 = 12;
+
+/// `RF.FLUSHONCE number`: a delayed flush. Only the node's own client calls it.
+pub const FLUSH_ONCE: &str = "RF.FLUSHONCE";
 
 const BASE: Command = Command {
     since: "8.2.0",
@@ -126,6 +131,19 @@ pub static COMMANDS: &[Command] = &[
         semantics: LISTING_SEMANTICS,
         stands_for: Some("FLUSHDB"),
         run: Run::Session(change::flush_at),
+        ..BASE
+    },
+    Command {
+        name: FLUSH_ONCE,
+        summary: "Empties database 0, unless this flush or a later one has been applied.",
+        arity: Arity::Exact(2),
+        keys: &[],
+        acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: FLUSH_ONCE_SINCE,
+        stands_for: Some("FLUSHDB"),
+        run: Run::Databases(change::flush_once),
+        spread: Spread::Everywhere(Merge::Ok),
         ..BASE
     },
     Command {

@@ -182,6 +182,8 @@ impl Capability {
     pub const RECEIPTS: Self = Self::since(topology::RECEIPTS_SINCE as u16);
     /// Nodes refuse the writes of other clients during a live import.
     pub const READ_ONLY_IMPORTS: Self = Self::since(12);
+    /// A delayed flush has a number, by which groups apply it once.
+    pub const NUMBERED_FLUSHES: Self = Self::since(ringfort_commands::items::FLUSH_ONCE_SINCE);
     /// Nodes confirm the log positions of their groups.
     pub const POSITIONS: Self = Self::since(11);
 }

@@ -198,7 +198,7 @@ impl Databases {
         self.number(FENCE)
     }
 
-    fn number(&self, key: &[u8]) -> u64 {
+    pub(super) fn number(&self, key: &[u8]) -> u64 {
         match self.wall.peek(key, ANY_TIME) {
             Some(ValueRef::Str(StrRef::Int(number))) => number as u64,
             _ => 0,

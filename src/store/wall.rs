@@ -1,6 +1,6 @@
 //! The offset of the wall clock from the group's time, by which keys expire. It is stored in an internal keyspace, so
 //! it is replicated like any key, as transaction records are. Nothing is stored unless the wall clock has been
-//! corrected.
+//! corrected. That keyspace also records the last flush that was ordered by the wall clock.
 
 use super::value::{StrRef, ValueRef};
 use super::{Databases, Deadline, Keyspace, Timestamp};
@@ -9,6 +9,8 @@ use super::{Databases, Deadline, Keyspace, Timestamp};
 const ANY_TIME: Timestamp = Timestamp(0);
 /// The key of the offset. Another key in this keyspace holds the [limits](super::limits).
 pub(super) const AHEAD: &[u8] = b"ahead";
+/// The key of the number of the last delayed flush.
+const FLUSHED: &[u8] = b"flushed";
 
 impl Databases {
     /// How far the wall clock is ahead of the group's time, in milliseconds.
@@ -29,6 +31,14 @@ impl Databases {
             wall.set_int(AHEAD, ahead_ms, Deadline::None, ANY_TIME);
         }
         self.recall_wall();
+    }
+
+    /// Empties database 0, unless a flush with this number or a higher one has.
+    pub fn flush_once(&mut self, number: u64) {
+        if number > self.number(FLUSHED) {
+            (self.wall).set_int(FLUSHED, number as i64, Deadline::None, ANY_TIME);
+            self.keyspace_mut(0).clear();
+        }
     }
 
     /// Rebuilds the derived state. Call it after loading the records of a snapshot.
@@ -67,6 +77,16 @@ impl Keyspace {
 mod tests {
     use super::*;
     use crate::Limits;
+
+    #[test]
+    fn a_delayed_flush_that_arrives_again_or_late_removes_nothing() {
+        let mut databases = Databases::new(2, (1, 2), Limits::default());
+        for (number, left) in [(7, 0), (7, 1), (6, 1), (8, 0)] {
+            (databases.keyspace_mut(0)).set_str(b"k", b"v", Deadline::None, ANY_TIME);
+            databases.flush_once(number);
+            assert_eq!(databases.keyspace(0).len(), left);
+        }
+    }
 
     #[test]
     fn what_the_wall_clock_is_ahead_is_part_of_the_data_and_nothing_where_it_is_not() {

@@ -9,7 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::{RenamedCommand, Startup};
 
 use super::spec::Flags;
-use crate::{registry, Host, Registered};
+use crate::{items, registry, Host, Registered};
 
 /// The names that differ from the command table.
 #[derive(Clone, Default)]
@@ -40,7 +40,18 @@ impl CommandNames {
             }
         }
         names.text = names.written();
+        names.disable_memcached_forms();
         Ok(names)
+    }
+
+    /// memcached clients cannot use a new name, so they lose the internal commands that stand for a changed one.
+    fn disable_memcached_forms(&mut self) {
+        let forms = items::COMMANDS.iter();
+        for form in forms.filter(|it| !it.flags.has(Flags::RESTORES)) {
+            if (form.stands_for).is_some_and(|name| self.changes(name.as_bytes())) {
+                self.change(form.name, None);
+            }
+        }
     }
 
     /// The names of a node, or `None` if it renames no command.
@@ -89,7 +100,10 @@ impl CommandNames {
         let name = match self.changed.get(&*name.to_ascii_lowercase())? {
             Some(meant) => meant.command.name.as_bytes().to_vec(),
             // No command name contains a NUL, and error messages print only the part before it.
-            None => [name, b"\0"].concat(),
+            None => {
+                let known = registry().find(name).and_then(|it| it.command.stands_for);
+                [known.map_or(name, str::as_bytes), b"\0"].concat()
+            }
         };
         Some(OwnedArgs::new(std::iter::once(&*name).chain(args.from(1))))
     }

@@ -7,6 +7,7 @@ use ringfort_store::{canonical_int, Keyspace, Timestamp};
 use super::two_phase::{Effect, EFFECTS_AT};
 use crate::audit::is_flush;
 use crate::generic::{names_from, names_in, write_names, STEP_KEYS_MIN};
+use crate::items::FLUSH_ONCE;
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::scripting::{locked_listings, CursorBlock};
 use crate::transactions::packed::{may_find_keys, Item, Items};
@@ -164,6 +165,8 @@ fn page_of(args: Args<'_>) -> Option<(&[u8], Extent, bool)> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseWrite {
     Flush(u16),
+    /// A delayed flush of database 0, with its number. It is alone in its transaction.
+    FlushOnce(u64),
     FlushAll,
     Swap(u16, u16),
 }
@@ -177,6 +180,9 @@ impl DatabaseWrite {
             () if is(b"FLUSHDB") => Some(Self::Flush(database)),
             () if is(b"FLUSHALL") => Some(Self::FlushAll),
             () if is(b"SWAPDB") => Some(Self::Swap(number(1)?, number(2)?)),
+            () if is(FLUSH_ONCE.as_bytes()) => {
+                Some(Self::FlushOnce(canonical_int(args.get(1)?)? as u64))
+            }
             () => None,
         }
     }
@@ -194,6 +200,7 @@ impl DatabaseWrite {
         match self {
             Self::FlushAll => None,
             Self::Flush(flushed) => (database != flushed).then_some(database),
+            Self::FlushOnce(_) => (database != 0).then_some(database),
             Self::Swap(first, second) if database == first => Some(second),
             Self::Swap(first, second) if database == second => Some(first),
             Self::Swap(..) => Some(database),
@@ -203,6 +210,7 @@ impl DatabaseWrite {
     pub fn effect(self) -> Effect {
         let (database, args) = match self {
             Self::Flush(database) => (database, OwnedArgs::new(["FLUSHDB"])),
+            Self::FlushOnce(number) => (0, OwnedArgs::new([FLUSH_ONCE, &number.to_string()])),
             Self::FlushAll => (0, OwnedArgs::new(["FLUSHALL"])),
             Self::Swap(first, second) => (
                 0,

@@ -301,6 +301,10 @@ pub(super) fn delete_changed_keys(databases: &mut Databases, call: &Call, record
     };
     let items = Items::starting_at(step.args(), first);
     for write in DatabaseWrite::in_step(&step.args()) {
+        if let DatabaseWrite::FlushOnce(number) = write {
+            databases.flush_once(number);
+            continue;
+        }
         for database in databases.numbers() {
             if write.destination_of(database) != Some(database) {
                 databases.keyspace_mut(database).clear();

@@ -38,6 +38,8 @@ pub enum ItemAnswer {
     Touch,
     Delete,
     Flush,
+    /// The cancellation of a delayed flush, which precedes an immediate one.
+    Cancelled,
     /// A page of a key listing, or its end.
     ListedPage,
     ListedItem,
@@ -75,6 +77,8 @@ pub struct ItemAnswers {
     pub(super) listing: Option<Box<Listing>>,
     /// A key of a multi-key request has failed, so the rest of its response is suppressed.
     has_failed: bool,
+    /// Why a delayed flush was not cancelled. The immediate flush that follows must not report success.
+    not_cancelled: Option<Vec<u8>>,
     /// The size to expect of a value; 0 if it does not matter.
     pub value_bytes: usize,
 }
@@ -157,6 +161,8 @@ impl ItemAnswers {
             self.gone = end;
             replies = rest;
             counters.count(expected.origin.operation, reply);
+            let error = (self.not_cancelled).take_if(|_| expected.answer == ItemAnswer::Flush);
+            let reply = error.as_deref().map_or(reply, Frame::Error);
             if let Some(header) = expected.origin.binary {
                 binary::write(header, (expected.answer, text), reply, node, out);
                 continue;
@@ -189,6 +195,10 @@ impl ItemAnswers {
                 (ItemAnswer::Stats(group), Frame::Bulk(_) | Frame::Int(_)) => {
                     write_stats(group, reply, node, out)
                 }
+                (ItemAnswer::Cancelled, Frame::Error(error)) => {
+                    self.not_cancelled = Some(error.to_vec())
+                }
+                (ItemAnswer::Cancelled, _) => {}
                 (ItemAnswer::ListedPage, reply) => {
                     let is_over = |it: &mut Box<Listing>| it.take_page(reply, &mut replies, out);
                     self.listing.take_if(is_over);

@@ -245,7 +245,7 @@ impl Calls<'_> {
         }
         if self.semantics >= LISTING_SEMANTICS {
             self.call(&[b"RF.FLUSHAT", b"0"]);
-            (self.answers).expect(Origin::default(), ItemAnswer::Text, b"", true);
+            (self.answers).expect(Origin::default(), ItemAnswer::Cancelled, b"", true);
         }
         self.call(&[b"FLUSHDB"]);
         self.expect(ItemAnswer::Flush, b"", is_quiet);

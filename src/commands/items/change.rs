@@ -1,7 +1,9 @@
 //! Commands that change items. An omitted optional argument is `-`.
 
 use ringfort_protocol::Reply;
-use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, ITEM_WON};
+use ringfort_store::{
+    Databases, Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, ITEM_WON,
+};
 
 use super::super::events::{GENERIC, STRING};
 use super::super::large_work::expect_change;
@@ -474,8 +476,15 @@ pub fn flush_at(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply)
     let at_ms = match call.int(1)? {
         ..=0 => 0,
         seconds @ ..=SPAN_SECONDS_MAX => call.now.0 + seconds as u64 * 1000,
-        unix_seconds => (unix_seconds as u64).saturating_mul(1000),
+        unix_seconds => (unix_seconds as u64).saturating_mul(1000).max(call.now.0),
     };
     session.pending = Some(Pending::FlushAt(at_ms));
+    Ok(())
+}
+
+/// RF.FLUSHONCE number
+pub fn flush_once(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    databases.flush_once(call.int(1)? as u64);
+    reply.ok();
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
+use ringfort_node::api::{FlushStep, OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::live_import;
@@ -57,16 +57,19 @@ pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u
 
 /// Stores the time of a delayed flush, and returns the reply. 0 cancels a flush that is pending.
 pub async fn order_flush(shared: &Shared, at_ms: u64) -> Vec<u8> {
-    if at_ms == 0 && delayed_flush::pending(&shared.topology.current()).is_none() {
+    let topology = shared.topology.current();
+    if at_ms == 0 && delayed_flush::pending(&topology).is_none() {
         return b"+OK\r\n".to_vec();
     }
-    let set = vec![delayed_flush::order(at_ms)];
-    submit(
-        shared,
-        OperatorRequest::Settings { set },
-        "the scheduled flushes",
-    )
-    .await
+    let request = match Capability::NUMBERED_FLUSHES.is_in(topology.semantics) {
+        true => OperatorRequest::DelayedFlush {
+            step: FlushStep::Order { at_ms },
+        },
+        false => OperatorRequest::Settings {
+            set: vec![delayed_flush::order(at_ms)],
+        },
+    };
+    submit(shared, request, "the scheduled flushes").await
 }
 
 /// Makes the cluster read-only for all clients but a live import, or writable again, and returns the reply. It stays writable while

@@ -343,7 +343,7 @@ impl ReadingThread {
             && !requester.client.is_closing()
             && session.users_version == self.users.version(shared.user_sources())
             && !shared.interests.is_monitored()
-            && !shared.pause.is_set();
+            && !shared.may_hold_commands();
         FastPath::of(session, &mut self.view, &shared.view).filter(|_| is_plain)
     }
 

@@ -54,7 +54,7 @@ impl Shared {
     /// See [`crate::NodeHandle::read_at_once`].
     pub(crate) fn read_for_http(&self, client: &HttpClient, args: &Args) -> Option<Vec<u8>> {
         self.http.opener.get()?;
-        if self.pause.is_set() || self.interests.is_monitored() {
+        if self.may_hold_commands() || self.interests.is_monitored() {
             return None;
         }
         let workers = self.http.workers.read();

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use ringfort_commands::scripting::Scripts;
 use ringfort_settings::{Settings, Startup};
 
+use super::delayed_flush::FlushBarrier;
 use super::group_numbers::GroupTable;
 use super::script_generation::generation_in;
 use super::versioned::Versioned;
@@ -67,6 +68,8 @@ pub struct TopologyCell {
     settings: Option<Arc<Settings>>,
     /// Follow the topology's script generation.
     scripts: Arc<Scripts>,
+    /// Follows the topology's delayed flush.
+    pub flush_barrier: FlushBarrier,
     changed: Notify,
     replaced: Notify,
 }
@@ -132,6 +135,7 @@ impl TopologyCell {
             }
         }
         self.scripts.advance(generation_in(topology));
+        self.flush_barrier.follow(topology);
         for (group, epoch) in topology.restart_epochs().pairs() {
             (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }

@@ -1,6 +1,6 @@
 //! The node-wide state that the subsystems of a worker build on. It knows none of them. Each field owns
 //! its state and its locking. The request path reads only a few atomics here, such as
-//! `pause.is_set()` and the versions of the view, the users and the settings.
+//! `may_hold_commands()` and the versions of the view, the users and the settings.
 
 pub mod budgets;
 pub mod execution;
@@ -274,6 +274,17 @@ impl NodeState {
             self.count_refused_connection();
         }
         permit
+    }
+
+    /// A slot for a connection of the node to itself, which `maxclients` must not keep out.
+    pub fn own_connection_permit(&self) -> ConnectionPermit {
+        ConnectionPermit::take(&self.clients, u32::MAX).expect("fewer files can be open")
+    }
+
+    /// Whether a pause or a delayed flush may hold commands back, so that none may take a fast path.
+    #[inline]
+    pub(crate) fn may_hold_commands(&self) -> bool {
+        self.pause.is_set() || self.topology.flush_barrier.is_near()
     }
 
     /// Reports a rejected connection to the health monitor.

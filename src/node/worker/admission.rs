@@ -129,6 +129,17 @@ impl UncheckedCall<'_> {
         cx.answer_error(self.conn, self.wanted, error);
     }
 
+    /// Answers with an error instead of making any check. A refused EXEC ends its transaction.
+    #[cold]
+    pub(super) fn refuse(mut self, cx: &mut Context, error: &str, command: &Registered) {
+        self.wanted = is_reply_wanted(self.session, &self.args);
+        if command.command.name == "EXEC" {
+            (self.session.queue, self.session.watched) = (None, None);
+            self.session.is_changed = true;
+        }
+        self.reject(cx, error, command);
+    }
+
     /// Answers MOVED or CROSSSLOT on the cluster port, unless a follower may answer the read.
     #[cold]
     fn redirect(&mut self, worker: &mut Worker, error: &str, command: &'static Registered) {

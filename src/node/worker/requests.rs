@@ -1,5 +1,6 @@
 //! The entry point for clients' requests: [`Worker::run_part`] runs one part of a pipeline.
 
+use ringfort_commands::items::FLUSH_ONCE;
 use ringfort_commands::{Flags, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
@@ -9,6 +10,7 @@ use super::Worker;
 use crate::batched_reads;
 use crate::clients::{Client, OpenConn};
 use crate::dispatch::fast_path::FastPath;
+use crate::membership::delayed_flush::{Passage, FLUSH_OVERDUE};
 use crate::notify::monitor::report_command;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -76,7 +78,7 @@ impl Worker {
                 ..Caller::of(session)
             };
             let (args, prepared, shared) = (part.args(at), &request.prepared, &self.shared);
-            let is_observed = shared.pause.is_set() || shared.interests.is_monitored();
+            let is_observed = shared.may_hold_commands() || shared.interests.is_monitored();
             if !is_observed && prepared.command.is_some() {
                 let mut checks = session.checks();
                 if !checks.is_empty() {
@@ -136,7 +138,10 @@ impl Worker {
         self.cx.io.outbox(conn).sequencer.holds_next = false;
         let command = prepared.command.filter(|command| {
             let flags = command.command.flags;
-            !flags.has(Flags::INTERNAL) || session.is_items || flags.has(Flags::RESTORES)
+            !flags.has(Flags::INTERNAL)
+                || session.is_items
+                || flags.has(Flags::RESTORES)
+                || session.is_own && command.command.name == FLUSH_ONCE
         });
         if let Some(command) = command.filter(|it| !self.batched_reads.is_empty() && !it.is_simple)
         {
@@ -210,7 +215,7 @@ impl Worker {
         path.map_or(0, |path| path.each(session, part, from, |_, _, _| true))
     }
 
-    /// [`Worker::dispatch`] with `rename-command`, CLIENT PAUSE and MONITOR. False if it is paused.
+    /// [`Worker::dispatch`] with `rename-command`, CLIENT PAUSE, delayed flushes and MONITOR. False if it has to wait.
     #[cold]
     fn dispatch_observed(
         &mut self,
@@ -234,6 +239,25 @@ impl Worker {
         }
         if self.cx.shared.pause.is_set() && scripts::is_paused(self, session, prepared, &args) {
             return false;
+        }
+        if let Some(command) = prepared.command {
+            let barrier = &self.cx.shared.topology.flush_barrier;
+            match barrier.passage(command, session, self.cx.live.unavailable_wait_ms) {
+                Passage::Open => {}
+                Passage::Wait => return false,
+                Passage::Refused => {
+                    let call = UncheckedCall {
+                        session,
+                        conn,
+                        command: Some(command),
+                        args,
+                        caller,
+                        wanted: true,
+                    };
+                    call.refuse(&mut self.cx, FLUSH_OVERDUE, command);
+                    return true;
+                }
+            }
         }
         client.commands.add(1);
         let is_monitored = self.shared.interests.is_monitored();

@@ -36,14 +36,13 @@ fn connect(
 /// Connects the node to itself, with all permissions regardless of the configured users.
 ///
 /// # Errors
-/// No socket is available, `maxclients` is reached, or the node is shutting down.
+/// No socket is available, or the node is shutting down.
 pub async fn own_client(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> io::Result<UnixStream> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut session = default_session(shared, address.to_string(), address.to_string());
     (session.authenticated, session.is_limited, session.user) = (true, false, None);
     session.is_own = true;
-    let permit = shared.connection_permit();
-    let permit = permit.ok_or_else(|| io::Error::other("maxclients is reached"))?;
+    let permit = shared.own_connection_permit();
     let (client, arrival, worker) = connect(workers, session, address, permit)?;
     let sent = worker.send(arrival).await;
     sent.map_err(|_| io::Error::other(SHUTTING_DOWN))?;

@@ -175,6 +175,33 @@ fn a_delayed_flush_outlasts_the_node_that_took_it() {
     assert_eq!(cluster.ask(2, &["DBSIZE"]), ":1");
 }
 
+/// Regression: the flush ran after its reply, and removed the new item instead of the old one.
+#[test]
+fn a_flush_at_a_past_time_precedes_the_next_request() {
+    let both = Both::start(&["--maxclients", "1"]);
+    let mut client = both.connect();
+    for _ in 0..3 {
+        assert_eq!(ask(&mut client, "set old 0 0 1\r\n1\r\n"), "STORED");
+        let requests = "flush_all 1000000000\r\nmg old\r\nms new 1\r\n1\r\n";
+        assert_eq!(ask(&mut client, requests), "OK");
+        assert_eq!([line(&mut client), line(&mut client)], ["EN", "HD"]);
+        std::thread::sleep(std::time::Duration::from_millis(250));
+        assert_eq!(ask(&mut client, "mg new\r\n"), "HD");
+    }
+}
+
+/// Regression: only requests that are translated to the command of that very name were refused.
+#[test]
+fn a_disabled_command_is_unavailable_in_all_its_forms() {
+    let both = Both::start(&["--rename-command", "FLUSHDB \"\"\nGET hidden"]);
+    let mut client = both.connect();
+    assert_eq!(ask(&mut client, "set a 1 0 1\r\n1\r\n"), "STORED");
+    for request in ["flush_all", "flush_all 1", "get a", "gets a b", "mg a v"] {
+        let said = ask(&mut client, &format!("{request}\r\n"));
+        assert!(said.contains("unknown command"), "{request}: {said}");
+    }
+}
+
 #[test]
 fn a_flush_is_counted_once() {
     let both = Both::start(&[]);

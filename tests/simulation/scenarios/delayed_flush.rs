@@ -88,3 +88,32 @@ fn a_flush_at_any_node_cancels_the_one_just_scheduled() {
         }
     });
 }
+
+/// Regression: the flush came after the failover, and again when the former meta leader resumed. Both removed newer items.
+#[test]
+fn a_flush_divides_old_items_from_new_ones_whenever_a_node_hangs() {
+    both_ways(|| {
+        let cluster = filled_cluster();
+        let offsets_us = [0, 201_000, 203_000, 206_000];
+        for (hung, offset_us) in (0..3).flat_map(|at| offsets_us.map(|it| (at, it))) {
+            let other = (hung + 1) % 3;
+            let mut client = cluster.connect(other);
+            assert_eq!(ask(&mut client, &["SET", "old", "v"]), "+OK");
+            let before = with(|it| it.context.now());
+            flush_all(other, 2);
+            sleep_until(before + 1_800_000 + offset_us);
+            cluster.pause(hung);
+            sleep(SECOND / 2);
+            let exists = ask(&mut client, &["EXISTS", "old"]);
+            assert!(exists == ":0" || exists.starts_with('-'), "{exists}");
+            until("a new item is stored", || {
+                ask(&mut client, &["SET", "new", "v"]) == "+OK"
+            });
+            cluster.resume(hung);
+            sleep(8 * SECOND);
+            until("the cluster is whole", || cluster.is_whole());
+            let keys = ["old", "new"].map(|key| cluster.ask(hung, &["EXISTS", key]));
+            assert_eq!(keys, [":0", ":1"], "node {hung} at {offset_us}");
+        }
+    });
+}

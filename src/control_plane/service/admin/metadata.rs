@@ -8,18 +8,19 @@ use std::time::Duration;
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ChangeState, Topology};
 use ringfort_cluster::{Epoch, NodeId};
-use ringfort_node::api::{Changed, OperatorAnswer, OperatorError, Packed, Refusal};
+use ringfort_node::api::{Changed, FlushStep, OperatorAnswer, OperatorError, Packed, Refusal};
 use ringfort_node::auth::cluster_password::newly_agreed;
 use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::attributes::{forget_gone, memcached_liveness};
+use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::os::tasks::join_all;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::scripting::functions;
-use ringfort_node::search;
+use ringfort_node::{search, wall_clock};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Named;
 use tokio::task::spawn_blocking;
@@ -103,6 +104,24 @@ impl ControlPlane {
         };
         let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
         self.await_propagation(epoch).await;
+        changed(epoch, reply)
+    }
+
+    pub(super) async fn take_flush_step(
+        &self,
+        step: FlushStep,
+        attempt: Option<Attempt>,
+    ) -> OperatorResult {
+        let compute = async |topology: Arc<Topology>| {
+            let command = delayed_flush::command_for(&topology, step, wall_clock().0);
+            Ok((command, b"+OK\r\n".to_vec()))
+        };
+        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
+        match step {
+            FlushStep::Order { .. } => _ = self.await_propagation(epoch).await,
+            // Commands wait for these steps, so they must not wait for a hung node.
+            FlushStep::Begin | FlushStep::End { .. } => self.control_now.notify_one(),
+        }
         changed(epoch, reply)
     }
 

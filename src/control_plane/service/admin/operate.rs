@@ -145,6 +145,7 @@ impl ControlPlane {
             Request::Indexes { command } => self.change_indexes(command, attempt).await,
             Request::Users { command } => self.change_users(command, attempt).await,
             Request::FlushScripts => self.flush_scripts(attempt).await,
+            Request::DelayedFlush { step } => self.take_flush_step(*step, attempt).await,
             Request::SwitchMaster => self.switch_master(attempt).await,
             Request::Settings { set } => self.change_settings(set).await,
             Request::Configure { set, unset } => self.store_settings(set, unset, attempt).await,

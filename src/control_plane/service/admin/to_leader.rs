@@ -40,6 +40,7 @@ fn leaves_receipt(request: &OperatorRequest) -> bool {
                 | Request::Users { .. }
                 | Request::Configure { .. }
                 | Request::FlushScripts
+                | Request::DelayedFlush { .. }
                 | Request::SwitchMaster
         )
 }
