@@ -89,10 +89,14 @@ pub async fn sync_with_leader(shared: &Shared) -> bool {
     let answer = timeout(SYNC_TIMEOUT, shared.admin_queue.ask(request)).await;
     match answer {
         Ok(OperatorAnswer::Changed(newest)) => {
+            let is_newest = await_epoch(shared, Epoch(newest.epoch)).await;
             shared.users.confirm();
-            await_epoch(shared, Epoch(newest.epoch)).await
+            is_newest
         }
-        _ => false,
+        _ => {
+            shared.users.set_leader_lost(true);
+            false
+        }
     }
 }
 

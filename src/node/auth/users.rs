@@ -3,10 +3,11 @@
 
 use std::cell::RefCell;
 use std::sync::atomic::{
-    AtomicU64,
+    AtomicBool, AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
 };
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{MetadataMap, Topology};
@@ -20,6 +21,7 @@ use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::{Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_settings::Settings;
+use ringfort_store::Timestamp;
 
 use super::cluster_password::password_hash;
 use super::logins::Logins;
@@ -101,6 +103,8 @@ pub struct NodeUsers {
     pub acl_log: Mutex<AclLog>,
     /// When the meta leader last confirmed the topology, on the steady clock.
     confirmed_ms: AtomicU64,
+    /// Asking the meta leader has failed since then, and no link has come up since.
+    is_leader_lost: AtomicBool,
 }
 
 impl NodeUsers {
@@ -155,6 +159,18 @@ impl NodeUsers {
     /// Records that the meta leader has confirmed this node's topology, or is this node.
     pub fn confirm(&self) {
         self.confirmed_ms.store(steady_clock().0, Relaxed);
+        self.set_leader_lost(false);
+    }
+
+    pub fn set_leader_lost(&self, is_lost: bool) {
+        self.is_leader_lost.store(is_lost, Relaxed);
+    }
+
+    /// Whether the topology was confirmed longer ago than `age`, and asking the meta leader is worth a try.
+    #[inline]
+    pub(crate) fn needs_confirmation(&self, age: Duration, now: Timestamp) -> bool {
+        now.0.saturating_sub(self.confirmed_ms.load(Relaxed)) > age.as_millis() as u64
+            && !self.is_leader_lost.load(Relaxed)
     }
 
     /// Whether the users were confirmed recently, or there is no other node.

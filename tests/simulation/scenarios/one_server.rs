@@ -118,3 +118,28 @@ fn info_answers_without_a_quorum() {
         }
     });
 }
+
+/// A node that was skipped ran the replaced version until it had caught up.
+#[test]
+fn a_node_that_was_cut_off_calls_no_replaced_function() {
+    simulated(|| {
+        let (cluster, leader, follower) = with_leader();
+        let load = |version: u8| {
+            let function = format!("redis.register_function('f', function() return {version} end)");
+            let code = format!("#!lua name=lib\n{function}");
+            assert_eq!(
+                cluster.ask(leader, &["FUNCTION", "LOAD", "REPLACE", &code]),
+                "lib"
+            );
+        };
+        load(1);
+        sleep(10 * SECOND);
+        let mut client = cluster.connect(follower);
+        with(|it| it.context.network.links.set(Shape::Isolated(follower), 0));
+        load(2);
+        send(&mut client, "FCALL f 0\r\n");
+        sleep(100 * MILLISECOND);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        assert_eq!(next_reply(&mut client), ":2");
+    });
+}

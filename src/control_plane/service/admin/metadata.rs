@@ -17,7 +17,7 @@ use ringfort_node::membership::attributes::{forget_gone, memcached_liveness};
 use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
-use ringfort_node::os::tasks::join_all;
+use ringfort_node::os::tasks::{join_all, poll_until};
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::scripting::functions;
 use ringfort_node::{search, wall_clock};
@@ -81,10 +81,33 @@ impl ControlPlane {
         if command.len() < 2 {
             return changed(self.topology().epoch, Vec::new());
         }
+        let began = Instant::now();
         let (epoch, reply, _) = self
             .run_command(command, attempt, functions::change)
             .await?;
+        if !reply.starts_with(b"-") {
+            self.outlast_function_leases(epoch, began).await;
+        }
         changed(epoch, reply)
+    }
+
+    /// Waits until no node calls the functions from before `epoch` any more: it has that epoch, has exited, or must ask first. A new
+    /// leader does not wait, because its clients have waited for the election already.
+    async fn outlast_function_leases(&self, epoch: Epoch, began: Instant) {
+        let is_over = || {
+            let (topology, exited) = (self.topology(), self.shared.links.refusing());
+            let may_call = self.as_leader(|state, now| {
+                topology.nodes.keys().any(|id| {
+                    self.acked_epoch(state, &topology, *id) < Some(epoch)
+                        && !exited.contains(id)
+                        && state.controller.is_up(*id, now)
+                        && !state.is_new(now, &self.limits())
+                })
+            });
+            (may_call != Some(true)).then_some(())
+        };
+        let left = functions::FUNCTIONS_LEASE.saturating_sub(began.elapsed());
+        poll_until(left, PROPAGATION_POLL, is_over).await;
     }
 
     pub(super) async fn change_indexes(
