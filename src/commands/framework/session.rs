@@ -134,6 +134,8 @@ pub enum KnownSlotMap {
     Connected(u64),
     /// It was sent the map of this generation.
     Shown(u64),
+    /// It was refused in this generation, because the node is a standby.
+    Warned(u64),
     /// It was told that its map is outdated.
     Outdated,
 }

@@ -74,14 +74,14 @@ impl ViewReader {
             session.coverage = match view.stands_by() {
                 // The client may take it for the replica of any master.
                 true if session.is_readonly || session.is_on_replica_port => Coverage::All,
-                true => return Some(refuse_old_map(session)),
+                true => return Some(refuse_old_map(view, session, false)),
                 false if has_old_map(view, session) => Coverage::Former,
                 false if view.history.changed_at_us.is_some_and(is_recent) => Coverage::Former,
                 false => Coverage::Own,
             };
         }
         if (is_total || is_flush) && has_old_map(view, session) {
-            return Some(refuse_old_map(session));
+            return Some(refuse_old_map(view, session, is_flush));
         }
         (is_flush && view.own_master().is_some()).then_some(READ_ONLY)
     }
@@ -156,13 +156,29 @@ pub(crate) fn has_old_map(view: &RedisClusterView, session: &Session) -> bool {
     match session.slot_map {
         KnownSlotMap::Shown(known) if known == view.history.generation => false,
         KnownSlotMap::Shown(known) => known < view.history.changed_in || view.stands_by(),
-        KnownSlotMap::Connected(known) => known < view.history.grown_in || view.stands_by(),
+        KnownSlotMap::Connected(known) | KnownSlotMap::Warned(known) => {
+            known < view.history.grown_in || view.stands_by()
+        }
         KnownSlotMap::Outdated => true,
     }
 }
 
-/// The error for such a client. One that only retries usually reloads its map when it has to reconnect.
-pub(crate) fn refuse_old_map(session: &mut Session) -> &'static str {
+/// The error for such a client. Some reload their map only after READONLY, so that is a standby's second answer to a flush. A
+/// master cannot see that the map was reloaded elsewhere, so it closes the connection instead.
+pub(crate) fn refuse_old_map(
+    view: &RedisClusterView,
+    session: &mut Session,
+    is_flush: bool,
+) -> &'static str {
+    if view.stands_by() {
+        let warned = KnownSlotMap::Warned(view.history.generation);
+        let was_warned = std::mem::replace(&mut session.slot_map, warned) == warned;
+        return if was_warned && is_flush {
+            READ_ONLY
+        } else {
+            MAP_CHANGED
+        };
+    }
     let known = std::mem::replace(&mut session.slot_map, KnownSlotMap::Outdated);
     session.close_after_reply |= known == KnownSlotMap::Outdated;
     MAP_CHANGED

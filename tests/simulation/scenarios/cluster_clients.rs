@@ -256,6 +256,11 @@ fn every_map_of_a_rolling_restart_covers_all_keys_or_names_a_node_that_refuses()
                 assert!(on_new_connection(2, line).starts_with("-CLUSTERDOWN "));
             }
         }
+        // valkey-glide leaves a node out of a flush while it has no connection to it.
+        let mut retrying = connect_to(cluster.members[2].cluster_port);
+        for code in ["-CLUSTERDOWN ", "-READONLY ", "-READONLY "] {
+            assert!(ask(&mut retrying, &["FLUSHALL"]).starts_with(code));
+        }
         assert!(cluster.view(0)["warnings"]
             .to_string()
             .contains("rebalance"));
