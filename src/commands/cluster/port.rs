@@ -7,6 +7,9 @@ use ringfort_store::canonical_int;
 use super::super::generic::OUT_OF_RANGE;
 use crate::framework::registry::Registered;
 
+/// The error of a write at a node that is listed as a replica.
+pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+
 /// The error for a command marked [`super::super::Flags::CLUSTER_LIMITED`] on the cluster port, or `None` if it may
 /// run. `databases` holds the number of databases on this port, and the total number.
 pub fn refusal(command: &Registered, args: &Args, databases: [u32; 2]) -> Option<&'static str> {

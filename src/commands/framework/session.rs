@@ -124,7 +124,10 @@ impl Topic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientReach {
     Cluster,
+    /// The clients of this node, except those of its replica port.
     Node,
+    /// Cluster clients take that port for another node.
+    ReplicaPort,
 }
 
 /// What the node knows of the slot map that a cluster client holds, by the generations of its own maps.
@@ -307,6 +310,7 @@ impl Session {
     /// The scope of its queries: the whole cluster or this node.
     pub fn reach(&self) -> ClientReach {
         match self.is_cluster {
+            true if self.is_on_replica_port => ClientReach::ReplicaPort,
             true => ClientReach::Node,
             false => ClientReach::Cluster,
         }

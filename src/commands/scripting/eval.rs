@@ -107,6 +107,24 @@ impl PreparedEval {
 }
 
 impl PreparedEval {
+    /// Makes it a call of the read-only variant, as on a replica. `command` and `call` are what the client sent.
+    ///
+    /// # Errors
+    /// If the script has declared flags, and they allow writes.
+    pub fn forbid_writes(&mut self, command: &Registered, call: &Args) -> CommandResult {
+        if !self.is_write {
+            return Ok(());
+        }
+        // Only a script without flags is handled like that.
+        if self.when_full != WhenFull::RunsCarefully {
+            let text = "READONLY Can not run script with write flag on readonly replica";
+            return Err(CommandError::new(text));
+        }
+        self.args = Some(call.renamed(&format!("{}_RO", command.command.name)));
+        (self.is_write, self.when_full) = (false, WhenFull::Runs);
+        Ok(())
+    }
+
     /// Replaces the digest with the script's text. `args` are those of the call.
     pub fn put_text(&mut self, args: &Args) {
         if let Some(text) = self.text.take() {

@@ -11,6 +11,7 @@ mod limits;
 mod loan;
 mod msgpack;
 mod own;
+mod own_slots;
 mod pattern;
 mod reads;
 mod redis;

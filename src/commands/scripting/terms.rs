@@ -33,6 +33,8 @@ const USERS: u16 = 3;
 const BY: &[u8] = b" by:";
 /// The separator before the caller's permissions.
 const AS: &[u8] = b" as ";
+/// The prefix of the slots field.
+const SLOTS: &[u8] = b" slots:";
 /// The prefix of the renamed commands field.
 const CALLS: &[u8] = b" calls:";
 
@@ -88,6 +90,10 @@ pub struct Terms<'a> {
     pub caller: Option<&'a [u8]>,
     /// Set if the keys that it reads must be reported to its caller's node.
     pub reader: Option<ScriptReader>,
+    /// The slots whose keys it may use, as a [`SlotList`](crate::cluster::SlotList), if it came by the cluster port.
+    pub slots: Option<&'a [u8]>,
+    /// It came by a port at which the node is listed as a replica.
+    pub is_on_replica: bool,
     /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
     pub is_full: bool,
     /// If it runs long before its first write, it is stopped and deferred to a background thread; see
@@ -123,6 +129,8 @@ impl<'a> Terms<'a> {
             },
             caller: None,
             reader: None,
+            slots: None,
+            is_on_replica: false,
             is_full: false,
             may_be_put_off: false,
             on_copies: false,
@@ -148,6 +156,7 @@ impl<'a> Terms<'a> {
         let full = if self.is_full { " full" } else { "" };
         let first = if self.may_be_put_off { " first" } else { "" };
         let copies = if self.on_copies { " copies" } else { "" };
+        let replica = if self.is_on_replica { " replica" } else { "" };
         let found = self.found_keys;
         let found = found.map_or(String::new(), |found| format!(" found{found}"));
         let counted = |name, count| match count {
@@ -162,7 +171,7 @@ impl<'a> Terms<'a> {
             format!("{READER}{:x},{:x},{since:x}", client.node, client.id)
         });
         let terms = format!(
-            "{}{full}{first}{copies}{found}{names}{runs}{reader}",
+            "{}{full}{first}{copies}{replica}{found}{names}{runs}{reader}",
             self.instructions_max
         );
         let names = self.names.map(|names| [CALLS, names].concat());
@@ -171,6 +180,7 @@ impl<'a> Terms<'a> {
         let caller = self.caller.map(|caller| [BY, caller].concat());
         [
             terms.into_bytes(),
+            (self.slots).map_or(Vec::new(), |slots| [SLOTS, slots].concat()),
             caller.unwrap_or_default(),
             names,
             rights,
@@ -188,6 +198,8 @@ impl<'a> Terms<'a> {
             instructions_max: ringfort_store::canonical_int(words.next()?)?,
             caller: None,
             reader: None,
+            slots: None,
+            is_on_replica: false,
             is_full: false,
             may_be_put_off: false,
             on_copies: false,
@@ -205,6 +217,10 @@ impl<'a> Terms<'a> {
                 word if word.starts_with(&READER.as_bytes()[1..]) => {
                     terms.reader = Some(decode_reader(&word[READER.len() - 1..])?)
                 }
+                word if word.starts_with(&SLOTS[1..]) => {
+                    terms.slots = Some(&word[SLOTS.len() - 1..])
+                }
+                b"replica" => terms.is_on_replica = true,
                 b"first" => terms.may_be_put_off = true,
                 b"copies" => terms.on_copies = true,
                 word if word.starts_with(&CALLS[1..]) => {
@@ -357,6 +373,8 @@ mod tests {
                     },
                     since: 31,
                 }),
+                slots: (bits % 7 < 2).then_some(&b"00000fff"[..bits as usize % 7 % 2 * 8]),
+                is_on_replica: bits % 7 == 3,
                 is_full: bits & 1 > 0,
                 may_be_put_off: bits & 2 > 0,
                 on_copies: bits & 4 > 0,

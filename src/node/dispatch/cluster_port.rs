@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::slot_of;
 
-use ringfort_commands::cluster::{port, view::RedisClusterView};
+use ringfort_commands::cluster::port::{self, READ_ONLY};
+use ringfort_commands::cluster::view::RedisClusterView;
 use ringfort_commands::{
     for_each_key, Coverage, Flags, KnownSlotMap, Merge, Registered, Session, Spread,
 };
@@ -21,7 +22,6 @@ const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// Cluster clients reload their map after a CLUSTERDOWN.
 const MAP_CHANGED: &str =
     "CLUSTERDOWN the slot map has changed; the command was not applied: reload the map and retry";
-const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 /// For this long after a change of the map, a client on a new connection may still hold the old one.
 const OLD_MAP_US: u64 = 600_000_000;

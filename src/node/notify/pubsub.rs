@@ -177,9 +177,12 @@ impl PubSub {
             let Some(conn) = conn() else {
                 return false;
             };
-            subscribers.add(session.id, conn, session.proto, session.is_cluster);
+            subscribers.add(session.id, conn, session.proto, session.reach());
         }
         let is_new = self.announce(topic, subscribers.subscribe(session.id, topic, name));
+        if is_new && session.is_on_replica_port {
+            self.interests.add_at_replica_port(topic, name, 1);
+        }
         self.has_new_subscriber
             .set(self.has_new_subscriber.get() || is_new);
         is_new
@@ -187,7 +190,12 @@ impl PubSub {
 
     pub fn unsubscribe(&self, client: u64, topic: Topic, name: &[u8]) -> bool {
         let mut subscribers = self.subscribers.borrow_mut();
-        self.announce(topic, subscribers.unsubscribe(client, topic, name))
+        let reach = subscribers.reach_of(client);
+        let had = self.announce(topic, subscribers.unsubscribe(client, topic, name));
+        if had && reach == Some(ClientReach::ReplicaPort) {
+            self.interests.add_at_replica_port(topic, name, -1);
+        }
+        had
     }
 
     pub fn unsubscribe_all(&self, client: u64) {
@@ -294,7 +302,7 @@ impl PubSub {
         }
         match reach {
             ClientReach::Cluster => to.here + to.elsewhere,
-            ClientReach::Node => to.here,
+            ClientReach::Node | ClientReach::ReplicaPort => to.here,
         }
     }
 

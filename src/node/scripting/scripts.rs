@@ -1,7 +1,8 @@
 //! Routes a script to its data. Before anything is proposed, it resolves what EVALSHA and FCALL
 //! name, and refuses scripts that must not run.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, SlotSet};
+use ringfort_commands::cluster::SlotList;
 use ringfort_commands::scripting::{
     self, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
 };
@@ -236,6 +237,10 @@ fn prepare(
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
         return Err(CommandError::new(text));
     }
+    let (slots, is_on_replica) = match session.is_cluster {
+        true => limit_to_master(host.cx(), session, invocation, &mut script)?,
+        false => (None, false),
+    };
     let has_room = script.when_full == WhenFull::Runs || host.admits_growth(invocation.database);
     if !has_room && script.when_full == WhenFull::Refused {
         return Err(CommandError::new(OOM));
@@ -262,6 +267,8 @@ fn prepare(
     let may_find = defer == Defer::Always;
     let terms = Terms {
         instructions_max: cx.live.script_instructions_max as i64,
+        slots: slots.as_deref(),
+        is_on_replica,
         is_full: !has_room,
         caller: caller.as_deref(),
         reader: reader_of(cx, session),
@@ -310,6 +317,51 @@ fn reader_of(cx: &Context, session: &Session) -> Option<ScriptReader> {
     let (node, id) = (cx.shared.node_id().0, session.id);
     let client = ScriptClient { node, id };
     (cx.has(Capability::SCRIPT_READS)).then_some(ScriptReader { client, since })
+}
+
+/// Returns [`Terms::slots`] and [`Terms::is_on_replica`] for a script from the cluster port. On a replica it becomes read-only.
+fn limit_to_master(
+    cx: &Context,
+    session: &Session,
+    invocation: &Invocation,
+    script: &mut PreparedEval,
+) -> Result<(Option<Vec<u8>>, bool), CommandError> {
+    let (is_keyless, names) = (declares_no_keys(invocation), &cx.reader.names);
+    let may_use_any = !script.names_its_keys || names.is_some();
+    if !is_keyless && !may_use_any {
+        return Ok((None, false));
+    }
+    let (view, is_supported) = (cx.shared.view.current(), cx.has(Capability::SLOT_LISTS));
+    let is_on_replica = is_keyless && (session.is_on_replica_port || view.own_master().is_some());
+    if is_on_replica {
+        script.forbid_writes(invocation.command, &invocation.args)?;
+    }
+    let slots = match may_use_any && !view.covers_all() {
+        true if is_supported => {
+            // Until it switches to a new map, a node serves the slots of both.
+            let incoming = view.incoming.iter().filter(|_| !is_keyless);
+            let ranges = view.covered().iter().chain(incoming);
+            let slots = SlotSet::from_iter(ranges.map(|it| (it.first, it.last)));
+            Some(SlotList::encode(slots.ranges().iter().copied()))
+        }
+        true if is_keyless => return Err(CommandError::new(
+            "ERR on the cluster port, scripts must declare their keys until all nodes are upgraded",
+        )),
+        _ => None,
+    };
+    Ok((slots, is_on_replica && is_supported))
+}
+
+/// Whether a call is that of a script which may cover all keys of a master.
+#[cold]
+pub(crate) fn may_cover_all_keys(
+    host: &impl ScriptHost,
+    command: &'static Registered,
+    args: &Args,
+) -> bool {
+    let known = (&*host.cx().shared.scripts, &*host.functions());
+    let names_its_keys = scripting::prepare(command, args, known).is_ok_and(|it| it.names_its_keys);
+    !names_its_keys || host.cx().reader.names.is_some()
 }
 
 /// Runs a script that another worker or node has prepared. Memory may be full here.

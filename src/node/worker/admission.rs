@@ -13,9 +13,11 @@ use super::{follower_reads, Worker};
 use crate::auth::users::may_call;
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::dispatch::cluster_port::{has_old_map, refuse_old_map};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
+use crate::scripting::scripts;
 use crate::txn::{multi, pipeline};
 
 /// Commands on the connection that may run before its deferred commands.
@@ -95,6 +97,15 @@ impl UncheckedCall<'_> {
                 }
                 if let Some(error) = cx.view.refusal_for_all_keys(&cx.shared, session, command) {
                     self.reject(cx, error, command);
+                    return Break(());
+                }
+                if multi::is_script(command)
+                    && args.get(2) == Some(b"0")
+                    && has_old_map(cx.view.current(&cx.shared.view), session)
+                    && scripts::may_cover_all_keys(worker, command, args)
+                {
+                    let error = refuse_old_map(&worker.cx.shared.view.current(), session, false);
+                    self.reject(&mut worker.cx, error, command);
                     return Break(());
                 }
             }

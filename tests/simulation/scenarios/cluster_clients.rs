@@ -119,30 +119,83 @@ fn each_master_covers_exactly_its_slots_wherever_the_leader_is() {
     });
 }
 
-/// Such a script failed as soon as the writes of cluster clients had divided the only group.
+/// Such a script covered the whole cluster, and failed as soon as the writes of cluster clients had divided the only group.
 #[test]
-fn a_script_without_declared_keys_finds_them_in_any_group() {
+fn a_script_without_declared_keys_covers_the_slots_of_its_master_in_any_group() {
     both_ways(|| {
-        const FLUSH: &str = "local n, cursor = 0, '0' repeat local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1]) \
+        const DELETE: &str = "local n, cursor = 0, '0' repeat local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1]) \
             for _, key in ipairs(page[2]) do n = n + redis.call('DEL', key) end cursor = page[1] until cursor == '0' return n";
+        const CALL: &str = "return redis.call(unpack(ARGV))";
         let cluster = TestCluster::start_with(&[("--auto-split", "no")]);
         let mut masters = masters(&cluster);
-        for at in 0..3 {
+        let library = "#!lua name=all\nredis.register_function('flush', function() return redis.call('FLUSHDB') end)";
+        assert_eq!(cluster.ask(0, &["FUNCTION", "LOAD", library]), "all");
+        let flushes = [
+            &["EVAL", CALL, "0", "FLUSHALL"][..],
+            &["EVAL", CALL, "0", "FLUSHDB", "ASYNC"],
+            &["FCALL", "flush", "0"],
+        ];
+        for (at, flush) in flushes.into_iter().enumerate() {
             masters.iter_mut().for_each(Master::write_keys);
+            let foreign = masters[(at + 1) % 3].keys().pop_first().unwrap();
             let master = &mut masters[at];
-            let key = master.keys().pop_first().unwrap();
-            let lines = format!(
-                "DEL {key}\r\nEVAL \"{FLUSH}\" 0 key:*\r\nSET {key} new\r\nEVAL \"return redis.call('DBSIZE')\" 0\r\n"
+            let (keys, client) = (master.keys(), &mut master.client);
+            let (key, others) = (keys.first().unwrap(), format!(":{}", KEYS - keys.len()));
+            assert_eq!(
+                ask(client, &["EVAL", CALL, "0", "DBSIZE"]),
+                format!(":{}", keys.len())
             );
-            master
-                .client
-                .0
-                .get_mut()
-                .write_all(lines.as_bytes())
-                .unwrap();
-            let replies = [(); 4].map(|()| next_reply(&mut master.client));
-            assert_eq!(replies, [":1", &format!(":{}", KEYS - 1), "+OK", ":1"]);
+            assert!(keys.contains(&ask(client, &["EVAL", CALL, "0", "RANDOMKEY"])));
+            for declared in [&["0"][..], &["1", key]] {
+                let line = [&["EVAL", CALL], declared, &["DEL", &foreign]].concat();
+                assert!(ask(client, &line).contains("a non local key"));
+            }
+            let header = ask(client, &["EVAL_RO", CALL, "0", "KEYS", "key:*"]);
+            assert_eq!(master.elements(&header), keys);
+            assert_eq!(ask(&mut master.client, flush), "+OK");
+            assert_eq!(cluster.ask(at, &["DBSIZE"]), others);
+            master.write_keys();
+            let client = &mut master.client;
+            let lines = format!(
+                "DEL {key}\r\nEVAL \"{DELETE}\" 0 key:*\r\nSET {key} new\r\nEVAL \"return redis.call('DBSIZE')\" 0\r\n"
+            );
+            client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+            let replies = [(); 4].map(|()| next_reply(client));
+            assert_eq!(
+                replies,
+                [":1", &format!(":{}", keys.len() - 1), "+OK", ":1"]
+            );
+            for line in [&["MULTI"][..], &["EVAL", CALL, "0", "FLUSHALL"], &["EXEC"]] {
+                ask(client, line);
+            }
+            let is_refused = next_reply(client).starts_with('-');
+            let left = KEYS - keys.len() + usize::from(is_refused);
+            assert_eq!(cluster.ask(at, &["DBSIZE"]), format!(":{left}"));
         }
+    });
+}
+
+/// A flush removed a master's keys page by page, so a reader could see a part of them.
+#[test]
+fn a_master_flushes_its_slots_in_one_step() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        let [mut master, ..] = masters(&cluster);
+        let (tag, mut reader) = (master.keys().pop_first().unwrap(), cluster.connect(1));
+        let keys = Vec::from_iter((0..10_000).map(|it| format!("{{{tag}}}{it}")));
+        let pairs = keys.iter().flat_map(|it| [it.as_str(), ""]);
+        assert_eq!(
+            ask(
+                &mut reader,
+                &Vec::from_iter(["MSET"].into_iter().chain(pairs))
+            ),
+            "+OK"
+        );
+        master.client.0.get_mut().write_all(b"FLUSHDB\r\n").unwrap();
+        let mut counts = std::iter::repeat_with(|| ask(&mut reader, &["DBSIZE"]));
+        assert_eq!(counts.find(|it| it != ":10000").unwrap(), ":0");
+        assert_eq!(next_reply(&mut master.client), "+OK");
+        cluster.verify();
     });
 }
 
@@ -406,7 +459,21 @@ fn the_replica_port_serves_reads_and_redirects_writes_also_after_a_failover() {
                 );
                 assert_eq!(ask(&mut replica, &["GET", key]), value);
             }
-            assert!(ask(&mut replica, &["FLUSHALL"]).starts_with("-READONLY "));
+            let key = keys.first().unwrap();
+            for line in [
+                &["FLUSHALL"][..],
+                &["EVAL", "return redis.call('FLUSHALL')", "0"],
+                &["EVAL", "return redis.call('DEL', ARGV[1])", "0", key],
+                &["EVAL", "#!lua\nreturn 1", "0"],
+                &["FUNCTION", "FLUSH"],
+                &["FT.CREATE", "index", "SCHEMA", "field", "TAG"],
+                &["FT.DROPINDEX", "index", "DD"],
+            ] {
+                let reply = ask(&mut replica, line);
+                assert!(reply.starts_with("-READONLY "), "{line:?}: {reply}");
+            }
+            let count = ["EVAL", "return redis.call('DBSIZE')", "0"];
+            assert_eq!(ask(&mut replica, &count), format!(":{}", keys.len()));
             assert_eq!(ask(&mut replica, &["DBSIZE"]), format!(":{}", keys.len()));
             keys.len()
         };
@@ -414,5 +481,39 @@ fn the_replica_port_serves_reads_and_redirects_writes_also_after_a_failover() {
         cluster.kill(2);
         sleep(10 * SECOND);
         assert_eq!((0..2).map(check).sum::<usize>(), KEYS);
+    });
+}
+
+/// A client that added up PUBSUB of all listed nodes counted every subscriber twice.
+#[test]
+fn a_subscriber_counts_only_at_the_port_by_which_it_came() {
+    simulated(|| {
+        let (cluster, ports) = (TestCluster::stopped(), [7480, 7481, 7482]);
+        for (at, port) in ports.iter().enumerate() {
+            cluster.start_node_with(at, &[("--cluster-replica-port", &port.to_string())]);
+        }
+        until("the cluster is whole", || cluster.is_whole());
+        let ports = [cluster.members[0].cluster_port, ports[0]];
+        let counts = |port| {
+            let client = &mut connect_to(port);
+            ask(client, &["PUBSUB", "NUMSUB", "news"]);
+            let [_, subscribers] = [(); 2].map(|()| next_reply(client));
+            let [patterns, channels] =
+                ["NUMPAT", "CHANNELS"].map(|it| ask(client, &["PUBSUB", it]));
+            format!("{subscribers} {patterns} {channels}")
+        };
+        for at in 0..2 {
+            let mut subscriber = connect_to(ports[at]);
+            for line in [["SUBSCRIBE", "news"], ["PSUBSCRIBE", "sport.*"]] {
+                assert_eq!(ask(&mut subscriber, &line), "*3");
+                (0..3).for_each(|_| _ = next_reply(&mut subscriber));
+            }
+            assert_eq!(
+                [ports[at], ports[1 - at]].map(counts),
+                [":1 :1 *1", ":0 :0 *0"]
+            );
+            assert_eq!(ask(&mut subscriber, &["RESET"]), "+RESET");
+            assert_eq!(ports.map(counts), [":0 :0 *0"; 2]);
+        }
     });
 }

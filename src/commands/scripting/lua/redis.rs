@@ -3,6 +3,7 @@
 use sha1::{Digest, Sha1};
 
 use crate::acl::User;
+use crate::cluster::{port, SlotList};
 use crate::framework::gate::patterns_refusal;
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
@@ -19,9 +20,9 @@ use ringfort_store::ValueRef;
 use super::super::listing::{cursor_on_copies, lists_keys, missing_listing, scan_reach, ScanReach};
 use super::super::{busy, effects};
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
-use super::replies;
 use super::running::{running, text_buffer, with_running, Buffers, Data, RunningScript};
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
+use super::{own_slots, replies};
 use crate::scripting::key_predictor;
 
 /// Pushes the table.
@@ -295,7 +296,10 @@ fn run_found(
         (running.watch).count_sizes(command.command, call, databases.keyspace(call.database));
     }
     let started = tally::start();
-    let result = run_allowed(running, command, call, reply);
+    let result = match own_slots::covers(running, command) {
+        true => own_slots::run(running, command, call, reply),
+        false => run_allowed(running, command, call, reply),
+    };
     (running.watch).count_command(&call.args, command.is_write, reply.work());
     let error = match &result {
         Ok(()) => reply.since(0).strip_prefix(b"-"),
@@ -306,6 +310,20 @@ fn run_found(
         tally::flushed(command, call, running.caller.as_deref());
     }
     result
+}
+
+/// Runs a command that is part of one which the script may call, and returns its reply.
+pub fn run_on_behalf(running: &mut RunningScript, call: &Call) -> Result<Vec<u8>, CommandError> {
+    let (command, mut out) = (find(&call.args, call.semantics, None)?, Vec::new());
+    check_keys(running, command, call)?;
+    if let Data::Write(databases) = &running.data {
+        (running.watch).count_sizes(command.command, call, databases.keyspace(call.database));
+    }
+    let mut reply = Reply::new(&mut out, call.proto);
+    run_allowed(running, command, call, &mut reply)?;
+    (running.watch).count_command(&call.args, command.is_write, reply.work());
+    running.budget.left -= cost(out.len());
+    Ok(out)
 }
 
 fn may_run(
@@ -322,7 +340,10 @@ fn may_run(
     }
     let writes = command.is_write || flags.has(Flags::WRITE);
     if running.is_read_only && writes {
-        return Err(read_only());
+        return Err(match running.is_on_replica {
+            true => CommandError::new(port::READ_ONLY),
+            false => read_only(),
+        });
     }
     // Do not stop a script that has begun to write: a job popped from one list would never reach the other.
     let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END_SINCE;
@@ -332,7 +353,12 @@ fn may_run(
         ));
     }
     if command.runs_on_groups {
-        check_keys(running, command, call)?;
+        if let Some(slots) = &running.slots {
+            own_slots::check(SlotList(slots), command, call)?;
+        }
+        if !own_slots::covers(running, command) {
+            check_keys(running, command, call)?;
+        }
         if command.command.may_leave_database(&call.args) && running.data.databases().is_subset() {
             return Err(running.want_other_databases());
         }

@@ -108,6 +108,10 @@ pub struct RunningScript<'a> {
     pub proto: Proto,
     /// Whether writes are forbidden.
     pub is_read_only: bool,
+    /// See [`Terms::slots`].
+    pub slots: Option<Rc<[u8]>>,
+    /// See [`Terms::is_on_replica`].
+    pub is_on_replica: bool,
     /// Whether memory was full when it was submitted.
     pub is_out_of_memory: bool,
     /// It has called a command that may have changed data.
@@ -174,6 +178,8 @@ impl<'a> RunningScript<'a> {
             database: call.database,
             proto: Proto::Resp2,
             is_read_only: false,
+            slots: terms.slots.map(Rc::from),
+            is_on_replica: terms.is_on_replica,
             is_out_of_memory: terms.is_full,
             has_written: false,
             user: terms.rights.map(acting),

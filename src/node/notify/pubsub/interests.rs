@@ -76,9 +76,21 @@ struct Names {
     sources: HashMap<Arc<[u8]>, Vec<(SubscribedWorker, u32)>>,
     /// How many of the names have subscribers on this node.
     here: u64,
+    /// How many of this node's subscribers came by its replica port.
+    at_replica_port: HashMap<Arc<[u8]>, u64>,
 }
 
 impl Names {
+    fn subscribers(&self, reach: ClientReach, name: &[u8]) -> u64 {
+        let to = Destinations::of(self.sources_of(name));
+        let at_replica_port = self.at_replica_port.get(name).copied().unwrap_or(0);
+        match reach {
+            ClientReach::Cluster => to.here + to.elsewhere,
+            ClientReach::Node => to.here.saturating_sub(at_replica_port),
+            ClientReach::ReplicaPort => at_replica_port,
+        }
+    }
+
     fn set(&mut self, source: SubscribedWorker, name: &Arc<[u8]>, count: u32) {
         let sources = self.sources.entry(name.clone()).or_default();
         self.here -= u64::from(is_here(sources));
@@ -218,20 +230,31 @@ impl Interests {
 
     /// The number of subscribers of one name.
     pub fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {
-        let to = Destinations::of(self.read().names[topic as usize].sources_of(name));
-        match reach {
-            ClientReach::Cluster => to.here + to.elsewhere,
-            ClientReach::Node => to.here,
-        }
+        self.read().names[topic as usize].subscribers(reach, name)
+    }
+
+    /// Counts a subscription at the replica port that has begun or ended.
+    pub fn add_at_replica_port(&self, topic: Topic, name: &[u8], change: i64) {
+        self.update(|table| {
+            let counts = &mut table.names[topic as usize].at_replica_port;
+            match counts
+                .remove(name)
+                .unwrap_or(0)
+                .saturating_add_signed(change)
+            {
+                0 => {}
+                count => _ = counts.insert(name.into(), count),
+            }
+        });
     }
 
     /// The names that have subscribers, optionally filtered by a pattern.
     pub fn topics(&self, reach: ClientReach, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        let table = self.read();
-        let all = table.names[topic as usize].sources.iter();
-        all.filter(|(_, sources)| reach == ClientReach::Cluster || is_here(sources))
-            .filter(|(name, _)| glob.is_none_or(|glob| matches(glob, name)))
-            .map(|(name, _)| name.clone())
+        let names = &self.read().names[topic as usize];
+        let all = names.sources.keys();
+        all.filter(|name| reach == ClientReach::Cluster || names.subscribers(reach, name) > 0)
+            .filter(|name| glob.is_none_or(|glob| matches(glob, name)))
+            .cloned()
             .collect()
     }
 
@@ -240,16 +263,22 @@ impl Interests {
         let names = &self.read().names[topic as usize];
         match reach {
             ClientReach::Cluster => names.sources.len() as u64,
-            ClientReach::Node => names.here,
+            ClientReach::Node => {
+                let shared = names.at_replica_port.keys();
+                let others = shared.filter(|it| names.subscribers(reach, it) == 0);
+                names.here.saturating_sub(others.count() as u64)
+            }
+            ClientReach::ReplicaPort => names.at_replica_port.len() as u64,
         }
     }
 
     /// For INFO and the metrics.
     pub fn report(&self) -> PubSubReport {
+        let names = &self.read().names;
         PubSubReport {
-            channels: self.count(ClientReach::Node, Topic::Channel),
-            patterns: self.count(ClientReach::Node, Topic::Pattern),
-            shard_channels: self.count(ClientReach::Node, Topic::ShardChannel),
+            channels: names[Topic::Channel as usize].here,
+            patterns: names[Topic::Pattern as usize].here,
+            shard_channels: names[Topic::ShardChannel as usize].here,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use indexmap::IndexSet;
 use ringfort_cluster::slot_of;
 use ringfort_commands::cluster::RedisClusterView;
-use ringfort_commands::Topic;
+use ringfort_commands::{ClientReach, Topic};
 use ringfort_protocol::{Proto, Reply};
 use ringfort_settings::glob::matches;
 
@@ -22,7 +22,7 @@ struct Subscriber {
     conn: ConnKey,
     proto: Proto,
     /// Clients of the cluster port subscribe on every node, so each node sends only the events of its slots.
-    is_cluster: bool,
+    reach: ClientReach,
     /// By [`Topic`].
     names: [HashSet<Name>; 4],
 }
@@ -54,7 +54,7 @@ impl Subscribers {
     }
 
     /// Registers a connection before its first subscription.
-    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, is_cluster: bool) {
+    pub fn add(&mut self, client: u64, conn: ConnKey, proto: Proto, reach: ClientReach) {
         let place = conn.place as usize;
         if self.subscribers.len() <= place {
             self.subscribers.resize_with(place + 1, || None);
@@ -63,9 +63,14 @@ impl Subscribers {
         self.subscribers[place] = Some(Box::new(Subscriber {
             conn,
             proto,
-            is_cluster,
+            reach,
             names: Default::default(),
         }));
+    }
+
+    pub fn reach_of(&self, client: u64) -> Option<ClientReach> {
+        let subscriber = self.subscribers[*self.places.get(&client)? as usize].as_ref();
+        subscriber.map(|it| it.reach)
     }
 
     fn get_mut(&mut self, client: u64) -> Option<&mut Subscriber> {
@@ -165,7 +170,7 @@ impl Subscribers {
         let all = self.places.iter().filter_map(|(client, place)| {
             Some((*client, self.subscribers[*place as usize].as_deref()?))
         });
-        all.filter(|it| it.1.is_cluster)
+        all.filter(|it| it.1.reach != ClientReach::Cluster)
     }
 
     /// The shard subscriptions of cluster clients in slots that this node does not cover.
@@ -214,7 +219,7 @@ impl Subscribers {
         let mut send_to = |places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
             for subscriber in subscribers {
-                if subscriber.is_cluster
+                if subscriber.reach != ClientReach::Cluster
                     && (published.is_of_other_node
                         || published.event_key().is_some_and(is_elsewhere))
                 {
@@ -267,8 +272,8 @@ mod tests {
 
     fn two() -> Subscribers {
         let mut subscribers = Subscribers::default();
-        subscribers.add(11, conn(1), Proto::Resp2, false);
-        subscribers.add(14, conn(4), Proto::Resp3, true);
+        subscribers.add(11, conn(1), Proto::Resp2, ClientReach::Cluster);
+        subscribers.add(14, conn(4), Proto::Resp3, ClientReach::Node);
         for (client, topic, name) in [
             (11, Topic::Channel, "a"),
             (14, Topic::Channel, "a"),
