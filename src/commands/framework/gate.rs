@@ -107,15 +107,16 @@ pub(crate) fn note_denied(
 }
 
 /// The error for a write while a live import keeps the cluster equal to its source. Search indexes are not imported, so they may be
-/// defined meanwhile.
+/// defined meanwhile. A script fails at its first write.
 #[cold]
 pub fn import_refusal(command: &Registered, args: &Args) -> Option<CommandError> {
     let spec = command.command;
     let writes = match spec.family {
         CommandFamily::Search => spec.name == "FT.DROPINDEX" && args.len() > 2,
+        _ if spec.is_scripting() && command.runs_on_groups => false,
         _ => command.is_write || spec.flags.has(Flags::WRITE) || spec.stands_for == Some("FLUSHDB"),
     };
-    writes.then(|| CommandError::new("READONLY You can't write against a read only replica."))
+    writes.then(|| CommandError::new(crate::cluster::port::READ_ONLY))
 }
 
 /// Whether every node of the cluster supports the command.

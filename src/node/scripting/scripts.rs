@@ -241,6 +241,10 @@ fn prepare(
         true => limit_to_master(host.cx(), session, invocation, &mut script)?,
         false => (None, false),
     };
+    if session.refuses_writes && !is_on_replica {
+        script.forbid_writes(invocation.command, &invocation.args)?;
+    }
+    let is_on_replica = is_on_replica || session.refuses_writes;
     let has_room = script.when_full == WhenFull::Runs || host.admits_growth(invocation.database);
     if !has_room && script.when_full == WhenFull::Refused {
         return Err(CommandError::new(OOM));

@@ -196,10 +196,16 @@ fn every_node_is_read_only_and_shows_the_ttls_of_the_source() {
         let refused = ask(&mut other, write);
         assert!(refused.starts_with("-READONLY"), "{write}: {refused}");
     }
-    assert_eq!(
-        ask(&mut other, &script("'GET', 'a'").replace("EVAL", "EVAL_RO")),
-        "1"
-    );
+    assert_eq!(ask(&mut other, &script("'GET', 'a'")), "1");
+    let mut queuing = connect(2);
+    for (line, reply) in [
+        ("MULTI", "+OK"),
+        (&script("'INCR', 'a'"), "+QUEUED"),
+        ("EXEC", "*1"),
+    ] {
+        assert_eq!(ask(&mut queuing, line), reply);
+    }
+    assert_eq!(ask(&mut other, "GET a"), "1");
     assert_eq!(ask(&mut other, "FT.CREATE index SCHEMA f TEXT"), "+OK");
     assert!(ask(&mut other, "FT.DROPINDEX index DD").starts_with("-READONLY"));
     assert_eq!(ask(&mut other, "RESET"), "+RESET");
