@@ -226,7 +226,7 @@ pub static COMMANDS: &[Command] = &[
         since: "8.8.0",
         family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the database",
-        summary: "Removes all keys of some slots in one step. Replies 1 if the database is too large for that.",
+        summary: "Removes all keys of some slots in one step, or replies 1 if the database is too large for that.",
         arity: Arity::Exact(2),
         flags: Flags::WRITE.and(Flags::INTERNAL),
         semantics: 12,
