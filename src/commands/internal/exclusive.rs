@@ -101,8 +101,9 @@ pub enum Extent {
     Sample(usize),
 }
 
-/// What an exclusive transaction has to list.
-pub fn listings(args: &Args) -> Vec<Listing> {
+/// What an exclusive transaction has to list. One that sees only `some_slots` has to count their names, and may find none of them
+/// in a sample.
+pub fn listings(args: &Args, some_slots: bool) -> Vec<Listing> {
     let mut all = Vec::from_iter(
         locked_listings(args).map(|(database, block, pattern)| Listing {
             database: Some(database),
@@ -121,11 +122,12 @@ pub fn listings(args: &Args) -> Vec<Listing> {
     let has_scripts = commands().any(|it| it.1.command.is_scripting());
     let may_swap = has_scripts || commands().any(|it| it.1.command.name == "SWAPDB");
     // More keys than the transaction can remove.
-    let sample = match has_scripts {
+    let sample = match has_scripts || some_slots {
         true => Extent::All,
         false => Extent::Sample(args.len() + STEP_KEYS_MIN),
     };
-    for (database, it, args) in commands().filter(|it| lists_names(it.1.command)) {
+    let is_listed = |it: &Command| lists_names(it) || some_slots && it.name == "DBSIZE";
+    for (database, it, args) in commands().filter(|it| is_listed(it.1.command)) {
         let (pattern, extent, is_fetched) = match it.command.spread {
             Spread::Draw => (&b"*"[..], sample, false),
             Spread::Cursor => match page_of(args) {
@@ -133,7 +135,7 @@ pub fn listings(args: &Args) -> Vec<Listing> {
                 // Its handler reports the error.
                 None => continue,
             },
-            _ => (args.at(1), Extent::All, false),
+            _ => (args.get(1).unwrap_or(b"*"), Extent::All, false),
         };
         all.push(Listing {
             database: (!may_swap).then_some(database),

@@ -28,6 +28,8 @@ pub struct Queue {
     pub grows: bool,
     /// The databases that its commands may add data to.
     pub grown_databases: SmallVec<[u16; 4]>,
+    /// On the cluster port: a SCAN has to cover more than the node's slots, because the client's map may be old.
+    pub scans_other_slots: bool,
     /// The database of the next command, once a SELECT is queued.
     pub selected: Option<u16>,
 }

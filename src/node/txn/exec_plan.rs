@@ -90,7 +90,10 @@ pub(super) fn plan(
         ..Contents::default()
     };
     let (mut asides, mut code, mut flushes) = (Vec::new(), Code::default(), Vec::new());
-    let mut proto = session.proto;
+    let (mut proto, reach) = (
+        session.proto,
+        Reach::of(host.cx(), session, queue, &contents),
+    );
     let (mut searches, mut packs_searches) = (Vec::new(), None);
     for (place, (command, args)) in queue.commands().enumerate() {
         let (database, name) = (session.database, command.full_name.as_str());
@@ -138,7 +141,7 @@ pub(super) fn plan(
                 packing.command(database, command, args.from(0));
                 packing.may_find_keys();
             }
-        } else if may_read_more(command, &args) || can_lock_all(host.cx(), session, command) {
+        } else if may_read_more(command, &args) || can_lock_all(host.cx(), command, reach) {
             packing.command_on_copies(database, command, &args);
             if flush_of(command, &args, host.cx().databases() as u32).is_some() {
                 let flush = aside(true);
@@ -260,15 +263,40 @@ fn use_of(command: &Registered, args: &Args) -> Use {
     }
 }
 
+/// What the commands on whole databases of a transaction cover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    AllSlots,
+    /// The slots of a master on the cluster port. Its reads are part of the commit, which lists the names in them.
+    OwnSlots,
+    /// The same, but they run by themselves.
+    OwnSlotsAside,
+}
+
+impl Reach {
+    fn of(cx: &Context, session: &Session, queue: &Queue, contents: &Contents) -> Self {
+        if own_slots(cx, Caller::of(session)).is_none() {
+            return Self::AllSlots;
+        }
+        // A command that is alone is one step anyway, and costs less.
+        let mut on_keys = queue.commands().filter(|it| it.0.runs_on_groups);
+        let is_alone = !contents.has_guards && on_keys.nth(1).is_none();
+        match is_alone || queue.scans_other_slots {
+            true => Self::OwnSlotsAside,
+            false => Self::OwnSlots,
+        }
+    }
+}
+
 /// Whether a command on whole databases can be part of the commit, which then locks all groups.
-fn can_lock_all(cx: &Context, session: &Session, command: &Registered) -> bool {
+fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
     let capability = match command.command.spread {
         Spread::Cursor | Spread::Draw => Capability::PARTIAL_LISTINGS,
         _ => Capability::EXCLUSIVE_TRANSACTIONS,
     };
     (covers_databases(command.command) || lists_names(command.command))
         && cx.has(capability)
-        && own_slots(cx, Caller::of(session)).is_none()
+        && (reach == Reach::AllSlots || reach == Reach::OwnSlots && !command.is_write)
         // A flush is the way out of a full log, whose reserve has no room for a transaction.
         && (cx.log.write_error.is_none() || !command.is_write)
 }

@@ -2,6 +2,7 @@
 //! thread plans the transaction. It always uses two-phase commit, even within one worker, because
 //! the command then runs on another thread too ([`super::offload`]).
 
+use ringfort_cluster::SlotSet;
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::Queue;
 use ringfort_commands::Session;
@@ -9,7 +10,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::exec_plan::can_be_packed;
 use super::plan::{self, Cluster};
-use super::request::TransactionRequest;
+use super::request::{slots_of_exec, TransactionRequest};
 use super::{driver, TxnHost};
 use crate::clients::OpenConn;
 use crate::multikey::gathered::named_keys;
@@ -50,14 +51,15 @@ pub(super) fn exec(
         Some((CommandLine::of(step.args), step.database))
     };
     let cluster_tls = session.is_cluster.then_some(session.is_tls);
-    plan_offloaded(host, pack, target, cluster_tls);
+    plan_offloaded(host, pack, target, cluster_tls, None);
 }
 
 /// Runs a command that has very many keys. On the cluster port its slot was checked at admission.
 #[cold]
 pub(crate) fn transact_many_keys(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
     let owned = (call.line.copied(), call.database);
-    plan_offloaded(host, move || Some(owned), target, None);
+    let own_slots = slots_of_exec(host.cx(), call);
+    plan_offloaded(host, move || Some(owned), target, None, own_slots);
 }
 
 /// Builds a command, with its database, and plans it on another thread; then starts it here. The
@@ -68,6 +70,7 @@ fn plan_offloaded<H: TxnHost>(
     build: impl FnOnce() -> Option<(CommandLine<OwnedArgs>, u16)> + Send + 'static,
     target: ReplyTo,
     cluster_tls: Option<bool>,
+    own_slots: Option<SlotSet>,
 ) {
     let (transactions, cx) = host.transactions_and_cx();
     let id = driver::new_id(cx);
@@ -79,6 +82,7 @@ fn plan_offloaded<H: TxnHost>(
             return;
         };
         let mut request = TransactionRequest::owning(line, database, target, until);
+        request.own_slots = own_slots;
         request.note_listings(semantics);
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());

@@ -9,7 +9,7 @@ use ringfort_commands::framework::growth::grown_database;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
 use ringfort_commands::transactions::{Aside, WatchFailure};
-use ringfort_commands::{registry, Flags, Pending, Registered, ReplyMode, Session};
+use ringfort_commands::{registry, Coverage, Flags, Pending, Registered, ReplyMode, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::canonical_int;
@@ -123,6 +123,7 @@ pub(crate) fn queue(
         let selects = selection(host.cx(), session, command, args);
         let queue = session.queue.get_or_insert_default();
         queue.selected = selects.or(queue.selected);
+        queue.scans_other_slots |= command.full_name == "scan" && session.coverage != Coverage::Own;
         let grown = grown.filter(|it| !queue.grown_databases.contains(it));
         queue.grown_databases.extend(grown);
         let line = CommandLine::expecting(command, *args);

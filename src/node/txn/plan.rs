@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, GroupMap};
-use ringfort_commands::internal::exclusive::listings;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_protocol::OwnedArgs;
@@ -89,7 +88,7 @@ pub(super) fn start(
         }
     };
     if request.is_exclusive {
-        coordinator.make_exclusive(&cluster.map, listings(&request.args.as_args()));
+        coordinator.make_exclusive(&cluster.map, request.listings());
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers =
@@ -219,7 +218,7 @@ pub(super) fn two_phase(
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
             coordinator.map_version = map.version();
             if request.is_exclusive {
-                coordinator.make_exclusive(&map, listings(&request.args.as_args()));
+                coordinator.make_exclusive(&map, request.listings());
             }
             coordinator
         }

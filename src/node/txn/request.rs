@@ -5,9 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::ReplicaIdState;
-use ringfort_cluster::{GroupId, Monotonic, ReplicaId};
+use ringfort_cluster::{GroupId, Monotonic, ReplicaId, SlotSet};
 use ringfort_commands::compression::joined_mset;
-use ringfort_commands::internal::exclusive::is_exclusive;
+use ringfort_commands::internal::exclusive::{is_exclusive, listings, Listing};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
@@ -28,6 +28,7 @@ use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
+use crate::multikey::own_slots::own_slots;
 use crate::reply::io::Forwarded;
 use crate::request::identity::tag_of_request;
 use crate::request::invocation::Invocation;
@@ -88,6 +89,8 @@ pub struct TransactionRequest {
     pub(super) runs_scripts: bool,
     /// It uses whole databases, so it locks all groups.
     pub(super) is_exclusive: bool,
+    /// For an exclusive EXEC at a master on the cluster port: the slots whose keys it sees.
+    pub(super) own_slots: Option<SlotSet>,
     /// It may run in one transaction with other requests.
     pub(crate) is_batchable: bool,
     /// No earlier command of its connection is in flight, so it may take any route.
@@ -118,11 +121,11 @@ impl Deref for TransactionRequest {
 
 impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
-        Self::of(
-            cx,
-            Forwarded::new(call, GroupId(0), target),
-            cx.wait_deadline(),
-        )
+        let forwarded = Forwarded::new(call, GroupId(0), target);
+        Self {
+            own_slots: slots_of_exec(cx, call),
+            ..Self::of(cx, forwarded, cx.wait_deadline())
+        }
     }
 
     /// Does not copy the arguments.
@@ -170,6 +173,7 @@ impl TransactionRequest {
             contended: BTreeSet::new(),
             run_ns: 0,
             steps_ns: 0,
+            own_slots: None,
             is_batchable: false,
             may_delegate: false,
             accepted_by: None,
@@ -426,6 +430,11 @@ impl TransactionRequest {
         self.line = CommandLine::expecting(self.command, args).shared();
     }
 
+    /// What the groups have to list for it, if it is exclusive.
+    pub(super) fn listings(&self) -> Vec<Listing> {
+        listings(&self.args.as_args(), self.own_slots.is_some())
+    }
+
     /// Whether its scripts wait for the result of KEYS or SCAN.
     pub(super) fn wants_listing(&self) -> bool {
         self.runs_scripts && scripting::wanted_names(&self.args.as_args()).is_some()
@@ -527,6 +536,13 @@ impl TransactionRequest {
         }
         self.scripts().all(|call| predictor.needs_no_entries(&call))
     }
+}
+
+/// See [`TransactionRequest::own_slots`].
+pub(super) fn slots_of_exec(cx: &Context, call: &Invocation) -> Option<SlotSet> {
+    let is_cluster_exec = call.caller.is_cluster && call.command.command.keys_within.is_some();
+    let is_exclusive = is_cluster_exec && is_exclusive(call.command.command, &call.args);
+    is_exclusive.then(|| own_slots(cx, call.caller))?
 }
 
 /// Whether the scripts of a call list keys, for which all groups are locked.

@@ -6,6 +6,8 @@
 //!   to create them, and then its result stands. Another run could draw other names.
 //! - Otherwise it runs again.
 
+use std::collections::HashSet;
+
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
 use ringfort_commands::transactions::on_copies::with_pages;
 use ringfort_commands::transactions::packed::scripts_within;
@@ -108,13 +110,23 @@ pub(super) fn take_listed(
 ) -> Vec<Step> {
     let (replies, mut fetched) = (running.coordinator.take_listed(), Vec::new());
     for (of, reply) in &replies {
-        let Some(names) = strings(reply) else {
+        let Some(mut names) = strings(reply) else {
             return running.fail(UNREADABLE.to_vec());
         };
+        if let Some(slots) = &request.own_slots {
+            names.retain(|name| slots.contains_key(name));
+        }
         match of.is_fetched {
             true => fetched.extend(names),
             false => (running.listed).extend(names.iter().map(|it| (of.database, it.to_vec()))),
         }
+    }
+    if let Some(totals) =
+        (running.coordinator.key_totals.as_mut()).filter(|_| request.own_slots.is_some())
+    {
+        totals.fill(0);
+        let distinct: HashSet<_> = running.listed.iter().collect();
+        (distinct.iter()).for_each(|(database, _)| totals[usize::from(*database)] += 1);
     }
     if fetched.is_empty() {
         return running.coordinator.fetch_instead(Vec::new());

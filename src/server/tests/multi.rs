@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use ringfort_commands::scripting::sha1_hex;
 
 use super::harness::formed::{both_ways, three_with_separate_groups};
-use super::harness::{fill, keys, rows, TestClient};
+use super::harness::{fill, keys, rows, until, TestClient};
 
 /// The next reply, with its arrays in brackets.
 fn nested(client: &mut TestClient) -> String {
@@ -246,4 +246,32 @@ fn a_watched_missing_key_is_changed_by_no_other_key() {
             );
         }
     });
+}
+
+#[test]
+fn a_master_on_the_cluster_port_sees_its_own_slots_at_the_instant_of_the_transaction() {
+    let nodes = three_with_separate_groups();
+    let (mut client, mut seen) = (nodes[0].cluster_client(), 0);
+    until("the node is one of several masters", || {
+        seen = client
+            .ask("DBSIZE")
+            .trim_start_matches(':')
+            .parse()
+            .unwrap_or(0);
+        (1..64).contains(&seen)
+    });
+    let own = rows(&mut client, "KEYS *");
+    let (first, rest) = (
+        &own[0],
+        BTreeSet::from_iter(own[1..].iter().map(String::as_str)),
+    );
+    let commands =
+        format!("DEL {first}; DBSIZE; KEYS *; SCAN 0 COUNT 99; RANDOMKEY; SET {first} 1; DBSIZE");
+    let reply = exec(&mut client, &commands);
+    let (names, others): (Vec<&str>, Vec<&str>) = words(&reply)
+        .into_iter()
+        .partition(|it| it.starts_with("key:"));
+    assert_eq!(others.join(" "), format!(":1 :{} 0 +OK :{seen}", seen - 1));
+    assert_eq!(names.len(), 2 * rest.len() + 1);
+    assert_eq!(BTreeSet::from_iter(names), rest);
 }
