@@ -14,7 +14,7 @@ use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
 use ringfort_commands::transactions::{Aside, Queue, Steps};
 use ringfort_commands::{compression, Registered, Run, Session, Spread};
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
 use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
@@ -74,6 +74,23 @@ struct PlacedAside {
     using: Use,
 }
 
+/// The plan of the commands so far.
+struct Planner<'a> {
+    queue: &'a Queue,
+    packing: Packing,
+    contents: Contents,
+    asides: Vec<PlacedAside>,
+    searches: Vec<Aside>,
+    /// For the audit log.
+    flushes: Vec<Aside>,
+    code: Code,
+    /// The protocol of the next reply.
+    proto: Proto,
+    reach: Reach,
+    /// `None` until the first search.
+    packs_searches: Option<bool>,
+}
+
 /// Packs a transaction, and takes the connection's watched keys. The error is the reply of EXEC.
 pub(super) fn plan(
     host: &mut impl ExecHost,
@@ -81,122 +98,156 @@ pub(super) fn plan(
     conn: &OpenConn,
     queue: &Queue,
 ) -> Result<Steps, String> {
-    let watched = session.watched.take().filter(|_| !planted!(WatchIgnored));
-    let (first_database, (args, bytes)) = (session.database, queue.size());
-    let mut packing = Packing::with_capacity(queue.len(), args, bytes);
-    packing.watched(watched.as_deref());
-    let mut contents = Contents {
-        has_guards: watched.is_some(),
-        ..Contents::default()
-    };
-    let (mut asides, mut code, mut flushes) = (Vec::new(), Code::default(), Vec::new());
-    let (mut proto, reach) = (
-        session.proto,
-        Reach::of(host.cx(), session, queue, &contents),
-    );
-    let (mut searches, mut packs_searches) = (Vec::new(), None);
+    let (first_database, mut plan) = (session.database, Planner::new(host.cx(), session, queue));
     for (place, (command, args)) in queue.commands().enumerate() {
-        let (database, name) = (session.database, command.full_name.as_str());
-        let aside = |drops_indexes| Aside {
-            place,
-            database,
-            args: OwnedArgs::copy_of(&args),
-            drops_indexes,
-        };
-        if let Some(error) = denial(session, command, &args) {
-            host.cx().io.stats.rejected(command.id);
-            packing.known(error);
-            continue;
-        } else if can_be_packed(command, &args) {
-            packing.command(database, command, args.from(0));
-        } else if RUN_AHEAD.contains(&name) {
-            packing.known(host.run_on_session(session, command, args));
-            host.cx().io.stats.called_often(command.id, 1, 0);
-            continue;
-        } else if is_script(command) {
-            let resolved = code.resolve(command, &args);
-            let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
-            let call = ClientCall::of(session, conn, args);
-            let functions = code.functions.get_or_insert_with(|| host.libraries());
-            host.pack_script(session, &mut packing, &call.invocation, functions);
-        } else if may_pack(command, &args)
-            && *packs_searches
-                .get_or_insert_with(|| should_pack_searches(host.cx(), queue, contents.has_guards))
-        {
-            searches.push(aside(false));
-            if deletes_documents(command, &args) {
-                contents.writes.add(place);
-                // The commit deletes the documents, and an aside then drops the index.
-                packing.command_on_copies(database, command, &args);
-                let args = OwnedArgs::new(args.from(0).take(2));
-                let (aside, using) = (
-                    Aside {
-                        args,
-                        ..aside(false)
-                    },
-                    Use::NoData,
-                );
-                asides.push(PlacedAside { aside, name, using });
-            } else {
-                packing.command(database, command, args.from(0));
-                packing.may_find_keys();
-            }
-        } else if may_read_more(command, &args) || can_lock_all(host.cx(), command, reach) {
-            packing.command_on_copies(database, command, &args);
-            if flush_of(command, &args, host.cx().databases() as u32).is_some() {
-                let flush = aside(true);
-                let creates_index = asides.iter().any(|it: &PlacedAside| it.name == "ft.create");
-                if creates_index || host.drops_indexes(session, conn, &flush) {
-                    let (aside, using) = (flush.clone(), Use::NoData);
-                    asides.push(PlacedAside { aside, name, using });
-                }
-                flushes.push(flush);
-            }
-        } else {
-            let mut using = use_of(command, &args);
-            match protocol_of(command, &args).filter(|it| *it != proto) {
-                // Its options can make it fail, and then the protocol would stay.
-                Some(_) if args.len() > 2 => {
-                    using = Use::Writes;
-                    packing.known(PLACEHOLDER);
-                }
-                Some(asked) => {
-                    proto = asked;
-                    packing.command_on_copies(database, command, &args);
-                }
-                None => packing.known(PLACEHOLDER),
-            }
-            code.follow(host, name, &args);
-            let aside = aside(false);
-            asides.push(PlacedAside { aside, name, using });
-            continue;
-        }
-        contents.commands.add(place);
-        if command.is_write {
-            contents.writes.add(place);
-        }
+        plan.add(host, session, conn, place, (command, args));
     }
     let database = std::mem::replace(&mut session.database, first_database);
-    let (before, after) = contents.divide(asides)?;
-    for flush in flushes {
+    let (before, after) = plan.contents.divide(plan.asides)?;
+    for flush in plan.flushes {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
         host.audit_flush(session, &call.invocation);
     }
     let changes_before = before.iter().any(|it| it.using != Use::Reads);
     let [before, after] = [before, after].map(|all| all.into_iter().map(|it| it.aside).collect());
+    let commit = plan.packing.take(changes_before);
     Ok(Steps {
         before,
-        commit: packing
-            .take(changes_before)
-            .expect("it has a guard or a command"),
-        searches,
+        commit: commit.expect("it has a guard or a command"),
+        searches: plan.searches,
         after,
         changes_before,
         replies: queue.len(),
         database,
         mode: session.replies,
     })
+}
+
+impl<'a> Planner<'a> {
+    fn new(cx: &Context, session: &mut Session, queue: &'a Queue) -> Self {
+        let watched = session.watched.take().filter(|_| !planted!(WatchIgnored));
+        let (args, bytes) = queue.size();
+        let mut packing = Packing::with_capacity(queue.len(), args, bytes);
+        packing.watched(watched.as_deref());
+        let contents = Contents {
+            has_guards: watched.is_some(),
+            ..Contents::default()
+        };
+        Self {
+            queue,
+            packing,
+            reach: Reach::of(cx, session, queue, &contents),
+            contents,
+            asides: Vec::new(),
+            searches: Vec::new(),
+            flushes: Vec::new(),
+            code: Code::default(),
+            proto: session.proto,
+            packs_searches: None,
+        }
+    }
+
+    fn add(
+        &mut self,
+        host: &mut impl ExecHost,
+        session: &mut Session,
+        conn: &OpenConn,
+        place: usize,
+        (command, args): (&'static Registered, Args),
+    ) {
+        let (database, name) = (session.database, command.full_name.as_str());
+        let aside = || Aside {
+            place,
+            database,
+            args: OwnedArgs::copy_of(&args),
+            drops_indexes: false,
+        };
+        if let Some(error) = denial(session, command, &args) {
+            host.cx().io.stats.rejected(command.id);
+            return self.packing.known(error);
+        } else if can_be_packed(command, &args) {
+            self.packing.command(database, command, args.from(0));
+        } else if RUN_AHEAD.contains(&name) {
+            self.packing
+                .known(host.run_on_session(session, command, args));
+            return host.cx().io.stats.called_often(command.id, 1, 0);
+        } else if is_script(command) {
+            let resolved = self.code.resolve(command, &args);
+            let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
+            let call = ClientCall::of(session, conn, args);
+            let functions = self.code.functions.get_or_insert_with(|| host.libraries());
+            host.pack_script(session, &mut self.packing, &call.invocation, functions);
+        } else if may_pack(command, &args) && self.packs_searches(host.cx()) {
+            self.add_search(command, aside());
+        } else if may_read_more(command, &args) || can_lock_all(host.cx(), command, self.reach) {
+            self.packing.command_on_copies(database, command, &args);
+            if flush_of(command, &args, host.cx().databases() as u32).is_some() {
+                let has_indexes = host.drops_indexes(session, conn, &aside());
+                self.add_flush(name, aside(), has_indexes);
+            }
+        } else {
+            self.code.follow(host, name, &args);
+            return self.add_aside(command, aside());
+        }
+        self.contents.commands.add(place);
+        if command.is_write {
+            self.contents.writes.add(place);
+        }
+    }
+
+    fn packs_searches(&mut self, cx: &Context) -> bool {
+        let decide = || should_pack_searches(cx, self.queue, self.contents.has_guards);
+        *self.packs_searches.get_or_insert_with(decide)
+    }
+
+    fn add_search(&mut self, command: &'static Registered, search: Aside) {
+        let (database, args) = (search.database, search.args.as_args());
+        if deletes_documents(command, &args) {
+            self.contents.writes.add(search.place);
+            // The commit deletes the documents, and an aside then drops the index.
+            self.packing.command_on_copies(database, command, &args);
+            let aside = Aside {
+                args: OwnedArgs::new(args.from(0).take(2)),
+                ..search
+            };
+            let (name, using) = (command.full_name.as_str(), Use::NoData);
+            self.asides.push(PlacedAside { aside, name, using });
+        } else {
+            self.packing.command(database, command, args.from(0));
+            self.packing.may_find_keys();
+        }
+        self.searches.push(search);
+    }
+
+    /// The commit removes the keys, and an aside then drops their indexes.
+    fn add_flush(&mut self, name: &'static str, mut flush: Aside, has_indexes: bool) {
+        flush.drops_indexes = true;
+        if has_indexes || self.asides.iter().any(|it| it.name == "ft.create") {
+            let (aside, using) = (flush.clone(), Use::NoData);
+            self.asides.push(PlacedAside { aside, name, using });
+        }
+        self.flushes.push(flush);
+    }
+
+    fn add_aside(&mut self, command: &'static Registered, aside: Aside) {
+        let (name, args) = (command.full_name.as_str(), aside.args.as_args());
+        let mut using = use_of(command, &args);
+        match protocol_of(command, &args).filter(|it| *it != self.proto) {
+            // Its options can make it fail, and then the protocol would stay.
+            Some(_) if args.len() > 2 => {
+                using = Use::Writes;
+                self.packing.known(PLACEHOLDER);
+            }
+            Some(asked) => {
+                self.proto = asked;
+                self.packing
+                    .command_on_copies(aside.database, command, &args);
+            }
+            None => self.packing.known(PLACEHOLDER),
+        }
+        self.asides.push(PlacedAside { aside, name, using });
+    }
 }
 
 impl Contents {
