@@ -530,7 +530,7 @@ impl ReplyRouter {
                 match self.hangs_up(reply) {
                     true => {
                         if let Some(outbox) = self.open_or_lingering(conn) {
-                            outbox.sequencer.is_abandoned = true;
+                            outbox.withhold(seq);
                         }
                         self.hang_up(conn);
                     }

@@ -113,6 +113,8 @@ pub struct Outbox {
     set_aside: Option<Vec<u8>>,
     /// A reply is being composed from several others, none of which has been sent.
     is_composing: bool,
+    /// The number of the last reply in whose place the connection is being closed. It has arrived, but its slot stays empty.
+    withheld: Option<u64>,
     /// Push messages wait for the reply that is being composed.
     keeps_messages: bool,
     /// The client writes EVAL and FCALL in lower case, as SLOWLOG must show them. The form in which they run has lost that.
@@ -175,7 +177,13 @@ impl Outbox {
     pub(crate) fn awaits(&self, seq: Seq) -> bool {
         let at = seq.0.checked_sub(self.head);
         let slot = at.and_then(|at| self.slots.get(at as usize));
-        slot.is_some_and(|slot| !slot.is_ready())
+        slot.is_some_and(|slot| !slot.is_ready()) && self.withheld != Some(seq.0)
+    }
+
+    /// Records that the connection is closed in place of this UNKNOWN reply.
+    pub(crate) fn withhold(&mut self, seq: Seq) {
+        self.sequencer.is_abandoned = true;
+        self.withheld = self.withheld.max(Some(seq.0));
     }
 
     /// The number of the first missing reply; the largest number if none is missing.
