@@ -64,7 +64,7 @@ pub struct Applied {
 }
 
 enum Done {
-    Written(Written),
+    Written(Box<Written>),
     /// The step can run now, with these values.
     Decoded(Vec<Gathered>),
     /// The step only has to store this record.
@@ -180,7 +180,7 @@ impl LargeApply {
         let _zero_copy = zero_copy_scope(&bytes);
         let args = Args::new(&bytes, &self.work.args);
         let done = match self.work.kind {
-            WorkKind::Write(write) => Done::Written(write.run(args)),
+            WorkKind::Write(write) => Done::Written(Box::new(write.run(args))),
             WorkKind::Decode(None) => decode(&args),
             WorkKind::Decode(Some(prepared)) => decode(&PreparedStep::new(&prepared).args()),
         };
@@ -400,7 +400,7 @@ impl GroupReplica {
                     let (may_block, reply) = (written.may_block, &written.reply);
                     once::record(sessions, run.first, may_block, reply, written.now);
                 }
-                self.store_changes(written)
+                self.store_changes(*written)
             }
             Done::Decoded(values) => {
                 let attached = turn.as_mut().map(|turn| &mut turn.attached);
