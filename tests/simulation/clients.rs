@@ -608,13 +608,13 @@ impl Clients {
             context.log(|| {
                 format!("client {client}, socket {socket} to machine {machine}: {request}")
             });
-            // The failure of any machine would delay a transaction that locks all groups.
-            let may_lock_all = !context.plan.has_single_failures;
+            // The failure of any machine would delay a transaction that needs all groups or nodes.
+            let may_need_all = !context.plan.has_single_failures;
             let rng = self
                 .asides_rng
                 .as_mut()
                 .filter(|_| !blocks && !self.is_finishing);
-            for words in &connection.asides.mix(&request.commands, rng, may_lock_all) {
+            for words in &connection.asides.mix(&request.commands, rng, may_need_all) {
                 match connection.is_memcached {
                     true => memcached::encode(words, &mut self.rng, &mut bytes),
                     false => encode(words, &mut bytes),

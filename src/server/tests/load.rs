@@ -104,7 +104,7 @@ fn a_connection_that_is_killed_within_exec_ends() {
     );
     drop(of_second);
     let id = id_of(&mut killed);
-    for command in ["MULTI", &set, "DBSIZE", "TIME", "SET last value"] {
+    for command in ["MULTI", &set, "TIME", "SET last value", "DBSIZE"] {
         assert!(killed.ask(command).starts_with('+'));
     }
     let held_up = hold_up(&nodes[0], 1);

@@ -29,6 +29,17 @@ const CALLS: [&str; 10] = [
 /// These see the same keys, because they are in one transaction.
 const LISTINGS: [&str; 3] = ["KEYS *", "SCAN 0 COUNT 1000000", "RANDOMKEY"];
 
+/// These wait for the meta leader or for all nodes, so the failure of any machine delays them, as it does outside a transaction.
+const CLUSTER_WIDE: [&str; 7] = [
+    "CONFIG SET",
+    "SCRIPT",
+    "FUNCTION",
+    "ACL",
+    "FT.",
+    "CLIENT LIST",
+    "CLIENT KILL",
+];
+
 /// The reason, and the commands that are not added for it.
 const NOT_ADDED: [(&str, &str); 5] = [
     ("it is not queued", "multi exec discard quit reset"),
@@ -69,13 +80,13 @@ impl Asides {
         &mut self,
         commands: &[Vec<String>],
         mut rng: Option<&mut SimRng>,
-        may_lock_all: bool,
+        may_need_all: bool,
     ) -> Vec<Vec<String>> {
         let (mut sent, mut queued) = (Vec::new(), None::<Vec<Option<Vec<String>>>>);
         for command in commands {
             let is_last = command[0] == "EXEC";
             if let Some((queued, rng)) = queued.as_mut().zip(rng.as_deref_mut()) {
-                for added in draw(rng, is_last, may_lock_all) {
+                for added in draw(rng, is_last, may_need_all) {
                     self.expected.push_back(Expected::Queued);
                     queued.push(Some(added.clone()));
                     sent.push(added);
@@ -171,21 +182,26 @@ fn check_listings(replies: &[Reply]) -> Result<(), String> {
 }
 
 /// The commands to add before a queued command, or before EXEC.
-fn draw(rng: &mut SimRng, is_last: bool, may_lock_all: bool) -> Vec<Vec<String>> {
+fn draw(rng: &mut SimRng, is_last: bool, may_need_all: bool) -> Vec<Vec<String>> {
     let lines = match rng.below(60) {
-        0 if may_lock_all => LISTINGS.map(String::from).into(),
+        0 if may_need_all => LISTINGS.map(String::from).into(),
         1..=3 => vec![format!("CLIENT SETNAME n{}", rng.next_u64())],
         4..=6 => vec!["CLIENT GETNAME".into()],
         7..=12 => vec![CALLS[rng.index(CALLS.len())].into()],
         13..=16 => {
             let all = registry().by_id.iter().filter(|it| is_added(it));
-            let all = all.filter(|it| may_lock_all || !it.full_name.starts_with("ft."));
+            let all = all.filter(|it| may_need_all || !it.full_name.starts_with("ft."));
             let all: Vec<_> = all.filter(|it| is_last || !may_read_data(it)).collect();
             vec![meaningless_call(all[rng.index(all.len())])]
         }
         _ => Vec::new(),
     };
-    lines.iter().map(|it| words(it)).collect()
+    let needs_all = |line: &str| {
+        let starts = |it: &&str| line.to_uppercase().starts_with(*it);
+        CLUSTER_WIDE.iter().any(starts)
+    };
+    let lines = lines.iter().filter(|it| may_need_all || !needs_all(it));
+    lines.map(|it| words(it)).collect()
 }
 
 fn is_added(command: &Registered) -> bool {

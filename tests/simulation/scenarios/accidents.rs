@@ -1,6 +1,8 @@
 //! Everyday accidents cost a cache no key and its clients no error, and a node is never silently in the wrong cluster.
 
-use super::support::{ask, simulated, sleep, until, with, MoreFlags, TestCluster};
+use super::support::{
+    ask, connect_now, simulated, sleep, until, with, ClusterNode, MoreFlags, TestCluster,
+};
 use crate::cluster::host_of;
 use crate::kernel::{self, Exit, NameService};
 use crate::network::Firewall;
@@ -150,11 +152,9 @@ fn a_standalone_node_with_keys_does_not_serve_beside_a_cluster() {
         };
         with(|it| it.context.traffic.firewall = Some(firewall));
         cluster.start_node_with(3, &[]);
-        assert_eq!(
-            cluster.ask(3, &["GET", "k"]),
-            "v",
-            "it may be a cluster's first node"
-        );
+        sleep(3 * SECOND);
+        let reply = ask(&mut connect_now(ClusterNode::on(3).port), &["GET", "k"]);
+        assert!(reply.starts_with("-LOADING"), "{reply}");
         with(|it| it.context.traffic.firewall = None);
         assert!(
             matches!(cluster.wait_for_exit(3), Exit::Failed(why) if why.contains("--join leads to cluster"))

@@ -165,7 +165,7 @@ pub struct ClusterNode {
 }
 
 impl ClusterNode {
-    fn on(machine: usize) -> Self {
+    pub fn on(machine: usize) -> Self {
         let last_digit = machine as u16;
         Self {
             port: 6380 + last_digit,
