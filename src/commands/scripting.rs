@@ -124,3 +124,20 @@ pub fn carefully(args: &Args) -> OwnedArgs {
         _ => OwnedArgs::new([&b"RF.EVAL.FULL"[..]].into_iter().chain(args.from(1))),
     }
 }
+
+/// The arguments of a script that was submitted while these databases were at their quotas ([`Terms::full_databases`]).
+pub fn within_quotas<'a>(args: &Args<'a>, databases: &'a [u8]) -> OwnedArgs {
+    let name: &[u8] = match args.at(0) {
+        b"RF.EVAL" | b"RF.FCALL" => {
+            return Terms::changed(args, |terms| terms.full_databases = Some(databases));
+        }
+        name if fcall::is_function(name) => b"RF.FCALL",
+        _ => b"RF.EVAL",
+    };
+    let terms = Terms {
+        full_databases: Some(databases),
+        ..Terms::of(crate::Call::SEMANTICS_NEWEST)
+    };
+    let terms = terms.encode();
+    OwnedArgs::new([name].into_iter().chain(args.from(1)).chain([&terms[..]]))
+}

@@ -105,6 +105,8 @@ impl Capability {
     pub const SCRIPT_EFFECTS: Self = Self::since(10);
     /// RF.EXECCONFINED.
     pub const CONFINED_SCRIPTS: Self = Self::since(confined::CONFINED_SINCE);
+    /// A script's entry names the databases that are at their quotas.
+    pub const SCRIPT_QUOTAS: Self = Self::since(12);
     /// A coordinator knows the reply of a full leader to that command.
     pub const NO_ROOM_REPLIES: Self = Self::since(12);
     /// A long script takes effect only after a verdict.

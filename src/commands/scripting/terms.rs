@@ -33,6 +33,8 @@ const USERS: u16 = 3;
 const BY: &[u8] = b" by:";
 /// The separator before the caller's permissions.
 const AS: &[u8] = b" as ";
+/// The prefix of the field with the full databases.
+const OVER: &[u8] = b" over:";
 /// The prefix of the slots field.
 const SLOTS: &[u8] = b" slots:";
 /// The prefix of the renamed commands field.
@@ -96,6 +98,8 @@ pub struct Terms<'a> {
     pub is_on_replica: bool,
     /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
     pub is_full: bool,
+    /// The same for commands that add to these databases, which were at their quotas: their numbers, separated by commas.
+    pub full_databases: Option<&'a [u8]>,
     /// If it runs long before its first write, it is stopped and deferred to a background thread; see
     /// [`super::speculative_run`].
     pub may_be_put_off: bool,
@@ -132,6 +136,7 @@ impl<'a> Terms<'a> {
             slots: None,
             is_on_replica: false,
             is_full: false,
+            full_databases: None,
             may_be_put_off: false,
             on_copies: false,
             collects: semantics >= LONG_SCRIPTS_SINCE,
@@ -141,6 +146,18 @@ impl<'a> Terms<'a> {
             rights: None,
             names: None,
         }
+    }
+
+    /// The value of [`Terms::full_databases`].
+    pub fn list_of<'d>(databases: impl IntoIterator<Item = &'d u16>) -> Vec<u8> {
+        let numbers = Vec::from_iter(databases.into_iter().map(u16::to_string));
+        numbers.join(",").into_bytes()
+    }
+
+    /// The inverse of [`Terms::list_of`].
+    pub(super) fn databases_in(list: &[u8]) -> Vec<u16> {
+        let number = |digits| u16::try_from(ringfort_store::canonical_int(digits)?).ok();
+        list.split(|it| *it == b',').filter_map(number).collect()
     }
 
     /// Whether every node of a cluster with these semantics can read terms.
@@ -180,6 +197,7 @@ impl<'a> Terms<'a> {
         let caller = self.caller.map(|caller| [BY, caller].concat());
         [
             terms.into_bytes(),
+            (self.full_databases).map_or(Vec::new(), |list| [OVER, list].concat()),
             (self.slots).map_or(Vec::new(), |slots| [SLOTS, slots].concat()),
             caller.unwrap_or_default(),
             names,
@@ -201,6 +219,7 @@ impl<'a> Terms<'a> {
             slots: None,
             is_on_replica: false,
             is_full: false,
+            full_databases: None,
             may_be_put_off: false,
             on_copies: false,
             collects: true,
@@ -219,6 +238,9 @@ impl<'a> Terms<'a> {
                 }
                 word if word.starts_with(&SLOTS[1..]) => {
                     terms.slots = Some(&word[SLOTS.len() - 1..])
+                }
+                word if word.starts_with(&OVER[1..]) => {
+                    terms.full_databases = Some(&word[OVER.len() - 1..])
                 }
                 b"replica" => terms.is_on_replica = true,
                 b"first" => terms.may_be_put_off = true,
@@ -376,6 +398,7 @@ mod tests {
                 slots: (bits % 7 < 2).then_some(&b"00000fff"[..bits as usize % 7 % 2 * 8]),
                 is_on_replica: bits % 7 == 3,
                 is_full: bits & 1 > 0,
+                full_databases: (bits % 11 < 3).then_some(b"1,15"),
                 may_be_put_off: bits & 2 > 0,
                 on_copies: bits & 4 > 0,
                 collects: true,

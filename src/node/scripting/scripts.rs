@@ -4,7 +4,7 @@
 use ringfort_cluster::{GroupId, SlotSet};
 use ringfort_commands::cluster::SlotList;
 use ringfort_commands::scripting::{
-    self, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
+    self, Functions, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
 };
 use ringfort_commands::tally::ScriptReader;
 use ringfort_commands::transactions::packed::Packing;
@@ -15,6 +15,7 @@ use super::ScriptHost;
 use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::memory::eviction::driver::Fullness;
 use crate::metrics::paths::Path;
 use crate::multikey::gathered::named_keys;
 use crate::multikey::{gather, planner};
@@ -44,7 +45,8 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         _ if !invocation.caller.is_last => Defer::Never,
         _ => Defer::BeforeItWrites,
     };
-    let mut prepared = prepare(host, session, invocation, defer);
+    let functions = host.functions();
+    let mut prepared = prepare(host, session, invocation, &functions, defer);
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
     let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, plan));
     let mut call = *call;
@@ -52,7 +54,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     let call = &call;
     (host.cx().io.stats).count_path(Path::LocalScript, runs_locally.into());
     if (finds_keys || runs_locally) && defer != Defer::Always {
-        prepared = prepare(host, session, invocation, Defer::Always);
+        prepared = prepare(host, session, invocation, &functions, Defer::Always);
     }
     let cx = host.cx_mut();
     let script = match prepared {
@@ -174,8 +176,9 @@ pub(crate) fn pack(
     session: &Session,
     packing: &mut Packing,
     invocation: &Invocation,
+    functions: &Functions,
 ) {
-    match prepare(host, session, invocation, Defer::Never) {
+    match prepare(host, session, invocation, functions, Defer::Never) {
         Ok(script) => {
             if finds_keys(host, invocation, &script) && !session.is_cluster {
                 packing.may_find_keys();
@@ -229,9 +232,10 @@ fn prepare(
     host: &mut impl ScriptHost,
     session: &Session,
     invocation: &Invocation,
+    functions: &Functions,
     defer: Defer,
 ) -> Result<PreparedEval, CommandError> {
-    let known = (&*host.cx().shared.scripts, &*host.functions());
+    let known = (&*host.cx().shared.scripts, functions);
     let mut script = scripting::prepare(invocation.command, &invocation.args, known)?;
     if script.no_cluster && invocation.caller.is_cluster {
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
@@ -245,10 +249,15 @@ fn prepare(
         script.forbid_writes(invocation.command, &invocation.args)?;
     }
     let is_on_replica = is_on_replica || session.refuses_writes;
-    let has_room = script.when_full == WhenFull::Runs || host.admits_growth(invocation.database);
+    let full = match script.when_full {
+        WhenFull::Runs => Fullness::default(),
+        _ => fullness_for_write(host),
+    };
+    let has_room = full.has_room(invocation.database);
     if !has_room && script.when_full == WhenFull::Refused {
         return Err(CommandError::new(OOM));
     }
+    let (is_full, full_databases) = full_terms(host.cx(), &full, invocation.database);
     let cx = host.cx();
     let semantics = match defer {
         // Its terms never leave this node.
@@ -273,7 +282,8 @@ fn prepare(
         instructions_max: cx.live.script_instructions_max as i64,
         slots: slots.as_deref(),
         is_on_replica,
-        is_full: !has_room,
+        is_full,
+        full_databases: full_databases.as_deref(),
         caller: caller.as_deref(),
         reader: reader_of(cx, session),
         may_be_put_off: defer != Defer::Never && script.may_loop,
@@ -313,6 +323,20 @@ fn prepare(
         script.args = Some(scripting::carefully(&args));
     }
     Ok(script)
+}
+
+fn fullness_for_write(host: &mut impl ScriptHost) -> Fullness {
+    let full = host.fullness();
+    host.expect_growth();
+    full
+}
+
+/// [`Terms::is_full`] and [`Terms::full_databases`], for a script that starts in `database`.
+fn full_terms(cx: &Context, full: &Fullness, database: u16) -> (bool, Option<Vec<u8>>) {
+    match !full.is_node_full && !full.databases.is_empty() && cx.has(Capability::SCRIPT_QUOTAS) {
+        true => (false, Some(Terms::list_of(&full.databases))),
+        false => (!full.has_room(database), None),
+    }
 }
 
 /// The session as the reader of a script, if it tracks the keys of its current command.
@@ -375,18 +399,24 @@ pub(crate) fn run_forwarded(
     group: GroupId,
     target: ReplyTo,
 ) {
-    let policy = match !call.command.is_write || host.admits_growth(call.database) {
-        true => WhenFull::Runs,
-        false => when_full(host, call.command, &call.args),
+    let full = match call.command.is_write {
+        true => fullness_for_write(host),
+        false => Fullness::default(),
     };
-    match policy {
-        WhenFull::Runs => host.ask(call, group, None, target),
-        WhenFull::Refused => host.cx_mut().complete_error(target, OOM),
-        WhenFull::RunsCarefully => {
-            let args = scripting::carefully(&call.args);
-            host.ask(&call.with_args(args.as_args()), group, None, target);
+    let (is_full, databases) = full_terms(host.cx(), &full, call.database);
+    let policy = match is_full || databases.is_some() {
+        true => when_full(host, call.command, &call.args),
+        false => WhenFull::Runs,
+    };
+    let args = match (policy, databases) {
+        (WhenFull::Runs, _) => return host.ask(call, group, None, target),
+        (WhenFull::Refused, _) if !full.has_room(call.database) => {
+            return host.cx_mut().complete_error(target, OOM);
         }
-    }
+        (_, Some(databases)) => scripting::within_quotas(&call.args, &databases),
+        (_, None) => scripting::carefully(&call.args),
+    };
+    host.ask(&call.with_args(args.as_args()), group, None, target);
 }
 
 /// What happens to a script call when memory is full.

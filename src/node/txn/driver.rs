@@ -71,8 +71,6 @@ pub struct Transactions {
     pub(super) copies: LocalCopies,
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
-    /// The functions of the EXEC whose script is being packed.
-    pub(crate) functions: Option<Arc<ringfort_commands::scripting::Functions>>,
     pub(super) orphans: Orphans,
     /// By group, the steps that drop commit records. They wait to share another step's log entry.
     pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,

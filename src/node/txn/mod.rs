@@ -32,6 +32,7 @@ mod timing;
 use ringfort_cluster::GroupId;
 
 use crate::context::Context;
+use crate::memory::eviction::driver::Fullness;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::Forwarded;
@@ -59,6 +60,12 @@ pub trait TxnHost: MultiKeyHost {
 
     /// Adds a command to the turn of a group that is led here, without checking its locks.
     fn join_turn(&mut self, invocation: &Invocation, place: usize, target: ReplyTo);
+
+    /// What refuses the writes that need memory.
+    fn fullness(&mut self) -> Fullness;
+
+    /// Tells the log that such a write is about to run.
+    fn expect_growth(&mut self);
 
     /// Sends commands that were accepted here, but have not run, to their group's next leader.
     fn take_back(&mut self, commands: Vec<Forwarded>);

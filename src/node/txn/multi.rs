@@ -19,7 +19,6 @@ use super::pipeline::{self, ScriptFacts};
 use super::{exec_in_turn, large_exec, TxnHost};
 use crate::clients::OpenConn;
 use crate::context::Context;
-use crate::memory::eviction::driver::Fullness;
 use crate::multikey::planner;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
@@ -36,12 +35,6 @@ const TOO_MANY_WATCHED: &str =
 
 /// What MULTI and EXEC need from the worker.
 pub trait ExecHost: TxnHost {
-    /// What refuses the writes that need memory.
-    fn fullness(&mut self) -> Fullness;
-
-    /// Tells eviction that such a write is about to run.
-    fn expect_growth(&mut self);
-
     /// Whether a call runs a script that is refused when memory is full.
     fn script_grows(&self, command: &Registered, args: &Args) -> bool;
 
@@ -54,7 +47,7 @@ pub trait ExecHost: TxnHost {
         session: &Session,
         packing: &mut Packing,
         invocation: &Invocation,
-        functions: &Arc<Functions>,
+        functions: &Functions,
     );
 
     /// Whether a flush has to drop search indexes.

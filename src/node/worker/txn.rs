@@ -43,6 +43,14 @@ impl TxnHost for Worker {
         Worker::join_turn(self, invocation, place, None, target);
     }
 
+    fn fullness(&mut self) -> Fullness {
+        fullness(self)
+    }
+
+    fn expect_growth(&mut self) {
+        Worker::expect_growth(self);
+    }
+
     fn take_back(&mut self, commands: Vec<Forwarded>) {
         crate::forward::take_back(self, commands);
     }
@@ -64,14 +72,6 @@ impl TxnHost for Worker {
 }
 
 impl ExecHost for Worker {
-    fn fullness(&mut self) -> Fullness {
-        fullness(self)
-    }
-
-    fn expect_growth(&mut self) {
-        Worker::expect_growth(self);
-    }
-
     fn script_grows(&self, command: &Registered, args: &Args) -> bool {
         is_script(command) && scripts::when_full(self, command, args) == WhenFull::Refused
     }
@@ -85,11 +85,9 @@ impl ExecHost for Worker {
         session: &Session,
         packing: &mut Packing,
         invocation: &Invocation,
-        functions: &Arc<Functions>,
+        functions: &Functions,
     ) {
-        self.transactions.functions = Some(functions.clone());
-        scripts::pack(self, session, packing, invocation);
-        self.transactions.functions = None;
+        scripts::pack(self, session, packing, invocation, functions);
     }
 
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool {
@@ -128,6 +126,6 @@ impl ExecHost for Worker {
 
 impl ScriptHost for Worker {
     fn functions(&self) -> Arc<Functions> {
-        (self.transactions.functions.clone()).unwrap_or_else(|| self.host.functions())
+        self.host.functions()
     }
 }

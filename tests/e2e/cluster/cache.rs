@@ -198,6 +198,16 @@ fn a_quota_applies_to_the_database_that_is_written() {
             && is_refused(ask(&mut inside, &["SET", "other", "v"]))
     });
     assert!(is_refused(ask(&mut outside, &["MOVE", "k", "1"])));
+    let set_in = |database| {
+        [
+            "EVAL",
+            "redis.call('select', ARGV[1]) return redis.call('incr', 's')",
+            "0",
+            database,
+        ]
+    };
+    assert!(is_refused(ask(&mut outside, &set_in("1"))));
+    assert_eq!(ask(&mut inside, &set_in("0")), ":1");
     assert_eq!(ask(&mut outside, &["MULTI"]), "+OK");
     assert_eq!(ask(&mut outside, &["SELECT", "1"]), "+QUEUED");
     assert!(is_refused(ask(&mut outside, &["SET", "new", "v"])));

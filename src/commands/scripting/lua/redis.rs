@@ -5,6 +5,7 @@ use sha1::{Digest, Sha1};
 use crate::acl::User;
 use crate::cluster::{port, SlotList};
 use crate::framework::gate::patterns_refusal;
+use crate::framework::growth::grown_database;
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
 use crate::internal::exclusive::covers_databases;
@@ -347,7 +348,10 @@ fn may_run(
     }
     // Do not stop a script that has begun to write: a job popped from one list would never reach the other.
     let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END_SINCE;
-    if running.is_out_of_memory && is_bound && flags.has(Flags::DENYOOM) {
+    let is_over_quota = !running.full_databases.is_empty()
+        && grown_database(command, &call.args, call.database)
+            .is_some_and(|it| running.full_databases.contains(&it));
+    if is_bound && (running.is_out_of_memory && flags.has(Flags::DENYOOM) || is_over_quota) {
         return Err(CommandError::new(
             "OOM command not allowed when used memory > 'maxmemory'.",
         ));

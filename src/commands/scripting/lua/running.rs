@@ -114,6 +114,8 @@ pub struct RunningScript<'a> {
     pub is_on_replica: bool,
     /// Whether memory was full when it was submitted.
     pub is_out_of_memory: bool,
+    /// See [`Terms::full_databases`].
+    pub full_databases: Vec<u16>,
     /// It has called a command that may have changed data.
     pub has_written: bool,
     /// The calling user, if its permissions are restricted.
@@ -181,6 +183,7 @@ impl<'a> RunningScript<'a> {
             slots: terms.slots.map(Rc::from),
             is_on_replica: terms.is_on_replica,
             is_out_of_memory: terms.is_full,
+            full_databases: (terms.full_databases).map_or_else(Vec::new, Terms::databases_in),
             has_written: false,
             user: terms.rights.map(acting),
             clock_origin: None,

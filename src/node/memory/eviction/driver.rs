@@ -69,6 +69,12 @@ pub struct Fullness {
     pub databases: BTreeSet<u16>,
 }
 
+impl Fullness {
+    pub fn has_room(&self, database: u16) -> bool {
+        !self.is_node_full && !self.databases.contains(&database)
+    }
+}
+
 /// For writes whose database [`has_room`] cannot be told in advance.
 pub(crate) fn fullness(host: &mut impl MemoryHost) -> Fullness {
     let (evictor, cx, peers) = host.eviction_parts();
