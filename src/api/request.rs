@@ -159,7 +159,7 @@ pub enum OperatorRequest {
 pub enum FlushStep {
     /// Replaces the order by one for this Unix time. 0 cancels it.
     Order { at_ms: u64 },
-    /// Gives the order a number if it is due.
+    /// Gives the order a number if its time has come.
     Begin,
     /// All groups have applied the flush with this number.
     End { number: u64 },

@@ -43,7 +43,7 @@ pub async fn run(shared: Arc<Shared>, workers: Vec<ArrivalSender>) {
     }
 }
 
-/// Takes the next step of the flush that is due since `at_ms`.
+/// Takes the next step of the flush whose time `at_ms` has come.
 async fn advance(
     shared: &Arc<Shared>,
     workers: &[ArrivalSender],

@@ -96,7 +96,7 @@ impl StagedKey {
         self.confirm(sender)
     }
 
-    /// Checks that all parts so far are in the staging key. One that a part has created anew, after an eviction, has no TTL.
+    /// Checks that all parts so far are in the staging key. One that a part has created again, after an eviction, has no TTL.
     fn confirm(self, sender: &mut PipelinedSender) -> Result<Option<Self>, ImportError> {
         let ms = STAGED_MS.to_string();
         let renewed = sender.insist(&[b"PEXPIRE", &self.staging, ms.as_bytes(), b"XX"])?;

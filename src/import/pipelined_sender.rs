@@ -36,7 +36,7 @@ struct Notes {
     again: Vec<(SentAs, Vec<u8>)>,
     /// Groups that failed because one of their keys existed. Their keys must be sent one by one.
     divided: Vec<Vec<u8>>,
-    /// The first error for a [`SentAs::Part`] that nobody has taken.
+    /// The first error for a [`SentAs::Part`] that the caller has not taken.
     part_error: Option<String>,
 }
 

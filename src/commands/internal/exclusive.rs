@@ -97,7 +97,7 @@ pub enum Extent {
     },
     /// Those between two cursors of a script's SCAN.
     Between(u64, u64),
-    /// So many from each group, for RANDOMKEY.
+    /// This many from each group, for RANDOMKEY.
     Sample(usize),
 }
 

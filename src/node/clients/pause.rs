@@ -44,7 +44,7 @@ impl ClientPause {
         self.is_set.store(true, Relaxed);
     }
 
-    /// Another node is in a pause that this one may have started too late for. One that has ended a pause is told of all by itself,
+    /// Another node is in a pause that this one may have started too late for. One that has ended a pause is notified of all by itself,
     /// and may be ahead of the other.
     pub(crate) fn adopt(&self, left_ms: u64, writes_only: bool, now: Timestamp) {
         let pause = Pause {

@@ -151,7 +151,7 @@ impl ViewReader {
     }
 }
 
-/// Whether the client may miss keys: it was told of slots that this node has lost, it may lack a master, or it takes a standby for one.
+/// Whether the client may miss keys: its map lists slots that this node has lost, it may lack a master, or it takes a standby for one.
 pub(crate) fn has_old_map(view: &RedisClusterView, session: &Session) -> bool {
     match session.slot_map {
         KnownSlotMap::Shown(known) if known == view.history.generation => false,

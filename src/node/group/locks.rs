@@ -359,7 +359,7 @@ impl Locks {
         Admission::Waits
     }
 
-    /// The keys of the transactions that may have been acknowledged. INFO waits for these alone, so that it holds up no other key.
+    /// The keys of the transactions that may have been acknowledged. INFO waits for these alone, so that it blocks no other key.
     fn bound_claim(&self) -> Claim {
         let bound = self.holds.values().filter(|hold| hold.is_bound);
         let keys = bound.flat_map(|hold| hold.keys.iter().copied());

@@ -385,7 +385,7 @@ pub(crate) fn on_publisher_lost(worker: &mut impl NotifyHost, peer: PeerWorker, 
     }
 }
 
-/// A node has sent its subscriptions anew, so what this worker has published so far may have missed some.
+/// A node has sent its subscriptions again, so what this worker has published so far may have missed some.
 fn after_resync(worker: &mut impl NotifyHost, node: NodeId) {
     let notifier = worker.notifier().0;
     if notifier.pubsub.has_published.get() {

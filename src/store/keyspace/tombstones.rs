@@ -1,7 +1,7 @@
 //! The tombstones of missing keys that have been watched. Creating a key removes its tombstone, so one that is still there proves
 //! that the key has not existed since. This is replicated data.
 //!
-//! Nobody removes the tombstone of a watch that has ended. Instead there are two generations, and the older one is dropped when
+//! The end of a watch does not remove its tombstone. Instead there are two generations, and the older one is dropped when
 //! the younger one is full.
 
 use std::sync::Arc;
