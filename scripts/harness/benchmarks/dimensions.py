@@ -1,14 +1,15 @@
 """CPU time of commands and of an idle cluster, with ten times as many databases, users, connections and so on.
 
 Two clusters of three nodes with `--profile cache` run side by side, one with the usual number and one with ten times that. One client
-sends one command at a time to each in turn. No command concerns what was multiplied, except that it uses the last database.
-With SHARE_GROUPS=no, MULTI and EVAL span two Raft groups.
+sends one command at a time to each in turn. All run on one core. No command concerns what was multiplied, except that it uses the
+last database. With SHARE_GROUPS=no, MULTI and EVAL span two Raft groups.
 
 The target is a ratio of at most 1.2. --short takes fewer samples of fewer dimensions, and allows 3.
 """
 
 import argparse
 import contextlib
+import os
 import resource
 import statistics
 import time
@@ -99,6 +100,22 @@ def deployed(directory: str, dimension: Dimension, count: int) -> Iterator[Clust
         yield cluster
 
 
+@contextlib.contextmanager
+def on_one_core(clusters: list[Cluster]) -> Iterator[None]:
+    """Keeps the client and all nodes on one core. In a virtual machine, waking a thread on another core takes three times the CPU time
+    of a GET, and the scheduler may place one cluster that way and not the other."""
+    allowed = os.sched_getaffinity(0)
+    threads = [int(thread) for cluster in clusters for member in cluster.members for thread in os.listdir(f"/proc/{member.process.pid}/task")]
+    for thread in [0, *threads]:
+        # A node's helper thread may have ended.
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(thread, {min(allowed)})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, allowed)
+
+
 def command_seconds(cluster: Cluster, client: Client, commands: list[Command], seconds: float) -> float:
     """The CPU time of all nodes for one run of the commands."""
     count, before, deadline = 0, cluster.cpu_seconds(), time.monotonic() + seconds
@@ -119,6 +136,7 @@ def measure(directory: str, dimension: Dimension, options: argparse.Namespace) -
     """By workload, the figure with the usual number and that with ten times as many."""
     with contextlib.ExitStack() as stack:
         clusters = [stack.enter_context(deployed(directory, dimension, dimension.usual * factor)) for factor in (1, FACTOR)]
+        stack.enter_context(on_one_core(clusters))
         clients = [stack.enter_context(leader_of(cluster).client()) for cluster in clusters]
         for client in clients:
             client.call("SELECT", int(client.call("CONFIG", "GET", "databases")[1]) - 1)
