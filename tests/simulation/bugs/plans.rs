@@ -33,6 +33,7 @@ impl Bug {
                     plan.swarm_clients,
                 ) = (true, 2, 2, 3);
                 (plan.kernel.window_bytes, plan.calm_at) = (512, 4 * SECOND);
+                plan.has_asides = self == StepTakesEarlierReplies;
                 vec![Transfer]
             }
             StagedWriteOvertaken => {
