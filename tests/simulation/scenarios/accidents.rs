@@ -154,7 +154,10 @@ fn a_standalone_node_with_keys_does_not_serve_beside_a_cluster() {
         cluster.start_node_with(3, &[]);
         sleep(3 * SECOND);
         let reply = ask(&mut connect_now(ClusterNode::on(3).port), &["GET", "k"]);
-        assert!(reply.starts_with("-LOADING"), "{reply}");
+        assert!(
+            reply.starts_with("-CLUSTERDOWN this node has run alone"),
+            "{reply}"
+        );
         with(|it| it.context.traffic.firewall = None);
         assert!(
             matches!(cluster.wait_for_exit(3), Exit::Failed(why) if why.contains("--join leads to cluster"))
