@@ -305,7 +305,8 @@ impl Controller {
             }
         };
         self.under_way.forget(now, &self.limits, &decided.seen);
-        let regroup = self.regroup_actions(now, topology, &decided.seen);
+        let usage = decided.measured.usage.as_ref();
+        let regroup = self.regroup_actions(now, topology, &decided.seen, usage);
         let begin = |action: &&ControllerAction| self.under_way.begin(action, now, &self.limits);
         let actions = regroup.iter().chain(&decided.actions);
         let actions = actions.filter(begin).cloned().collect();

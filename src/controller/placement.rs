@@ -38,6 +38,7 @@ pub use layout::shard_view;
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;
 pub use propose::{propose, Candidate};
+pub(crate) use room::awaits_room;
 pub use room::{Reservation, Reservations, Shortage, FILL_PERCENT_MAX};
 pub use steps::{plan, plan_with_reservations};
 pub use usage::{Capacity, Footprint, GroupStats, Limit, LoadRange, Resource, Usage};

@@ -2,7 +2,7 @@
 //! applied it. Begins joins while placement is at rest, and retires and forgets their sources.
 
 use super::{Controller, ControllerAction, Order, Seen, Task};
-use crate::placement::{destinations, halve, next_join};
+use crate::placement::{awaits_room, destinations, halve, next_join, Usage};
 use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{DesiredPlacement, Topology, FORGETTING_SINCE, SHARING_SINCE};
@@ -162,11 +162,12 @@ impl Controller {
         now: Monotonic,
         topology: &Topology,
         seen: &Seen,
+        usage: Option<&Usage>,
     ) -> Vec<ControllerAction> {
         let action = if let Some((parent, child)) = topology.pending_child() {
             self.divide(now, topology, seen, parent, child)
         } else if let Some((source, target)) = topology.pending_join() {
-            self.join(now, topology, seen, source, target)
+            self.join(now, topology, seen, usage, source, target)
         } else {
             self.regroup.pending = None;
             let begun = (self
@@ -218,6 +219,7 @@ impl Controller {
         now: Monotonic,
         topology: &Topology,
         seen: &Seen,
+        usage: Option<&Usage>,
         source: GroupId,
         target: GroupId,
     ) -> Option<ControllerAction> {
@@ -257,8 +259,15 @@ impl Controller {
         // append the join, and the loss of one other voter would stop the target for good.
         let (place, members) = (topology.place(source)?, &seen.groups.get(&source)?.members);
         let has_source = |node| (members.all().iter()).any(|id| place.node_of(*id) == Some(node));
+        // A node that has no room for the source gets it only in pieces, and no group is divided before the join ends. If
+        // that node leads the target, the leadership moves after the freeze.
+        let is_in_vain = usage.is_some_and(|it| awaits_room(topology, it, source));
+        let for_target = Wait {
+            is_overdue: wait.is_overdue || wait.is_settled && is_in_vain,
+            ..wait
+        };
         let has_target = topology.pending_regroup()?.drops_keys
-            || is_due(topology, seen, target, wait, |it| {
+            || has_ready_replicas(topology, seen, target, for_target, |it| {
                 is_ready(it) && has_source(it)
             });
         (has_target && is_due(topology, seen, source, wait, is_ready))
@@ -394,8 +403,20 @@ struct Wait {
     is_overdue: bool,
 }
 
-/// Whether a group is stable, and enough of its replicas are on nodes that are ready.
+/// Whether a group's leader can be ordered to log the change.
 fn is_due(
+    topology: &Topology,
+    seen: &Seen,
+    id: GroupId,
+    wait: Wait,
+    is_ready: impl Fn(NodeId) -> bool,
+) -> bool {
+    let leader = (seen.groups.get(&id)).and_then(|it| topology.place(id)?.node_of(it.leader));
+    leader.is_some_and(&is_ready) && has_ready_replicas(topology, seen, id, wait, is_ready)
+}
+
+/// Whether a group is stable, and enough of its replicas are on nodes that are ready.
+fn has_ready_replicas(
     topology: &Topology,
     seen: &Seen,
     id: GroupId,
@@ -410,10 +431,7 @@ fn is_due(
     let has_quorum = voters.iter().filter(|id| is_ready(id)).count() > voters.len() / 2;
 
     let are_all_ready = wait.is_settled && group.caught_up.iter().all(is_ready);
-    group.is_at_rest(place)
-        && has_quorum
-        && is_ready(&group.leader)
-        && (are_all_ready || wait.is_overdue)
+    group.is_at_rest(place) && has_quorum && (are_all_ready || wait.is_overdue)
 }
 
 fn order(

@@ -231,6 +231,16 @@ impl<'a> Ledger<'a> {
     }
 }
 
+/// Whether a node should get a replica of the group, but cannot take it whole.
+pub(crate) fn awaits_room(topology: &Topology, usage: &Usage, group: GroupId) -> bool {
+    let place = &topology.groups[group];
+    let mut lacking = (place.desired.nodes()).filter(|it| place.replica_on(*it).is_none());
+    lacking.any(|node| {
+        let obstacle = Ledger::new(topology, usage).obstacle(node, group, Purpose::Repair);
+        obstacle.is_some()
+    })
+}
+
 /// Decides which copies may start now, based on the nodes' current usage and their incoming replicas.
 pub(super) struct Admissions<'a> {
     topology: &'a Topology,
