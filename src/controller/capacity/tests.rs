@@ -200,3 +200,80 @@ fn a_division_or_join_is_no_skew() {
     let end = MetaCommand::EndJoin { version };
     regroup(begin, end, [[20, 20, 0, 0], [0, 40, 0, 0]]);
 }
+
+/// Regression: the source waited for a division, the division for the join, and the join for the source's replica.
+#[test]
+fn a_join_does_not_wait_for_a_node_without_room_for_the_source() {
+    use ringfort_cluster::{MetaCommand, Regroup};
+    let (source, target, small) = (GroupId(0), GroupId(1), NodeId(3));
+    let is_frozen = |limit| {
+        let Cluster {
+            mut controller,
+            mut topology,
+            ..
+        } = Cluster::new();
+        crate::bootstrap::share_groups(&mut topology, 1);
+        let division = crate::placement::halve(&topology, source).unwrap();
+        for command in [division, MetaCommand::EndSplit { child: target }] {
+            topology.apply(&command).unwrap();
+        }
+        let join = MetaCommand::BeginRegroup {
+            based_on: topology.map_version(),
+            change: Regroup::Join { source, target },
+            destination: None,
+        };
+        let loss = MetaCommand::MarkLost {
+            group: source,
+            replica: topology.groups[source].replica_on(small).unwrap(),
+        };
+        for command in [join, loss] {
+            topology.apply(&command).unwrap();
+        }
+        let group = |node, (group, leader): (GroupId, NodeId)| {
+            let place = &topology.groups[group];
+            let led = LedGroup {
+                members: place.members.clone(),
+                changed: place.changed,
+                changing: false,
+                caught_up: (place.desired.nodes())
+                    .filter_map(|it| place.replica_on(it))
+                    .collect(),
+            };
+            Some(GroupReport {
+                group,
+                replica: place.replica_on(node)?,
+                term: Term(1),
+                bytes: 10 * MB,
+                applied: Index(1),
+                leads: (node == leader).then_some(led),
+            })
+        };
+        let version = topology.map_version().next();
+        (1..5).any(|second| {
+            let now = Monotonic(second * 1_000_000);
+            for id in 1..=3 {
+                let (leaders, has_source) = ([(source, NodeId(1)), (target, small)], id != 3);
+                let report = NodeReport {
+                    node: node(id),
+                    epoch: topology.epoch,
+                    groups: Vec::from_iter(leaders.iter().filter_map(|it| group(NodeId(id), *it))),
+                    lost: Vec::new(),
+                    suspect: Vec::new(),
+                    load: NodeLoad::default(),
+                };
+                let usage = NodeUsage {
+                    memory_limit_bytes: Some(if has_source { 100 * MB } else { limit }),
+                    split: has_source.then_some(RegroupProgress::Join(version, JoinStage::Ready)),
+                    ..NodeUsage::default()
+                };
+                controller.heard(report, now);
+                controller.heard_usage(NodeId(id), usage);
+            }
+            controller.tick(now, &topology).iter().any(
+                |it| matches!(it, ControllerAction::Order(it) if it.task == Task::Freeze(version)),
+            )
+        })
+    };
+    assert!(is_frozen(15 * MB));
+    assert!(!is_frozen(100 * MB), "the source is copied first");
+}
