@@ -20,7 +20,7 @@ import groups
 from resp import Client
 
 from harness.benchmarks.complexity import check
-from harness.cluster import Cluster, running, wait_until_idle
+from harness.cluster import Cluster, process_of, running, wait_until_idle
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
 from server import Server
@@ -105,7 +105,7 @@ def on_one_core(clusters: list[Cluster]) -> Iterator[None]:
     """Keeps the client and all nodes on one core. In a virtual machine, waking a thread on another core takes three times the CPU time
     of a GET, and the scheduler may place one cluster that way and not the other."""
     allowed = os.sched_getaffinity(0)
-    threads = [int(thread) for cluster in clusters for member in cluster.members for thread in os.listdir(f"/proc/{member.process.pid}/task")]
+    threads = [int(thread) for cluster in clusters for member in cluster.members for thread in os.listdir(f"/proc/{process_of(member).pid}/task")]
     for thread in [0, *threads]:
         # A node's helper thread may have ended.
         with contextlib.suppress(ProcessLookupError):
