@@ -105,7 +105,7 @@ pub(crate) enum Passage {
 }
 
 pub(crate) const FLUSH_OVERDUE: &str =
-    "CLUSTERDOWN a delayed flush_all is due, but has not reached all groups; the command was not applied";
+    "CLUSTERDOWN the delay of a flush_all has expired, but the flush has not reached all groups; the command was not applied";
 
 impl FlushBarrier {
     /// The lock-free check for the request path. If it is false, every command may pass.

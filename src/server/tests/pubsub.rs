@@ -197,7 +197,7 @@ fn a_subscriber_that_does_not_read_is_cut_and_others_miss_nothing() {
     assert_eq!(publisher.ask("PUBSUB NUMSUB news"), "*2");
 }
 
-/// Regression: PUBLISH returned 0, so a script that queues what nobody has heard delivered twice.
+/// Regression: PUBLISH returned 0, so a script that queues each message without receivers delivered it twice.
 #[test]
 fn a_script_counts_its_receivers_in_its_group_on_copies_and_in_a_transaction() {
     const SEND: &str = "EVAL \"local n = redis.call('publish', 'inbox', 'm') \

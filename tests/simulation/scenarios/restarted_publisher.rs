@@ -74,7 +74,7 @@ fn a_subscriber_that_a_node_learns_of_late_is_disconnected_if_that_has_published
     });
 }
 
-/// Only the publisher's node reported gaps, so nobody did once it had crashed.
+/// Only the publisher's node reported gaps, so no node reported them once it had crashed.
 #[test]
 fn subscribers_are_disconnected_when_a_publishing_node_crashes_but_not_when_it_stops() {
     simulated(|| {

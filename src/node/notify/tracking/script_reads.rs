@@ -17,7 +17,7 @@ const RECENT_BYTES_MAX: usize = 2 << 20;
 /// What a changed key, or a batch of them, takes in addition to the names.
 const OVERHEAD_BYTES: usize = 48;
 
-/// The last batches of changes that a worker has heard of. A *position* counts batches.
+/// The last batches of changes that a worker was notified of. A *position* counts batches.
 #[derive(Default)]
 pub(super) struct RecentChanges {
     /// Each with its size.
