@@ -17,11 +17,6 @@ fn start(flags: &[(&str, &str)]) -> TestCluster {
     cluster
 }
 
-fn connect(cluster: &TestCluster, at: usize) -> TestConnection {
-    let node = cluster.members[at].node.as_ref();
-    node.expect("it runs").connect()
-}
-
 /// Sends a command for each key, fifty at a time, and counts the replies that are `reply`. They must have one line.
 fn count(
     connection: &mut TestConnection,
@@ -86,7 +81,7 @@ fn documents_filters_arrays_and_compressed_strings_are_evicted_alike_on_all_repl
         ("--maxmemory-policy", "allkeys-lru"),
         ("--value-compression", "yes"),
     ]);
-    let mut client = connect(&cluster, 0);
+    let mut client = cluster.connect(0);
     let numbers: Vec<String> = (0..2000).map(|n| (n % 500 * 7919).to_string()).collect();
     let text = format!("[{}]", numbers.join(","));
     let key = |kind: &str, round: usize| format!("{kind}:{round}");
@@ -105,7 +100,7 @@ fn documents_filters_arrays_and_compressed_strings_are_evicted_alike_on_all_repl
         assert_eq!([exists(0), exists(199)], [":0", ":1"], "{kind}");
     }
     for at in 0..3 {
-        let mut node = connect(&cluster, at);
+        let mut node = cluster.connect(at);
         until("the node is within its limit", || {
             database_stat(&mut node, 0, "used_memory") <= 4 * MB
         });
@@ -129,7 +124,7 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
             cluster.ask(2, &["CONFIG", "SET", "SCOPE", "NODE", "maxmemory", "4mb"]),
             "+OK"
         );
-        let mut client = connect(&cluster, 0);
+        let mut client = cluster.connect(0);
         set(&mut client, "key:", 0..4 * FITTING);
         // Writes do not wait for the smallest node, so it may be far behind.
         until("the oldest keys are evicted", || {
@@ -152,7 +147,7 @@ fn hot_keys_survive_a_failover_and_a_restart() {
         ("--maxmemory-policy", "allkeys-lru"),
     ];
     let mut cluster = start(&flags);
-    let mut client = connect(&cluster, 0);
+    let mut client = cluster.connect(0);
     set(&mut client, "hot:", 0..200);
     set(&mut client, "cold:", 0..1400);
     std::thread::sleep(Duration::from_secs(1));
@@ -185,7 +180,7 @@ fn hot_keys_survive_a_failover_and_a_restart() {
 #[test]
 fn a_quota_applies_to_the_database_that_is_written() {
     let cluster = start(&[("--database-maxmemory", "1=1mb")]);
-    let [mut outside, mut inside] = [0, 1].map(|at| connect(&cluster, at));
+    let [mut outside, mut inside] = [0, 1].map(|at| cluster.connect(at));
     assert_eq!(ask(&mut inside, &["SELECT", "1"]), "+OK");
     assert_eq!(
         ask(&mut inside, &["SETRANGE", "big", "2000000", "x"]),
@@ -229,7 +224,7 @@ fn a_cache_with_a_quota_shares_the_cluster_with_a_queue_that_is_never_evicted() 
         ("--database-maxmemory-policy", "0=allkeys-s3fifo"),
         ("--notify-keyspace-events", "Ee"),
     ]);
-    let [mut cache, mut queue, mut listener] = [0, 1, 2].map(|at| connect(&cluster, at));
+    let [mut cache, mut queue, mut listener] = [0, 1, 2].map(|at| cluster.connect(at));
     assert_eq!(
         ask(&mut listener, &["SUBSCRIBE", "__keyevent@0__:evicted"]),
         "*3"
@@ -239,7 +234,7 @@ fn a_cache_with_a_quota_shares_the_cluster_with_a_queue_that_is_never_evicted() 
     set(&mut cache, "page:", 0..4000);
     assert_eq!(read(&mut queue, "job:", 0..2010), 2000);
 
-    let mut nodes = [0, 1, 2].map(|at| connect(&cluster, at));
+    let mut nodes = [0, 1, 2].map(|at| cluster.connect(at));
     until("every key is there or counted as evicted", || {
         let mut stats = |name| nodes.each_mut().map(|node| database_stat(node, 0, name));
         let evicted = stats("evicted_keys").iter().sum::<u64>() as usize;

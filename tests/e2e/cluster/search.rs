@@ -15,11 +15,6 @@ fn call(client: &mut TestConnection, line: &str) -> String {
     ask(client, &line.split(' ').collect::<Vec<_>>())
 }
 
-fn connect(cluster: &TestCluster, at: usize) -> TestConnection {
-    let node = cluster.members[at].node.as_ref();
-    node.expect("it runs").connect()
-}
-
 /// A document of 1 KB whose hundred terms no other has, so that its index entries outweigh it.
 fn store(client: &mut TestConnection, number: usize) {
     let text: String = (0..100).map(|at| format!("w{number:05}x{at} ")).collect();
@@ -48,7 +43,7 @@ fn fill_beyond(limit: (&str, &str)) {
     const WRITTEN: usize = 2500;
     let cluster = TestCluster::start_with(&[("--maxmemory-policy", "allkeys-lfu"), limit]);
     until("all nodes vote", || cluster.is_whole());
-    let (mut writer, mut reader) = (connect(&cluster, 0), connect(&cluster, 1));
+    let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
     assert_eq!(call(&mut writer, CREATE), "+OK");
     for number in 0..WRITTEN {
         store(&mut writer, number);
@@ -57,7 +52,7 @@ fn fill_beyond(limit: (&str, &str)) {
         }
     }
     for at in 0..3 {
-        let mut client = connect(&cluster, at);
+        let mut client = cluster.connect(at);
         until("the index and its documents fit", || {
             let before = call(&mut client, "DBSIZE");
             let found = search(&mut client, "*").len();
@@ -87,7 +82,7 @@ fn an_index_counts_against_the_quota_of_its_database() {
 fn an_index_survives_a_restart_of_all_nodes_and_is_restored_from_a_backup() {
     let mut cluster = TestCluster::start();
     until("all nodes vote", || cluster.is_whole());
-    let mut client = connect(&cluster, 0);
+    let mut client = cluster.connect(0);
     (0..50).for_each(|number| store(&mut client, number));
     for line in [
         "FT.CREATE real PREFIX 1 doc: SCHEMA n NUMERIC",
@@ -102,7 +97,7 @@ fn an_index_survives_a_restart_of_all_nodes_and_is_restored_from_a_backup() {
     (0..3).for_each(|at| cluster.start_node_with(at, &[]));
     until("all nodes vote again", || cluster.is_whole());
     for at in 0..3 {
-        assert_eq!(search(&mut connect(&cluster, at), "*").len(), 50);
+        assert_eq!(search(&mut cluster.connect(at), "*").len(), 50);
         until("it is listed", || listed(&cluster, at)["documents"] == 50);
     }
 
@@ -138,7 +133,7 @@ fn a_cursor_larger_than_the_memory_for_searches_is_read_at_all_nodes() {
     const DOCUMENTS: usize = 2500;
     let cluster = TestCluster::start_with(&[("--maxmemory", "26mb")]);
     until("all nodes vote", || cluster.is_whole());
-    let mut clients = [0, 1, 2].map(|at| connect(&cluster, at));
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
     assert_eq!(call(&mut clients[0], CREATE), "+OK");
     for n in 0..DOCUMENTS {
         assert_eq!(
@@ -215,7 +210,7 @@ fn a_cursor_returns_no_document_that_was_written_after_it_was_opened() {
     const DOCUMENTS: usize = 1200;
     let cluster = TestCluster::start();
     until("all nodes vote", || cluster.is_whole());
-    let mut clients = [0, 1, 2].map(|at| connect(&cluster, at));
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
     assert_eq!(call(&mut clients[0], CREATE), "+OK");
     for n in 0..DOCUMENTS {
         let line = format!("HSET doc:{n:04} n {n} body {n}");

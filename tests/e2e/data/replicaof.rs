@@ -147,13 +147,7 @@ fn replicaof_no_one_fails_while_data_is_missing() {
 #[test]
 fn every_node_is_read_only_and_shows_the_ttls_of_the_source() {
     let (old, cluster) = (PlayedRedis::start(), TestCluster::start());
-    let connect = |at: usize| {
-        cluster.members[at]
-            .node
-            .as_ref()
-            .expect("it runs")
-            .connect()
-    };
+    let connect = |at| cluster.connect(at);
     let [mut first, mut other, mut worker, mut queuing] = [0, 1, 2, 2].map(connect);
     worker
         .0

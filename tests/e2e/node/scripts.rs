@@ -321,13 +321,7 @@ fn every_way_of_running_a_command_is_in_the_slow_log_of_its_clients_node() {
     const LOOP: &str = "for i = 1, 2e6 do end return redis.call('get', KEYS[1])";
     let cluster = TestCluster::start_with(&[("--workers", "2"), ("--threads", "2")]);
     until("the cluster is whole", || cluster.is_whole());
-    let connect = |at: usize| {
-        cluster.members[at]
-            .node
-            .as_ref()
-            .expect("it runs")
-            .connect()
-    };
+    let connect = |at| cluster.connect(at);
     let mut client = connect(0);
     let address = client
         .0

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
 
+use crate::support::connection::TestConnection;
 use crate::support::ports::free_port;
 use crate::support::requests::has_all_votes;
 pub use crate::support::requests::{ask, next_reply, page, split_shard, view};
@@ -120,6 +121,12 @@ impl TestCluster {
         if signal == Signal::STOP {
             waitpid(Some(pid), WaitOptions::UNTRACED).expect("it stops");
         }
+    }
+
+    /// A connection to a node that is running.
+    pub fn connect(&self, at: usize) -> TestConnection {
+        let node = self.members[at].node.as_ref();
+        node.expect("it runs").connect()
     }
 
     /// What an operator sees of the cluster by way of a node.
