@@ -184,7 +184,7 @@ impl Simulation {
 
     /// Compares the leaders' data with that of the swarm's reference.
     fn compare_final_data(&mut self) {
-        let compared = self.clients.swarm.reference.compare(|key| {
+        let compared = self.clients.workloads.swarm.reference.compare(|key| {
             let found = self.map_replicas(|group| {
                 let keyspace = group.leads().then(|| group.databases.keyspace(0))?;
                 contents(keyspace, key, group.applied_clock())
@@ -197,7 +197,7 @@ impl Simulation {
 
     /// Reads the leaders' data, because a script may be repeated long after its client's last request.
     fn check_slow_scripts(&mut self) {
-        let checked = self.clients.slow_scripts.check(|key| {
+        let checked = self.clients.workloads.slow_scripts.check(|key| {
             let found = self.map_replicas(|group| {
                 let keyspace = group.leads().then(|| group.databases.keyspace(0))?;
                 let value = keyspace.peek_str(key.as_bytes(), Timestamp(0)).ok()??;

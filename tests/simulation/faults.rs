@@ -76,7 +76,7 @@ impl Simulation {
             fault,
             machine: None,
             after_entry: false,
-            word: self.clients.slow_scripts.next_mark(),
+            word: self.clients.workloads.slow_scripts.next_mark(),
             steps: [1, 2, 2, 2, 2, 3][self.context.rng.index(6)],
         });
     }

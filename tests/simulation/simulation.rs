@@ -98,7 +98,7 @@ impl Simulation {
             self.context.count("runs ended by a reset", 1);
             self.context.violation = None;
         } else if self.context.violation.is_none() {
-            let checked = self.clients.check(&mut self.context);
+            let checked = self.clients.workloads.check(&mut self.context);
             let checked = checked.and_then(|()| self.check_other_ports());
             let checked = checked.and_then(|()| self.check_leftovers());
             self.context.check(checked);
