@@ -47,6 +47,11 @@ impl Tracking {
         }
     }
 
+    /// Whether CLIENT CACHING turns tracking on for the command after it.
+    pub fn remembers_if_marked(&self) -> bool {
+        self.mode == Mode::OptIn
+    }
+
     /// The flags of CLIENT TRACKINGINFO.
     fn flags(&self, is_broken: bool) -> Vec<&'static [u8]> {
         let is = |mode| self.mode == mode;

@@ -19,6 +19,8 @@ pub struct Steps {
     pub after: Vec<Aside>,
     /// Whether one of `before` may change something. EXEC then has to report that, whatever becomes of `commit`.
     pub changes_before: bool,
+    /// Whether commands on keys follow a CLIENT TRACKING, which does not cover them.
+    pub has_untracked_keys: bool,
     /// The number of elements in the reply.
     pub replies: usize,
     /// The connection's database and CLIENT REPLY mode after the transaction.
@@ -101,6 +103,7 @@ mod tests {
             searches: Vec::new(),
             after: Vec::new(),
             changes_before,
+            has_untracked_keys: false,
             replies: 3,
             database: 0,
             mode: ReplyMode::On,

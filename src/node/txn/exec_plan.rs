@@ -103,6 +103,8 @@ pub(super) fn plan(
         plan.add(host, session, conn, place, (command, args));
     }
     let database = std::mem::replace(&mut session.database, first_database);
+    let mut tracking = plan.asides.iter().filter(|it| it.name == "client|tracking");
+    let has_untracked_keys = tracking.any(|it| plan.contents.commands.any_after(it.aside.place));
     let (before, after) = plan.contents.divide(plan.asides)?;
     for flush in plan.flushes {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
@@ -118,6 +120,7 @@ pub(super) fn plan(
         searches: plan.searches,
         after,
         changes_before,
+        has_untracked_keys,
         replies: queue.len(),
         database,
         mode: session.replies,
@@ -168,7 +171,8 @@ impl<'a> Planner<'a> {
             return self.packing.known(error);
         } else if can_be_packed(command, &args) {
             self.packing.command(database, command, args.from(0));
-        } else if RUN_AHEAD.contains(&name) {
+        // A subscription changes the reply of PING.
+        } else if RUN_AHEAD.contains(&name) && (name != "ping" || self.asides.is_empty()) {
             self.packing
                 .known(host.run_on_session(session, command, args));
             return host.cx().io.stats.called_often(command.id, 1, 0);
@@ -188,7 +192,7 @@ impl<'a> Planner<'a> {
             }
         } else {
             self.code.follow(host, name, &args);
-            return self.add_aside(command, aside());
+            return self.add_aside(session, command, aside());
         }
         self.contents.commands.add(place);
         if command.is_write {
@@ -223,16 +227,20 @@ impl<'a> Planner<'a> {
     /// The commit removes the keys, and an aside then drops their indexes.
     fn add_flush(&mut self, name: &'static str, mut flush: Aside, has_indexes: bool) {
         flush.drops_indexes = true;
-        if has_indexes || self.asides.iter().any(|it| it.name == "ft.create") {
+        if has_indexes || self.asides.iter().any(|it| it.name == "FT.CREATE") {
             let (aside, using) = (flush.clone(), Use::NoData);
             self.asides.push(PlacedAside { aside, name, using });
         }
         self.flushes.push(flush);
     }
 
-    fn add_aside(&mut self, command: &'static Registered, aside: Aside) {
+    fn add_aside(&mut self, session: &Session, command: &'static Registered, aside: Aside) {
         let (name, args) = (command.full_name.as_str(), aside.args.as_args());
-        let mut using = use_of(command, &args);
+        let mut using = use_of(session, command, &args);
+        // It must not receive what the transaction has published before it.
+        if name.ends_with("subscribe") && self.asides.iter().any(|it| it.using == Use::Publishes) {
+            using = Use::NoData;
+        }
         match protocol_of(command, &args).filter(|it| *it != self.proto) {
             // Its options can make it fail, and then the protocol would stay.
             Some(_) if args.len() > 2 => {
@@ -298,16 +306,22 @@ impl Contents {
     }
 }
 
-fn use_of(command: &Registered, args: &Args) -> Use {
+fn use_of(session: &Session, command: &Registered, args: &Args) -> Use {
     match command.full_name.as_str() {
         "publish" | "spublish" => Use::Publishes,
         "ft.dropindex" if may_pack(command, args) => Use::Writes,
         "migrate" => Use::Writes,
-        "config|set" | "client|no-touch" | "ft.create" | "ft.alter" | "ft.dropindex" => {
+        "config|set" | "client|no-touch" | "FT.CREATE" | "FT.ALTER" | "ft.dropindex" => {
             Use::Configures
         }
+        // They then get the transaction's events, and all messages that follow its reads.
+        "subscribe" | "psubscribe" => Use::Configures,
         _ if is_search(command, args) => Use::Reads,
-        "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => Use::Reads,
+        "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats"
+            if session.is_cluster =>
+        {
+            Use::Reads
+        }
         _ if !command.runs_on_groups => Use::NoData,
         _ if command.is_write => Use::Writes,
         _ => Use::Reads,

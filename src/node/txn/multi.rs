@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_commands::framework::growth::grown_database;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
-use ringfort_commands::transactions::{Aside, WatchFailure};
+use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
 use ringfort_commands::{registry, Coverage, Flags, Pending, Registered, ReplyMode, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -52,6 +52,9 @@ pub trait ExecHost: TxnHost {
 
     /// Whether a flush has to drop search indexes.
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool;
+
+    /// Tells a tracking client to empty its cache.
+    fn invalidate_cache(&mut self, session: &Session);
 
     /// Writes a command to the audit log if it is a flush.
     fn audit_flush(&self, session: &Session, invocation: &Invocation);
@@ -294,8 +297,12 @@ pub fn run_aside(
     session.replies = ReplyMode::On;
     let args = aside.args.as_args();
     let name = registry().called(&args, None).map(|it| &*it.full_name);
-    if name == Some("monitor") {
-        let text = "ERR MONITOR isn't allowed for DENY BLOCKING client";
+    let refusal = match name {
+        Some("monitor") => Some("ERR MONITOR isn't allowed for DENY BLOCKING client"),
+        Some("ssubscribe") => Some("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),
+        _ => None,
+    };
+    if let Some(text) = refusal {
         host.cx_mut().answer_error(conn, true, text);
         return None;
     }
@@ -307,6 +314,18 @@ pub fn run_aside(
     host.dispatch_step(session, conn, &args, caller);
     session.database = database;
     (name == Some("client|reply")).then_some(session.replies)
+}
+
+/// Settles the connection's tracking after the steps of a transaction that has committed.
+pub fn end_steps(host: &mut impl ExecHost, session: &mut Session, steps: &Steps) {
+    let Some(tracking) = &mut session.tracking else {
+        return;
+    };
+    // CLIENT CACHING ends with its transaction.
+    tracking.is_marked = false;
+    if steps.has_untracked_keys {
+        host.invalidate_cache(session);
+    }
 }
 
 /// Fetches the states of newly watched keys. Pass the reply to [`take_states`].

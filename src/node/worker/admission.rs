@@ -79,7 +79,8 @@ impl UncheckedCall<'_> {
                         .count_of(session.id, Topic::ShardChannel);
                     session.is_changed = true;
                 }
-                refusal = gate::subscriber_refusal(it, session);
+                // The commands of a transaction were checked when they were queued.
+                refusal = gate::subscriber_refusal(it, session).filter(|_| !self.caller.has_begun);
             }
             (SessionCheck::Slot, Some(command)) => {
                 // It may have connected while the node was starting.

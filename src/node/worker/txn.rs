@@ -96,6 +96,11 @@ impl ExecHost for Worker {
         self.flushes_indexes(session, &call.invocation)
     }
 
+    fn invalidate_cache(&mut self, session: &Session) {
+        self.host.notifier.caches.invalidate_client(session.id);
+        crate::notify::run_actions(self);
+    }
+
     fn audit_flush(&self, session: &Session, invocation: &Invocation) {
         observe::audit_flush(&self.cx, session, invocation);
     }

@@ -116,6 +116,7 @@ impl Connection {
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
             self.run_asides(&steps.after, &mut asides, &mut mode).await;
             self.session.database = steps.database;
+            multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
         }
         self.handle.is_blocked.set(was_blocked);
         (self.session.replies, self.session.is_changed) = (mode, true);

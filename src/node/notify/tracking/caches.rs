@@ -148,12 +148,17 @@ impl Caches {
             }
         };
         match (&session.queue, command) {
-            _ if !tracking.remembers() => {}
-            (None, Some(command)) => remember(command, args),
+            (None, Some(command)) if tracking.remembers() => remember(command, args),
             (Some(queue), _) if name == "exec" => {
-                queue
-                    .commands()
-                    .for_each(|(command, args)| remember(command, &args));
+                let mut remembers = tracking.remembers();
+                for (command, args) in queue.commands() {
+                    // Within a transaction, it applies to the rest.
+                    remembers |=
+                        command.full_name == "client|caching" && tracking.remembers_if_marked();
+                    if remembers {
+                        remember(command, &args);
+                    }
+                }
             }
             _ => {}
         }
@@ -220,6 +225,11 @@ impl Caches {
         if !self.is_empty() {
             self.all_since.get_or_insert(io.nanos());
         }
+    }
+
+    /// Sends a full invalidation to one client.
+    pub fn invalidate_client(&self, client: u64) {
+        self.send(client, &Invalidation::ALL);
     }
 
     /// Sends delayed and repeated invalidations, and evicts keys over `keys_max`. Returns whether a

@@ -32,7 +32,7 @@ pub struct Invalidation {
 }
 
 impl Invalidation {
-    const ALL: Invalidation = Invalidation {
+    pub const ALL: Invalidation = Invalidation {
         keys: BTreeSet::new(),
         all: true,
     };
