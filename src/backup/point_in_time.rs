@@ -22,7 +22,7 @@ use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
 use ringfort_node::search::{stored_definitions, StoredDefinition};
-use ringfort_store::rdb::RdbWriter;
+use ringfort_store::rdb::{RdbWriter, FLAGS_FIELD};
 use ringfort_store::{KeyMarks, ValueRef};
 
 use super::catalog::{Catalog, RestorePoint};
@@ -556,6 +556,9 @@ impl PointInTime<'_> {
         let mut keys = 0;
         self.for_each_key(|database, key, marks, value| {
             keys += 1;
+            if marks.item_flags != 0 {
+                file.field(FLAGS_FIELD, marks.item_flags.to_string().as_bytes())?;
+            }
             file.key(database, key, marks.deadline, value)
         })?;
         file.end().map_err(BackupError::Output)?;

@@ -109,7 +109,7 @@ fn run_heard(
 ) -> CommandResult {
     if keyspace.is_propagating() {
         // First replicate the changes that no write command made.
-        propagate_rest(keyspace, call.now);
+        propagate_rest(keyspace, call.now, call.semantics);
     }
     let (mark, before) = (reply.mark(), keyspace.events_noted());
     let result = run(keyspace, call, reply);

@@ -10,7 +10,7 @@ mod migrate;
 mod object;
 mod object_table;
 mod rename;
-mod serialize;
+pub(crate) mod serialize;
 mod sort;
 #[cfg(test)]
 mod tests;

@@ -106,6 +106,9 @@ fn deadline_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(
         let at = option(words, "ABSTTL", 4).filter(|_| has_deadline);
         return at.map(|_| (2, 1));
     }
+    if command.is_named("RF.KEEP") {
+        return words.get(4).filter(|at| **at != b"0").map(|_| (4, 1));
+    }
     let from = options_from(command)?;
     let ms = option(words, "PXAT", from).map(|at| (at + 1, 1));
     ms.or_else(|| option(words, "EXAT", from).map(|at| (at + 1, 1000)))

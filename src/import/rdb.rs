@@ -9,7 +9,7 @@ mod tests;
 
 use std::io::Read;
 
-use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId};
+use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId, FLAGS_FIELD};
 
 use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
@@ -71,6 +71,8 @@ pub enum RdbProblem {
     Packed,
     #[error("malformed module data")]
     Module,
+    #[error("malformed auxiliary field")]
+    Field,
     #[error("malformed array")]
     Array,
     #[error("a hash template is missing or malformed")]
@@ -107,7 +109,7 @@ pub struct RdbKey<'a> {
     pub deadline_ms: Option<i64>,
     pub idle_seconds: Option<u64>,
     pub frequency: Option<u8>,
-    /// The memcached client flags of a string. Redis files never have them.
+    /// The memcached client flags of a string. Only ringfort's files have them.
     pub item_flags: u64,
     pub value: RdbValue<'a>,
 }
@@ -136,6 +138,7 @@ pub struct RdbReader<R> {
     deadline_ms: Option<i64>,
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
+    item_flags: u64,
     key: Vec<u8>,
     field: Vec<u8>,
     value: ValueBytes,
@@ -172,6 +175,7 @@ impl<R: Read> RdbReader<R> {
             deadline_ms: None,
             idle_seconds: None,
             frequency: None,
+            item_flags: 0,
             key: Vec::new(),
             field: Vec::new(),
             value: ValueBytes::default(),
@@ -236,7 +240,7 @@ impl<R: Read> RdbReader<R> {
                 deadline_ms: self.deadline_ms,
                 idle_seconds: self.idle_seconds,
                 frequency: self.frequency,
-                item_flags: 0,
+                item_flags: self.item_flags,
                 value: self.show_value(value),
             }),
             Found::More(value) => RdbItem::More(self.show_value(value)),
@@ -267,6 +271,7 @@ impl<R: Read> RdbReader<R> {
             return Ok(Found::More(self.note(read)));
         }
         (self.deadline_ms, self.idle_seconds, self.frequency) = (None, None, None);
+        self.item_flags = 0;
         loop {
             let mark = self.source.byte()?;
             match mark {
@@ -297,7 +302,11 @@ impl<R: Read> RdbReader<R> {
                     self.name()?;
                     self.field.clear();
                     read_string(&mut self.source, &mut self.scratch, &mut self.field)?;
-                    return Ok(Found::Field);
+                    if self.key != FLAGS_FIELD {
+                        return Ok(Found::Field);
+                    }
+                    let flags = String::from_utf8_lossy(&self.field).parse();
+                    self.item_flags = flags.map_err(|_| RdbProblem::Field)?;
                 }
                 mark::MODULE_DATA => return self.module_data(),
                 mark::SLOTS_COMING if self.is_of_valkey => return self.slots_coming(),

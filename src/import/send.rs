@@ -69,8 +69,6 @@ pub struct Import {
     has_commands: bool,
     /// Whether the files were scanned in advance.
     is_checked: bool,
-    /// Whether the cluster supports memcached client flags; `None` until first needed.
-    keeps_flags: Option<bool>,
 }
 
 impl Import {
@@ -98,7 +96,6 @@ impl Import {
             may_replay: was_empty,
             has_commands: false,
             is_checked: view.is_some(),
-            keeps_flags: None,
         };
         if view.is_some_and(|view| view.commands > 0) {
             import.expect_commands()?;
@@ -127,7 +124,6 @@ impl Import {
             may_replay: false,
             has_commands: true,
             is_checked: true,
-            keeps_flags: None,
         }
     }
 
@@ -371,7 +367,7 @@ impl Import {
         let is_plain = key.idle_seconds.is_none() && key.frequency.is_none();
         if let Some(string) = string_in(bytes).filter(|_| is_plain) {
             let replaces = self.options.replaces;
-            if key.item_flags != 0 && self.keeps_flags()? {
+            if key.item_flags != 0 {
                 return self.sender.send(SentAs::Key, |out| {
                     put_item(out, key, &string, deadline_ms, replaces);
                 });
@@ -394,23 +390,6 @@ impl Import {
         }
         self.open = StagedKey::begin(&mut self.sender, key, bytes, deadline_ms)?;
         Ok(())
-    }
-
-    /// Whether the cluster supports client flags. Releases without the memcached port do not.
-    fn keeps_flags(&mut self) -> Result<bool, ImportError> {
-        if let Some(keeps) = self.keeps_flags {
-            return Ok(keeps);
-        }
-        self.sender.settle()?;
-        // Without arguments, the command does nothing on a server that knows it.
-        let answer = self.sender.link().ask(&[b"RF.KEEP"])?;
-        let keeps = !matches!(answer, Answer::Error(error) if error.starts_with("ERR unknown"));
-        if !keeps {
-            let remark = "memcached client flags were left out: the cluster does not support them";
-            self.sender.tally().remark(remark.into());
-        }
-        self.keeps_flags = Some(keeps);
-        Ok(keeps)
     }
 
     /// If commands follow, defers the field expiry times of a hash that has any.

@@ -87,7 +87,7 @@ pub use ringfort_commands::{
     login_in, registry, Acknowledged, ClusterClientCall, CommandError, MigrateOrder, Pending,
     PsyncRequest, ReplyMode, Session, Shutdown,
 };
-pub use ringfort_store::rdb::for_older_redis;
+pub use ringfort_store::rdb::{for_older_redis, without_flags};
 
 use metrics::slowlog::Slow;
 use recovery::{Directory, NodeStorage};

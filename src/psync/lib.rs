@@ -7,6 +7,7 @@ mod copy;
 mod feeds;
 mod merge;
 mod redis_7_0;
+mod rewrite;
 mod stream;
 
 use std::sync::Arc;

@@ -3,29 +3,14 @@
 
 use ringfort_commands::registry;
 use ringfort_commands::CommandFamily::{Array, Bloom, Json, VectorSet};
-use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use ringfort_store::rdb::for_older_replica;
 
-/// The node generated these commands, so no limit applies.
-const NO_LIMITS: ParserLimits = ParserLimits {
-    multibulk_args_max: i64::MAX,
-    bulk_bytes_max: i64::MAX,
-    authenticated: true,
-};
+use super::rewrite::{for_each_command, put};
 
 /// The rewritten commands, and their number. Fails for a type that the replica lacks, which must not pass for a complete copy.
 pub fn downgrade(commands: &[u8]) -> Result<(Vec<u8>, u32), String> {
     let (mut out, mut count) = (Vec::with_capacity(commands.len()), 0);
-    let mut bytes = commands.to_vec();
-    let mut at = 0;
-    let mut parser = RequestParser::new(NO_LIMITS);
-    while at < bytes.len() {
-        let mut spans = Vec::new();
-        let Parsed::Command { consumed } = parser.parse(&mut bytes[at..], &mut spans) else {
-            break;
-        };
-        let args = Args::new(&bytes[at..at + consumed], &spans);
-        at += consumed;
+    for_each_command(commands, |args| {
         let name = args.at(0);
         let refused = || {
             let key = args.get(1).unwrap_or_default().escape_ascii();
@@ -36,7 +21,7 @@ pub fn downgrade(commands: &[u8]) -> Result<(Vec<u8>, u32), String> {
             return refused();
         }
         if command.is_some_and(|it| matches!(it.name, "HPEXPIREAT" | "XCFGSET" | "XIDMPRECORD")) {
-            continue;
+            return Ok(());
         }
         let mut words: Vec<&[u8]> = args.from(0).collect();
         let payload = (name == b"RESTORE").then(|| for_older_replica(args.at(3)));
@@ -54,15 +39,9 @@ pub fn downgrade(commands: &[u8]) -> Result<(Vec<u8>, u32), String> {
         }
         put(&mut out, &words);
         count += 1;
-    }
+        Ok(())
+    })?;
     Ok((out, count))
-}
-
-/// Appends a command in RESP.
-pub fn put(out: &mut Vec<u8>, words: &[&[u8]]) {
-    let mut out = Reply::new(out, Proto::Resp2);
-    out.array(words.len());
-    words.iter().for_each(|word| out.bulk(word));
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@ use ringfort_node::steady_clock;
 use super::copy::{make, without_keys, FullCopy};
 use super::feeds::EffectFeeds;
 use super::merge::{bytes_of, join_source};
-use super::redis_7_0::{downgrade, put};
+use super::redis_7_0::downgrade;
+use super::rewrite::{put, without_flags};
 use super::StreamError;
 
 /// How long to wait for entries before the periodic checks.
@@ -205,6 +206,14 @@ impl StreamWriter<'_> {
                     "too many keys were removed at once; a full resync is faster".into(),
                 )
             })?;
+            let plain = match self.traits.is_ringfort {
+                true => None,
+                false => without_flags(write.bytes),
+            };
+            let write = PropagatedWrite {
+                bytes: plain.as_deref().unwrap_or(write.bytes),
+                ..write
+            };
             match self.traits.is_old() {
                 false => self.put_write(&write),
                 true => {

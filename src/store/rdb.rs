@@ -14,6 +14,7 @@ mod crc64;
 mod decode;
 mod encode;
 mod file;
+mod flagged;
 mod functions;
 mod json;
 mod legacy;
@@ -34,7 +35,8 @@ pub use containers::reads_module;
 pub use crc64::{crc64, RunningCrc64};
 pub use decode::{decode_value, Decoding};
 pub use encode::{encode_value, Form};
-pub use file::RdbWriter;
+pub use file::{RdbWriter, FLAGS_FIELD};
+pub use flagged::{dump_flagged, restore_flagged, without_flags};
 pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
 pub use newer::{decode_template_hash, template_id};
@@ -108,6 +110,9 @@ pub mod kind {
     /// A Ringfort extension, in [`super::Form::Exact`] only, since semantics version 11: a stream's metadata version as
     /// a little-endian u32, and then the stream with its own type byte.
     pub const STREAM_VERSIONED: u8 = 211;
+    /// A Ringfort extension, in DUMP payloads only, since semantics version 12: memcached flags as a little-endian u64, and then
+    /// a string with its own type byte.
+    pub const STRING_FLAGGED: u8 = 212;
 }
 
 /// Containers of a quicklist's nodes.

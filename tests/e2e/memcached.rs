@@ -3,6 +3,7 @@
 //! `RINGFORT_MEMCACHED_ADDR` names a server that runs already. Its data is removed.
 
 mod facts;
+mod moving;
 mod operating;
 
 use std::io::{BufRead, Read, Write};

@@ -7,15 +7,23 @@ use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::rdb::{
-    dump as dump_value, restore as restore_value, restore_any, RestoreError,
+    dump as dump_value, dump_flagged, restore as restore_value, restore_any, restore_flagged,
+    RestoreError,
 };
-use ringfort_store::{Deadline, Keyspace, Timestamp, Value};
+use ringfort_store::{Deadline, Keyspace, Timestamp, Value, ITEM_STALE, ITEM_WON};
+
+/// The first semantics version in which payloads and replication streams carry memcached flags.
+pub(crate) const FLAGS_SINCE: u16 = 12;
 
 pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match keyspace.get(call.arg(1), call.now) {
         Some(value) => {
             expect_values(reply, std::iter::once(value))?;
-            reply.bulk(&dump_value(value, is_old(call)));
+            let item_flags = keyspace.marks(call.arg(1), call.now).item_flags;
+            reply.bulk(&match item_flags != 0 && call.semantics >= FLAGS_SINCE {
+                true => dump_flagged(value, item_flags),
+                false => dump_value(value, is_old(call)),
+            });
         }
         None => reply.null(),
     }
@@ -33,25 +41,13 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
         ttl => ttl as u64,
     };
     expect_encoded(reply, call.arg(3).len())?;
-    let value = match call.has_semantics_11() {
-        true => restore_any(call.arg(3), keyspace.limits()),
-        false => restore_value(call.arg(3), keyspace.limits(), is_old(call)),
-    };
-    let mut value = value
-        // Older nodes cannot read this type, so fail as they do.
-        .and_then(
-            |value| match value.as_value_ref().semantics() <= call.semantics {
-                true => Ok(value),
-                false => Err(RestoreError::BadFormat),
-            },
-        )
-        .map_err(|error| match error {
-            RestoreError::UnknownType { .. } => {
-                let key = String::from_utf8_lossy(&key[..key.len().min(128)]);
-                CommandError::new(format!("ERR {error} in key '{key}'"))
-            }
-            _ => CommandError::new(format!("ERR {error}")),
-        })?;
+    let (mut value, item_flags) = decode(keyspace, call).map_err(|error| match error {
+        RestoreError::UnknownType { .. } => {
+            let key = String::from_utf8_lossy(&key[..key.len().min(128)]);
+            CommandError::new(format!("ERR {error} in key '{key}'"))
+        }
+        _ => CommandError::new(format!("ERR {error}")),
+    })?;
     if let (Value::Stream(stream), false) = (&mut value, call.has_semantics_8()) {
         stream.downgrade();
     }
@@ -69,12 +65,33 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     }
     let deadline = deadline.map_or(Deadline::None, |ms| Deadline::At(Timestamp(ms)));
     keyspace.set(key, value, deadline, call.now);
+    if item_flags != 0 {
+        let known = u64::from(u32::MAX) | ITEM_STALE | ITEM_WON;
+        keyspace.mark_item(key, item_flags & known, call.now);
+    }
     let access = keyspace
         .access
         .restored(options.idle_seconds, options.frequency, call.now);
     keyspace.set_access_of(key, access, call.now);
     keyspace.notify(GENERIC, "restore", key);
     Ok(())
+}
+
+/// The value in the payload, and its memcached flags.
+fn decode(keyspace: &Keyspace, call: &Call) -> Result<(Value, u64), RestoreError> {
+    let payload = call.arg(3);
+    if let Some(flagged) = restore_flagged(payload).filter(|_| call.semantics >= FLAGS_SINCE) {
+        return flagged;
+    }
+    let value = match call.has_semantics_11() {
+        true => restore_any(payload, keyspace.limits())?,
+        false => restore_value(payload, keyspace.limits(), is_old(call))?,
+    };
+    // Older nodes cannot read this type, so fail as they do.
+    match value.as_value_ref().semantics() <= call.semantics {
+        true => Ok((value, 0)),
+        false => Err(RestoreError::BadFormat),
+    }
 }
 
 /// Whether the cluster has nodes without stream support. All replicas must write and reject the same payloads.

@@ -1,6 +1,6 @@
 //! The replication stream for external replicas, such as a Redis server that replicates from the cluster. Each write is
 //! translated into deterministic commands that depend on neither time nor randomness and that Redis 7.0 and
-//! later support. A replica with the same data before them has the same data after them.
+//! later support, except RF.KEEP for a string with memcached flags. A replica with the same data before them has the same data after them.
 //!
 //! By default, every key that a command touched is sent with its full new value, which is correct for any command.
 //! Commands that make small changes to large values declare their own [`Propagation`] in the command table.
@@ -14,8 +14,9 @@ use std::collections::BTreeSet;
 
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::rdb::{encode_value, seal_value, Form};
-use ringfort_store::{Keyspace, Timestamp, ValueRef};
+use ringfort_store::{KeyMarks, Keyspace, Timestamp, ValueRef};
 
+use crate::generic::serialize::FLAGS_SINCE;
 use crate::{Call, Command};
 
 /// Emits the effects of a call, given its reply and the resulting keyspace. Returns false if it cannot, in which case
@@ -99,21 +100,21 @@ pub(crate) fn propagate_write(
         Propagation::Values => false,
     };
     if !is_propagated {
-        tell_values(keyspace, &touched.keys, call.now);
+        tell_values(keyspace, &touched.keys, call.now, call.semantics);
     }
     // Reading the values must not mark any key as touched.
     debug_assert!(!keyspace.has_touched());
 }
 
 /// Propagates all touched keys that have not been propagated yet.
-pub fn propagate_rest(keyspace: &mut Keyspace, now: Timestamp) {
+pub fn propagate_rest(keyspace: &mut Keyspace, now: Timestamp, semantics: u16) {
     if keyspace.has_touched() {
         let touched = keyspace.take_touched();
-        tell_values(keyspace, &touched.keys, now);
+        tell_values(keyspace, &touched.keys, now, semantics);
     }
 }
 
-fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
+fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp, semantics: u16) {
     // Send each key once, however often it was changed.
     let keys: BTreeSet<&[u8]> = keys.iter().map(|key| &**key).collect();
     let (there, gone): (Vec<&[u8]>, Vec<&[u8]>) = keys
@@ -127,12 +128,16 @@ fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
     }
     there
         .into_iter()
-        .for_each(|key| tell_value(keyspace, key, now));
+        .for_each(|key| tell_value(keyspace, key, now, semantics));
 }
 
 /// Propagates the full value of a key.
-fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
-    let deadline = keyspace.deadline(key, now).flatten();
+fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp, semantics: u16) {
+    let KeyMarks {
+        deadline,
+        item_flags,
+        ..
+    } = keyspace.marks(key, now);
     let at = deadline.map_or(0, |at| keyspace.wall_ms(at));
     let mut digits = itoa::Buffer::new();
     let at = digits.format(at).as_bytes();
@@ -147,6 +152,13 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
             let count = words.len() - usize::from(deadline.is_none());
             return propagate_all(keyspace, words.into_iter().take(count));
         }
+    }
+    if item_flags != 0 && semantics >= FLAGS_SINCE {
+        let flags = item_flags.to_string();
+        return propagate(
+            keyspace,
+            [b"RF.KEEP", key, &value, flags.as_bytes(), at, b"1"],
+        );
     }
     match deadline {
         None => propagate(keyspace, [b"SET", key, &value]),

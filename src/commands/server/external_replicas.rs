@@ -92,6 +92,8 @@ pub struct ReplconfOptions {
     /// Whether its capabilities show a replica of Redis 4.0 or later, and of Redis 8.
     is_replica: bool,
     is_of_redis_8: bool,
+    /// It is an import into ringfort, which takes memcached flags.
+    pub is_ringfort: bool,
     /// RDB-ONLY: it takes the snapshot and disconnects.
     pub takes_data_alone: bool,
     /// Omit the keys from the snapshot.
@@ -167,6 +169,7 @@ impl ReplconfOptions {
             // Other capabilities are ignored.
             self.is_replica |= call.is_word(at + 1, "PSYNC2");
             self.is_of_redis_8 |= call.is_word(at + 1, "RDB-CHANNEL-REPL");
+            self.is_ringfort |= call.is_word(at + 1, "RINGFORT");
         } else if call.is_word(at, "VERSION") {
             // Valkey sends this. Of the data types here, it reads only those that Redis 7.2 does.
         } else if call.is_word(at, "RDB-ONLY") {

@@ -86,7 +86,10 @@ impl OldServer {
         let mut stream = (self.connect)().map_err(Trouble::Passing)?;
         // Announce no port, or Sentinel would take this for a replica that it may promote. Without the `eof`
         // capability, the server sends the dump's length first.
-        self.say(&mut *stream, &[b"REPLCONF", b"capa", b"psync2"])?;
+        self.say(
+            &mut *stream,
+            &[b"REPLCONF", b"capa", b"psync2", b"capa", b"ringfort"],
+        )?;
         // Ignore the reply: servers that do not know this option replicate anyway.
         self.line(&mut *stream)?;
         match &self.place {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use ringfort_store::rdb::restore_any;
+use ringfort_store::rdb::{restore_any, restore_flagged};
 use ringfort_store::{Limits, StreamId, Value, ValueRef};
 
 use super::catch_up::SourceState;
@@ -46,6 +46,7 @@ pub struct Sampler {
 struct Sample {
     kind: &'static str,
     parts: Vec<Vec<u8>>,
+    item_flags: u64,
     /// `None` if the server cannot report it.
     deadline_ms: Option<i64>,
 }
@@ -168,8 +169,10 @@ fn read_sample(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, Stri
         Ok(_) => None,
         Err(error) => return Err(error.to_string()),
     };
-    let value = restore_any(&payload, &Limits::default());
-    Ok(value.ok().map(|value| Sample {
+    let plain = || restore_any(&payload, &Limits::default()).map(|value| (value, 0));
+    let value = restore_flagged(&payload).unwrap_or_else(plain);
+    Ok(value.ok().map(|(value, item_flags)| Sample {
+        item_flags,
         kind: value.as_value_ref().type_name(),
         parts: parts(&value),
         deadline_ms,
@@ -181,6 +184,7 @@ fn are_equal(old: Option<&Sample>, new: Option<&Sample>) -> bool {
         (Some(old), Some(new)) => {
             old.kind == new.kind
                 && old.parts == new.parts
+                && old.item_flags == new.item_flags
                 && (old.deadline_ms.is_none() || old.deadline_ms == new.deadline_ms)
         }
         (old, new) => old == new,
@@ -263,6 +267,7 @@ mod tests {
         assert_ne!(set([b"a", b"b", b"c"]), set([b"a", b"b", b"d"]));
         let sample = |deadline_ms| Sample {
             kind: "string",
+            item_flags: 0,
             parts: vec![b"x".to_vec()],
             deadline_ms,
         };

@@ -284,7 +284,7 @@ fn restored_keys_are_sent_as_those_of_a_dump_are() {
     assert_eq!((tally.keys, tally.expired, tally.libraries), (3, 1, 1));
     let heard = &heard.lock().unwrap()[3..];
     let (begin, end) = (["FUNCTION ", "SELECT 0"], ["SELECT 3", "MSETNX n "]);
-    let with_flags = ["RF.KEEP", "RF.KEEP i"];
+    let with_flags = ["RF.KEEP i"];
     let list = [&["EXISTS l"], &LIST_PARTS[..5], &["RENAMENX "]].concat();
     let all = [&begin[..], &list, &with_flags, &end].concat();
     assert_eq!(beginnings(heard), all);

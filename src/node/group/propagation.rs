@@ -27,7 +27,7 @@ impl GroupReplica {
         }
         self.databases
             .collect_touched(Observer::Propagation, |number, keyspace| {
-                propagate_rest(keyspace, self.applied_clock);
+                propagate_rest(keyspace, self.applied_clock, self.semantics);
                 let propagation = keyspace.take_propagated();
                 if propagation.is_cut_off {
                     put(&mut self.propagation, CUT_OFF, 0, &[]);

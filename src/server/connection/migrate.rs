@@ -16,7 +16,8 @@ use tokio_rustls::TlsConnector;
 use ringfort_node::request::caller::Caller;
 use ringfort_node::tls::client::towards_servers;
 use ringfort_node::{
-    for_older_redis, registry, MigrateOrder, OpenConn, Queue, Session, WatchedKeys, Worker,
+    for_older_redis, registry, without_flags, MigrateOrder, OpenConn, Queue, Session, WatchedKeys,
+    Worker,
 };
 use ringfort_protocol::replies::{elements, integer, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
@@ -34,6 +35,9 @@ const NO_TLS: &str = "IOERR no TLS with target instance";
 
 /// Redis' error for a payload from a newer version.
 const OTHER_VERSION: &str = "DUMP payload version or checksum are wrong";
+
+/// The error for a payload of an unknown type.
+const OTHER_TYPE: &str = "Bad data format";
 
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -344,6 +348,20 @@ impl Target {
                 .into_iter()
                 .chain(replace)
         };
+        let plain = without_flags(payload);
+        if plain.is_some() {
+            match self.ask(with(payload)).await {
+                Err(text) if text.ends_with(OTHER_TYPE) || text.ends_with(OTHER_VERSION) => {}
+                answer => return answer.map(drop).map_err(NotMoved::of),
+            }
+            if !order.is_copy {
+                return Err(NotMoved::This(format!(
+                    "ERR '{}' was not migrated: the target cannot store its memcached flags. COPY sends it without them",
+                    String::from_utf8_lossy(key)
+                )));
+            }
+        }
+        let payload = plain.as_deref().unwrap_or(payload);
         if !self.is_older {
             match self.ask(with(payload)).await {
                 Err(text) if text.ends_with(OTHER_VERSION) => {}

@@ -17,6 +17,9 @@ mod code {
     pub const END: u8 = 255;
 }
 
+/// The auxiliary field that holds the memcached flags of the next key. Redis ignores fields that it does not know.
+pub const FLAGS_FIELD: &[u8] = b"ringfort-flags";
+
 /// A `dump.rdb` that is being written.
 pub struct RdbWriter<W> {
     out: W,
@@ -61,11 +64,16 @@ impl<W: Write> RdbWriter<W> {
             value: Vec::new(),
             is_older: format != VERSION,
         };
-        file.piece.push(code::AUX);
-        put_blob(&mut file.piece, b"ringfort-ver");
-        put_blob(&mut file.piece, version.as_bytes());
-        file.hand_out()?;
+        file.field(b"ringfort-ver", version.as_bytes())?;
         Ok(file)
+    }
+
+    /// Writes an auxiliary field.
+    pub fn field(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        self.piece.push(code::AUX);
+        put_blob(&mut self.piece, name);
+        put_blob(&mut self.piece, value);
+        self.hand_out()
     }
 
     /// Writes a function library. Call it before the first key.

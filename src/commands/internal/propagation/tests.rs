@@ -121,7 +121,9 @@ fn contents(replica: &mut TestGroup, at: Timestamp) -> (String, Vec<String>) {
 
 /// Has the mirror carry out what the group has told.
 fn replicate(from: &mut TestGroup, to: &mut TestGroup) -> Vec<String> {
-    (from.databases.iter_mut()).for_each(|keyspace| super::propagate_rest(keyspace, from.now));
+    (from.databases.iter_mut()).for_each(|keyspace| {
+        super::propagate_rest(keyspace, from.now, crate::Call::SEMANTICS_NEWEST)
+    });
     let mut propagated = Vec::new();
     for number in 0..from.databases.count() as u16 {
         let mut propagation = from.databases.keyspace_mut(number).take_propagated();
