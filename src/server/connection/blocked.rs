@@ -127,6 +127,7 @@ impl Connection {
             worker.cx.io.hang_up(self.handle.conn);
             return self.local.want_turn();
         }
+        self.handle.show_changes(&mut self.session, &mut worker);
         worker.cx.answer(&self.conn, wanted, &reply);
         worker.take_up_changes();
         if self.handle.client.is_closing() || !worker.host.knows_user(&mut self.session) {

@@ -16,7 +16,7 @@ use ringfort_node::items::ItemAnswers;
 use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::state::budgets::Charge;
 use ringfort_node::state::reply_memory::ReplyMemory;
-use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
+use ringfort_node::{planted, steady_clock, Client, ConnKey, Session, Worker};
 use ringfort_settings::OutputLimit;
 
 use super::busy::Parking;
@@ -355,6 +355,14 @@ impl Handle {
     #[inline]
     pub(super) fn holds_requests(&self) -> bool {
         self.requests_held.get() > 0
+    }
+
+    /// Lets CLIENT LIST and CLIENT KILL see what commands have changed in the session.
+    #[inline]
+    pub(super) fn show_changes(&self, session: &mut Session, worker: &mut Worker) {
+        if std::mem::take(&mut session.is_changed) && self.client.update(session) {
+            self.report_held(worker);
+        }
     }
 
     pub(super) fn report_held(&self, worker: &mut Worker) {

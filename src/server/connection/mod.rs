@@ -652,11 +652,7 @@ impl Connection {
         let unsent = outbox.out.len();
         let last = self.session.last_command;
         self.handle.client.was_active(worker.cx.now(), last, left);
-        if std::mem::take(&mut self.session.is_changed)
-            && self.handle.client.update(&mut self.session)
-        {
-            self.handle.report_held(worker);
-        }
+        self.handle.show_changes(&mut self.session, worker);
         let queued = self
             .session
             .queue
