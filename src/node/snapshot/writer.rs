@@ -16,7 +16,7 @@ use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
 use ringfort_store::rdb::{put_record, KeyRecords};
-use ringfort_store::{AccessHistory, CapturedLargeValue, Copied, Timestamp};
+use ringfort_store::{client_key, AccessHistory, CapturedLargeValue, Copied, Timestamp};
 
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
@@ -513,9 +513,12 @@ pub(crate) fn reload(group: &mut GroupReplica) {
     databases.begin_capture(put_record);
     while !databases.capture_step(usize::MAX, &mut copied) {}
     let records = copied.into_records();
-    databases.clear();
+    // The keys are overwritten, and the rest stays: a removal would change the history, which all replicas must share.
     for record in KeyRecords::new(&records) {
         let mut record = record.expect("just written");
+        if client_key(record.database, &record.key).is_none() {
+            continue;
+        }
         (record.access).get_or_insert(AccessHistory::new(group.last_clock, 0));
         let keyspace = databases.place_of_record(&mut record);
         (keyspace.expect("just written")).set_recorded(record, Timestamp(0));
