@@ -19,6 +19,7 @@ use super::{names, with, Errno, Exit, SocketId};
 
 /// The only file of the real machine that a node finds. Its data is on the simulated disk.
 const MEMINFO: (&CStr, &str) = (c"/proc/meminfo", "MemTotal: 4194304 kB\n");
+const PROCESS_ID: libc::pid_t = 100_000;
 /// How long a thread that yields lets others run.
 const YIELD_US: u64 = 20;
 
@@ -85,6 +86,17 @@ replace! {
     fn getrandom(out: *mut u8, count: usize, flags: c_uint) -> isize {
         with(|kernel| (0..count).for_each(|at| out.add(at).write(kernel.rng.next_u64() as u8)));
         Some(count as isize)
+    }
+
+    // INFO reports these two, and its bytes are part of the trace.
+
+    fn getpid() -> libc::pid_t {
+        is_node_thread().then_some(PROCESS_ID)
+    }
+
+    fn getrusage(who: c_int, out: *mut libc::rusage) -> c_int {
+        out.write_bytes(0, 1);
+        Some(0)
     }
 
     // Threads.
