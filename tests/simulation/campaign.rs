@@ -25,7 +25,7 @@ pub enum Kind {
 impl Kind {
     pub fn plan(self, seed: u64) -> Plan {
         match self {
-            Self::Ordinary => Plan::new(seed, None),
+            Self::Ordinary => Plan::ordinary(seed),
             Self::SingleFailures => Plan::with_single_failures(seed),
             Self::With(bug) if bug.is_found_by_single_failures() => Plan {
                 bug: Some(bug),

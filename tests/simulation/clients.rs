@@ -34,6 +34,7 @@ mod workloads;
 use ringfort_cluster::sim::{Micros, SimRng};
 
 use crate::context::Context;
+pub use asides::meaningless_call;
 use connection::Connection;
 use queues::QueueCall;
 pub use replies::{encode, Outcome, Reply};
@@ -41,7 +42,7 @@ use request::{words, Request};
 use roles::Role;
 use rude::RudeClient;
 pub use slot_maps::own_slots;
-pub use swarm::contents;
+pub use swarm::{contents, is_in_swarm, names};
 use tags::{prefixed_tag_in_shard, tag_in_shard};
 use workloads::{Call, Workloads};
 

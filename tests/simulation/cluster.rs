@@ -23,8 +23,8 @@ pub const HTTP_PORT: u16 = 8379;
 pub const MEMCACHED_PORT: u16 = 11211;
 pub const SENTINEL_PORT: u16 = 26379;
 const PEER_PORT: u16 = 16379;
-/// The database that is a full cache. The later ones belong to `clients/databases.rs`, and all other keys are in
-/// database 0.
+/// The database that is a full cache. The later ones belong to one workload, such as `clients/databases.rs`, and all other
+/// keys are in database 0.
 pub const CACHE_DATABASE: u16 = 1;
 
 /// The ids of a machine's nodes are this far apart.
@@ -125,7 +125,7 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
         true => ("sentinel-port", SENTINEL_PORT.to_string()),
         false => ("http-port", "0".into()),
     });
-    if !plan.has_databases && !plan.has_cluster_client {
+    if !plan.has_databases && !plan.has_cluster_client && !plan.draws_every_command {
         flags.push(("databases", "2".into()));
     }
     if plan.is_cache() {

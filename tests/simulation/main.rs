@@ -10,6 +10,7 @@ mod cluster;
 mod context;
 mod disk;
 mod end;
+mod every_command;
 mod faults;
 mod isolation;
 mod kernel;
@@ -63,6 +64,11 @@ const MUST_HAPPEN: &[&str] = &[
     "uploads assembled",
     "commands without keys in MULTI",
     "listings in MULTI compared",
+    "rounds of every command",
+    "settled rounds of every command",
+    "reads beside every command",
+    "effects committed",
+    "effects aborted",
     "frames reassembled",
     "scripts applied by their effects",
     "stored scripts run",

@@ -216,10 +216,12 @@ pub struct Plan {
     pub searchers: usize,
     /// A client moves keys between its own databases, and swaps, flushes and scans them.
     pub has_databases: bool,
-    /// It also sends FLUSHALL, so no other client has keys.
+    /// It, or the client that draws every command, also sends FLUSHALL, so no other client has keys.
     pub flushes_all: bool,
     /// A client of the cluster port has those databases instead.
     pub has_cluster_client: bool,
+    /// Or one whose transactions draw every command that MULTI accepts.
+    pub draws_every_command: bool,
     /// Clients whose scripts compute for long before their first write.
     pub slow_scripters: usize,
     /// A client opens connections in all states, and each has a mishap. At the end the nodes must keep nothing for any client.
@@ -346,6 +348,7 @@ impl Plan {
             has_databases: false,
             flushes_all: false,
             has_cluster_client: false,
+            draws_every_command: false,
             evicts_at_maxmemory: false,
             sharing: Sharing::Never,
             ages_groups: false,
@@ -395,6 +398,31 @@ impl Plan {
         if bug.is_none_or(Bug::needs_rude_clients_or_slow_scripts) {
             plan.draw_mishaps(&mut SimRng::new(seed ^ 0x2DE0));
             plan.draw_slow_scripts(&mut SimRng::new(seed ^ 0x510E));
+        }
+        plan
+    }
+
+    /// Adds the client that draws every command. No deliberate bug needs it, and any single failure would delay it.
+    pub fn ordinary(seed: u64) -> Self {
+        let mut plan = Self::new(seed, None);
+        // It uses the same databases as these clients. A cache that has outgrown a quota may keep a node from serving.
+        let has_room =
+            !plan.has_databases && !plan.has_cluster_client && plan.cache_policy.is_none();
+        let is_forced = std::env::var_os("RINGFORT_SIM_EVERY_COMMAND").is_some();
+        if (has_room || is_forced && !plan.evicts_at_maxmemory) && !plan.loses_quorums {
+            (
+                plan.has_databases,
+                plan.has_cluster_client,
+                plan.cache_policy,
+            ) = (false, false, None);
+            plan.draws_every_command = true;
+            plan.settings.add("enable-debug-command", &["yes"]);
+            // It then also uses the commands that would disturb other workloads.
+            if SimRng::new(seed ^ 0xA10E).one_in(5) {
+                plan.keep_only_strings();
+                (plan.clients, plan.memcached_clients, plan.slow_scripters) = (0, 0, 0);
+                (plan.flushes_all, plan.think_us) = (true, plan.think_us / 4);
+            }
         }
         plan
     }

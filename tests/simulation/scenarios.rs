@@ -12,6 +12,7 @@ mod cluster_clients;
 mod compression;
 mod contention;
 mod delayed_flush;
+mod every_command;
 mod forgotten_groups;
 mod idle_groups;
 mod joins;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::clients::Clients;
 use crate::cluster::machine_of;
 use crate::context::{Context, Event};
+use crate::every_command::EveryCommand;
 use crate::faults::Ambush;
 use crate::kernel::{self, Exit, Output, Pid, SocketId, Wakeup};
 use crate::network::{Owner, Received};
@@ -87,8 +88,11 @@ impl Simulation {
         agenda.at(SECOND, Event::Operate);
         agenda.at(plan.first_fault_at, Event::Fault);
         agenda.at(plan.calm_at, Event::Calm);
-        let mut events = 0;
+        let (mut events, mut every_command) = (0, EveryCommand::new(plan));
         while self.context.violation.is_none() && !self.has_ended {
+            if every_command.is_due(self) {
+                every_command.run_amid_faults(self);
+            }
             self.step();
             events += 1;
         }
@@ -102,6 +106,11 @@ impl Simulation {
             let checked = checked.and_then(|()| self.check_other_ports());
             let checked = checked.and_then(|()| self.check_leftovers());
             self.context.check(checked);
+            if self.context.plan.draws_every_command && self.context.violation.is_none() {
+                let checked = every_command.run_settled(self);
+                let checked = checked.and_then(|()| self.check_leftovers());
+                self.context.check(checked);
+            }
         }
         self.report()
     }

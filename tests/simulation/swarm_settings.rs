@@ -52,7 +52,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
          snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
          accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
          join bootstrap-expect sentinel-port http-port replicas zone auto-split share-groups \
-         cluster-databases",
+         cluster-databases enable-debug-command",
     ),
     (
         "it names an address or a secret, of which each node has one",
@@ -97,7 +97,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "no workload uses what it governs",
         "memcached-item-size-max search-default-dialect follower-read-staleness-ms \
          tracking-table-max-keys requirepass user acl-password-hash rename-command \
-         enable-debug-command stream-idmp-duration stream-idmp-maxsize \
+         stream-idmp-duration stream-idmp-maxsize \
          latency-tracking-info-percentiles",
     ),
 ];

@@ -221,7 +221,7 @@ fn may_read_data(command: &Registered) -> bool {
     command.full_name.starts_with("cluster|") || command.runs_on_groups
 }
 
-fn meaningless_call(command: &Registered) -> String {
+pub fn meaningless_call(command: &Registered) -> String {
     let (Arity::Exact(count) | Arity::AtLeast(count)) = command.command.arity;
     let name = command.full_name.split('|');
     let words: Vec<&str> = (name.chain(std::iter::repeat("nothing")).take(count)).collect();

@@ -54,7 +54,7 @@ impl Reply {
                 rest = after.strip_prefix(b"\r\n")?;
                 Self::Text(text_of(text))
             }
-            "*" | "~" | "%" => Self::Array(
+            "*" | "~" | "%" | ">" => Self::Array(
                 (0..number() * if kind == "%" { 2 } else { 1 })
                     .map(|_| Self::take(&mut rest))
                     .collect::<Option<_>>()?,
@@ -94,10 +94,11 @@ impl Reply {
 }
 
 /// Appends a command.
-pub fn encode(words: &[impl AsRef<str>], out: &mut Vec<u8>) {
+pub fn encode(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     out.extend(format!("*{}\r\n", words.len()).as_bytes());
     for word in words.iter().map(AsRef::as_ref) {
-        out.extend(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        out.extend(format!("${}\r\n", word.len()).as_bytes());
+        out.extend(word.iter().chain(b"\r\n"));
     }
 }
 

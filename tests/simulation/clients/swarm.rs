@@ -14,8 +14,8 @@ use ringfort_cluster::sim::SimRng;
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
-pub(super) use corpus::names;
 use corpus::{corpus, Sample, Samples};
+pub use corpus::{is_in_swarm, names};
 pub use reference::contents;
 use reference::{comparable, Reference};
 

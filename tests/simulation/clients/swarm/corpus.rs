@@ -130,21 +130,22 @@ pub fn corpus() -> &'static BTreeMap<&'static str, Samples> {
     })
 }
 
+/// Whether the swarm draws a command, which it does on every route.
+pub fn is_in_swarm(command: &Registered) -> bool {
+    (corpus().get(&*command.full_name)).is_some_and(|it| !it.get().is_empty())
+}
+
 /// The reason, and the commands to which it applies.
 const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "it is a way to send the drawn commands, or another workload checks it",
-        "multi exec watch eval evalsha fcall select auth move swapdb flushdb flushall scan dbsize \
-         ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
+        "multi exec discard watch eval evalsha fcall eval_ro evalsha_ro fcall_ro \
+         select auth move swapdb flushdb flushall scan dbsize ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
          ft.info ft._list ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.hybrid ft.tagvals",
     ),
     (
         "it is added to the transactions of all workloads",
         "keys randomkey unwatch script function wait waitaof",
-    ),
-    (
-        "no workload sends it yet",
-        "discard eval_ro evalsha_ro fcall_ro",
     ),
     ("it needs another server", "migrate"),
     ("it is for diagnosis only", "debug pfselftest"),
@@ -160,13 +161,7 @@ fn every_command_is_drawn_or_has_a_reason_not_to_be() {
         let has_data =
             !matches!(it.command.run, Run::Container) && !it.full_name.ends_with("|help");
         let is_listed = NOT_DRAWN.iter().any(|listed| names(listed.1, it));
-        is_public
-            && has_data
-            && !is_about_the_node
-            && !is_listed
-            && corpus()
-                .get(&*it.full_name)
-                .is_none_or(|it| it.get().is_empty())
+        is_public && has_data && !is_about_the_node && !is_listed && !is_in_swarm(it)
     };
     let missing = registry().by_id.iter().filter(is_missing);
     let missing: Vec<&str> = missing.map(|it| &*it.full_name).collect();

@@ -1,0 +1,166 @@
+//! A model of two databases and of the connection that uses them. It draws commands on them, and predicts their replies.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::sim::SimRng;
+
+use super::transaction::Expected;
+
+/// They are in different slots, so in several groups.
+pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// The commands that [`Data::draw`] draws, apart from those on named keys.
+pub const DRAWN: &str =
+    "eval select hello ping flushdb flushall swapdb move dbsize keys scan randomkey";
+
+#[derive(Clone)]
+pub struct Data {
+    /// The number of the first database.
+    first: u16,
+    values: [BTreeMap<&'static str, u64>; 2],
+    /// The selected one.
+    pub side: usize,
+    pub is_resp3: bool,
+    pub is_subscribed: bool,
+}
+
+impl Data {
+    pub fn new(first: u16) -> Self {
+        Self {
+            first,
+            values: Default::default(),
+            side: 0,
+            is_resp3: false,
+            is_subscribed: false,
+        }
+    }
+
+    pub fn number(&self, side: usize) -> u16 {
+        self.first + side as u16
+    }
+
+    pub fn select(&self) -> String {
+        format!("SELECT {}", self.number(self.side))
+    }
+
+    /// As the text of a reply in RESP2.
+    pub fn value(&self, side: usize, key: &str) -> String {
+        (self.values[side].get(key)).map_or("nil".into(), u64::to_string)
+    }
+
+    pub fn set(&mut self, key: &'static str, value: u64) -> String {
+        self.values[self.side].insert(key, value);
+        format!("SET {key} {value}")
+    }
+
+    /// Applies a command on one key or two.
+    pub fn draw_on_keys(&mut self, unique: u64, rng: &mut SimRng) -> (String, Expected) {
+        let [key, other] = [0; 2].map(|_| KEYS[rng.index(KEYS.len())]);
+        let (line, reply) = match rng.below(8) {
+            0 | 1 => (self.set(key, unique), "OK".into()),
+            2 => {
+                self.values[self.side].extend([(key, unique), (other, unique)]);
+                (format!("MSET {key} {unique} {other} {unique}"), "OK".into())
+            }
+            number @ (3 | 4) => {
+                let value = self.values[self.side].entry(key).or_default();
+                *value += 1;
+                let runner = ["INCR", "EVAL return(redis.call('INCR',KEYS[1])) 1"];
+                (
+                    format!("{} {key}", runner[number as usize - 3]),
+                    value.to_string(),
+                )
+            }
+            5 => {
+                let count = u8::from(self.values[self.side].remove(key).is_some());
+                (format!("DEL {key}"), count.to_string())
+            }
+            _ => (
+                format!("GET {key}"),
+                self.in_protocol(self.value(self.side, key)),
+            ),
+        };
+        (line, Expected::Committed(vec![reply]))
+    }
+
+    /// Applies any command.
+    pub fn draw(
+        &mut self,
+        may_flush_all: bool,
+        unique: u64,
+        rng: &mut SimRng,
+    ) -> (String, Expected) {
+        let (side, ok) = (self.side, vec!["OK".to_string()]);
+        let keys = Vec::from_iter(self.values[side].keys().map(|it| it.to_string()));
+        let mode = ["", " ASYNC", " SYNC"][rng.index(3)];
+        let (line, replies) = match rng.below(28) {
+            0 | 1 => {
+                self.side = 1 - side;
+                (self.select(), ok)
+            }
+            2 | 3 => {
+                self.values[side].clear();
+                (format!("FLUSHDB{mode}"), ok)
+            }
+            4 if may_flush_all => {
+                self.values = Default::default();
+                (format!("FLUSHALL{mode}"), ok)
+            }
+            5 | 6 => {
+                self.values.swap(0, 1);
+                (
+                    format!("SWAPDB {} {}", self.number(side), self.number(1 - side)),
+                    ok,
+                )
+            }
+            7 => self.move_key(KEYS[rng.index(KEYS.len())]),
+            8 => ("DBSIZE".into(), vec![keys.len().to_string()]),
+            9 => return ("KEYS *".into(), Expected::Listed(keys)),
+            10 => {
+                let page = ["0".into()].into_iter().chain(keys);
+                return (
+                    "SCAN 0 COUNT 1000000".into(),
+                    Expected::Listed(page.collect()),
+                );
+            }
+            11 if keys.is_empty() => ("RANDOMKEY".into(), vec![self.in_protocol("nil".into())]),
+            11 => ("RANDOMKEY".into(), keys),
+            12 => {
+                self.is_resp3 = !self.is_resp3;
+                let version = 2 + u8::from(self.is_resp3);
+                return (
+                    format!("HELLO {version}"),
+                    Expected::Matches(format!("* proto {version} *")),
+                );
+            }
+            13 => {
+                let reply = if self.is_subscribed && !self.is_resp3 {
+                    "pong "
+                } else {
+                    "PONG"
+                };
+                return ("PING".into(), Expected::Matches(reply.into()));
+            }
+            _ => return self.draw_on_keys(unique, rng),
+        };
+        (line, Expected::Committed(replies))
+    }
+
+    fn move_key(&mut self, key: &'static str) -> (String, Vec<String>) {
+        let (from, to) = (self.side, 1 - self.side);
+        let is_free = !self.values[to].contains_key(key);
+        let moved = is_free
+            .then(|| self.values[from].remove_entry(key))
+            .flatten();
+        self.values[to].extend(moved);
+        let reply = u8::from(moved.is_some()).to_string();
+        (format!("MOVE {key} {}", self.number(to)), vec![reply])
+    }
+
+    fn in_protocol(&self, reply: String) -> String {
+        match self.is_resp3 && reply == "nil" {
+            true => "null".into(),
+            false => reply,
+        }
+    }
+}
