@@ -14,7 +14,7 @@ mod tracking;
 pub use client::own_info;
 pub use client_line::info_of;
 pub use client_scope::{ClusterClientCall, CLUSTER_CLIENT_COMMANDS};
-pub use login::{login_in, LoginRefusal};
+pub use login::{login_in, protocol_in, LoginRefusal};
 pub use table::COMMANDS;
 pub use tracking::{Mode, Tracking};
 

@@ -51,8 +51,8 @@ mod wait;
 mod zsets;
 
 pub use connection::{
-    info_of, login_in, ClusterClientCall, LoginRefusal, Mode as TrackingMode, Tracking,
-    CLUSTER_CLIENT_COMMANDS,
+    info_of, login_in, protocol_in, ClusterClientCall, LoginRefusal, Mode as TrackingMode,
+    Tracking, CLUSTER_CLIENT_COMMANDS,
 };
 pub use framework::call::Call;
 pub use framework::error::{CommandError, CommandResult};
@@ -120,6 +120,7 @@ static FAMILIES: &[&[Command]] = &[
     strings::INCREX,
     transactions::COMMANDS,
     transactions::guards::COMMANDS,
+    transactions::migration::COMMANDS,
     transactions::packed::COMMANDS,
     vectors::COMMANDS,
     wait::COMMANDS,

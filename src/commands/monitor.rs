@@ -15,6 +15,17 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 /// The placeholder for a password.
 const REDACTED: &[u8] = b"(redacted)";
 
+/// The lines of an EXEC.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// Those of its commands and its own.
+    pub committed: Vec<Vec<u8>>,
+    /// Its own, in the database in which it began.
+    pub aborted: Vec<u8>,
+    /// Whether it runs scripts, whose calls have to follow these lines.
+    pub has_scripts: bool,
+}
+
 /// As in Redis, a repeated MONITOR gets no reply.
 pub fn monitor(
     session: &mut Session,

@@ -3,8 +3,10 @@
 
 pub mod confined;
 pub mod guards;
+pub mod migration;
 pub mod on_copies;
 pub mod packed;
+pub mod pauses;
 mod queue;
 pub mod searches;
 mod steps;
@@ -12,8 +14,8 @@ mod steps;
 mod tests;
 mod watched;
 
-pub use queue::Queue;
-pub use steps::{Aside, AsideReplies, Steps};
+pub use queue::{Queue, QueuedLogin};
+pub use steps::{Aside, AsideReplies, PausedFor, Steps};
 pub use watched::{WatchFailure, WatchedKeys};
 
 use ringfort_protocol::Reply;

@@ -81,11 +81,13 @@ pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
 pub use ringfort_commands::items;
+pub use ringfort_commands::transactions::migration::DumpedKey;
+pub use ringfort_commands::transactions::pauses::View;
 pub use ringfort_commands::transactions::searches::SearchView;
-pub use ringfort_commands::transactions::{Aside, AsideReplies, Queue, Steps, WatchedKeys};
+pub use ringfort_commands::transactions::{Aside, AsideReplies, PausedFor, QueuedLogin, Steps};
 pub use ringfort_commands::{
-    login_in, registry, Acknowledged, ClusterClientCall, CommandError, MigrateOrder, Pending,
-    PsyncRequest, ReplyMode, Session, Shutdown,
+    login_in, registry, Acknowledged, ClusterClientCall, CommandError, LoginRefusal, MigrateOrder,
+    Pending, PsyncRequest, ReplyMode, Session, Shutdown,
 };
 pub use ringfort_store::rdb::{for_older_redis, without_flags};
 

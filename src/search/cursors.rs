@@ -68,6 +68,8 @@ pub enum CursorCall {
     /// Removes this many rows.
     Advance(u64, usize),
     Delete,
+    /// Like `Peek`, but after this many rows. A transaction advances its cursors only when it has committed.
+    PeekPast(usize, Option<usize>),
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -88,6 +90,8 @@ pub enum CursorAnswer {
     NotFound,
     /// The node has no memory for the batch.
     Full,
+    /// For `PeekPast`: the page, and whether it is the last one.
+    LaterPage(CursorPage, bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -347,7 +351,12 @@ impl Cursors {
         cursor.used_at = now;
         cursor.is_being_read = !matches!(request.call, CursorCall::Advance(..));
         let answer = match request.call {
-            CursorCall::Peek(count) => CursorAnswer::Page(cursor.peek(count)),
+            CursorCall::Peek(count) => CursorAnswer::Page(cursor.peek(0, count)),
+            CursorCall::PeekPast(skipped, count) => {
+                let page = cursor.peek(skipped, count);
+                let has_all = skipped.saturating_add(page.rows.len()) >= cursor.rows.len();
+                CursorAnswer::LaterPage(page, has_all && cursor.continues_after.is_none())
+            }
             CursorCall::Append(version, _) | CursorCall::Advance(version, _)
                 if version != cursor.header.version =>
             {
@@ -420,14 +429,15 @@ impl Cursor {
         self.rows.range(before..).map(PackedRow::bytes).sum()
     }
 
-    fn peek(&mut self, count: Option<usize>) -> CursorPage {
+    fn peek(&mut self, skipped: usize, count: Option<usize>) -> CursorPage {
         let count = count.unwrap_or(self.options.count);
         self.options.count = count;
-        let unpacked = self.rows.iter().take(count).map(PackedRow::unpacked);
+        let left = self.rows.iter().skip(skipped);
+        let (left_count, unpacked) = (left.len(), left.take(count).map(PackedRow::unpacked));
         let rows = Vec::from_iter(fitting(unpacked, MESSAGE_BYTES_MAX));
         let taken = rows.len();
         // The rows that are left must not pile up when pages are cut short.
-        let needs_batch = taken == self.rows.len()
+        let needs_batch = taken == left_count
             && taken < count
             && self.memory.bytes() < self.memory.cursor_bytes_max() / BATCH_SHARE / 2
             || taken == 0;

@@ -110,6 +110,12 @@ pub fn login_in<'a>(args: &Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     }
 }
 
+/// The protocol that a call asks for, if it is a HELLO with valid options.
+pub fn protocol_in(args: &Args) -> Option<Proto> {
+    let is_hello = args.at(0).eq_ignore_ascii_case(b"hello");
+    is_hello.then(|| parse_hello(args).ok()?.proto)?
+}
+
 /// The options of HELLO.
 #[derive(Default)]
 struct Hello<'a> {

@@ -251,6 +251,8 @@ pub enum Pending {
     Functions(OwnedArgs),
     /// AUTH and HELLO: verifies the password, then runs the command again.
     Login(OwnedArgs),
+    /// The same after MULTI: verifies the password of the command that was queued last.
+    QueuedLogin(OwnedArgs),
     /// ACL SETUSER and similar commands: changes the cluster's users.
     Users(OwnedArgs),
     /// CLIENT LIST and similar commands in a cluster: runs the command on the other nodes too, and waits until it has taken effect.

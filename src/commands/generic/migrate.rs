@@ -1,4 +1,4 @@
-//! MIGRATE: parses the request. The calling connection performs the transfer (`Pending::Migrate`).
+//! MIGRATE: parses the request. It then runs as a transaction (`transactions/migration.rs`).
 
 use std::ops::Range;
 

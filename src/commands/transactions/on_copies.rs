@@ -7,11 +7,12 @@ use std::sync::Arc;
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::{Databases, Keyspace};
 
+use super::pauses::pauses;
 use super::searches::{self, is_search};
 use crate::framework::run_on::run_on;
 use crate::generic::write_page;
 use crate::scan::{parse_cursor, ScanOptions};
-use crate::{scripting, Call, CommandError, CommandResult, Registered, Spread};
+use crate::{protocol_in, scripting, Call, CommandError, CommandResult, Registered, Spread};
 
 /// Where the pages of a transaction's SCAN calls begin and end. The cursors are those of SCAN outside a transaction.
 pub trait Pages: Send + Sync {
@@ -40,13 +41,9 @@ pub fn may_read_more(command: &Registered, args: &Args) -> bool {
     command.command.more_keys.is_some() && args.from(2).any(|arg| arg.contains(&b'*'))
 }
 
-/// The protocol that a call of HELLO asks for.
-pub fn protocol_of(command: &Registered, args: &Args) -> Option<Proto> {
-    match args.get(1).filter(|_| command.full_name == "hello")? {
-        b"2" => Some(Proto::Resp2),
-        b"3" => Some(Proto::Resp3),
-        _ => None,
-    }
+/// The protocol that a call of HELLO asks for. A transaction packs only those that will succeed.
+fn protocol_of(command: &Registered, args: &Args) -> Option<Proto> {
+    (command.full_name == "hello").then(|| protocol_in(args))?
 }
 
 /// Whether a transaction has to run on copies for the sake of this call, and may not share them with others.
@@ -54,7 +51,7 @@ pub fn needs_copies(command: &Registered, args: &Args) -> bool {
     matches!(command.command.spread, Spread::Cursor | Spread::Draw)
         || may_read_more(command, args)
         || protocol_of(command, args).is_some()
-        || is_search(command, args)
+        || pauses(command, args)
 }
 
 /// Runs one command. `proto` is the protocol of its reply, which HELLO changes for the later ones.

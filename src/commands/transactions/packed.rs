@@ -583,11 +583,16 @@ impl Packing {
         self.may_find_keys = true;
     }
 
+    /// Keeps the next command out of the statistics.
+    pub(super) fn uncounted(&mut self) {
+        self.words.extend([UNCOUNTED]);
+    }
+
     /// Adds a call that [`needs_copies`].
     pub fn command_on_copies(&mut self, database: u16, command: &Registered, args: &Args) {
         if !command.runs_on_groups {
             // It is counted when it runs on the connection.
-            self.words.extend([UNCOUNTED]);
+            self.uncounted();
         }
         self.command(database, command, args.from(0));
         // RF.EXECREAD cannot tell which keys were copied.

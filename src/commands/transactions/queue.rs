@@ -1,9 +1,12 @@
 //! The commands that a connection has queued since MULTI. Plain data.
 
+use std::sync::Arc;
+
 use ringfort_protocol::{Args, Span};
 use smallvec::SmallVec;
 
 use super::super::{registry, CommandError, Flags, Registered};
+use crate::acl::Users;
 
 /// The maximum bytes of queued commands per connection. Equal to Redis' query buffer limit.
 const QUEUE_BYTES_MAX: usize = 1 << 30;
@@ -32,6 +35,17 @@ pub struct Queue {
     pub scans_other_slots: bool,
     /// The database of the next command, once a SELECT is queued.
     pub selected: Option<u16>,
+    pub logins: Vec<QueuedLogin>,
+}
+
+/// Credentials that were checked when their command was queued, because the commands after it depend on the result.
+#[derive(Clone, Debug)]
+pub struct QueuedLogin {
+    /// The index of the command.
+    pub place: usize,
+    /// The users against which they were checked.
+    pub users: Arc<Users>,
+    pub is_valid: bool,
 }
 
 /// A chunk of commands stored contiguously. A single buffer would be copied as it grows, which blocks other clients.

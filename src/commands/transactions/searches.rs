@@ -1,18 +1,16 @@
 //! The searches of a transaction that runs on copies. The run cannot search, so it records what the transaction has changed by the
-//! place of each search. The searches follow before the commit (`node/txn/pause.rs`).
-
-use std::cell::RefCell;
+//! place of each search. The searches follow while the transaction [pauses](super::pauses).
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, SharedDocument, Timestamp};
 
-use super::packed::{with_found_keys, Item, Items};
+use super::pauses::{View, VIEWS};
 use crate::framework::run_on::run_on;
 use crate::internal::recording::{self, Progress};
 use crate::{registry, Call, CommandFamily, CommandResult, Registered};
 
 /// The arguments of `FT.DROPINDEX index DD`. In a packed transaction, the keys that it deletes follow them.
-const DROP_ARGS: usize = 3;
+pub(super) const DROP_ARGS: usize = 3;
 
 /// How a search's database differs from that in the groups.
 pub struct SearchView {
@@ -31,15 +29,12 @@ pub struct SearchView {
     progress: Progress,
 }
 
-thread_local! {
-    static VIEWS: RefCell<Vec<SearchView>> = const { RefCell::new(Vec::new()) };
-}
-
 /// Whether a call depends on the documents of an index.
 #[inline]
 pub fn is_search(command: &Registered, args: &Args) -> bool {
     command.command.family == CommandFamily::Search
         && (deletes_documents(command, args)
+            || command.full_name.starts_with("ft.cursor|")
             || [
                 "FT.SEARCH",
                 "FT.AGGREGATE",
@@ -61,25 +56,6 @@ pub fn may_pack(command: &Registered, args: &Args) -> bool {
     is_search(command, args) && (!deletes_documents(command, args) || args.len() == DROP_ARGS)
 }
 
-/// Takes the views of the last run on this thread, one for each search.
-pub fn take_views() -> Vec<SearchView> {
-    VIEWS.take()
-}
-
-/// A packed transaction in which the search with this index, an FT.DROPINDEX, deletes `keys`. `None` if they are too many.
-pub fn with_deleted(all: &Args, search: usize, keys: Vec<Vec<u8>>) -> Option<OwnedArgs> {
-    let is_wanted = |it: &Item| it.command().is_some_and(|it| is_search(it.1, &it.2));
-    let Item::Command { first, args, .. } = Items::new(*all).filter(is_wanted).nth(search)? else {
-        return None;
-    };
-    let mut packed = OwnedArgs::new(all.from(0).take(first - 1));
-    packed.extend([(DROP_ARGS + keys.len()).to_string()]);
-    packed.extend(args.from(0).take(DROP_ARGS));
-    packed.extend(&keys);
-    packed.extend(all.from(first + args.len()));
-    with_found_keys(&packed.as_args(), &keys.into())
-}
-
 /// Takes the place of a search. The connection replaces its reply.
 pub(super) fn run(
     copies: &mut Databases,
@@ -92,7 +68,7 @@ pub(super) fn run(
     if deletes {
         view.deleted = call.args.from(DROP_ARGS).map(<[u8]>::to_vec).collect();
     }
-    VIEWS.with_borrow_mut(|views| views.push(view));
+    VIEWS.with_borrow_mut(|views| views.push(View::Search(view)));
     if deletes {
         let args = OwnedArgs::new(std::iter::once(&b"UNLINK"[..]).chain(call.args.from(DROP_ARGS)));
         let (args, unlink) = (args.as_args(), registry().find(b"UNLINK"));
@@ -106,8 +82,10 @@ pub(super) fn run(
 fn view_of(copies: &mut Databases, call: &Call) -> SearchView {
     let (database, progress) = (call.database, Progress::now());
     let previous = VIEWS.with_borrow(|views| {
-        let previous = views.iter().rfind(|it| it.database == database);
-        previous.map(|it| it.progress)
+        views.iter().rev().find_map(|view| match view {
+            View::Search(it) if it.database == database => Some(it.progress),
+            _ => None,
+        })
     });
     let previous = previous.filter(|it| it.has_same_databases(progress));
     let keyspace = copies.keyspace_mut(database);

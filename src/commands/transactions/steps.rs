@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use ringfort_protocol::replies::elements;
 use ringfort_protocol::OwnedArgs;
 
-use super::packed::Packed;
+use super::migration;
+use super::packed::{Packed, Packing};
 use crate::framework::session::ReplyMode;
+use crate::monitor::Report;
+use crate::{MigrateOrder, Session};
 
 /// What the connection has to run for an EXEC, in this order. Nothing in `after` runs unless `commit` has succeeded.
 #[derive(Clone, Debug)]
@@ -14,8 +17,8 @@ pub struct Steps {
     pub before: Vec<Aside>,
     /// All guards and all commands on keys. Its reply has a placeholder for each aside.
     pub commit: Packed,
-    /// The searches in `commit`. The connection runs them while that is paused.
-    pub searches: Vec<Aside>,
+    /// The commands in `commit` that the connection completes while that is paused, in order.
+    pub paused_for: Vec<PausedFor>,
     pub after: Vec<Aside>,
     /// Whether one of `before` may change something. EXEC then has to report that, whatever becomes of `commit`.
     pub changes_before: bool,
@@ -26,6 +29,16 @@ pub struct Steps {
     /// The connection's database and CLIENT REPLY mode after the transaction.
     pub database: u16,
     pub mode: ReplyMode,
+    /// For MONITOR, if a guard can still abort the transaction.
+    pub report: Option<Report>,
+}
+
+/// A command that [pauses](super::pauses) the commit.
+#[derive(Clone, Debug)]
+pub enum PausedFor {
+    Search(Aside),
+    /// With its index in the reply of EXEC.
+    Migration(usize, Box<MigrateOrder>),
 }
 
 /// A command of a transaction that runs by itself, before or after the commit.
@@ -61,6 +74,24 @@ impl AsideReplies {
 }
 
 impl Steps {
+    /// A transaction with only a MIGRATE.
+    pub fn of_migration(session: &Session, order: Box<MigrateOrder>) -> Self {
+        let mut packing = Packing::default();
+        migration::pack(&mut packing, &order);
+        Self {
+            before: Vec::new(),
+            commit: packing.take(false).expect("it has a command"),
+            paused_for: vec![PausedFor::Migration(0, order)],
+            after: Vec::new(),
+            changes_before: false,
+            has_untracked_keys: false,
+            replies: 1,
+            database: session.database,
+            mode: session.replies,
+            report: None,
+        }
+    }
+
     /// Whether the reply of `commit` says that its commands have run.
     pub fn has_committed(commit_reply: &[u8]) -> bool {
         commit_reply.starts_with(b"*") && !commit_reply.starts_with(b"*-")
@@ -100,13 +131,14 @@ mod tests {
         let steps = Steps {
             before: vec![aside],
             commit: Packed { database: 0, args },
-            searches: Vec::new(),
+            paused_for: Vec::new(),
             after: Vec::new(),
             changes_before,
             has_untracked_keys: false,
             replies: 3,
             database: 0,
             mode: ReplyMode::On,
+            report: None,
         };
         let reply = steps.reply(commit_reply.replace(' ', "\r\n").into(), &asides);
         String::from_utf8(reply).unwrap().replace("\r\n", " ")

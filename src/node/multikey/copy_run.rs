@@ -7,7 +7,7 @@ use ringfort_commands::internal::recording::{record, RecordedWrites};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner};
 use ringfort_commands::scripting::{self, Said, WantedKeys, PUT_OFF};
-use ringfort_commands::transactions::searches::{take_views, SearchView};
+use ringfort_commands::transactions::pauses::{take_views, View};
 use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, KeyScope};
@@ -28,7 +28,7 @@ pub(crate) struct EndedRun {
     pub reply: Vec<u8>,
     pub writes: RecordedWrites,
     pub messages: Vec<Said>,
-    pub views: Vec<SearchView>,
+    pub views: Vec<View>,
 }
 
 /// Runs `invocation` as `call`. A script on its own thread passes `busy`, through which SCRIPT KILL can stop it. The thread's

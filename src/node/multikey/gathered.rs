@@ -12,7 +12,7 @@ use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::packed::needs_one_database;
-use ringfort_commands::transactions::searches::SearchView;
+use ringfort_commands::transactions::pauses::View;
 use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
@@ -44,7 +44,7 @@ pub struct GatheredOutcome {
     pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
     /// For the searches that have to run before the commit.
-    pub views: Vec<SearchView>,
+    pub views: Vec<View>,
 }
 
 /// A script run that is valid only if the keys that it could not see are missing.

@@ -6,7 +6,7 @@
 pub(crate) mod event_setting;
 pub(crate) mod events;
 pub(crate) mod gaps;
-pub(crate) mod monitor;
+pub mod monitor;
 mod prefixes;
 pub(crate) mod pubsub;
 pub(crate) mod tracking;

@@ -1,7 +1,7 @@
 //! MONITOR. A command is reported by its client's worker, and a script's calls by the leader that
 //! runs it. The lines travel as pub/sub messages, so a monitor that misses one is disconnected.
 
-use ringfort_commands::monitor::{is_shown, line, put_args, redacted};
+use ringfort_commands::monitor::{is_shown, line, put_args, redacted, Report};
 use ringfort_commands::{compression, ClientReach, Registered, Session, Topic};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::canonical_int;
@@ -14,7 +14,7 @@ use crate::os::clock::wall_clock_us;
 const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 
 /// Calls `dispatch`, then reports the command unless it was rejected. The commands of a transaction
-/// are reported on EXEC.
+/// are reported on EXEC, and after WATCH only once it has committed ([`report_transaction`]).
 #[cold]
 pub fn report_command<W: NotifyHost>(
     worker: &mut W,
@@ -29,7 +29,8 @@ pub fn report_command<W: NotifyHost>(
     let queued = |session: &Session| session.queue.as_ref().map(|queue| queue.len());
     let cx = worker.cx_mut();
     let (queued_before, rejected) = (queued(session), cx.io.stats.rejected_so_far(command.id));
-    let transaction = transaction_lines(cx, session, command);
+    let transaction = report_of(cx, session, command, args);
+    let has_guards = session.watched.is_some();
     // A script's calls are reported after the script itself.
     cx.io.queues.monitor.is_held = true;
     dispatch(worker, session);
@@ -37,21 +38,39 @@ pub fn report_command<W: NotifyHost>(
     cx.io.queues.monitor.is_held = false;
     let was_queued = queued_before.is_some() && queued(session) > queued_before;
     let was_rejected = cx.io.stats.rejected_so_far(command.id) > rejected;
-    if !was_queued && !was_rejected && !session.runs_again {
-        let (mut lines, database) = transaction.unwrap_or((Vec::new(), session.database));
-        lines.push(line_for(cx, command, args, database, session));
-        lines.iter().for_each(|line| publish(worker, line));
+    if was_queued || was_rejected || session.runs_again {
+        return;
+    }
+    match (transaction, &mut session.steps) {
+        (None, _) => {
+            let line = line_for(cx, command, args, session.database, session);
+            publish(worker, &line);
+        }
+        (Some(report), Some(steps)) if has_guards => {
+            cx.io.queues.monitor.awaited += u32::from(report.has_scripts);
+            steps.report = Some(report);
+        }
+        (Some(report), _) if has_guards => publish(worker, &report.aborted),
+        (Some(report), _) => (report.committed.iter()).for_each(|line| publish(worker, line)),
     }
 }
 
-/// For EXEC: the lines of the queued commands, and the database in which the transaction ends.
-fn transaction_lines(
-    cx: &Context,
-    session: &Session,
-    command: &Registered,
-) -> Option<(Vec<Vec<u8>>, u16)> {
+/// Reports an EXEC with guards, whose commit has ended.
+#[cold]
+pub fn report_transaction(worker: &mut impl NotifyHost, report: &Report, has_committed: bool) {
+    match has_committed {
+        true => (report.committed.iter()).for_each(|line| publish(worker, line)),
+        false => publish(worker, &report.aborted),
+    }
+    let cx = worker.cx_mut();
+    cx.io.queues.monitor.awaited -= u32::from(report.has_scripts);
+    cx.flush_wanted = true;
+}
+
+/// The lines of a command, if it is an EXEC that may run.
+fn report_of(cx: &Context, session: &Session, exec: &Registered, own: &Args) -> Option<Report> {
     let queue = session.queue.as_ref();
-    let queue = queue.filter(|queue| command.full_name == "exec" && !queue.is_spoiled)?;
+    let queue = queue.filter(|queue| exec.full_name == "exec" && !queue.is_spoiled)?;
     let (mut lines, mut database, mut bytes) = (Vec::new(), session.database, 0);
     for (command, args) in queue.commands() {
         let original = (bytes <= TRANSACTION_BYTES_MAX)
@@ -72,7 +91,12 @@ fn transaction_lines(
             lines.push(line);
         }
     }
-    Some((lines, database))
+    lines.push(line_for(cx, exec, own, database, session));
+    Some(Report {
+        committed: lines,
+        aborted: line_for(cx, exec, own, session.database, session),
+        has_scripts: queue.commands().any(|it| it.0.command.is_scripting()),
+    })
 }
 
 /// Reports the commands that scripts have called since the last time.
@@ -84,6 +108,9 @@ pub fn report_script_calls(worker: &mut impl NotifyHost) {
         return;
     }
     cx.io.settle();
+    if cx.io.queues.monitor.awaited > 0 {
+        return;
+    }
     let now = wall_clock_us();
     for call in std::mem::take(&mut cx.io.queues.monitor.by_scripts) {
         publish(worker, &line(now, call.database, "lua", &call.text));

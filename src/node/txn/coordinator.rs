@@ -385,9 +385,15 @@ impl Coordinator {
         }
     }
 
-    /// Keeps the locks while the searches of its command run.
+    /// Keeps the locks while its connection searches or migrates.
     pub(super) fn pause(&mut self) -> Vec<Step> {
         self.action = Some(CoordinatorAction::Pause);
+        Vec::new()
+    }
+
+    /// After a pause, runs the command on the values that it had.
+    pub(super) fn execute_again(&mut self) -> Vec<Step> {
+        self.action = Some(CoordinatorAction::Execute);
         Vec::new()
     }
 

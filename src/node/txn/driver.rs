@@ -686,6 +686,10 @@ fn take_worked(
             }
             running.executed(request, ran.map(|ran| (ran.outcome, ran.effects)))
         }
+        Worked::Pauses(ran, inputs) => {
+            running.inputs = inputs;
+            take_worked(host, running, request, Worked::Ran(Ok(ran)))
+        }
         Worked::Wants(wanted, inputs) => {
             let (transactions, cx) = host.transactions_and_cx();
             running.inputs = inputs;

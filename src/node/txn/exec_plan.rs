@@ -9,11 +9,13 @@ use std::sync::Arc;
 use ringfort_commands::audit::flush_of;
 use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
-use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies, protocol_of};
+use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
-use ringfort_commands::transactions::{Aside, Queue, Steps};
-use ringfort_commands::{compression, Registered, Run, Session, Spread};
+use ringfort_commands::transactions::{migration, Aside, PausedFor, Queue, Steps};
+use ringfort_commands::{
+    compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread,
+};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
 use super::multi::{is_script, ExecHost};
@@ -27,8 +29,14 @@ use crate::request::invocation::ClientCall;
 /// Commands that run while the transaction is packed, because no other client can affect them.
 const RUN_AHEAD: [&str; 4] = ["echo", "ping", "select", "unwatch"];
 
+/// Commands that can change the result of a later login.
+const CHANGE_USERS: [&str; 4] = ["acl|setuser", "acl|deluser", "acl|load", "config|set"];
+
 /// Stands for an aside in the reply of the commit.
 const PLACEHOLDER: &[u8] = b"+\r\n";
+
+const UNKNOWN_LOGIN: &str =
+    "EXECABORT Transaction discarded because of: the user of a login has changed since it was queued";
 
 /// What an aside does, as far as its place matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +88,7 @@ struct Planner<'a> {
     packing: Packing,
     contents: Contents,
     asides: Vec<PlacedAside>,
-    searches: Vec<Aside>,
+    paused_for: Vec<PausedFor>,
     /// For the audit log.
     flushes: Vec<Aside>,
     code: Code,
@@ -89,6 +97,8 @@ struct Planner<'a> {
     reach: Reach,
     /// `None` until the first search.
     packs_searches: Option<bool>,
+    /// The place of the first login whose result is unknown, because its user may have changed since it was queued.
+    unknown_login: Option<usize>,
 }
 
 /// Packs a transaction, and takes the connection's watched keys. The error is the reply of EXEC.
@@ -99,12 +109,19 @@ pub(super) fn plan(
     queue: &Queue,
 ) -> Result<Steps, String> {
     let (first_database, mut plan) = (session.database, Planner::new(host.cx(), session, queue));
+    let first_user = (!queue.logins.is_empty()).then(|| (session.user.clone(), session.is_limited));
     for (place, (command, args)) in queue.commands().enumerate() {
         plan.add(host, session, conn, place, (command, args));
     }
     let database = std::mem::replace(&mut session.database, first_database);
     let mut tracking = plan.asides.iter().filter(|it| it.name == "client|tracking");
     let has_untracked_keys = tracking.any(|it| plan.contents.commands.any_after(it.aside.place));
+    if let Some(first) = first_user {
+        (session.user, session.is_limited) = first;
+    }
+    if (plan.unknown_login).is_some_and(|it| plan.contents.commands.any_after(it)) {
+        return Err(UNKNOWN_LOGIN.into());
+    }
     let (before, after) = plan.contents.divide(plan.asides)?;
     for flush in plan.flushes {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
@@ -117,13 +134,14 @@ pub(super) fn plan(
     Ok(Steps {
         before,
         commit: commit.expect("it has a guard or a command"),
-        searches: plan.searches,
+        paused_for: plan.paused_for,
         after,
         changes_before,
         has_untracked_keys,
         replies: queue.len(),
         database,
         mode: session.replies,
+        report: None,
     })
 }
 
@@ -143,11 +161,12 @@ impl<'a> Planner<'a> {
             reach: Reach::of(cx, session, queue, &contents),
             contents,
             asides: Vec::new(),
-            searches: Vec::new(),
+            paused_for: Vec::new(),
             flushes: Vec::new(),
             code: Code::default(),
             proto: session.proto,
             packs_searches: None,
+            unknown_login: None,
         }
     }
 
@@ -176,6 +195,15 @@ impl<'a> Planner<'a> {
             self.packing
                 .known(host.run_on_session(session, command, args));
             return host.cx().io.stats.called_often(command.id, 1, 0);
+        } else if name == "migrate" {
+            // Its handler only parses it.
+            let reply = host.run_on_session(session, command, args);
+            host.cx().io.stats.called_often(command.id, 1, 0);
+            let Some(Pending::Migrate(order)) = session.pending.take() else {
+                return self.packing.known(reply);
+            };
+            migration::pack(&mut self.packing, &order);
+            self.paused_for.push(PausedFor::Migration(place, order));
         } else if is_script(command) {
             let resolved = self.code.resolve(command, &args);
             let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
@@ -192,7 +220,8 @@ impl<'a> Planner<'a> {
             }
         } else {
             self.code.follow(host, name, &args);
-            return self.add_aside(session, command, aside());
+            let succeeds = self.follow_login(host.cx(), session, place, &args);
+            return self.add_aside(session, command, aside(), succeeds);
         }
         self.contents.commands.add(place);
         if command.is_write {
@@ -221,7 +250,7 @@ impl<'a> Planner<'a> {
             self.packing.command(database, command, args.from(0));
             self.packing.may_find_keys();
         }
-        self.searches.push(search);
+        self.paused_for.push(PausedFor::Search(search));
     }
 
     /// The commit removes the keys, and an aside then drops their indexes.
@@ -234,23 +263,49 @@ impl<'a> Planner<'a> {
         self.flushes.push(flush);
     }
 
-    fn add_aside(&mut self, session: &Session, command: &'static Registered, aside: Aside) {
+    /// If a command is a login, lets its user run the later commands. Returns false if it will be refused.
+    fn follow_login(
+        &mut self,
+        cx: &Context,
+        session: &mut Session,
+        place: usize,
+        args: &Args,
+    ) -> bool {
+        let login = self.queue.logins.iter().find(|it| it.place == place);
+        let Some((login, (name, _))) = login.zip(login_in(args)) else {
+            return true;
+        };
+        let users = cx.shared.users_now();
+        let changes_users = |it: &PlacedAside| CHANGE_USERS.contains(&it.name);
+        if !login.users.has_same_login(&users, name) || self.asides.iter().any(changes_users) {
+            self.unknown_login.get_or_insert(place);
+        }
+        let is_refused = args.len() == 2 && users.default_user().has_no_password()
+            || users.may_be_revoked(name) && !cx.shared.users.are_fresh(&cx.shared.topology);
+        let user = users.find(name).filter(|_| login.is_valid && !is_refused);
+        user.inspect(|it| session.speak_as(it)).is_some()
+    }
+
+    /// `succeeds` is false for a login that will be refused.
+    fn add_aside(
+        &mut self,
+        session: &Session,
+        command: &'static Registered,
+        aside: Aside,
+        succeeds: bool,
+    ) {
         let (name, args) = (command.full_name.as_str(), aside.args.as_args());
         let mut using = use_of(session, command, &args);
         // It must not receive what the transaction has published before it.
         if name.ends_with("subscribe") && self.asides.iter().any(|it| it.using == Use::Publishes) {
             using = Use::NoData;
         }
-        match protocol_of(command, &args).filter(|it| *it != self.proto) {
-            // Its options can make it fail, and then the protocol would stay.
-            Some(_) if args.len() > 2 => {
-                using = Use::Writes;
-                self.packing.known(PLACEHOLDER);
-            }
+        match protocol_in(&args).filter(|it| succeeds && *it != self.proto) {
             Some(asked) => {
                 self.proto = asked;
-                self.packing
-                    .command_on_copies(aside.database, command, &args);
+                // Without its options, which may hold a password.
+                let hello = OwnedArgs::new(args.from(0).take(2));
+                (self.packing).command_on_copies(aside.database, command, &hello.as_args());
             }
             None => self.packing.known(PLACEHOLDER),
         }
@@ -270,8 +325,8 @@ impl Contents {
                 "EXECABORT Transaction discarded because of: {name} {reason}"
             ))
         };
-        let uses_keys = self.has_guards || self.commands.0.is_some();
-        if let Some(it) = all.iter().find(|it| it.using == Use::Writes && uses_keys) {
+        let has_keys = self.has_guards || self.commands.0.is_some();
+        if let Some(it) = all.iter().find(|it| it.using == Use::Writes && has_keys) {
             return refuse(it, "cannot be combined with WATCH or commands on keys");
         }
         let goes_first = |it: &&PlacedAside| match it.using {
@@ -310,7 +365,6 @@ fn use_of(session: &Session, command: &Registered, args: &Args) -> Use {
     match command.full_name.as_str() {
         "publish" | "spublish" => Use::Publishes,
         "ft.dropindex" if may_pack(command, args) => Use::Writes,
-        "migrate" => Use::Writes,
         "config|set" | "client|no-touch" | "FT.CREATE" | "FT.ALTER" | "ft.dropindex" => {
             Use::Configures
         }
@@ -344,13 +398,17 @@ impl Reach {
             return Self::AllSlots;
         }
         // A command that is alone is one step anyway, and costs less.
-        let mut on_keys = queue.commands().filter(|it| it.0.runs_on_groups);
+        let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
         let is_alone = !contents.has_guards && on_keys.nth(1).is_none();
         match is_alone || queue.scans_other_slots {
             true => Self::OwnSlotsAside,
             false => Self::OwnSlots,
         }
     }
+}
+
+fn uses_keys(command: &Registered) -> bool {
+    command.runs_on_groups || command.full_name == "migrate"
 }
 
 /// Whether a command on whole databases can be part of the commit, which then locks all groups.
@@ -368,7 +426,7 @@ fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
 
 /// Whether searches are part of the commit, which then locks all groups. One that is alone needs no locks.
 fn should_pack_searches(cx: &Context, queue: &Queue, has_guards: bool) -> bool {
-    let mut on_data = (queue.commands()).filter(|it| it.0.runs_on_groups || is_search(it.0, &it.1));
+    let mut on_data = (queue.commands()).filter(|it| uses_keys(it.0) || is_search(it.0, &it.1));
     cx.has(Capability::SEARCH_IN_TRANSACTIONS) && (has_guards || on_data.nth(1).is_some())
 }
 

@@ -9,7 +9,9 @@ use ringfort_commands::framework::growth::grown_database;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
 use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
-use ringfort_commands::{registry, Coverage, Flags, Pending, Registered, ReplyMode, Session};
+use ringfort_commands::{
+    login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session,
+};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::canonical_int;
@@ -140,6 +142,10 @@ pub(crate) fn queue(
                 session.pending = Some(Pending::Scripts(ScriptTask::Queued(sha)));
                 session.wants_pending = wanted;
             }
+            None if command.command.flags.has(Flags::NO_AUTH) && login_in(args).is_some() => {
+                session.pending = Some(Pending::QueuedLogin(OwnedArgs::copy_of(args)));
+                session.wants_pending = wanted;
+            }
             None => cx.answer(conn, wanted, b"+QUEUED\r\n"),
         },
         Some(text) => {
@@ -207,7 +213,10 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
         Reply::new(&mut aborted, session.proto).null_array();
         return host.cx_mut().answer(conn, wanted, &aborted);
     }
+    // MONITOR shows the commands once the guards have held, which only the connection's task can wait for.
+    let is_reported_later = session.watched.is_some() && host.cx().io.queues.monitor.is_held;
     if large_exec::is_large(&queue)
+        && !is_reported_later
         && (queue.commands()).all(|(it, args)| denial(session, it, &args).is_none())
     {
         return large_exec::exec(host, session, conn, wanted, *queue);
@@ -233,7 +242,8 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
         }
         Ok(steps)
             if steps.before.is_empty()
-                && steps.searches.is_empty()
+                && steps.paused_for.is_empty()
+                && !is_reported_later
                 && steps.after.is_empty()
                 && steps.database == session.database =>
         {

@@ -188,6 +188,8 @@ pub enum Worked {
     /// It has to run again, with these keys and the same values.
     Wants(WantedKeys, Inputs),
     Ran(Result<Box<WorkResult>, CommandError>),
+    /// It has run, and may have to run again with the same values after its [pause](super::pause).
+    Pauses(Box<WorkResult>, Inputs),
     /// A participant's reply could not be decoded.
     Unreadable,
 }
@@ -283,6 +285,7 @@ impl Work {
             return Worked::NeedsExtra(self, extra);
         }
         match self.execute(busy) {
+            Ok(ran) if !ran.outcome.views.is_empty() => Worked::Pauses(Box::new(ran), kept),
             Ok(ran) => Worked::Ran(Ok(Box::new(ran))),
             Err(wanted) => Worked::Wants(wanted, kept),
         }

@@ -1,11 +1,11 @@
-//! Holds a transaction with searches between its run and its commit. All groups stay locked, and its connection runs the searches.
+//! Holds a transaction with searches or migrations between its run and its commit. It keeps its locks, and its connection does that work.
 //!
 //! Each pause uses up the connection's reply, and each way to end it reserves the next one. A commit that finds a lock lost starts
 //! over, and pauses again.
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::two_phase::Effects;
-use ringfort_commands::transactions::searches::{with_deleted, SearchView};
+use ringfort_commands::transactions::pauses::{with_deleted, View};
 use ringfort_commands::Session;
 
 use super::coordinator::{CoordinatorAction, Step};
@@ -29,13 +29,13 @@ pub struct Pause {
     pub number: u32,
     /// The owner of the locks.
     pub id: [u8; 16],
-    pub views: Vec<SearchView>,
+    pub views: Vec<View>,
 }
 
 /// How a pause ends.
 pub enum Resume {
     Commit,
-    /// It runs again under the same locks, and the search with this index, an FT.DROPINDEX, deletes these keys.
+    /// It runs again under the same locks, and the command with the view at this index deletes these keys.
     Delete(usize, Vec<Vec<u8>>),
     /// It aborts, so that its connection can wait without locks.
     Abandon,
@@ -72,8 +72,11 @@ pub fn resume(
         request.target = host.cx_mut().io.target(conn, Caller::of(session), true);
         let paused = running.paused.take().expect("it is resumed once");
         match how {
-            Resume::Commit => running.executed(request, Ok(*paused)),
-            Resume::Delete(search, keys) => delete(host, running, request, search, keys),
+            Resume::Commit => {
+                running.drop_values();
+                running.executed(request, Ok(*paused))
+            }
+            Resume::Delete(index, keys) => delete(host, running, request, index, keys),
             Resume::Abandon => running.fail(UNFINISHED.to_vec()),
         }
     });
@@ -85,13 +88,18 @@ fn delete(
     host: &mut impl TxnHost,
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
-    search: usize,
+    index: usize,
     keys: Vec<Vec<u8>>,
 ) -> Vec<Step> {
-    let Some(args) = with_deleted(&request.args.as_args(), search, keys) else {
+    let Some(args) = with_deleted(&request.args.as_args(), index, keys) else {
         return running.fail(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
     };
     request.set_args(args);
+    if !request.is_exclusive {
+        // Only searches find further keys.
+        return running.coordinator.execute_again();
+    }
+    running.drop_values();
     let (transactions, cx) = host.transactions_and_cx();
     let all = plan::participants(transactions, cx, request, request.keys_to_fetch());
     running.coordinator.fetch_instead(all)

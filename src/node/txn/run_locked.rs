@@ -83,7 +83,8 @@ pub(super) fn execute_locked(
         scripting::with_texts(&request.texts, run)
     });
     time_run(&mut cx.io, request);
-    if !matches!(ran, Executed::Done(_)) {
+    let pauses = matches!(&ran, Executed::Done(Ok(outcome)) if !outcome.views.is_empty());
+    if pauses || !matches!(ran, Executed::Done(_)) {
         running.inputs = kept.expect("it may run again");
     }
     match ran {

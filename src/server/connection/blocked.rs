@@ -90,6 +90,7 @@ impl Connection {
         let runs_commands = matches!(
             pending,
             Pending::Steps
+                | Pending::Migrate(_)
                 | Pending::UnknownFunction(_)
                 | Pending::UnknownScript(_)
                 | Pending::FlushWithIndexes(..)
@@ -102,10 +103,11 @@ impl Connection {
             Pending::Watch => self.watch().await,
             Pending::Steps => self.run_steps().await,
             Pending::Info(args) => self.run_info(&args).await,
-            Pending::Migrate(order) => self.migrate(&order).await,
+            Pending::Migrate(order) => self.migrate(order).await,
             Pending::UnknownFunction(args) => self.call_function(&args).await,
             Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Login(args) => self.log_in(&args).await,
+            Pending::QueuedLogin(args) => self.check_queued_login(&args).await,
             Pending::FlushWithIndexes(database, args) => self.flush_boxed(database, args).await,
             Pending::Acknowledged(asked) => {
                 let (local, handle) = (self.local.clone(), self.handle.clone());

@@ -1,7 +1,7 @@
-//! MIGRATE: sends keys to another server one by one. Each key is watched when it is read, and
-//! deleted only if it is unchanged once the target has acknowledged it. So no concurrent write is
-//! lost, and a key always exists in at least one place.
+//! MIGRATE: sends keys to another server while their transaction is paused with its locks. The commit then deletes those that
+//! the target has acknowledged. So no client sees or changes a key in between, and a key always exists in at least one place.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -10,20 +10,15 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::error::Elapsed;
-use tokio::time::{timeout, Instant};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use ringfort_node::request::caller::Caller;
 use ringfort_node::tls::client::towards_servers;
 use ringfort_node::{
-    for_older_redis, registry, without_flags, MigrateOrder, OpenConn, Queue, Session, WatchedKeys,
-    Worker,
+    for_older_redis, without_flags, DumpedKey, MigrateOrder, PausedFor, Session, Shared, Steps,
 };
-use ringfort_protocol::replies::{elements, integer, ReplyReader};
-use ringfort_protocol::{OwnedArgs, Proto, Reply};
+use ringfort_protocol::{Proto, Reply};
 use ringfort_settings::TlsSettings;
-
-use super::Connection;
 
 /// The largest reply from the target: a status, an error or an INFO section.
 const REPLY_BYTES_MAX: u64 = 64 << 10;
@@ -41,15 +36,35 @@ const OTHER_TYPE: &str = "Bad data format";
 
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A key as it was when it was read.
-struct KeyCopy {
-    /// The reply to DUMP and PTTL, which contains the payload.
-    reply: Vec<u8>,
-    payload: std::ops::Range<usize>,
-    ttl_ms: i64,
-    /// From before the read.
-    read_at: Instant,
-    state: Box<WatchedKeys>,
+/// The migrations of one transaction. It may run several times, but a value is sent only once.
+pub(super) struct Migrations<'a> {
+    shared: &'a Shared,
+    is_cluster: bool,
+    /// All have COPY. They are sent after the commit, without locks, so their target may be this cluster.
+    are_copies: bool,
+    /// By their places in the transaction.
+    all: BTreeMap<usize, Migration<'a>>,
+}
+
+/// One MIGRATE.
+struct Migration<'a> {
+    order: &'a MigrateOrder,
+    /// Its keys in the last run, as far as they have not been sent.
+    unsent: Vec<Option<DumpedKey>>,
+    /// What the target has got, by the index of the key.
+    sent: BTreeMap<usize, SentKey>,
+    /// An error after which nothing more is sent.
+    broken: Option<String>,
+    /// The text of the reply for the last run, or of its error.
+    outcome: Result<&'static str, String>,
+}
+
+struct SentKey {
+    payload: Vec<u8>,
+    /// The owner of the locks under which it was sent.
+    attempt: [u8; 16],
+    /// The target's error.
+    refusal: Option<String>,
 }
 
 /// Why a key was not moved.
@@ -70,168 +85,129 @@ impl NotMoved {
     }
 }
 
-impl Connection {
-    /// Runs MIGRATE and returns the reply.
-    pub(super) async fn migrate(&mut self, order: &MigrateOrder) -> Vec<u8> {
-        let was_blocked = self.handle.is_blocked.replace(true);
-        let (mode, database) = (self.session.replies, self.session.database);
-        self.session.database = order.from;
-        // Permission for MIGRATE covers the commands that it uses.
-        let is_limited = std::mem::take(&mut self.session.is_limited);
-        let mut target = None;
-        let (mut found, mut failure) = (false, None);
-        for key in &order.keys {
-            let moved = self.migrate_key(order, key, &mut target).await;
-            match moved {
-                Ok(was_there) => found |= was_there,
-                Err(NotMoved::This(text)) => drop(failure.get_or_insert(text)),
-                Err(NotMoved::All(text)) => {
-                    failure = Some(text);
-                    break;
-                }
-            }
+impl<'a> Migrations<'a> {
+    pub fn new(shared: &'a Shared, session: &Session, steps: &Steps) -> Self {
+        let deletes = |it: &PausedFor| matches!(it, PausedFor::Migration(_, it) if !it.is_copy);
+        Self {
+            shared,
+            is_cluster: session.is_cluster,
+            are_copies: !steps.paused_for.iter().any(deletes),
+            all: BTreeMap::new(),
         }
-        (self.session.queue, self.session.watched) = (None, None);
-        (self.session.replies, self.session.database) = (mode, database);
-        self.session.is_limited = is_limited;
-        self.session.is_changed = true;
-        self.handle.is_blocked.set(was_blocked);
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, Proto::Resp2);
-        match failure {
-            Some(text) => reply.error(&text),
-            None => reply.simple(if found { "OK" } else { "NOKEY" }),
-        }
-        out
     }
 
-    /// Returns false if the key does not exist.
-    async fn migrate_key(
+    /// Takes the keys that a run has found for a MIGRATE. Returns those that it should have deleted, if it has deleted others.
+    pub async fn run(
         &mut self,
-        order: &MigrateOrder,
-        key: &[u8],
-        target: &mut Option<Target>,
-    ) -> Result<bool, NotMoved> {
-        let Some(copy) = self.copy_key(key).await? else {
-            return Ok(false);
-        };
-        let to = match target {
-            Some(to) => to,
-            None => {
-                let own = self.local.shared.topology.current().cluster_id.to_string();
-                let settings = &self.local.shared.settings;
-                let by_tls = settings.live().migrates_by_tls;
-                let tls = by_tls.then(|| settings.tls());
-                let reached = Target::reach(order, &own, tls).await;
-                target.insert(reached.map_err(NotMoved::All)?)
-            }
-        };
-        to.restore(key, &copy, order, self.session.is_cluster)
-            .await?;
-        if order.is_copy {
-            return Ok(true);
+        attempt: [u8; 16],
+        place: usize,
+        order: &'a MigrateOrder,
+        keys: Vec<Option<DumpedKey>>,
+    ) -> Option<Vec<Vec<u8>>> {
+        let migration = self.all.entry(place).or_insert_with(|| Migration {
+            order,
+            unsent: Vec::new(),
+            sent: BTreeMap::new(),
+            broken: None,
+            outcome: Ok("NOKEY"),
+        });
+        let existing = order.keys.iter().zip(&keys);
+        let existing = existing.filter_map(|(key, it)| Some((key, it.as_ref()?.is_deleted)));
+        let was_deleted = BTreeMap::from_iter(existing);
+        migration.unsent = keys;
+        if self.are_copies {
+            return None;
         }
-        let reply = self.transaction(&[&[b"DEL", key]], copy.state).await;
-        if reply.starts_with(b"*1") {
-            return Ok(true);
-        }
-        if reply.starts_with(b"-") {
-            return Err(NotMoved::This(text_of(&reply)));
-        }
-        let may_have_expired =
-            (0..=copy.read_at.elapsed().as_millis() as i64 + 1).contains(&copy.ttl_ms);
-        match self.copy_key(key).await? {
-            None if may_have_expired => Ok(true),
-            // A client may have taken its value, as with GETDEL or a pop.
-            None => Err(NotMoved::This(format!(
-                "ERR '{}' was removed while it was sent, and the target has the old value",
-                String::from_utf8_lossy(key)
-            ))),
-            Some(_) => Err(NotMoved::This(format!(
-                "ERR '{}' was changed while it was sent: it was not deleted, and the target has the old value. Retry with REPLACE",
-                String::from_utf8_lossy(key)
-            ))),
-        }
+        let moved = migration.send(self.shared, self.is_cluster, attempt).await;
+        let goes = |key: &Vec<u8>| !order.is_copy && moved.contains(key);
+        let is_right = was_deleted.iter().all(|(key, it)| *it == goes(key));
+        // A missing key stays in the list, because the next run may find it.
+        let deleted = (order.keys.iter()).filter(|it| goes(it) || !was_deleted.contains_key(it));
+        (!is_right).then(|| deleted.cloned().collect())
     }
 
-    /// Reads a key. `None` if it does not exist.
-    async fn copy_key(&mut self, key: &[u8]) -> Result<Option<KeyCopy>, NotMoved> {
-        /// A key that changes during every attempt is not moved.
-        const ATTEMPTS_MAX: usize = 10;
-        let failed = |reply: &[u8]| NotMoved::This(text_of(reply));
-        for _ in 0..ATTEMPTS_MAX {
-            let mut watched = Box::<WatchedKeys>::default();
-            let added = watched.add(self.session.database, std::iter::once(key));
-            added.map_err(|error| NotMoved::This(error.text().to_string()))?;
-            self.session.watched = Some(watched);
-            let seen = self.watch().await;
-            let state = self.session.watched.take();
-            let Some(state) = state.filter(|_| seen.starts_with(b"+")) else {
-                return Err(failed(&seen));
-            };
-            let calls: [&[&[u8]]; 2] = [&[b"DUMP", key], &[b"PTTL", key]];
-            let read_at = Instant::now();
-            let reply = self.transaction(&calls, state.clone()).await;
-            if reply.starts_with(b"-") {
-                return Err(failed(&reply));
+    /// The last run has committed. Returns the replies by place.
+    pub async fn finish(self) -> BTreeMap<usize, Vec<u8>> {
+        let mut replies = BTreeMap::new();
+        for (place, mut migration) in self.all {
+            if self.are_copies {
+                migration.send(self.shared, self.is_cluster, [0; 16]).await;
             }
-            // EXEC returns no array if the key changed in between.
-            if let Some((payload, ttl_ms)) = parts_of(&reply) {
-                if payload.is_empty() {
-                    return Ok(None);
+            let mut reply = Reply::new(replies.entry(place).or_default(), Proto::Resp2);
+            match migration.outcome {
+                Ok(text) => reply.simple(text),
+                Err(text) => reply.error(&text),
+            }
+        }
+        replies
+    }
+}
+
+impl<'a> Migration<'a> {
+    /// Sends the keys whose values the target has not got. Returns all that it has accepted.
+    async fn send(
+        &mut self,
+        shared: &Shared,
+        is_cluster: bool,
+        attempt: [u8; 16],
+    ) -> BTreeSet<&'a Vec<u8>> {
+        let (order, mut target, mut moved) = (self.order, None, BTreeSet::new());
+        let mut refusal = None;
+        let keys = order.keys.iter().zip(std::mem::take(&mut self.unsent));
+        for (at, (key, dumped)) in keys.enumerate() {
+            let earlier = self.sent.get(&at);
+            let has_older = earlier.is_some_and(|it| it.refusal.is_none());
+            let Some(dumped) = dumped else {
+                // Under the same locks it has expired. Otherwise a client may have taken its value, as with a pop.
+                if has_older && earlier.is_some_and(|it| it.attempt != attempt) {
+                    let key = String::from_utf8_lossy(key);
+                    refusal.get_or_insert(format!(
+                        "ERR '{key}' was removed during a failover, and the target has the old value"
+                    ));
                 }
-                return Ok(Some(KeyCopy {
-                    reply,
+                continue;
+            };
+            if earlier.is_none_or(|it| it.payload != dumped.payload) {
+                if self.broken.is_some() {
+                    continue;
+                }
+                let replaces = order.replaces || has_older;
+                let restored = async {
+                    let to = match &mut target {
+                        Some(to) => to,
+                        None => target.insert(Target::of(shared, order).await?),
+                    };
+                    to.restore(key, &dumped, (order.is_copy, replaces), is_cluster)
+                        .await
+                };
+                let refusal = match restored.await {
+                    Ok(()) => None,
+                    Err(NotMoved::This(text)) => Some(text),
+                    Err(NotMoved::All(text)) => {
+                        self.broken = Some(text);
+                        continue;
+                    }
+                };
+                let payload = dumped.payload;
+                let sent = SentKey {
                     payload,
-                    ttl_ms,
-                    read_at,
-                    state,
-                }));
+                    attempt,
+                    refusal,
+                };
+                self.sent.insert(at, sent);
+            }
+            match &self.sent[&at].refusal {
+                Some(text) => drop(refusal.get_or_insert_with(|| text.clone())),
+                None => drop(moved.insert(key)),
             }
         }
-        Err(NotMoved::This(format!(
-            "ERR '{}' changes too often to be migrated",
-            String::from_utf8_lossy(key)
-        )))
-    }
-
-    /// Runs a transaction that is conditional on `watched`, and returns the reply to EXEC.
-    async fn transaction(&mut self, calls: &[&[&[u8]]], watched: Box<WatchedKeys>) -> Vec<u8> {
-        let mut queue = Box::<Queue>::default();
-        for call in calls {
-            let args = OwnedArgs::new(call.iter());
-            let command = registry().called(&args.as_args(), None);
-            let pushed = command.map(|command| queue.push(command, &args.as_args()));
-            debug_assert!(matches!(pushed, Some(Ok(()))), "it is short");
-        }
-        (self.session.queue, self.session.watched) = (Some(queue), Some(watched));
-        let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-            let exec = OwnedArgs::new(["EXEC"]);
-            let args = exec.as_args();
-            let prepared = worker.prepare(&args);
-            let caller = Caller::of(session);
-            session.replies = Default::default();
-            worker.dispatch(session, conn, args.parts(), prepared, caller);
+        self.outcome = match self.broken.clone().or(refusal) {
+            Some(text) => Err(text),
+            None if self.sent.is_empty() => Ok("NOKEY"),
+            None => Ok("OK"),
         };
-        self.capture_reply(ask).await
+        moved
     }
-}
-
-/// Splits the reply to DUMP and PTTL into the payload's range (empty if there is no key) and the
-/// TTL.
-fn parts_of(reply: &[u8]) -> Option<(std::ops::Range<usize>, i64)> {
-    let [payload, ttl_ms] = elements(reply)?[..] else {
-        return None;
-    };
-    let end = reply.len() - ttl_ms.len() - b"\r\n".len();
-    let payload = ReplyReader::new(payload).bulk().unwrap_or_default().len();
-    Some((end - payload..end, integer(ttl_ms)?))
-}
-
-/// The text of an error reply.
-fn text_of(reply: &[u8]) -> String {
-    let text = reply.strip_prefix(b"-").unwrap_or(reply);
-    String::from_utf8_lossy(text.trim_ascii_end()).into_owned()
 }
 
 /// Maps an I/O failure to Redis' error text. TLS errors keep their detail: the target may reject a
@@ -283,6 +259,13 @@ struct Target {
 }
 
 impl Target {
+    async fn of(shared: &Shared, order: &MigrateOrder) -> Result<Self, NotMoved> {
+        let own = shared.topology.current().cluster_id.to_string();
+        let by_tls = shared.settings.live().migrates_by_tls;
+        let tls = by_tls.then(|| shared.settings.tls());
+        Self::reach(order, &own, tls).await.map_err(NotMoved::All)
+    }
+
     /// Connects, logs in, and selects the database. The target must not belong to the cluster
     /// `own`: a key sent there would end up deleted.
     async fn reach(
@@ -328,21 +311,18 @@ impl Target {
     async fn restore(
         &mut self,
         key: &[u8],
-        copy: &KeyCopy,
-        order: &MigrateOrder,
+        dumped: &DumpedKey,
+        (is_copy, replaces): (bool, bool),
         is_cluster: bool,
     ) -> Result<(), NotMoved> {
         // 0 means no TTL.
-        let ttl = match copy.ttl_ms {
-            ..0 => "0".into(),
-            ms => ms.max(1).to_string(),
-        };
+        let ttl = dumped.ttl_ms.map_or(0, |it| it.max(1)).to_string();
         let name: &[u8] = match is_cluster {
             true => b"RESTORE-ASKING",
             false => b"RESTORE",
         };
-        let payload = &copy.reply[copy.payload.clone()];
-        let replace = order.replaces.then_some(&b"REPLACE"[..]);
+        let payload = &dumped.payload[..];
+        let replace = replaces.then_some(&b"REPLACE"[..]);
         let with = |payload| {
             [name, key, ttl.as_bytes(), payload]
                 .into_iter()
@@ -354,7 +334,7 @@ impl Target {
                 Err(text) if text.ends_with(OTHER_TYPE) || text.ends_with(OTHER_VERSION) => {}
                 answer => return answer.map(drop).map_err(NotMoved::of),
             }
-            if !order.is_copy {
+            if !is_copy {
                 return Err(NotMoved::This(format!(
                     "ERR '{}' was not migrated: the target cannot store its memcached flags. COPY sends it without them",
                     String::from_utf8_lossy(key)

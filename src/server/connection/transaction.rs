@@ -8,14 +8,17 @@ use std::task::Poll;
 
 use ringfort_control_plane::metadata::functions;
 use ringfort_control_plane::script_copies::fetch;
+use ringfort_node::notify::monitor::report_transaction;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi::{self, ExecHost};
-use ringfort_node::txn::pause;
+use ringfort_node::txn::pause::{self, Pause, Resume};
 use ringfort_node::{
-    planted, take_states, Aside, AsideReplies, OpenConn, Pending, ReplyMode, Session, Steps, Worker,
+    planted, take_states, Aside, AsideReplies, LoginRefusal, MigrateOrder, OpenConn, PausedFor,
+    Pending, QueuedLogin, ReplyMode, Session, Steps, View, Worker,
 };
 use ringfort_protocol::OwnedArgs;
 
+use super::migrate::Migrations;
 use super::Connection;
 use crate::deferred::search::Searches;
 use crate::deferred::{info, search};
@@ -108,10 +111,15 @@ impl Connection {
         self.run_asides(&steps.before, &mut asides, &mut mode).await;
         let mut reply = Vec::new();
         if !self.has_unknown_outcome() {
-            reply = match steps.searches.is_empty() {
+            reply = match steps.paused_for.is_empty() {
                 true => self.commit(&steps).await,
-                false => Box::pin(self.commit_with_searches(&steps, &mut asides)).await,
+                false => Box::pin(self.commit_with_pauses(&steps, &mut asides)).await,
             };
+        }
+        if let Some(report) = &steps.report {
+            let worker = &mut *self.local.worker.lock();
+            report_transaction(worker, report, Steps::has_committed(&reply));
+            self.local.want_turn();
         }
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
             self.run_asides(&steps.after, &mut asides, &mut mode).await;
@@ -130,15 +138,23 @@ impl Connection {
         self.capture_reply(ask).await
     }
 
-    /// Runs the searches whenever the commit pauses for them. Only the replies of the attempt that commits count.
-    async fn commit_with_searches(&mut self, steps: &Steps, replies: &mut AsideReplies) -> Vec<u8> {
+    /// MIGRATE outside a transaction.
+    pub(super) async fn migrate(&mut self, order: Box<MigrateOrder>) -> Vec<u8> {
+        self.session.steps = Some(Box::new(Steps::of_migration(&self.session, order)));
+        let reply = Box::pin(self.run_steps()).await;
+        reply.strip_prefix(b"*1\r\n").unwrap_or(&reply).to_vec()
+    }
+
+    /// Searches and migrates whenever the commit pauses for that. Only the replies of the attempt that commits count.
+    async fn commit_with_pauses(&mut self, steps: &Steps, replies: &mut AsideReplies) -> Vec<u8> {
         let (local, mut searches) = (self.local.clone(), Searches::begin());
+        let mut migrations = Migrations::new(&local.shared, &self.session, steps);
         let mut reply = self.commit(steps).await;
         loop {
             let paused = pause::take(&mut *local.worker.lock(), &self.conn);
             reply = if let Some(paused) = paused {
                 let number = paused.number;
-                let how = searches.run(&local, &self.session, steps, paused).await;
+                let how = (self.use_pause(steps, paused, &mut searches, &mut migrations)).await;
                 let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
                     pause::resume(worker, session, conn, number, how);
                 };
@@ -150,9 +166,57 @@ impl Connection {
             };
         }
         if Steps::has_committed(&reply) {
-            replies.extend(searches.replies);
+            replies.extend(searches.finish(&local, &self.session).await);
+            replies.extend(migrations.finish().await);
         }
         reply
+    }
+
+    /// Completes the commands of a paused transaction in order, unless it turns out that it has to run again.
+    async fn use_pause<'a>(
+        &self,
+        steps: &'a Steps,
+        pause: Pause,
+        searches: &mut Searches,
+        migrations: &mut Migrations<'a>,
+    ) -> Resume {
+        searches.start_run(pause.id);
+        for (at, seen) in steps.paused_for.iter().zip(pause.views).enumerate() {
+            let end = match seen {
+                (PausedFor::Search(call), View::Search(view)) => {
+                    let of = (&**self.local, &self.session, steps);
+                    searches.search(of, at, call, view).await
+                }
+                (PausedFor::Migration(place, order), View::Migration(keys)) => {
+                    let deleted = migrations.run(pause.id, *place, order, keys).await;
+                    deleted.map(|keys| Resume::Delete(at, keys))
+                }
+                _ => unreachable!("each command has a view of its own kind"),
+            };
+            if let Some(end) = end {
+                return end;
+            }
+        }
+        Resume::Commit
+    }
+
+    /// Checks the credentials of the command that was queued last, and returns its reply.
+    pub(super) async fn check_queued_login(&mut self, args: &OwnedArgs) -> Vec<u8> {
+        let (shared, session) = (&self.local.shared, &mut self.session);
+        let users = shared.users_now();
+        let verdict = shared.decide_login(args, &session.address).await;
+        if let Some(Err(refusal @ LoginRefusal::TooMany)) = verdict {
+            session.spoil_queue();
+            return format!("-{}\r\n", refusal.text()).into_bytes();
+        }
+        if let Some(queue) = &mut session.queue {
+            queue.logins.push(QueuedLogin {
+                place: queue.len() - 1,
+                users,
+                is_valid: verdict == Some(Ok(())),
+            });
+        }
+        b"+QUEUED\r\n".to_vec()
     }
 
     /// `mode` is the connection's reply mode after EXEC.
@@ -219,7 +283,6 @@ impl Connection {
             }
             Some(Pending::Info(args)) => self.run_info(&args).await,
             Some(Pending::Login(args)) => self.log_in(&args).await,
-            Some(Pending::Migrate(order)) => Box::pin(self.migrate(&order)).await,
             Some(Pending::FlushWithIndexes(database, args)) => {
                 self.flush_boxed(database, args).await
             }

@@ -52,6 +52,33 @@ fn a_monitor_sees_the_clients_of_all_nodes_or_those_of_its_own() {
     });
 }
 
+/// The commands of a transaction were shown although WATCH had aborted it.
+#[test]
+fn a_monitor_sees_the_commands_of_a_transaction_only_if_they_run() {
+    let node = TestNode::new(None);
+    let (mut client, mut monitor) = (node.client(), node.client());
+    until("it serves", || client.ask("SET guard 0") == "+OK");
+    assert_eq!(monitor.ask("MONITOR"), "+OK");
+    let script = "EVAL \"return redis.call('INCR',KEYS[1])\" 1 n";
+    for (between, shown) in [
+        ("SET guard 1", "WATCH SET MULTI EXEC ECHO"),
+        ("GET guard", "WATCH GET MULTI DEL EVAL EXEC INCR ECHO"),
+    ] {
+        for command in ["WATCH guard", between, "MULTI", "DEL n", script] {
+            client.ask(command);
+        }
+        client.send(&["EXEC"]);
+        while !["*-1", ":1"].contains(&&*client.reply()) {}
+        let names = shown.split(' ').map(|name| {
+            if name == "ECHO" {
+                assert_eq!(client.ask("ECHO end"), "end");
+            }
+            line(&mut monitor).split('"').nth(1).unwrap().to_string()
+        });
+        assert_eq!(Vec::from_iter(names).join(" "), shown);
+    }
+}
+
 #[test]
 fn a_monitor_that_does_not_read_is_cut() {
     /// Enough to overflow any socket buffer.

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ringfort_commands::scripting::sha1_hex;
 
-use super::harness::formed::{both_ways, three_with_separate_groups};
-use super::harness::{fill, keys, rows, until, TestClient};
+use super::harness::formed::{both_ways, three_with_separate_groups, KEYS};
+use super::harness::{fill, keys, rows, until, TestClient, TestNode};
 
 /// The next reply, with its arrays in brackets.
 fn nested(client: &mut TestClient) -> String {
@@ -157,21 +157,75 @@ fn a_scan_may_take_any_of_its_pages_in_a_transaction() {
     });
 }
 
+/// EXEC used to refuse MIGRATE beside other commands.
 #[test]
-fn a_command_that_cannot_share_the_commit_refuses_the_transaction() {
+fn a_migration_is_part_of_its_transaction() {
+    both_ways(|nodes| {
+        let (target, mut client) = (TestNode::new(None), nodes[1].client());
+        let mut there = target.client();
+        let migrate = format!("MIGRATE 127.0.0.1 {} \"\" 0 5000", target.port);
+        until("the target serves", || there.ask("SET b theirs") == "+OK");
+        let commands = format!(
+            "MSET a 1 b 2 c 3; EXPIRE c 100; {migrate} KEYS a b none; EXISTS a; INCR b; \
+             {migrate} REPLACE KEYS a b; {migrate} COPY KEYS c; INCR c; {migrate} KEYS b; {migrate} BAD"
+        );
+        assert_eq!(client.ask("WATCH guard"), "+OK");
+        assert_eq!(nodes[0].client().ask("SET guard 1"), "+OK");
+        assert_eq!(exec(&mut client, &commands), "*-1");
+        assert_eq!(exec(&mut there, "MGET a b c"), "[[(nil) theirs (nil)]]");
+
+        let busy =
+            "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
+        assert_eq!(
+            exec(&mut client, &commands),
+            format!("[+OK :1 {busy} :0 :3 +OK +OK :4 +NOKEY -ERR syntax error]")
+        );
+        assert_eq!(exec(&mut client, "MGET a b c"), "[[(nil) (nil) 4]]");
+        assert_eq!(exec(&mut there, "MGET a b c; PERSIST c"), "[[1 3 3] :1]");
+
+        let reply = exec(&mut client, "MIGRATE 127.0.0.1 1 c 0 100; INCR c");
+        assert!(
+            reply.starts_with("[-IOERR") && reply.ends_with(" :5]"),
+            "{reply}"
+        );
+    });
+}
+
+/// The commands after a login ran as the earlier user, and EXEC refused HELLO with options.
+#[test]
+fn a_login_applies_to_the_later_commands_of_its_transaction() {
     both_ways(|nodes| {
         let mut client = nodes[0].client();
-        for commands in [
-            "INCR n; MIGRATE 127.0.0.1 1 n 0 1",
-            "INCR n; HELLO 3 SETNAME me",
-        ] {
-            let reply = exec(&mut client, commands);
-            assert!(
-                reply.starts_with("-EXECABORT Transaction discarded because of: "),
-                "{reply}"
-            );
-        }
-        assert_eq!(client.ask("GET n"), "(nil)");
+        let rules = "ACL SETUSER reader on >secret ~* +@all -incr";
+        assert_eq!(client.ask(rules), "+OK");
+        let reply = exec(
+            &mut client,
+            "INCR n; HELLO 3 AUTH reader wrong; INCR n; GET none",
+        );
+        assert!(
+            reply.starts_with("[:1 -WRONGPASS") && reply.ends_with(" :2 (nil)]"),
+            "{reply}"
+        );
+        let reply = exec(&mut client, "INCR n; AUTH reader secret; INCR n; GET n");
+        assert!(
+            reply.starts_with("[:3 +OK -NOPERM") && reply.ends_with(" 3]"),
+            "{reply}"
+        );
+        assert_eq!(client.ask("ACL WHOAMI"), "reader");
+
+        client.send(&["MULTI", "AUTH reader secret", "DEL n"]);
+        (0..3).for_each(|_| drop(client.reply()));
+        assert_eq!(
+            nodes[0].client().ask("ACL SETUSER reader resetpass >new"),
+            "+OK"
+        );
+        assert!(client.ask("EXEC").starts_with("-EXECABORT"));
+
+        let hello = "HELLO 3 AUTH reader new SETNAME me";
+        client.send(&["MULTI", "GET n", hello, "GET none", "ECHO end", "EXEC"]);
+        let replies = std::iter::repeat_with(|| client.reply()).take_while(|it| it != "end");
+        assert_eq!(replies.last().unwrap(), "_");
+        assert_eq!(client.ask("CLIENT GETNAME"), "me");
     });
 }
 
@@ -251,15 +305,18 @@ fn a_watched_missing_key_is_changed_by_no_other_key() {
 #[test]
 fn a_master_on_the_cluster_port_sees_its_own_slots_at_the_instant_of_the_transaction() {
     let nodes = three_with_separate_groups();
-    let (mut client, mut seen) = (nodes[0].cluster_client(), 0);
-    until("the node is one of several masters", || {
-        seen = client
-            .ask("DBSIZE")
-            .trim_start_matches(':')
-            .parse()
-            .unwrap_or(0);
-        (1..64).contains(&seen)
+    // A further master would make the connection's map an old one.
+    until("all nodes are masters", || {
+        let listed = nodes[0].cluster_client().ask("CLUSTER NODES");
+        listed
+            .lines()
+            .filter(|it| it.contains("master") && !it.ends_with("connected"))
+            .count()
+            == 3
     });
+    let mut client = nodes[0].cluster_client();
+    let seen: usize = client.ask("DBSIZE")[1..].parse().unwrap();
+    assert!((1..KEYS).contains(&seen), "{seen}");
     let own = rows(&mut client, "KEYS *");
     let (first, rest) = (
         &own[0],

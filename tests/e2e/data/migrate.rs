@@ -2,6 +2,8 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use crate::support::cluster::{ask, until, TestCluster};
 use crate::support::connection::connect_to;
@@ -64,6 +66,9 @@ fn keys_go_to_another_server_from_whatever_node() {
         assert!(refused.contains("belongs to this cluster"), "{refused}");
     }
     assert_eq!(cluster.ask(0, &["GET", "key:7"]), "new");
+    let own = cluster.members[1].port.to_string();
+    let copy = ["MIGRATE", "127.0.0.1", &own, "key:7", "2", "5000", "COPY"];
+    assert_eq!(cluster.ask(0, &copy), "+OK");
 }
 
 /// A server that answers each request as `answer` says. Gives its port; it ends with its client.
@@ -96,44 +101,31 @@ fn serve_one(
     (port.to_string(), server)
 }
 
-/// Another client changed a key while its old value was on the way, and MIGRATE removed what that one had written.
+/// A write or a pop got between the reading of a key and its deletion, so the target had an old value or a job that was done.
 #[test]
-fn what_is_changed_on_the_way_stays() {
-    let node = NodeProcess::start(&[]);
-    let mut client = node.connect();
-    assert_eq!(ask(&mut client, &["SET", "key", "old"]), "+OK");
-    let source = node.port;
-    let (port, server) = serve_one(move |words| {
-        if words[0] == b"RESTORE" {
-            let mut other = connect_to(source);
-            assert_eq!(ask(&mut other, &["SET", "key", "new"]), "+OK");
-        }
-        "+OK"
-    });
-    let words = ["MIGRATE", "127.0.0.1", &port, "key", "0", "5000"];
-    let reply = ask(&mut client, &words);
-    assert!(reply.contains("was changed while it was sent"), "{reply}");
-    assert_eq!(ask(&mut client, &["GET", "key"]), "new");
-    server.join().expect("it ends with its client");
-}
-
-/// MIGRATE reported success, although a worker had popped the job that the target now has too.
-#[test]
-fn a_key_that_is_taken_on_the_way_causes_an_error() {
-    let node = NodeProcess::start(&[]);
-    let mut client = node.connect();
-    assert_eq!(ask(&mut client, &["RPUSH", "jobs", "job"]), ":1");
-    let source = node.port;
-    let (port, server) = serve_one(move |words| {
-        if words[0] == b"RESTORE" {
-            assert_eq!(ask(&mut connect_to(source), &["LPOP", "jobs"]), "job");
-        }
-        "+OK"
-    });
-    let words = ["MIGRATE", "127.0.0.1", &port, "jobs", "0", "5000"];
-    let reply = ask(&mut client, &words);
-    assert!(reply.contains("was removed while it was sent"), "{reply}");
-    server.join().expect("it ends with its client");
+fn other_clients_wait_for_a_key_that_is_on_the_way() {
+    let cluster = TestCluster::start();
+    until("the cluster is whole", || cluster.is_whole());
+    for at in 0..3 {
+        assert_eq!(cluster.ask(0, &["RPUSH", "jobs", "job"]), ":1");
+        let (source, (sender, workers)) = (cluster.members[0].port, mpsc::channel());
+        let (port, server) = serve_one(move |words| {
+            if words[0] == b"RESTORE" {
+                assert_eq!(ask(&mut connect_to(source), &["SET", "other", "v"]), "+OK");
+                let push = move || ask(&mut connect_to(source), &["RPUSHX", "jobs", "late"]);
+                sender
+                    .send(std::thread::spawn(push))
+                    .expect("it is awaited");
+                std::thread::sleep(Duration::from_millis(200));
+            }
+            "+OK"
+        });
+        let words = ["MIGRATE", "127.0.0.1", &port, "jobs", "0", "5000"];
+        assert_eq!(cluster.ask(at, &words), "+OK");
+        server.join().expect("it ends with its client");
+        let replies = workers.iter().map(|it| it.join().expect("a reply"));
+        assert_eq!(Vec::from_iter(replies), [":0"]);
+    }
 }
 
 /// A Redis 7.0 refuses payloads of a newer version, whatever is in them: no key went there.

@@ -29,6 +29,8 @@ pub struct MonitorQueue {
     pub(crate) by_scripts: Vec<ScriptCall>,
     /// They wait until the running command has been shown.
     pub(crate) is_held: bool,
+    /// They also wait for this many transactions with scripts, which are shown when they end.
+    pub(crate) awaited: u32,
 }
 
 impl ReplyRouter {

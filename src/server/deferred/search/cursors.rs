@@ -1,5 +1,6 @@
 //! Opens cursors on this node, and reads those of any node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -8,16 +9,32 @@ use ringfort_node::capability::Capability;
 use ringfort_node::{steady_clock, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_search::{
-    CursorAnswer, CursorCall, CursorOwner, CursorPage, CursorRequest, Members, Pass, Query, Result,
-    Table, CROWDED, TIMED_OUT,
+    CursorAnswer, CursorCall, CursorId, CursorOwner, CursorPage, CursorRequest, Members, Pass,
+    Query, Result, Table, CROWDED, TIMED_OUT,
 };
 
 use super::queries::lacks_memory;
-use super::{groups, is_redefined, Search};
+use super::{groups, is_redefined, Place, Search};
 
 const NOT_FOUND: CommandError = CommandError::Fixed(&"Cursor not found");
 const UNREACHABLE: &str = "TRYAGAIN the node that has the cursor does not answer";
 const PAGE_LOST: &str = "UNKNOWN the node that has the cursor does not answer, and a page may be lost; run the query again";
+const RACED: &str = "TRYAGAIN another client has read the cursor during the transaction";
+const UNKNOWN_CURSOR: &str = "Cursor does not exist";
+
+/// What a transaction has done with cursors. They change only after its commit, because it may abort or run again.
+pub(super) type CursorUses = BTreeMap<CursorId, CursorUse>;
+
+pub(super) struct CursorUse {
+    request: CursorRequest,
+    /// The version that the cursor has unless another client has changed it.
+    version: u64,
+    rows_read: usize,
+    /// It was read to its end, or deleted.
+    is_closed: bool,
+    /// The places of the commands that have read it.
+    pub places: Vec<usize>,
+}
 
 impl Search<'_> {
     /// Returns the reply with the first page.
@@ -67,13 +84,50 @@ impl Search<'_> {
     /// FT.CURSOR.
     pub(super) async fn cursor(&self, arguments: &[Vec<u8>]) -> Result<Vec<u8>> {
         let request = CursorRequest::parse(arguments, self.owner(2))?;
-        if request.call != CursorCall::Delete {
+        if let Some(place) = self.place {
+            return self.cursor_in(place, request).await;
+        } else if request.call != CursorCall::Delete {
             return self.read(&request).await;
         }
         match self.call(&request, CursorCall::Delete).await? {
             CursorAnswer::Closed => Ok(b"+OK\r\n".to_vec()),
-            _ => Err(CommandError::new("Cursor does not exist")),
+            _ => Err(CommandError::Fixed(&UNKNOWN_CURSOR)),
         }
+    }
+
+    /// FT.CURSOR in a transaction.
+    async fn cursor_in(&self, place: &Place<'_>, mut request: CursorRequest) -> Result<Vec<u8>> {
+        let used = |it: &CursorUse| (it.rows_read, it.is_closed);
+        let used = place.cursors.borrow().get(&request.id).map(used);
+        let (skipped, is_closed) = used.unwrap_or_default();
+        if let CursorCall::Peek(count) = request.call {
+            request.call = CursorCall::PeekPast(skipped, count);
+            return match is_closed {
+                true => Err(NOT_FOUND),
+                false => self.read(&request).await,
+            };
+        }
+        match self.call(&request, CursorCall::PeekPast(0, None)).await? {
+            CursorAnswer::LaterPage(page, _) if !is_closed => {
+                place.use_cursor(&request, &page, |it| it.is_closed = true);
+                Ok(b"+OK\r\n".to_vec())
+            }
+            _ => Err(CommandError::Fixed(&UNKNOWN_CURSOR)),
+        }
+    }
+
+    /// Changes a cursor as a transaction that has committed has used it. After an error, its pages must not be returned.
+    pub(super) async fn finish_cursor(&self, used: &CursorUse) -> Result<()> {
+        let advance = CursorCall::Advance(used.version, used.rows_read);
+        if used.rows_read > 0 && self.call(&used.request, advance).await? == CursorAnswer::Conflict
+        {
+            return Err(CommandError::Fixed(&RACED));
+        }
+        if used.is_closed {
+            // If this fails, the cursor expires.
+            let _ = self.call(&used.request, CursorCall::Delete).await;
+        }
+        Ok(())
     }
 
     fn owner(&self, index_at: usize) -> CursorOwner {
@@ -86,8 +140,10 @@ impl Search<'_> {
 
     async fn read(&self, peek: &CursorRequest) -> Result<Vec<u8>> {
         while Instant::now() < self.deadline(None) {
-            let CursorAnswer::Page(mut page) = self.call(peek, peek.call.clone()).await? else {
-                return Err(NOT_FOUND);
+            let (mut page, is_last) = match self.call(peek, peek.call.clone()).await? {
+                CursorAnswer::Page(page) => (page, false),
+                CursorAnswer::LaterPage(page, is_last) => (page, is_last),
+                _ => return Err(NOT_FOUND),
             };
             let definition = self.resolve(page.index.0.as_bytes()).await?;
             if !definition.extends(page.index.1) {
@@ -96,7 +152,7 @@ impl Search<'_> {
             let query = self
                 .parse(&definition, std::mem::take(&mut page.arguments))
                 .await?;
-            match self.step(peek, page, &query).await {
+            match self.step(peek, (page, is_last), &query).await {
                 result if is_redefined(&result, &definition) => {}
                 Ok(None) => {}
                 Ok(Some(reply)) => return Ok(reply),
@@ -110,10 +166,11 @@ impl Search<'_> {
     async fn step(
         &self,
         peek: &CursorRequest,
-        mut page: CursorPage,
+        (mut page, is_last): (CursorPage, bool),
         query: &Arc<Query>,
     ) -> Result<Option<Vec<u8>>> {
         let mut count = page.row_count();
+        let place = (self.place).filter(|_| matches!(peek.call, CursorCall::PeekPast(..)));
         if let Some(pass) = page.next_batch.take() {
             let batch = self.find(query, pass).await?.into_batch();
             match self
@@ -122,7 +179,12 @@ impl Search<'_> {
             {
                 CursorAnswer::Full if count > 0 => {}
                 CursorAnswer::Full => return Err(CommandError::Fixed(&CROWDED)),
-                _ => return Ok(None),
+                answer => {
+                    if let Some(place) = place.filter(|_| answer == CursorAnswer::Changed) {
+                        place.use_cursor(peek, &page, |it| it.version += 1);
+                    }
+                    return Ok(None);
+                }
             }
         }
         let table = loop {
@@ -136,14 +198,20 @@ impl Search<'_> {
         };
         // An export must not make every key look recently used, so the keys are not touched.
         let (mut out, _keys) = self.write(table, b"*2\r\n".to_vec()).await?;
-        let id = match self
-            .call(peek, CursorCall::Advance(page.version, count))
-            .await?
-        {
-            CursorAnswer::Changed => peek.id.0,
-            CursorAnswer::Closed => 0,
-            _ => return Ok(None),
+        let is_closed = match place {
+            Some(place) => place.use_cursor(peek, &page, |it| {
+                it.rows_read += count;
+                it.is_closed = is_last && count == page.row_count();
+                it.places.push(place.index);
+                it.is_closed
+            }),
+            None => match (self.call(peek, CursorCall::Advance(page.version, count))).await? {
+                CursorAnswer::Changed => false,
+                CursorAnswer::Closed => true,
+                _ => return Ok(None),
+            },
         };
+        let id = if is_closed { 0 } else { peek.id.0 };
         Reply::new(&mut out, self.proto).int(id as i64);
         Ok(Some(out))
     }
@@ -187,5 +255,23 @@ impl Search<'_> {
             }
         }
         result
+    }
+}
+
+impl Place<'_> {
+    fn use_cursor<T>(
+        &self,
+        request: &CursorRequest,
+        page: &CursorPage,
+        change: impl FnOnce(&mut CursorUse) -> T,
+    ) -> T {
+        let unused = || CursorUse {
+            request: request.clone(),
+            version: page.version,
+            rows_read: 0,
+            is_closed: false,
+            places: Vec::new(),
+        };
+        change((self.cursors.borrow_mut().entry(request.id)).or_insert_with(unused))
     }
 }

@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use ringfort_node::search::serve::Ready;
 use ringfort_node::search::{InTransaction, SharedDocument, Unindexed};
-use ringfort_node::txn::pause::{Pause, Resume};
+use ringfort_node::txn::pause::Resume;
 use ringfort_node::{Aside, CommandError, Local, SearchView, Session, Shared, Steps};
 use ringfort_protocol::OwnedArgs;
 use ringfort_search::{Catalog, Clock, Definition, Result, RESULTS_MAX};
 
-use super::Search;
+use super::cursors::CursorUses;
+use super::{written, Search};
 
 const TOO_MANY_DOCUMENTS: CommandError = CommandError::Fixed(
     &"ERR the index has too many documents to delete in a transaction; drop it outside of MULTI",
@@ -38,17 +39,32 @@ pub struct Searches {
     deleting: Option<[u8; 16]>,
     /// An index for which the last attempt was abandoned, and its database.
     unbuilt: Option<(u16, Arc<Definition>)>,
-    /// The last replies, by place. An FT.DROPINDEX has one only if it has failed.
-    pub replies: BTreeMap<usize, Vec<u8>>,
+    run: Run,
+}
+
+/// What the searches of one run of the transaction have seen and done so far.
+#[derive(Default)]
+struct Run {
+    id: [u8; 16],
+    databases: BTreeMap<u16, Documents>,
+    changes: RefCell<Vec<(u16, OwnedArgs)>>,
+    cursors: RefCell<CursorUses>,
+    /// How many of the asides after the commit stand before the last search.
+    asides_passed: usize,
+    /// By place. An FT.DROPINDEX has one only if it has failed.
+    replies: BTreeMap<usize, Vec<u8>>,
 }
 
 /// The state of a transaction at the place of a search.
 pub(super) struct Place<'a> {
     id: [u8; 16],
+    /// The index of its reply in that of EXEC.
+    pub index: usize,
     view: &'a SearchView,
     documents: &'a Documents,
     /// The transaction's changes of definitions so far, with their databases. They are made after the commit.
     changes: &'a RefCell<Vec<(u16, OwnedArgs)>>,
+    pub cursors: &'a RefCell<CursorUses>,
     /// The documents that an FT.DROPINDEX has found.
     found: RefCell<Vec<Vec<u8>>>,
     /// The index, if it is still being built.
@@ -61,67 +77,88 @@ impl Searches {
             began: Instant::now(),
             deleting: None,
             unbuilt: None,
-            replies: BTreeMap::new(),
+            run: Run::default(),
         }
     }
 
-    /// Runs them all, unless it turns out that the transaction has to run again.
-    pub async fn run(
+    /// Forgets the previous run. `id` is the owner of the locks.
+    pub fn start_run(&mut self, id: [u8; 16]) {
+        self.run = Run {
+            id,
+            ..Run::default()
+        };
+    }
+
+    /// Runs the next search, whose view has the index `at`. Returns how the pause ends if the transaction has to run again.
+    pub async fn search(
         &mut self,
-        local: &Local,
-        session: &Session,
-        steps: &Steps,
-        pause: Pause,
-    ) -> Resume {
-        let (mut databases, changes) = (BTreeMap::<u16, Documents>::new(), RefCell::default());
-        let mut asides = steps.after.iter().peekable();
-        self.replies.clear();
-        for (at, (call, mut view)) in steps.searches.iter().zip(pause.views).enumerate() {
-            let documents = databases.entry(view.database).or_default();
-            if !view.is_delta {
-                documents.clear();
-            }
-            documents.extend(std::mem::take(&mut view.documents));
-            let place = Place {
-                id: pause.id,
-                view: &view,
-                documents,
-                changes: &changes,
-                found: RefCell::default(),
-                unbuilt: RefCell::default(),
-            };
-            while let Some(aside) = asides.next_if(|it| it.place < call.place) {
-                place.foresee(local, session, aside).await;
-            }
-            // The aside of an FT.DROPINDEX is foreseen by its search.
-            let drops = asides.next_if(|it| it.place == call.place).is_some();
-            let search = place.search(local, session, call);
-            let reply = search.reply().await;
-            if let Some(definition) = place.unbuilt.take() {
-                if search.began_at(self.began).deadline(None) > Instant::now() {
-                    self.unbuilt = Some((call.database, definition));
-                    return Resume::Abandon;
-                }
-            }
-            let (found, has_failed) = (place.found.take(), reply.starts_with(b"-"));
-            // Under the same locks, documents only go away, by expiry or eviction.
-            let may_be_fewer = self.deleting == Some(pause.id) && !has_failed;
-            let deleted = BTreeSet::from_iter(&view.deleted);
-            if !found.iter().all(|it| deleted.contains(it))
-                || found.len() < deleted.len() && !may_be_fewer
-            {
-                self.deleting = Some(pause.id);
-                return Resume::Delete(at, found);
-            }
-            // After a lost lock, the transaction starts over.
-            if !reply.starts_with(b"-RF.") && (has_failed || !drops) {
-                search.count(&reply, search.began.elapsed());
-            }
-            if has_failed || !drops {
-                self.replies.insert(call.place, reply);
+        (local, session, steps): (&Local, &Session, &Steps),
+        at: usize,
+        call: &Aside,
+        mut view: SearchView,
+    ) -> Option<Resume> {
+        let run = &mut self.run;
+        let documents = run.databases.entry(view.database).or_default();
+        if !view.is_delta {
+            documents.clear();
+        }
+        documents.extend(std::mem::take(&mut view.documents));
+        let place = Place {
+            id: run.id,
+            index: call.place,
+            view: &view,
+            documents,
+            changes: &run.changes,
+            cursors: &run.cursors,
+            found: RefCell::default(),
+            unbuilt: RefCell::default(),
+        };
+        let mut asides = steps.after[run.asides_passed..].iter().peekable();
+        while let Some(aside) = asides.next_if(|it| it.place < call.place) {
+            place.foresee(local, session, aside).await;
+        }
+        // The aside of an FT.DROPINDEX is foreseen by its search.
+        let drops = asides.next_if(|it| it.place == call.place).is_some();
+        run.asides_passed = steps.after.len() - asides.len();
+        let search = place.search(local, session, call);
+        let reply = search.reply().await;
+        if let Some(definition) = place.unbuilt.take() {
+            if search.began_at(self.began).deadline(None) > Instant::now() {
+                self.unbuilt = Some((call.database, definition));
+                return Some(Resume::Abandon);
             }
         }
-        Resume::Commit
+        let (found, has_failed) = (place.found.take(), reply.starts_with(b"-"));
+        // Under the same locks, documents only go away, by expiry or eviction.
+        let may_be_fewer = self.deleting == Some(run.id) && !has_failed;
+        let deleted = BTreeSet::from_iter(&view.deleted);
+        if !found.iter().all(|it| deleted.contains(it))
+            || found.len() < deleted.len() && !may_be_fewer
+        {
+            self.deleting = Some(run.id);
+            return Some(Resume::Delete(at, found));
+        }
+        // After a lost lock, the transaction starts over.
+        if !reply.starts_with(b"-RF.") && (has_failed || !drops) {
+            search.count(&reply, search.began.elapsed());
+        }
+        if has_failed || !drops {
+            run.replies.insert(call.place, reply);
+        }
+        None
+    }
+
+    /// The last run has committed. Advances its cursors, and returns its replies by place.
+    pub async fn finish(self, local: &Local, session: &Session) -> BTreeMap<usize, Vec<u8>> {
+        let (mut replies, args) = (self.run.replies, OwnedArgs::default());
+        for used in self.run.cursors.into_inner().into_values() {
+            let search = Search::new(local, session, session.database, &args);
+            if let Err(error) = search.finish_cursor(&used).await {
+                let reply = written(session.proto, |reply| error.write(reply)).0;
+                replies.extend(used.places.iter().map(|it| (*it, reply.clone())));
+            }
+        }
+        replies
     }
 
     /// Waits for the index that the last attempt has found incomplete. Returns false if there is none.

@@ -73,6 +73,7 @@ fn boot(settings: Arc<Settings>, listener: &TcpListener, runtime: &Runtime) -> B
     let place = find_place(&directory, &settings, described, listener);
     let (topology, home, meta_service) = runtime.block_on(place);
     let shared = Shared::new(settings, Identity::default());
+    shared.home.get_or_init(|| home.clone());
     shared.topology.offer(Arc::new(topology.clone()));
     let keeper = directory.state.clone();
     shared.topology.set_keeper(Box::new(move |topology| {

@@ -92,6 +92,45 @@ fn info_cursors_and_the_protocol_follow_the_transaction() {
     });
 }
 
+/// FT.CURSOR READ ran after the commit, so it missed the documents that later commands deleted.
+#[test]
+fn a_cursor_is_read_at_its_place_and_advances_only_with_the_commit() {
+    both_ways(|nodes| {
+        let (mut client, mut other) = (nodes[0].client(), nodes[1].client());
+        let mut open = || {
+            reset(&mut other);
+            let reply = ask(&mut other, "FT.AGGREGATE idx * LOAD 1 n WITHCURSOR COUNT 1");
+            words(&reply)[3][1..].to_string()
+        };
+        let id = open();
+        let read = format!("FT.CURSOR READ idx {id}");
+        let commands = format!("HSET doc:2 n 7; {read}; DEL doc:2; {read}; DEL doc:3");
+        assert_eq!(client.ask("WATCH guard"), "+OK");
+        assert_eq!(nodes[2].client().ask("SET guard 1"), "+OK");
+        assert_eq!(exec(&mut client, &commands), "*-1");
+        assert_eq!(
+            exec(&mut client, &commands),
+            format!("[:0 [[:4 [n 7]] :{id}] :1 [[:4 [n 3]] :{id}] :1]")
+        );
+        assert_eq!(
+            exec(&mut client, &format!("{read}; {read}; DEL doc:4")),
+            "[[[:4 [n 4]] :0] -Cursor not found :1]"
+        );
+        assert_eq!(ask(&mut client, &read), "-Cursor not found");
+
+        let id = open();
+        let (read, delete) = (
+            format!("FT.CURSOR READ idx {id}"),
+            format!("FT.CURSOR DEL idx {id}"),
+        );
+        assert_eq!(
+            exec(&mut client, &format!("{delete}; {read}; {delete}")),
+            "[+OK -Cursor not found -Cursor does not exist]"
+        );
+        assert_eq!(ask(&mut client, &read), "-Cursor not found");
+    });
+}
+
 #[test]
 fn an_aborted_transaction_neither_creates_nor_drops_an_index() {
     both_ways(|nodes| {
