@@ -553,6 +553,9 @@ impl PointInTime<'_> {
     ) -> Result<u64, BackupError> {
         let written = functions.iter().try_for_each(|code| file.function(code));
         written.map_err(BackupError::Output)?;
+        for (database, command) in self.indexes()? {
+            (file.index(database, &command)).map_err(BackupError::Output)?;
+        }
         let mut keys = 0;
         self.for_each_key(|database, key, marks, value| {
             keys += 1;

@@ -35,6 +35,7 @@ pub struct ImportOrder {
     target: ImportTarget,
     options: ImportOptions,
     is_checked: bool,
+    accepts_loss: bool,
     /// Replicate from a running server instead of reading files.
     follow: Option<FollowAction>,
 }
@@ -75,6 +76,12 @@ pub(super) fn command() -> Command {
                 .help("Import only keys with this prefix"),
         )
         .arg(
+            Arg::new("accept-data-loss")
+                .long("accept-data-loss")
+                .action(ArgAction::SetTrue)
+                .help("For files or with --cut-over: succeed even if keys, commands, search indexes or users are missing"),
+        )
+        .arg(
             Arg::new("no-check")
                 .long("no-check")
                 .action(ArgAction::SetTrue)
@@ -102,6 +109,7 @@ impl ImportOrder {
                 prefix: prefix.map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec()),
             },
             is_checked: !matches.get_flag("no-check"),
+            accepts_loss: matches.get_flag("accept-data-loss"),
         })
     }
 }
@@ -169,7 +177,7 @@ fn carry_out(order: &ImportOrder) -> Result<u8, (String, u8)> {
     };
     let import = Import::begin(stream, order.options.clone(), view.as_ref())
         .map_err(|error| refused(&error))?;
-    send(import, bytes, |import, progress| {
+    send(import, bytes, order.accepts_loss, |import, progress| {
         import.run(files, last_ends, &mut |tally, taken| {
             progress.show(taken, Some(tally.seen()));
         })
@@ -181,6 +189,7 @@ fn carry_out(order: &ImportOrder) -> Result<u8, (String, u8)> {
 pub(crate) fn send(
     mut import: Import,
     bytes: u64,
+    accepts_loss: bool,
     bring: impl FnOnce(&mut Import, &mut ImportProgress) -> Result<(), ImportError>,
 ) -> Result<u8, (String, u8)> {
     let mut progress = ImportProgress::new("imported", bytes);
@@ -188,7 +197,7 @@ pub(crate) fn send(
     let elapsed = progress.end();
     let printed = print(&summary::text(import.tally(), elapsed));
     match done {
-        Ok(()) if import.tally().loss().is_some() => Ok(EXIT_REFUSED),
+        Ok(()) if import.tally().loss().is_some() && !accepts_loss => Ok(EXIT_REFUSED),
         Ok(()) if printed.is_err() => Ok(EXIT_REFUSED),
         Ok(()) => Ok(EXIT_DONE),
         Err(error) => {

@@ -12,7 +12,6 @@ use ringfort_backup::{
 use ringfort_import::{Import, ImportError, ImportOptions, RestoredKeys};
 
 use crate::import::{self, ImportTarget, EXIT_REFUSED, EXIT_UNREACHABLE};
-use crate::operator::text::clean;
 use crate::operator::text::counted;
 use crate::operator::{parse_restore_point, restore_notes, AT_HELP, EXIT_CODES};
 use crate::print::{complain, print};
@@ -30,6 +29,7 @@ pub struct RestoreOrder {
     /// Restore only this key.
     key: Option<Vec<u8>>,
     goal: Goal,
+    accepts_loss: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +87,12 @@ pub(super) fn commands() -> [Command; 2] {
             .long("replace")
             .action(ArgAction::SetTrue)
             .help("Overwrite existing keys and users; by default they are skipped and counted"),
+    )
+    .arg(
+        Arg::new("accept-data-loss")
+            .long("accept-data-loss")
+            .action(ArgAction::SetTrue)
+            .help("Succeed even if keys are refused or evicted, or Redis will lack the search indexes of an RDB file"),
     )
     .arg(
         Arg::new("with-users")
@@ -157,6 +163,7 @@ impl RestoreOrder {
             point: (matches.get_one("at").copied()).unwrap_or(RestorePoint::Latest),
             key: key.flatten().map(|key| key.as_bytes().to_vec()),
             goal,
+            accepts_loss: !is_one && matches.get_flag("accept-data-loss"),
         }))
     }
 }
@@ -192,6 +199,7 @@ fn open_point_in_time<'v>(
 fn to_file(order: &RestoreOrder, file: &Path) -> Result<u8, String> {
     let store = ringfort_object_store::open(&order.place)?;
     let point_in_time = open_point_in_time(&*store, order)?;
+    check_indexes(&point_in_time, order.accepts_loss)?;
     let keys = write_whole(&point_in_time, file)?;
     let text = format!(
         "{} as of {} in {}\n",
@@ -243,7 +251,7 @@ fn to_cluster(
     let import =
         Import::begin(connect()?, options.clone(), None).map_err(|error| refused(&error))?;
     let bytes = point_in_time.bytes();
-    let code = import::send(import, bytes, |import, progress| {
+    let code = import::send(import, bytes, order.accepts_loss, |import, progress| {
         let mut restored = RestoredKeys::new(import);
         functions
             .iter()
@@ -277,6 +285,25 @@ fn to_cluster(
     Ok(code)
 }
 
+/// Redis does not load the search indexes of an RDB file from ringfort. Prints the commands that create them.
+fn check_indexes(point_in_time: &PointInTime, accepts_loss: bool) -> Result<(), String> {
+    let indexes = point_in_time.indexes().map_err(|error| error.to_string())?;
+    for (database, command) in &indexes {
+        let words = command
+            .iter()
+            .map(|word| format!("\"{}\"", word.escape_ascii()));
+        let command = words.collect::<Vec<_>>().join(" ");
+        complain(format_args!(
+            "ringfort: Redis will lack this, in database {database}: {command}"
+        ));
+    }
+    match indexes.is_empty() || accepts_loss {
+        true => Ok(()),
+        false => Err("the backup has search indexes, which only `ringfort import` reads from an RDB file. Nothing was written. \
+            Repeat with --accept-data-loss, and run those commands on Redis".into()),
+    }
+}
+
 /// Writes the whole file or none. Only its owner can read it.
 fn write_whole(point_in_time: &PointInTime, path: &Path) -> Result<u64, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
@@ -291,12 +318,6 @@ fn write_whole(point_in_time: &PointInTime, path: &Path) -> Result<u64, String> 
     })?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(path).map_err(|error| failed(error.error))?;
-    for (database, command) in point_in_time.indexes().map_err(|error| error.to_string())? {
-        let name = clean(&String::from_utf8_lossy(
-            command.get(1).map_or(&[], |it| it),
-        ));
-        complain(format_args!("ringfort: the search index '{name}' of database {database} was left out; only a restore to a cluster creates it"));
-    }
     Ok(keys)
 }
 

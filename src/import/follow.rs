@@ -33,12 +33,13 @@ use ending::Ending;
 use masters::{slot_layout, unassigned_slots, OldMaster};
 use note::ImportNote;
 use old_server::OldServer;
-use state::StreamState;
+use state::{lock, StreamState};
 use verify::Sampler;
 
 use crate::deadlines::{self, DeadlineShift};
 use crate::evictions::EvictionWatch;
 use crate::field_deadlines;
+use crate::indexes::MissingIndexes;
 use crate::link::{Answer, Duplex, LinkError, ServerLink};
 use crate::tally::ImportTally;
 use ringfort_cluster::ShardMap;
@@ -145,6 +146,7 @@ pub fn follow(
         tally: ImportTally::default(),
         evictions: EvictionWatch::default(),
         earlier_losses: Vec::new(),
+        missing_indexes: Arc::default(),
         is_exclusive: false,
     };
     let mut is_new = following.begin_note()?;
@@ -186,6 +188,7 @@ struct Following<'a> {
     evictions: EvictionWatch,
     /// Recorded by earlier runs of this import.
     earlier_losses: Vec<String>,
+    missing_indexes: Arc<Mutex<MissingIndexes>>,
     /// Whether other clients are to be kept from writing. A cluster that had keys of its own keeps serving them.
     is_exclusive: bool,
 }
@@ -265,6 +268,7 @@ impl Following<'_> {
                 return Err(FollowError::Refused(RESHARDED.into()));
             }
             self.earlier_losses = note.losses.iter().take(LOSSES_MAX).cloned().collect();
+            *lock(&self.missing_indexes) = note.missing_indexes.clone();
         }
         let (before, was_empty) = match &earlier {
             Some(note) => (note.source.clone(), note.was_empty),
@@ -285,6 +289,7 @@ impl Following<'_> {
             }),
             servers: self.masters().len(),
             losses: self.earlier_losses.clone(),
+            missing_indexes: lock(&self.missing_indexes).clone(),
             slots,
             ..ImportNote::default()
         };
@@ -358,6 +363,7 @@ impl Following<'_> {
                 is_new,
                 is_one_of_several: masters.len() > 1,
                 shift: DeadlineShift::of_all(),
+                missing_indexes: self.missing_indexes.clone(),
             };
             self.servers.push(Followed {
                 state,
@@ -407,7 +413,7 @@ impl Following<'_> {
                 return Ok(ending);
             }
             // A loss is recorded at once: this process may be killed.
-            let is_new = stats.losses != self.note.losses;
+            let is_new = stats.losses != self.note.all_losses();
             if is_new || beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY) {
                 beaten = Some(Instant::now());
                 self.note.state = match (stats.loading, stats.trouble) {
@@ -417,6 +423,7 @@ impl Following<'_> {
                 };
                 self.note.pause_left = pending.as_ref().and_then(|it| it.catch_up.pause_left());
                 self.count_evictions();
+                self.forget_replaced_indexes();
                 self.refresh_map();
                 if let (Some(request), None) = (self.beat()?, &pending) {
                     *pending = self.begin_end(request)?;
@@ -465,6 +472,20 @@ impl Following<'_> {
         earlier.chain(tally.loss()).chain(differences).collect()
     }
 
+    /// As [`losses`](Self::losses), and the missing search indexes.
+    fn all_losses(&self) -> Vec<String> {
+        let mut losses = self.losses();
+        losses.extend(lock(&self.missing_indexes).losses());
+        losses
+    }
+
+    fn forget_replaced_indexes(&mut self) {
+        let missing = lock(&self.missing_indexes).clone();
+        if let Ok(replaced) = self.ask(|link| missing.replaced(link)) {
+            lock(&self.missing_indexes).remove(&replaced);
+        }
+    }
+
     fn count_evictions(&mut self) {
         let mut watch = std::mem::take(&mut self.evictions);
         if let Ok(count) = self.ask(|link| watch.poll(link)) {
@@ -488,7 +509,7 @@ impl Following<'_> {
     }
 
     fn stats(&self) -> FollowStats {
-        let losses = self.losses();
+        let losses = self.all_losses();
         let samples = self.samples.lock();
         let mut stats = FollowStats {
             losses,
@@ -520,6 +541,7 @@ impl Following<'_> {
     fn beat(&mut self) -> Result<Option<CutOverRequest>, FollowError> {
         self.note.beat += 1;
         self.note.losses = self.losses();
+        self.note.missing_indexes = lock(&self.missing_indexes).clone();
         let (own, is_exclusive) = (self.note.clone(), self.is_exclusive);
         let found = self.ask(|link| {
             let found = ImportNote::read(link)?;
@@ -588,7 +610,12 @@ impl Following<'_> {
                 "{why}. {what}. Empty the cluster with FLUSHALL and start again"
             )));
         }
-        (self.tally, self.samples) = Default::default();
+        (
+            self.tally,
+            self.samples,
+            self.missing_indexes,
+            self.note.missing_indexes,
+        ) = Default::default();
         self.earlier_losses.clear();
         self.note.losses.clear();
         let note = self.note.clone();

@@ -10,6 +10,7 @@ mod field_deadlines;
 mod files;
 mod follow;
 mod groups;
+mod indexes;
 mod link;
 mod newer_redis;
 mod overwritten;
@@ -30,7 +31,7 @@ pub use follow::{
     FollowStats, FollowedInto, NodeOrder, SampleTally,
 };
 pub use link::{Answer, Duplex, LinkError, ServerLink};
-pub use rdb::{RdbError, RdbItem, RdbKey, RdbProblem, RdbReader, RdbValue};
+pub use rdb::{RdbError, RdbIndex, RdbItem, RdbKey, RdbProblem, RdbReader, RdbValue};
 pub use restored::RestoredKeys;
 pub use send::{Import, ImportError, ImportOptions};
 pub use source::{ByteSource, SourceError};

@@ -2,6 +2,7 @@
 //! not grow with the file.
 
 mod hash_of_valkey;
+mod search_indexes;
 mod shape;
 mod templates;
 #[cfg(test)]
@@ -9,15 +10,14 @@ mod tests;
 
 use std::io::Read;
 
-use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId, FLAGS_FIELD};
+use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId, FLAGS_FIELD, INDEX_FIELD};
 
 use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
 use shape::{OpenValue, ValueBytes, ValueRead};
 use templates::Templates;
 
-/// The module type under which Redis stores the definitions of search indexes.
-const SEARCH_MODULE: &str = "ft_index0";
+pub use search_indexes::RdbIndex;
 
 /// Opcodes that appear before and between the keys, in place of a value's type byte.
 mod mark {
@@ -92,10 +92,9 @@ pub enum RdbItem<'a> {
     Library(&'a [u8]),
     /// An auxiliary field of the server: a name and its value.
     Field(&'a [u8], &'a [u8]),
-    /// A module's auxiliary data, which is skipped.
+    /// The name of a module whose auxiliary data is skipped.
     ModuleData(&'a str),
-    /// The number of the search module's indexes, which are skipped, and their names.
-    SearchIndexes(u64, &'a [String]),
+    SearchIndexes(&'a [RdbIndex]),
     /// Slots that were being imported when the file was written. Some of their keys may be missing.
     SlotsComing(u64, u64),
 }
@@ -111,6 +110,8 @@ pub struct RdbKey<'a> {
     pub frequency: Option<u8>,
     /// The memcached client flags of a string. Only ringfort's files have them.
     pub item_flags: u64,
+    /// Whether it has module metadata, which is skipped, without which Redis would refuse to load it.
+    pub needs_module: bool,
     pub value: RdbValue<'a>,
 }
 
@@ -139,6 +140,7 @@ pub struct RdbReader<R> {
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
     item_flags: u64,
+    needs_module: bool,
     key: Vec<u8>,
     field: Vec<u8>,
     value: ValueBytes,
@@ -176,6 +178,7 @@ impl<R: Read> RdbReader<R> {
             idle_seconds: None,
             frequency: None,
             item_flags: 0,
+            needs_module: false,
             key: Vec::new(),
             field: Vec::new(),
             value: ValueBytes::default(),
@@ -241,13 +244,14 @@ impl<R: Read> RdbReader<R> {
                 idle_seconds: self.idle_seconds,
                 frequency: self.frequency,
                 item_flags: self.item_flags,
+                needs_module: self.needs_module,
                 value: self.show_value(value),
             }),
             Found::More(value) => RdbItem::More(self.show_value(value)),
             Found::Library => RdbItem::Library(&self.key),
             Found::Field => RdbItem::Field(&self.key, &self.field),
             Found::ModuleData(name) => RdbItem::ModuleData(name),
-            Found::SearchIndexes(count, names) => RdbItem::SearchIndexes(*count, names),
+            Found::SearchIndexes(indexes) => RdbItem::SearchIndexes(indexes),
             Found::SlotsComing(first, last) => RdbItem::SlotsComing(*first, *last),
         }
     }
@@ -271,7 +275,7 @@ impl<R: Read> RdbReader<R> {
             return Ok(Found::More(self.note(read)));
         }
         (self.deadline_ms, self.idle_seconds, self.frequency) = (None, None, None);
-        self.item_flags = 0;
+        (self.item_flags, self.needs_module) = (0, false);
         loop {
             let mark = self.source.byte()?;
             match mark {
@@ -302,13 +306,20 @@ impl<R: Read> RdbReader<R> {
                     self.name()?;
                     self.field.clear();
                     read_string(&mut self.source, &mut self.scratch, &mut self.field)?;
+                    if self.key == INDEX_FIELD {
+                        return own_index(&self.field).ok_or(RdbProblem::Field);
+                    }
                     if self.key != FLAGS_FIELD {
                         return Ok(Found::Field);
                     }
                     let flags = String::from_utf8_lossy(&self.field).parse();
                     self.item_flags = flags.map_err(|_| RdbProblem::Field)?;
                 }
-                mark::MODULE_DATA => return self.module_data(),
+                mark::MODULE_DATA => {
+                    if let Some(found) = self.module_data()? {
+                        return Ok(found);
+                    }
+                }
                 mark::SLOTS_COMING if self.is_of_valkey => return self.slots_coming(),
                 mark::HASH_TEMPLATE if !self.is_of_valkey => {
                     self.templates.add(&mut self.source)?
@@ -380,62 +391,23 @@ impl<R: Read> RdbReader<R> {
         read_string(&mut self.source, &mut self.scratch, &mut self.key)
     }
 
-    fn module_data(&mut self) -> Result<Found, RdbProblem> {
-        let id = self.length()?;
-        if ModuleId(id).name() == SEARCH_MODULE {
-            return self.search_indexes();
+    /// `None` if the data has only numbers, such as a count of 0. Modules write those even if they were never used.
+    fn module_data(&mut self) -> Result<Option<Found>, RdbProblem> {
+        let id = ModuleId(self.length()?);
+        if id.name() == search_indexes::MODULE {
+            let indexes = search_indexes::read(&mut self.source, id.version())?;
+            return Ok(Some(Found::SearchIndexes(indexes)));
         }
         self.scratch.clear();
-        shape::module_parts(&mut self.source, &mut self.scratch)?;
-        Ok(Found::ModuleData(ModuleId(id).name()))
+        let has_strings = shape::module_parts(&mut self.source, &mut self.scratch)?;
+        Ok(has_strings.then(|| Found::ModuleData(id.name())))
     }
 
-    /// The layout of an index differs between versions, but in all it starts with its name, its flags, the number of its
-    /// fields and the first field's name, and later has its key type. That is enough to find the names.
-    fn search_indexes(&mut self) -> Result<Found, RdbProblem> {
-        const NAMES_MAX: usize = 100;
-        let (mut count, mut names, mut expects_name) = (0, Vec::new(), true);
-        // The last string, and the numbers since.
-        let (mut text, mut numbers) = (None::<String>, Vec::new());
-        loop {
-            match self.length()? {
-                0 => return Ok(Found::SearchIndexes(count, names)),
-                1 | 2 => {
-                    let number = self.length()?;
-                    count = if text.is_none() && numbers.len() == 1 {
-                        number
-                    } else {
-                        count
-                    };
-                    numbers.extend((numbers.len() < 3).then_some(number));
-                }
-                kind @ (3 | 4) => {
-                    self.source.skip(4 * (kind - 2))?;
-                    numbers = vec![0; 3];
-                }
-                5 => {
-                    self.name()?;
-                    let next = shown(self.key.strip_suffix(&[0]).unwrap_or(&self.key));
-                    if expects_name && numbers.len() == 2 && !numbers.contains(&0) && text.is_some()
-                    {
-                        names.extend(
-                            text.filter(|_| names.len() < NAMES_MAX)
-                                .map(|it| format!("'{it}'")),
-                        );
-                        expects_name = false;
-                    }
-                    expects_name |= next == "HASH" || next == "JSON";
-                    (text, numbers) = (Some(next), Vec::new());
-                }
-                _ => return Err(RdbProblem::Module),
-            }
-        }
-    }
-
-    /// Skips a key's module metadata. Each entry starts with a four-byte name.
+    /// Skips a key's module metadata. Each entry starts with four bytes that name its class and hold its flags.
     fn pass_over_notes(&mut self) -> Result<(), RdbProblem> {
+        const MAY_BE_IGNORED: u32 = 1;
         for _ in 0..self.length()? {
-            self.source.skip(4)?;
+            self.needs_module |= u32::from_le_bytes(self.source.array()?) & MAY_BE_IGNORED == 0;
             self.scratch.clear();
             shape::module_parts(&mut self.source, &mut self.scratch)?;
         }
@@ -475,7 +447,7 @@ enum Found {
     Library,
     Field,
     ModuleData(String),
-    SearchIndexes(u64, Vec<String>),
+    SearchIndexes(Vec<RdbIndex>),
     SlotsComing(u64, u64),
 }
 
@@ -502,6 +474,21 @@ fn begin<R: Read>(source: &mut ByteSource<R>) -> Result<(u32, bool), RdbProblem>
         Some(version @ 1..) => Ok((version, is_of_valkey)),
         _ => Err(RdbProblem::NoRdb),
     }
+}
+
+/// Decodes the value of an [`INDEX_FIELD`].
+fn own_index(value: &[u8]) -> Option<Found> {
+    let (mut source, mut scratch) = (ByteSource::new(value), ValueBytes::default());
+    let mut words = Vec::new();
+    while !source.peek().ok()?.is_empty() {
+        let mut word = Vec::new();
+        read_string(&mut source, &mut scratch, &mut word).ok()?;
+        words.push(word);
+    }
+    let (database, command) = words.split_first()?;
+    let database = std::str::from_utf8(database).ok()?.parse().ok()?;
+    let creates = matches!(&command.first()?[..], b"FT.CREATE" | b"FT.ALIASADD");
+    creates.then(|| Found::SearchIndexes(vec![RdbIndex::Command(database, command.into())]))
 }
 
 /// Appends a decoded string: integers as text, and compressed strings decompressed.

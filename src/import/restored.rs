@@ -4,6 +4,7 @@
 use ringfort_store::rdb::{encode_value, Form, RdbWriter};
 use ringfort_store::{KeyMarks, Timestamp, ValueRef};
 
+use crate::indexes::IndexChange;
 use crate::rdb::{RdbError, RdbItem, RdbKey, RdbReader, RdbValue, PART_BYTES};
 use crate::{Import, ImportError};
 
@@ -35,7 +36,10 @@ impl<'i> RestoredKeys<'i> {
     /// # Errors
     /// If the connection is lost.
     pub fn index(&mut self, database: u16, command: &[Vec<u8>]) -> Result<(), ImportError> {
-        self.import.take_index(database.into(), command)
+        self.import.take_index(&IndexChange::new(
+            database.into(),
+            command.iter().map(Vec::as_slice),
+        ))
     }
 
     /// Sends a key, whose expiry is a wall-clock time. It is fastest if the keys of a database are sent consecutively.
@@ -71,6 +75,7 @@ impl<'i> RestoredKeys<'i> {
             idle_seconds: None,
             frequency: None,
             item_flags,
+            needs_module: false,
             value: RdbValue::Whole {
                 bytes: &self.value,
                 goes_on: false,
@@ -93,6 +98,7 @@ impl<'i> RestoredKeys<'i> {
     /// # Errors
     /// If the connection is lost, or the cluster stops accepting commands.
     pub fn end(self) -> Result<(), ImportError> {
-        self.import.settle()
+        self.import.settle()?;
+        self.import.refuse_missing_indexes()
     }
 }

@@ -12,6 +12,7 @@ use crate::commands::CommandReader;
 use crate::deadlines::{self, DeadlineShift};
 use crate::evictions::EvictionWatch;
 use crate::field_deadlines::{self, put_off_command, put_off_value};
+use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
 use crate::link::{
     put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
 };
@@ -19,7 +20,7 @@ use crate::newer_redis::{in_our_words, Wording};
 use crate::overwritten;
 use crate::parts::StagedKey;
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
-use crate::rdb::{RdbItem, RdbKey, RdbValue};
+use crate::rdb::{RdbIndex, RdbItem, RdbKey, RdbValue};
 use crate::tally::{shown, ImportTally};
 use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
 
@@ -69,6 +70,9 @@ pub struct Import {
     has_commands: bool,
     /// Whether the files were scanned in advance.
     is_checked: bool,
+    /// Whether an existing search index gets the source's definition.
+    replaces_indexes: bool,
+    pub(crate) missing_indexes: MissingIndexes,
 }
 
 impl Import {
@@ -85,6 +89,8 @@ impl Import {
         let was_empty = deadlines::databases(&mut link)?.is_empty();
         let mut import = Self {
             sender: PipelinedSender::new(link, options.replaces),
+            replaces_indexes: options.replaces,
+            missing_indexes: MissingIndexes::default(),
             options,
             database: None,
             refused_database: None,
@@ -124,6 +130,8 @@ impl Import {
             may_replay: false,
             has_commands: true,
             is_checked: true,
+            replaces_indexes: false,
+            missing_indexes: MissingIndexes::default(),
         }
     }
 
@@ -163,6 +171,7 @@ impl Import {
             // Do this even if a file is corrupt: no key may keep a deferred expiry time.
             self.restore_ttls()?;
         }
+        self.refuse_missing_indexes()?;
         self.count_evictions()?;
         progress(self.sender.seen(), reader.taken());
         match done {
@@ -307,20 +316,21 @@ impl Import {
             }
             RdbItem::Field(..) => Ok(()),
             RdbItem::ModuleData(name) => {
-                self.sender
-                    .tally()
-                    .remark(format!("the data of the module '{name}' was left out"));
-                Ok(())
+                self.refuse(&format!("it is data of the module '{name}'"), b"")
             }
-            RdbItem::SearchIndexes(count, names) => {
-                if count > 0 {
-                    self.sender.tally().remark(format!(
-                        "search indexes were left out ({count}): {}; create them with FT.CREATE",
-                        names.join(", ")
-                    ));
+            RdbItem::SearchIndexes(indexes) => indexes.iter().try_for_each(|index| {
+                match index {
+                    RdbIndex::Command(database, words) => self.take_index(&IndexChange::new(
+                        *database,
+                        words.iter().map(Vec::as_slice),
+                    ))?,
+                    RdbIndex::Unreadable(name, reason) if self.is_wanted(0) => self
+                        .missing_indexes
+                        .add(0, name, reason, self.sender.tally()),
+                    RdbIndex::Unreadable(..) => {}
                 }
                 Ok(())
-            }
+            }),
             RdbItem::SlotsComing(first, last) => {
                 self.sender.tally().remark(format!(
                     "slots from {first} to {last} were migrating to the server when it wrote the file; some of their keys may be missing"
@@ -357,6 +367,9 @@ impl Import {
                 return self.refuse(&format!("it is a value of the module '{name}'"), key.key)
             }
         };
+        if key.needs_module {
+            self.refuse("the key was imported without its module metadata", key.key)?;
+        }
         let put_off = self.put_off_fields(bytes);
         let bytes = put_off.as_deref().unwrap_or(bytes);
         self.select(key.database)?;
@@ -438,40 +451,44 @@ impl Import {
     }
 
     /// An index that exists keeps its definition, unless the import replaces.
-    pub(crate) fn take_index(
-        &mut self,
-        database: u64,
-        command: &[Vec<u8>],
-    ) -> Result<(), ImportError> {
-        let Some(name) = command.get(1).filter(|_| self.is_wanted(database)) else {
+    pub(crate) fn take_index(&mut self, change: &IndexChange) -> Result<(), ImportError> {
+        if !self.is_wanted(change.database) || self.missing_indexes.absorbs(change) {
             return Ok(());
-        };
-        self.select(database)?;
+        }
+        self.select(change.database)?;
+        let name = change.name();
         if let Some((_, error)) = self.refused_database.clone() {
             return self.refuse(&error, name);
         }
         self.sender.settle()?;
-        let is_index = command[0] == b"FT.CREATE";
-        // FT.DROPINDEX of an alias would drop the index that it names.
-        if self.options.replaces
-            && matches!(
-                self.sender.link().ask(&[b"FT.ALIASDEL", name])?,
-                Answer::Error(_)
-            )
-        {
-            self.sender.link().ask(&[b"FT.DROPINDEX", name])?;
-        }
-        let words = Vec::from_iter(command.iter().map(|it| &it[..]));
-        match self.sender.link().ask(&words)? {
-            Answer::Error(error) if error.ends_with("already exists") => {
-                let remark = format!(
-                    "the search index '{}' already exists, and keeps its definition",
-                    shown(name)
-                );
-                self.sender.tally().remark(remark);
+        let link = self.sender.link();
+        // Try this first: an index must not be dropped for a definition that the cluster refuses.
+        let mut answer = link.ask(&change.words())?;
+        if change.is_taken(&answer) && self.replaces_indexes {
+            // FT.DROPINDEX of an alias would drop the index that it names.
+            if let Answer::Error(_) = link.ask(&[b"FT.ALIASDEL", name])? {
+                link.ask(&[b"FT.DROPINDEX", name])?;
             }
-            Answer::Error(error) => self.sender.tally().refuse(&error, name, 1),
-            _ => self.sender.tally().indexes += u64::from(is_index),
+            answer = link.ask(&change.words())?;
+        }
+        let tally = self.sender.tally();
+        if change.is_taken(&answer) {
+            tally.remark(format!(
+                "the search index '{}' already exists, and keeps its definition",
+                shown(name)
+            ));
+        }
+        self.missing_indexes.note(change, &answer, tally);
+        Ok(())
+    }
+
+    /// Counts the indexes that could not be created as refused, unless the cluster has others of their names.
+    pub(crate) fn refuse_missing_indexes(&mut self) -> Result<(), ImportError> {
+        let mut missing = std::mem::take(&mut self.missing_indexes);
+        missing.remove(&missing.replaced(self.sender.link())?);
+        self.database = None;
+        for (name, reason) in missing.explained() {
+            self.refuse(&reason, name.as_bytes())?;
         }
         Ok(())
     }
@@ -500,6 +517,15 @@ impl Import {
         if !self.is_wanted(self.database.unwrap_or(0)) {
             self.sender.tally().left_out += 1;
             return Ok(());
+        }
+        let database = self.database.unwrap_or(0);
+        if command.arguments().next().is_some_and(is_search_command) {
+            return self.take_index(&IndexChange::new(database, command.arguments()));
+        }
+        match sweeping(command) {
+            Some("FLUSHALL") => self.missing_indexes.flush(None),
+            Some("FLUSHDB") => self.missing_indexes.flush(Some(database)),
+            _ => {}
         }
         match in_our_words(command) {
             Wording::Same => {}

@@ -85,6 +85,7 @@ impl ImportTally {
     pub(crate) fn add(&mut self, other: &Self) {
         self.keys += other.keys;
         self.libraries += other.libraries;
+        self.indexes += other.indexes;
         self.commands += other.commands;
         self.existing += other.existing;
         self.existing_libraries += other.existing_libraries;

@@ -179,7 +179,7 @@ impl FilesReader {
 pub struct FilesView {
     pub keys: u64,
     pub commands: u64,
-    /// Describes the first key or index that cannot be imported, if there is one.
+    /// Describes the first key that cannot be imported, if there is one.
     pub unsupported: Option<String>,
     /// The highest database number in use, plus one.
     pub databases: u64,
@@ -243,10 +243,6 @@ pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesVi
                         Some(format!("the key '{key}' is a value of the module '{name}'"));
                 }
                 view.databases = view.databases.max(key.database.saturating_add(1));
-            }
-            Some(FileItem::Dump(RdbItem::SearchIndexes(1.., names))) => {
-                let what = || format!("it defines search indexes ({})", names.join(", "));
-                view.unsupported.get_or_insert_with(what);
             }
             Some(FileItem::Command(command)) => {
                 view.commands += 1;

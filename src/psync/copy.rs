@@ -14,6 +14,7 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::report::RINGFORT_VERSION;
 use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::psync::RdbFile;
+use ringfort_node::search::StoredDefinition;
 use ringfort_store::rdb::RdbWriter;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -28,6 +29,7 @@ pub struct FullCopy {
     pub reached: BTreeMap<GroupId, u64>,
     /// The code of each library.
     pub functions: Vec<Vec<u8>>,
+    pub indexes: Vec<StoredDefinition>,
 }
 
 /// Copies all keys and functions. Fails when `stop` is set.
@@ -56,6 +58,7 @@ pub fn make(
         copy: finished(file)?,
         reached: point_in_time.reached().clone(),
         functions,
+        indexes: point_in_time.indexes()?,
     })
 }
 

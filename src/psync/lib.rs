@@ -5,6 +5,7 @@
 
 mod copy;
 mod feeds;
+mod indexes;
 mod merge;
 mod redis_7_0;
 mod rewrite;

@@ -14,6 +14,7 @@ use ringfort_node::changefeed::psync::{RdbFile, ReplicationStream};
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::group::propagation::{writes_in, PropagatedWrite};
 use ringfort_node::scripting::functions::codes_in;
+use ringfort_node::search::{stored_definitions, StoredDefinition};
 use ringfort_node::steady_clock;
 
 use super::copy::{make, without_keys, FullCopy};
@@ -21,7 +22,7 @@ use super::feeds::EffectFeeds;
 use super::merge::{bytes_of, join_source};
 use super::redis_7_0::downgrade;
 use super::rewrite::{put, without_flags};
-use super::StreamError;
+use super::{indexes, StreamError};
 
 /// How long to wait for entries before the periodic checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,6 +53,7 @@ pub fn run(
         reached,
         database: None,
         functions: known,
+        indexes: Vec::new(),
         epoch: Epoch::ZERO,
         out: Vec::new(),
     };
@@ -84,6 +86,8 @@ struct StreamWriter<'a> {
     database: Option<u16>,
     /// The libraries that the replica has.
     functions: Vec<Vec<u8>>,
+    /// The search indexes and aliases that it has.
+    indexes: Vec<StoredDefinition>,
     epoch: Epoch,
     out: Vec<u8>,
 }
@@ -117,6 +121,10 @@ impl StreamWriter<'_> {
             );
         }
         self.functions = made.functions;
+        // Redis ignores the indexes in the copy.
+        if traits.is_ringfort {
+            self.indexes = made.indexes;
+        }
         for fed in waiting {
             self.take(&fed)?;
         }
@@ -165,7 +173,7 @@ impl StreamWriter<'_> {
             for fed in feeds.next(POLL_INTERVAL)? {
                 self.take(&fed)?;
             }
-            self.sync_functions();
+            self.sync_definitions()?;
             if pinged.elapsed() >= PING_INTERVAL {
                 pinged = Instant::now();
                 put(&mut self.out, &[b"PING"]);
@@ -234,11 +242,7 @@ impl StreamWriter<'_> {
         if write.commands == 0 {
             return;
         }
-        if self.database != Some(write.database) {
-            self.database = Some(write.database);
-            let number = write.database.to_string();
-            put(&mut self.out, &[b"SELECT", number.as_bytes()]);
-        }
+        self.select(write.database);
         if write.commands == 1 {
             return self.out.extend_from_slice(write.bytes);
         }
@@ -247,14 +251,37 @@ impl StreamWriter<'_> {
         put(&mut self.out, &[b"EXEC"]);
     }
 
-    /// Functions are stored in the topology, not in the groups.
-    fn sync_functions(&mut self) {
+    fn select(&mut self, database: u16) {
+        if self.database.replace(database) != Some(database) {
+            put(&mut self.out, &[b"SELECT", database.to_string().as_bytes()]);
+        }
+    }
+
+    /// Functions and search indexes are stored in the topology, not in the groups.
+    fn sync_definitions(&mut self) -> Result<(), StreamError> {
         let topology = self.nodes.node.topology.current();
-        if self.traits.leaves_functions || topology.epoch == self.epoch {
-            return;
+        if topology.epoch == self.epoch {
+            return Ok(());
         }
         self.epoch = topology.epoch;
-        let now = codes_in(&topology);
+        if !self.traits.leaves_functions {
+            self.sync_functions(codes_in(&topology));
+        }
+        if self.traits.takes_indexes() {
+            let now = stored_definitions(&topology.indexes).map_err(|it| it.to_string())?;
+            for (database, command) in indexes::changes(&self.indexes, &now) {
+                self.select(database);
+                put(
+                    &mut self.out,
+                    &Vec::from_iter(command.iter().map(Vec::as_slice)),
+                );
+            }
+            self.indexes = now;
+        }
+        Ok(())
+    }
+
+    fn sync_functions(&mut self, now: Vec<Vec<u8>>) {
         if now == self.functions {
             return;
         }

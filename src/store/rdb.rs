@@ -35,7 +35,7 @@ pub use containers::reads_module;
 pub use crc64::{crc64, RunningCrc64};
 pub use decode::{decode_value, Decoding};
 pub use encode::{encode_value, Form};
-pub use file::{RdbWriter, FLAGS_FIELD};
+pub use file::{RdbWriter, FLAGS_FIELD, INDEX_FIELD};
 pub use flagged::{dump_flagged, restore_flagged, without_flags};
 pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;

@@ -4,6 +4,7 @@ mod backup;
 mod backup_log;
 mod follow;
 mod import;
+mod indexes;
 mod migrate;
 mod replicaof;
 mod splits;

@@ -260,7 +260,7 @@ def continuous_backup(vault: str, nodes: Sequence[Server]) -> Iterator[None]:
 
 def restored_prices(vault: str, directory: Path, moment: float) -> list[bytes | None]:
     directory.mkdir(exist_ok=True)
-    run_ringfort("restore", vault, "--at", str(int(moment * 1000)), "--as-rdb", str(directory / "dump.rdb"))
+    run_ringfort("restore", vault, "--at", str(int(moment * 1000)), "--as-rdb", str(directory / "dump.rdb"), "--accept-data-loss")
     with running(redis(directory)) as server, server.client() as client:
         client.call("SELECT", LIVE)
         return list(client.call("MGET", *PRICES))

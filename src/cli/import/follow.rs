@@ -82,15 +82,6 @@ pub(super) fn add_flags(command: Command) -> Command {
                 .help("With --cut-over: the source is permanently lost; finish with the data received so far"),
         )
         .arg(
-            Arg::new("accept-data-loss")
-                .long("accept-data-loss")
-                .action(ArgAction::SetTrue)
-                .requires("cut-over")
-                .conflicts_with("path")
-                .help_heading("Live import")
-                .help("With --cut-over: succeed even if keys or commands were refused or evicted, or slots have no master"),
-        )
-        .arg(
             Arg::new("users")
                 .long("users")
                 .action(ArgAction::SetTrue)
@@ -150,6 +141,9 @@ impl FollowAction {
             };
         };
         let address = address?;
+        if accepts_loss {
+            return Err("--accept-data-loss applies to files and to --cut-over".into());
+        }
         for (flag, is_given) in [
             ("db", matches.contains_id("db")),
             ("prefix", matches.contains_id("prefix")),

@@ -112,6 +112,11 @@ impl ReplconfOptions {
         self.is_replica && self.port > 0 && !self.is_of_redis_8
     }
 
+    /// Whether it gets FT.CREATE and the like. A replica without the search module ignores them, but a tool may not.
+    pub fn takes_indexes(&self) -> bool {
+        self.is_replica && !self.leaves_keys
+    }
+
     /// Whether it supports continuing a stream under a new replication id (PSYNC2).
     pub fn knows_ids(&self) -> bool {
         self.is_replica

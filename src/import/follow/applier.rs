@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::io::Read;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::ShardMap;
@@ -16,17 +16,17 @@ use super::grouped::{ShardGroup, WaitingCommands};
 use super::old_server::StreamBegin;
 use super::position::StreamPosition;
 use super::spool::{SpoolReader, StreamSpool};
-use super::state::{ConnectTo, FollowError, StreamState};
+use super::state::{lock, ConnectTo, FollowError, StreamState};
 use super::RESHARDED;
 use crate::commands::CommandReader;
 use crate::deadlines::DeadlineShift;
 use crate::field_deadlines::put_off_command;
+use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
 use crate::link::put_command;
 use crate::newer_redis::{in_our_words, Wording};
 use crate::rdb::{RdbItem, RdbReader};
 use crate::send::Import;
 use crate::source::ByteSource;
-use crate::tally::shown;
 use crate::walk::selected;
 
 /// The limits of one batch. Each shard applies its part of the batch in one transaction.
@@ -49,7 +49,7 @@ enum Handling {
     AnswerWanted,
     /// A Pub/Sub message. Delivery is best effort, as on the source.
     Message,
-    /// A change of a search index. It is left out, as the indexes in the dump are.
+    /// A change of a search index, which is applied on its own.
     Search,
     /// Applied on its own, because it touches more than the keys that it names.
     Alone,
@@ -60,10 +60,7 @@ enum Handling {
 }
 
 fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
-    if name
-        .get(..3)
-        .is_some_and(|it| it.eq_ignore_ascii_case(b"FT."))
-    {
+    if is_search_command(name) {
         return Handling::Search;
     }
     const LONGEST: usize = 9;
@@ -105,6 +102,7 @@ pub struct Applier {
     /// Whether the server has only some of the keys.
     pub is_one_of_several: bool,
     pub shift: DeadlineShift,
+    pub missing_indexes: Arc<Mutex<MissingIndexes>>,
 }
 
 /// Commands that are waiting to be applied.
@@ -205,7 +203,7 @@ impl Applier {
                 Err(error) => return Err(damaged("the dump of the old server", &error)),
             }
             let item = reader.item();
-            if matches!(item, RdbItem::Field(..)) {
+            if matches!(item, RdbItem::Field(..) | RdbItem::SearchIndexes([])) {
                 continue;
             }
             let import = match &mut import {
@@ -218,6 +216,7 @@ impl Applier {
         if let Some(import) = &mut import {
             import.settle()?;
             *self.state.tally() = import.tally().clone();
+            lock(&self.missing_indexes).extend(std::mem::take(&mut import.missing_indexes));
         } else if !self.is_new {
             return Err(FollowError::Refused(
                 "the old server has restarted with no keys. The imported data remains in the cluster. To follow it anyway, empty the cluster with FLUSHALL and start again".into(),
@@ -321,12 +320,6 @@ impl Applier {
                 }
             },
             Handling::Nothing => {}
-            Handling::Search => {
-                let words: Vec<String> = command.arguments().take(2).map(shown).collect();
-                let words = words.join(" ");
-                let remark = format!("a change of a search index was left out: {words}");
-                self.state.tally().remark(remark);
-            }
             Handling::AnswerWanted => waiting.is_answer_wanted = true,
             Handling::Select => {
                 let database = selected(command).unwrap_or(0);
@@ -348,15 +341,16 @@ impl Applier {
                     String::from_utf8_lossy(name)
                 )))
             }
-            Handling::Alone | Handling::Flush | Handling::SwapDatabases => {
+            Handling::Search | Handling::Alone | Handling::Flush | Handling::SwapDatabases => {
                 // Apply the preceding commands first, even if they are part of the same transaction.
                 waiting.begun = None;
                 self.carry_out(waiting)?;
                 self.take_alone(waiting.reached.database, command, handling)?;
                 // The command may have deleted the position keys, or moved them to another database.
                 waiting.reached.offset = offset;
-                self.cluster.place(&waiting.reached, handling != Handling::Alone)?;
-                if handling != Handling::Alone {
+                let sweeps = matches!(handling, Handling::Flush | Handling::SwapDatabases);
+                self.cluster.place(&waiting.reached, sweeps)?;
+                if sweeps {
                     self.lanes.clear();
                 }
                 self.state.set_applied(offset, command.taken());
@@ -389,6 +383,12 @@ impl Applier {
         command: &CommandReader<R>,
         handling: Handling,
     ) -> Result<(), FollowError> {
+        if handling == Handling::Search {
+            return self.change_index(&IndexChange::new(database, command.arguments()));
+        }
+        if handling == Handling::Flush {
+            lock(&self.missing_indexes).flush(command.is_named("FLUSHDB").then_some(database));
+        }
         let words: Vec<&[u8]> = command.arguments().collect();
         let may_repeat = handling != Handling::SwapDatabases;
         let is_load = handling == Handling::Alone
@@ -411,8 +411,19 @@ impl Applier {
                 (false, true) => one,
                 _ => return Ok(()),
             };
-            self.cluster.remove_own_from(moved_to)?;
+            if let Ok(moved_to) = String::from_utf8_lossy(moved_to).parse() {
+                self.cluster.remove_own_from(moved_to)?;
+            }
         }
+        Ok(())
+    }
+
+    fn change_index(&mut self, change: &IndexChange) -> Result<(), FollowError> {
+        if lock(&self.missing_indexes).absorbs(change) {
+            return Ok(());
+        }
+        let answer = self.cluster.insist_in(change.database, &change.words())?;
+        lock(&self.missing_indexes).note(change, &answer, &mut self.state.tally());
         Ok(())
     }
 
@@ -489,11 +500,7 @@ impl Applier {
 
     /// Switches to the latest shard map. No commands may be waiting.
     fn follow_splits(&mut self, waiting: &mut Waiting) -> Result<(), FollowError> {
-        let map = self
-            .map
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let map = lock(&self.map).clone();
         if self.cluster.can_adopt(&map, waiting.reached.offset) {
             let lanes = std::mem::take(&mut self.lanes);
             self.cluster.adopt(map.clone(), &lanes, &waiting.reached)?;

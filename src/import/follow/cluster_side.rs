@@ -221,10 +221,31 @@ impl ClusterSide {
 
     /// Sends a command, and retries until the reply is not a transient error.
     fn insist(&mut self, words: &[&[u8]]) -> Result<Answer, FollowError> {
+        self.insist_in(0, words)
+    }
+
+    /// Like [`insist`](Self::insist), in any database that the cluster has.
+    ///
+    /// # Errors
+    /// If the import is stopped.
+    pub fn insist_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Answer, FollowError> {
+        // One attempt covers all three commands, because a new connection starts in database 0.
+        let ask = |link: &mut ServerLink| {
+            if database == 0 {
+                return link.ask(words);
+            }
+            if let error @ Answer::Error(_) =
+                link.ask(&[b"SELECT", database.to_string().as_bytes()])?
+            {
+                return Ok(error);
+            }
+            let answer = link.ask(words)?;
+            link.ask(&[b"SELECT", b"0"]).map(|_| answer)
+        };
         loop {
             self.go_on()?;
             let asked = self.link().map_err(LinkTrouble::Connect);
-            match asked.and_then(|link| Ok(link.ask(words)?)) {
+            match asked.and_then(|link| Ok(ask(link)?)) {
                 Ok(Answer::Error(error)) if is_passing(&error) || error.starts_with(UNKNOWN) => {
                     self.wait(error);
                 }
@@ -473,14 +494,11 @@ impl ClusterSide {
     ///
     /// # Errors
     /// If the import is stopped.
-    pub fn remove_own_from(&mut self, database: &[u8]) -> Result<(), FollowError> {
+    pub fn remove_own_from(&mut self, database: u64) -> Result<(), FollowError> {
         let names: Vec<Vec<u8>> = self.keys.iter().map(|key| key.name.clone()).collect();
         let mut words: Vec<&[u8]> = vec![b"DEL", NOTE_KEY.as_bytes()];
         words.extend(names.iter().map(Vec::as_slice));
-        for words in [&[&b"SELECT"[..], database][..], &words, &[b"SELECT", b"0"]] {
-            self.insist(words)?;
-        }
-        Ok(())
+        self.insist_in(database, &words).map(drop)
     }
 
     /// Sends commands on a best-effort basis.

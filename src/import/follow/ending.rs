@@ -9,6 +9,7 @@ use super::cut_over::{CutOverRequest, FollowEnd};
 use super::masters::unassigned_slots;
 use super::note::ImportNote;
 use super::state::{FollowError, StreamState};
+use super::users::MissingUsers;
 use super::{put_back_deadlines, users, FollowStats, Following, ANSWER_WITHIN, POLL_INTERVAL};
 use crate::link::ServerLink;
 
@@ -40,7 +41,7 @@ impl Following<'_> {
             return Ok(None);
         }
         self.check_losses(request.accepts_loss)?;
-        let notes = self.reconcile_users()?;
+        let notes = self.reconcile_users(request.accepts_loss)?;
         if let Err(why) = catch_up.start(request.pause) {
             catch_up.abort();
             return Err(why);
@@ -81,7 +82,8 @@ impl Following<'_> {
     /// Describes the data that the cluster lacks although it has caught up.
     fn missing(&mut self) -> Vec<String> {
         self.count_evictions();
-        let mut missing = self.losses();
+        self.forget_replaced_indexes();
+        let mut missing = self.all_losses();
         match unassigned_slots(&self.masters()) {
             0 => {}
             count => missing.push(format!("{count} slots of the old cluster have no master, so any keys in them were not imported")),
@@ -100,13 +102,19 @@ impl Following<'_> {
         }
     }
 
-    fn reconcile_users(&self) -> Result<Vec<String>, String> {
+    fn reconcile_users(&self, accepts_loss: bool) -> Result<Vec<String>, String> {
         let (order, copies) = (self.order, self.order.copies_users);
         let old = self.masters()[0].connect(&order.connect_old, ANSWER_WITHIN)?;
+        let policy = match copies {
+            true => MissingUsers::Copy,
+            // REPLICAOF brings no users on Redis either.
+            false if accepts_loss || order.node.is_some() => MissingUsers::List,
+            false => MissingUsers::Refuse,
+        };
         match users::list(&mut ServerLink::new(old)) {
             Ok(list) => {
                 let mut cluster = ServerLink::new((order.connect_cluster)()?);
-                users::reconcile(&list, &mut cluster, copies)
+                users::reconcile(&list, &mut cluster, policy)
             }
             Err(why) if copies => Err(why),
             Err(why) => Ok(vec![format!(

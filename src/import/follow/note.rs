@@ -6,6 +6,7 @@ use ringfort_cluster::ShardMap;
 
 use super::cut_over::CutOverRequest;
 use super::exclusive;
+use crate::indexes::MissingIndexes;
 use crate::link::{Answer, LinkError, ServerLink};
 
 /// A hash in database 0.
@@ -32,6 +33,7 @@ mod field {
     pub const PAUSE_LEFT: &str = "pause-left";
     pub const REPORT: &str = "report";
     pub const LOSSES: &str = "losses";
+    pub const MISSING_INDEXES: &str = "missing-indexes";
     pub const SLOTS: &str = "slots";
     pub const REFUSED: &str = "refused";
     pub const ENDED: &str = "ended";
@@ -84,6 +86,7 @@ pub struct ImportNote {
     pub report: Option<String>,
     /// Data that did not reach the cluster. It is kept here so that a restart of the import does not forget it.
     pub losses: Vec<String>,
+    pub missing_indexes: MissingIndexes,
     /// The slot layout of the old cluster when the import began; empty for a single server, and from earlier versions.
     pub slots: String,
     /// The node that runs the import and resumes it after a restart (REPLICAOF).
@@ -130,6 +133,9 @@ impl ImportNote {
                 .lines()
                 .map(str::to_string)
                 .collect(),
+            missing_indexes: MissingIndexes::decode(
+                &value(field::MISSING_INDEXES).unwrap_or_default(),
+            ),
             slots: value(field::SLOTS).unwrap_or_default(),
             refused: value(field::REFUSED),
             ended: value(field::ENDED),
@@ -172,10 +178,21 @@ impl ImportNote {
             pause_left.as_deref().unwrap_or_default(),
             field::LOSSES,
             &losses,
+            field::MISSING_INDEXES,
+            &self.missing_indexes.encode(),
             field::SLOTS,
             &self.slots,
         ];
         done(link, &words)
+    }
+
+    /// Describes all data that the cluster lacks.
+    pub fn all_losses(&self) -> Vec<String> {
+        self.losses
+            .iter()
+            .cloned()
+            .chain(self.missing_indexes.losses())
+            .collect()
     }
 
     pub fn remove(link: &mut ServerLink) -> Result<(), LinkError> {

@@ -220,7 +220,9 @@ pub fn end_without_source(
         side.take_over()
             .map_err(|error: FollowError| error.to_string())?;
     }
-    let own = ImportNote { writer, ..note };
+    let mut own = ImportNote { writer, ..note };
+    let replaced = own.missing_indexes.replaced(&mut link);
+    (own.missing_indexes).remove(&replaced.map_err(|error| error.to_string())?);
     own.write(&mut link).map_err(|error| error.to_string())?;
     progress("restoring TTLs");
     put_back_deadlines(connect);
@@ -232,7 +234,7 @@ pub fn end_without_source(
             own.behind_bytes
         )
     });
-    Ok(own.losses.into_iter().chain(unapplied).collect())
+    Ok(own.all_losses().into_iter().chain(unapplied).collect())
 }
 
 /// Waits for the received data to be applied, as long as the import's heartbeat continues.

@@ -7,10 +7,21 @@ use crate::tally::shown;
 /// The maximum number of users listed in one message.
 const NAMED_MAX: usize = 10;
 
+/// What becomes of the users that the cluster lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MissingUsers {
+    Copy,
+    List,
+    /// They fail the cut-over if clients may need them.
+    Refuse,
+}
+
 /// A line of ACL LIST.
 pub struct OldUser {
     name: Vec<u8>,
     rules: Vec<Vec<u8>>,
+    /// Whether the import logs in as this user.
+    is_own: bool,
 }
 
 impl OldUser {
@@ -34,25 +45,31 @@ pub fn list(old: &mut ServerLink) -> Result<Vec<OldUser>, String> {
         Err(error) if error.starts_with("ERR unknown command") => Vec::new(),
         lines => lines.map_err(|error| format!("ACL LIST fails on the old server: {error}"))?,
     };
+    let own = texts(old, b"WHOAMI").unwrap_or_default();
     let users = lines.iter().filter_map(|line| {
         let mut words = line.split(|byte| *byte == b' ').skip(1).map(<[u8]>::to_vec);
         let name = words.next()?;
         let rules = words.collect();
-        Some(OldUser { name, rules })
+        Some(OldUser {
+            is_own: own.contains(&name),
+            name,
+            rules,
+        })
     });
     Ok(users.collect())
 }
 
-/// Creates the users that the cluster lacks if `copies` is set, and returns notes for the operator. Never changes `default` or another existing user:
+/// Applies `policy` to the users that the cluster lacks, and returns notes for the operator. Never changes `default` or another existing user:
 /// that could lock out the import itself.
 ///
 /// # Errors
-/// The cluster refuses a user, or the connection is lost.
+/// The policy or the cluster refuses a user, or the connection is lost.
 pub fn reconcile(
     users: &[OldUser],
     cluster: &mut ServerLink,
-    copies: bool,
+    policy: MissingUsers,
 ) -> Result<Vec<String>, String> {
+    let copies = policy == MissingUsers::Copy;
     let known = match texts(cluster, b"USERS") {
         Err(_) if !copies => Vec::new(),
         known => known.map_err(|error| format!("ACL USERS fails on the cluster: {error}"))?,
@@ -62,6 +79,14 @@ pub fn reconcile(
     let (existing, missing): (Vec<_>, Vec<_>) = others
         .into_iter()
         .partition(|user| known.contains(&user.name));
+    let needed = missing.iter().filter(|user| user.has("on") && !user.is_own);
+    let needed: Vec<_> = needed.copied().collect();
+    if policy == MissingUsers::Refuse && !needed.is_empty() {
+        return Err(format!(
+            "the cluster lacks ACL users of the old server: {}. Create them with ACL SETUSER, or restart the import with --users; or end without them: ringfort import --cut-over --accept-data-loss",
+            names(&needed)
+        ));
+    }
     if copies {
         missing.iter().try_for_each(|user| create(user, cluster))?;
     }

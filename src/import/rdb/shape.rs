@@ -403,18 +403,22 @@ fn array_value<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Resul
     Ok(())
 }
 
-/// Copies a module's data: tagged fields, up to an end marker.
+/// Copies a module's data: tagged fields, up to an end marker. Returns whether any is a string.
 pub fn module_parts<R: Read>(
     from: &mut ByteSource<R>,
     out: &mut ValueBytes,
-) -> Result<(), RdbProblem> {
+) -> Result<bool, RdbProblem> {
+    let mut has_strings = false;
     loop {
         match length(from, out)? {
-            0 => return Ok(()),
+            0 => return Ok(has_strings),
             1 | 2 => drop(length(from, out)?),
             3 => out.copy(from, 4)?,
             4 => out.copy(from, 8)?,
-            5 => text(from, out)?,
+            5 => {
+                text(from, out)?;
+                has_strings = true;
+            }
             _ => return Err(RdbProblem::Module),
         }
     }

@@ -52,7 +52,13 @@ fn read(file: impl Read) -> Result<Vec<String>, RdbError> {
             RdbItem::Library(code) => format!("library {}", text(code)),
             RdbItem::Field(name, value) => format!("{}={}", text(name), text(value)),
             RdbItem::ModuleData(name) => format!("data of {name}"),
-            RdbItem::SearchIndexes(count, names) => format!("{count} indexes: {}", names.join(" ")),
+            RdbItem::SearchIndexes(indexes) => {
+                let lines = indexes.iter().map(|index| match index {
+                    RdbIndex::Command(_, words) => text(&words.join(&b' ')),
+                    RdbIndex::Unreadable(name, why) => format!("{}: {why}", text(name)),
+                });
+                lines.collect::<Vec<_>>().join("\n")
+            }
             RdbItem::SlotsComing(first, last) => format!("slots {first}-{last}"),
         });
     }
@@ -111,7 +117,7 @@ fn everything_that_stands_between_keys_is_understood() {
 }
 
 #[test]
-fn search_indexes_are_named() {
+fn search_indexes_of_an_unknown_format_are_named() {
     let text = |text: &str| [&[5, text.len() as u8 + 1], text.as_bytes(), &[0]].concat();
     let numbers = |numbers: &[u8]| numbers.iter().flat_map(|it| [2, *it]).collect::<Vec<u8>>();
     let index = |name, key_type| {
@@ -151,8 +157,52 @@ fn search_indexes_are_named() {
     .concat();
     assert_eq!(
         read(&sealed(b"REDIS0012", &body)[..]).unwrap(),
-        ["2 indexes: 'first' 'second'"]
+        ["first: its definition has an unknown format (version 0)\nsecond: its definition has an unknown format (version 0)"]
     );
+}
+
+/// Redis Stack 7.4 wrote this file, with all its modules loaded.
+#[test]
+fn search_indexes_become_the_commands_that_created_them() {
+    let lines = read(&include_bytes!("redis_stack_7_4.rdb")[..]).unwrap();
+    assert!(
+        !lines.iter().any(|it| it.starts_with("data of")),
+        "{lines:?}"
+    );
+    let indexes = lines.iter().find(|it| it.contains("FT.CREATE")).unwrap();
+    let mut indexes = Vec::from_iter(indexes.lines());
+    indexes.sort_unstable();
+    let expected = [
+        "FT.ALIASADD current docs",
+        "FT.CREATE books ON HASH PREFIX 2 a: b: LANGUAGE_FIELD lang SCORE 0.5 LANGUAGE german STOPWORDS 1 foo NOHL SCHEMA \
+         t AS title TEXT WEIGHT 2.5 NOSTEM WITHSUFFIXTRIE INDEXEMPTY SORTABLE UNF g TAG SEPARATOR ; CASESENSITIVE INDEXMISSING \
+         n NUMERIC SORTABLE UNF NOINDEX p GEO h VECTOR HNSW 12 TYPE FLOAT64 DIM 3 DISTANCE_METRIC IP M 7 EF_CONSTRUCTION 77 EF_RUNTIME 17",
+        "FT.CREATE docs ON JSON SCORE 1 LANGUAGE english SCHEMA $.a AS a TAG $.v AS v VECTOR FLAT 6 TYPE BFLOAT16 DIM 2 DISTANCE_METRIC L2",
+        "FT.CREATE odd ON HASH FILTER @x>1 SCORE 1 LANGUAGE english TEMPORARY 1000 NOOFFSETS NOHL SCHEMA x TEXT WEIGHT 1 PHONETIC dm:en y GEOSHAPE",
+        "kids: synonyms are not supported",
+    ];
+    assert_eq!(indexes, expected);
+}
+
+/// Built from the module's source, not by a server.
+#[test]
+fn vector_fields_of_redis_8_have_another_layout() {
+    let items = "1 1 i 83 2 f 0 16 0 0 8 0 0 2 2 0 h 0 16 0 0 2 2 1 0 4 2 0 0 7 9 11 0.25 HASH 1 p 0 0 0 0 1.0 0 0 0 0";
+    let item = |word: &str| match (word.parse::<u8>(), word.parse::<f64>()) {
+        (Ok(number), _) => vec![2, 0x40, number],
+        (_, Ok(real)) => [&[4][..], &real.to_le_bytes()].concat(),
+        _ => [&[5, word.len() as u8 + 1], word.as_bytes(), &[0]].concat(),
+    };
+    let items = Vec::from_iter(items.split(' ').flat_map(item));
+    let body = [
+        &b"\xF7\x81\x7E\xDF\xE2\x9D\xD7\xB1\xD0\x19"[..],
+        &items,
+        &[0],
+    ]
+    .concat();
+    let expected = "FT.CREATE i ON HASH PREFIX 1 p SCORE 1 LANGUAGE english SCHEMA f VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE \
+        h VECTOR HNSW 14 TYPE INT8 DIM 2 DISTANCE_METRIC L2 M 7 EF_CONSTRUCTION 9 EF_RUNTIME 11 EPSILON 0.25";
+    assert_eq!(read(&sealed(b"REDIS0012", &body)[..]).unwrap(), [expected]);
 }
 
 /// `total | last | count | entries | end`, with texts alone.

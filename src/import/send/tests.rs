@@ -303,3 +303,34 @@ fn commands_wait_until_the_keys_before_them_are_there() {
     assert_eq!(done.unwrap().commands, 1);
     assert_eq!(heard[..3], ["SELECT 0", "MSETNX a x", "APPEND a y"]);
 }
+
+/// They were dropped, and the import succeeded.
+#[test]
+fn module_data_and_key_metadata_that_redis_would_not_ignore_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let module = |items: &[u8]| {
+        [
+            b"\xF7\x81\xBD\xE7\x2D\xA2\xBB\x1E\xB4\x00\x02\x02",
+            items,
+            b"\0",
+        ]
+        .concat()
+    };
+    let (unused, used) = (module(b"\x02\x00"), module(b"\x05\x01x"));
+    let ignorable = b"\xF3\x01\x01abc\x02\x05\x00\x00\x01a\x01x";
+    let needed = b"\xF3\x01\x00abc\x02\x05\x00\x00\x01b\x01x";
+    let files = dump(&dir, &[&unused, &used, ignorable, needed]);
+    let tally = import(&files, ImportOptions::default(), |_| ":1".into())
+        .0
+        .unwrap();
+    let refused = Vec::from_iter(
+        tally
+            .refused
+            .values()
+            .map(|it| (it.count, it.examples.join(""))),
+    );
+    assert_eq!(
+        (tally.keys, refused),
+        (2, vec![(1, "".into()), (1, "b".into())])
+    );
+}

@@ -19,6 +19,8 @@ mod code {
 
 /// The auxiliary field that holds the memcached flags of the next key. Redis ignores fields that it does not know.
 pub const FLAGS_FIELD: &[u8] = b"ringfort-flags";
+/// The auxiliary field of a search index or alias. Its value is a sequence of strings: the database, and the command that creates it.
+pub const INDEX_FIELD: &[u8] = b"ringfort-index";
 
 /// A `dump.rdb` that is being written.
 pub struct RdbWriter<W> {
@@ -74,6 +76,14 @@ impl<W: Write> RdbWriter<W> {
         put_blob(&mut self.piece, name);
         put_blob(&mut self.piece, value);
         self.hand_out()
+    }
+
+    /// Writes a search index or an alias, in a form that only ringfort reads.
+    pub fn index(&mut self, database: u16, command: &[Vec<u8>]) -> io::Result<()> {
+        let mut value = Vec::new();
+        put_blob(&mut value, database.to_string().as_bytes());
+        command.iter().for_each(|word| put_blob(&mut value, word));
+        self.field(INDEX_FIELD, &value)
     }
 
     /// Writes a function library. Call it before the first key.

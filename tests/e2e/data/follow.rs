@@ -268,7 +268,7 @@ fn every_slot_of_a_redis_cluster_has_to_be_followed() {
 }
 
 #[test]
-fn acl_users_are_named_or_copied() {
+fn acl_users_fail_the_cut_over_unless_they_are_copied() {
     // The SHA-256 of `abc`.
     const HASH: &str = "#ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let (old, node) = (PlayedRedis::start(), NodeProcess::start(&[]));
@@ -280,20 +280,18 @@ fn acl_users_are_named_or_copied() {
     old.script()
         .replies
         .insert("ACL LIST", format!("*2\r\n{app}{default}"));
-    for (flags, note) in [
-        (&[][..], "ACL users stay behind"),
-        (&["--users"], "copied to the cluster: app"),
-    ] {
-        assert!(ask(&mut client, "AUTH app abc").starts_with("-WRONGPASS"));
-        assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
-        let follower = follow(&old, &node, flags);
-        until(&mut client, "GET a", "1");
-        let text = cut_over(&node, follower);
-        assert!(
-            text.contains(note) && text.contains("user default stay behind"),
-            "{text}"
-        );
-    }
+    let mut follower = follow(&old, &node, &[]);
+    until(&mut client, "GET a", "1");
+    failed_cut_over(&node, &[], "lacks ACL users of the old server: app.");
+    assert!(ask(&mut client, "AUTH app abc").starts_with("-WRONGPASS"));
+    follower.kill().expect("it ran");
+    follower.wait().expect("it ends");
+    let follower = follow(&old, &node, &["--users"]);
+    let text = cut_over(&node, follower);
+    assert!(
+        text.contains("copied to the cluster: app") && text.contains("user default stay behind"),
+        "{text}"
+    );
     assert_eq!(ask(&mut client, "AUTH app abc"), "+OK");
     assert_eq!(ask(&mut client, "SET b 1"), "+OK");
     assert!(ask(&mut client, "SET a 1").starts_with("-NOPERM"));
