@@ -23,7 +23,7 @@ use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
 use ringfort_node::search::{stored_definitions, StoredDefinition};
 use ringfort_store::rdb::{RdbWriter, FLAGS_FIELD};
-use ringfort_store::{KeyMarks, ValueRef};
+use ringfort_store::{KeyMarks, Limits, Value, ValueRef};
 
 use super::catalog::{Catalog, RestorePoint};
 use super::continuity::{prove, Verdict, NEAR_MS};
@@ -518,16 +518,29 @@ impl PointInTime<'_> {
         visit: &mut impl FnMut(u16, &[u8], KeyMarks, ValueRef<'_>) -> io::Result<()>,
     ) -> Result<(), BackupError> {
         let only = self.only.as_ref().map(|(_, key)| &key[..]);
-        let mut visit = |database, key: &[u8], marks, value: ValueRef<'_>| match only {
-            Some(only) if only != key => Ok(()),
-            _ => visit(database, key, marks, value),
-        };
+        // A live import may have deferred the expiry times.
+        let mut show =
+            |limits: &Limits, database, key: &[u8], marks: KeyMarks, value: ValueRef<'_>| {
+                if only.is_some_and(|only| only != key) {
+                    return Ok(());
+                }
+                let deadline = marks.deadline.map(|at| limits.shown_deadline(at));
+                let shown = limits.shown_value(value);
+                let value = shown.as_ref().map_or(value, Value::as_value_ref);
+                visit(database, key, KeyMarks { deadline, ..marks }, value)
+            };
         match part {
-            LoadedPart::Keys(_, keys) => keys.for_each(visit).map_err(BackupError::Output),
-            LoadedPart::Images(images) => {
-                let mut images = images.values();
-                images.try_for_each(|image| show_keys(image, &mut visit))
-            }
+            LoadedPart::Keys(_, keys) => keys
+                .for_each(|database, key, marks, value| {
+                    show(keys.limits(), database, key, marks, value)
+                })
+                .map_err(BackupError::Output),
+            LoadedPart::Images(images) => images.values().try_for_each(|image| {
+                let limits = image.databases().limits();
+                show_keys(image, &mut |database, key, marks, value| {
+                    show(limits, database, key, marks, value)
+                })
+            }),
         }
     }
 

@@ -5,7 +5,7 @@ use super::{Call, CommandError, CommandResult};
 use ringfort_protocol::{parse_i64, Reply};
 use ringfort_settings::glob;
 use ringfort_store::listpack::Element;
-use ringfort_store::{Container, Keyspace, Timestamp, ValueRef};
+use ringfort_store::{Container, Keyspace, ReadScope, Timestamp, ValueRef};
 
 /// The number of elements per step if COUNT is not given.
 const COUNT_DEFAULT: usize = 10;
@@ -50,6 +50,8 @@ pub struct ScanOptions<'a> {
     pub type_name: Option<&'a [u8]>,
     /// NOVALUES and NOSCORES: omit the values of a hash, or the scores of a sorted set.
     pub is_without_values: bool,
+    /// RF.STORED: also list the keys and fields that an import hides, so that it can restore their expiry times.
+    is_stored: bool,
 }
 
 impl<'a> ScanOptions<'a> {
@@ -66,6 +68,7 @@ impl<'a> ScanOptions<'a> {
             pattern: None,
             type_name: None,
             is_without_values: false,
+            is_stored: false,
         };
         let mut at = first;
         while at < call.len() {
@@ -81,6 +84,11 @@ impl<'a> ScanOptions<'a> {
                     ));
                 }
                 options.is_without_values = true;
+                at += 1;
+                continue;
+            }
+            if call.is_word(at, "RF.STORED") && call.semantics >= 12 {
+                options.is_stored = true;
                 at += 1;
                 continue;
             }
@@ -104,6 +112,11 @@ impl<'a> ScanOptions<'a> {
         }
         options.count = options.count_asked.min(COUNT_MAX);
         Ok(options)
+    }
+
+    /// Applies RF.STORED.
+    pub fn scope(&self, keyspace: &Keyspace) -> Option<ReadScope> {
+        self.is_stored.then(|| keyspace.limits().read_as_source())?
     }
 
     /// Whether `text` matches the pattern. True if there is no pattern.
@@ -147,6 +160,7 @@ pub fn scan<T: Scanned + 'static>(
         return Ok(());
     };
     let options = ScanOptions::parse(call, 3, false)?;
+    let _scope = options.scope(keyspace);
     let there = keyspace.peek(call.arg(1), call.now);
     let there = there.map_or(0, |value| value.elements());
     reply.expect_look_ups(options.count.min(there))?;

@@ -7,21 +7,11 @@ use std::io::Read;
 use ringfort_store::Limits;
 
 use crate::commands::CommandReader;
-use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
+use crate::link::put_command;
 
 pub const SHIFT_MS: i64 = Limits::DEFERRAL_MS as i64;
 /// An expiry time this close may pass while the commands are replayed.
 const NEAR_MS: i64 = 24 * 3600 * 1000;
-/// The number of keys per SCAN call.
-const SCANNED: &[u8] = b"1000";
-
-/// Undoes the shift, giving the key's expiry time on the source.
-pub fn own_deadline(deadline_ms: i64) -> i64 {
-    match deadline_ms > SHIFT_MS {
-        true => deadline_ms - SHIFT_MS,
-        false => deadline_ms,
-    }
-}
 
 /// Selects the expiry times to defer.
 pub struct DeadlineShift {
@@ -150,114 +140,6 @@ fn option(words: &[&[u8]], name: &str, from: usize) -> Option<usize> {
     at.map(|at| from + at)
 }
 
-/// Restores the original expiry time of every deferred key, which deletes those that have expired. Returns false if the
-/// cluster failed for some keys; it is safe to retry.
-pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
-    let mut all = true;
-    for database in databases(link)? {
-        link.ask(&[b"SELECT", database.as_bytes()])?;
-        let reading = reading_command(link, "PEXPIRETIME")?;
-        pages(link, &[b"SCAN"], &[b"COUNT", SCANNED], &mut |link, keys| {
-            all &= put_back_keys(link, &reading, keys)?;
-            Ok(())
-        })?;
-    }
-    Ok(all)
-}
-
-/// The variant of `PEXPIRETIME` or `HPEXPIRETIME` that shows a time as it was deferred. In a cluster with nodes of an earlier release,
-/// that is the command itself.
-pub fn reading_command(link: &mut ServerLink, name: &str) -> Result<Vec<u8>, LinkError> {
-    Ok(match link.ask(&[b"RF.PEXPIRETIME", b""])? {
-        Answer::Error(error) if error.starts_with("ERR") => name.into(),
-        _ => format!("RF.{name}").into(),
-    })
-}
-
-/// The numbers of the non-empty databases. Queries each one, because a cluster's INFO may be a second out of date.
-pub fn databases(link: &mut ServerLink) -> Result<Vec<String>, LinkError> {
-    let mut found = Vec::new();
-    for number in 0..=u16::MAX {
-        let number = number.to_string();
-        match link.ask(&[b"SELECT", number.as_bytes()])? {
-            Answer::Error(_) => break,
-            _ => match link.ask(&[b"DBSIZE"])? {
-                Answer::Number(0) => {}
-                _ => found.push(number),
-            },
-        }
-    }
-    Ok(found)
-}
-
-/// A callback for the strings of one page of a scan.
-type TakePage<'a> = dyn FnMut(&mut ServerLink, &[Vec<u8>]) -> Result<(), LinkError> + 'a;
-
-/// Runs SCAN or a related command to completion. `before` and `behind` are the arguments before and after the cursor.
-pub fn pages(
-    link: &mut ServerLink,
-    before: &[&[u8]],
-    behind: &[&[u8]],
-    take: &mut TakePage<'_>,
-) -> Result<(), LinkError> {
-    let mut cursor = b"0".to_vec();
-    loop {
-        let words = [before, &[&cursor], behind].concat();
-        let mut page = link.ask_for_list(&words)?.into_iter();
-        // The flattened reply is: the outer array, the cursor, the array of keys, then the keys.
-        let Some(Answer::Text(next)) = page.nth(1) else {
-            return Err(LinkError::Protocol);
-        };
-        let texts = page.filter_map(|answer| match answer {
-            Answer::Text(text) => Some(text),
-            _ => None,
-        });
-        take(link, &texts.collect::<Vec<_>>())?;
-        if next == b"0" {
-            return Ok(());
-        }
-        cursor = next;
-    }
-}
-
-fn put_back_keys(
-    link: &mut ServerLink,
-    reading: &[u8],
-    keys: &[Vec<u8>],
-) -> Result<bool, LinkError> {
-    let mut deadlines = Vec::with_capacity(keys.len());
-    let mut failed = 0;
-    let mut take = |answer: Answer| {
-        deadlines.push(match answer {
-            Answer::Number(ms) => ms,
-            _ => {
-                failed += 1;
-                -1
-            }
-        });
-    };
-    for key in keys {
-        let write = |out: &mut Vec<u8>| put_command(out, &[reading, key]);
-        link.send(SentAs::Command, write, &mut |answered| {
-            take(answered.answer)
-        })?;
-    }
-    link.settle(&mut |answered| take(answered.answer))?;
-    for (key, ms) in keys.iter().zip(deadlines) {
-        if ms > SHIFT_MS {
-            let ms = (ms - SHIFT_MS).to_string();
-            let write = |out: &mut Vec<u8>| put_command(out, &[b"PEXPIREAT", key, ms.as_bytes()]);
-            link.send(SentAs::Command, write, &mut |answered| {
-                failed += u64::from(matches!(answered.answer, Answer::Error(_)));
-            })?;
-        }
-    }
-    link.settle(&mut |answered| {
-        failed += u64::from(matches!(answered.answer, Answer::Error(_)));
-    })?;
-    Ok(failed == 0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,7 +175,8 @@ mod tests {
                 year_3000,
                 8 * SHIFT_MS,
             ] {
-                assert_eq!(own_deadline(shift.apply(ms)), ms);
+                let stored = shift.apply(ms);
+                assert_eq!(stored - SHIFT_MS * i64::from(stored > SHIFT_MS), ms);
             }
         }
     }

@@ -1,5 +1,4 @@
-//! Defers hash field TTLs during a live import and restores them at the cut-over, as `deadlines.rs`
-//! does for keys.
+//! Defers hash field TTLs during an import, as `deadlines.rs` does for keys.
 
 use std::io::Read;
 
@@ -7,11 +6,8 @@ use ringfort_store::rdb::{decode_value, encode_value, kind, Decoding, Form};
 use ringfort_store::{Hash, Limits, Timestamp, Value, ValueRef};
 
 use crate::commands::CommandReader;
-use crate::deadlines::{databases, own_deadline, pages, reading_command, SHIFT_MS};
-use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
-
-/// The number of fields per HSCAN call.
-const SCANNED: &[u8] = b"500";
+use crate::deadlines::SHIFT_MS;
+use crate::link::put_command;
 
 /// The type byte and body of a hash with its field expiry times deferred; `None` if it has none.
 pub fn put_off_value(bytes: &[u8]) -> Option<Vec<u8>> {
@@ -83,64 +79,6 @@ fn options_outside_fields(
     let words_of_fields = count.checked_mul(1 + usize::from(has_values))?;
     let end = words_of_fields.checked_add(fields + 2)?;
     Some((2..fields).chain(end..words.len()))
-}
-
-/// Restores the original expiry time of every deferred field. Returns false if the cluster failed for some fields.
-pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
-    let mut failed = 0;
-    for database in databases(link)? {
-        link.ask(&[b"SELECT", database.as_bytes()])?;
-        let reading = reading_command(link, "HPEXPIRETIME")?;
-        pages(
-            link,
-            &[b"SCAN"],
-            &[b"COUNT", b"1000", b"TYPE", b"hash"],
-            &mut |link, keys| {
-                for key in keys {
-                    match link.ask(&[b"OBJECT", b"ENCODING", key])? {
-                        Answer::Text(encoding) if encoding == b"listpack" => {}
-                        Answer::Text(_) => failed += put_back_fields(link, &reading, key)?,
-                        Answer::Error(_) => failed += 1,
-                        _ => {}
-                    }
-                }
-                Ok(())
-            },
-        )?;
-    }
-    Ok(failed == 0)
-}
-
-/// Restores the field expiry times of one hash, and returns the number of failures.
-fn put_back_fields(link: &mut ServerLink, reading: &[u8], key: &[u8]) -> Result<u64, LinkError> {
-    let mut failed = 0;
-    let rest: &[&[u8]] = &[b"COUNT", SCANNED, b"NOVALUES"];
-    pages(link, &[b"HSCAN", key], rest, &mut |link, fields| {
-        if fields.is_empty() {
-            return Ok(());
-        }
-        let count = fields.len().to_string();
-        let mut words: Vec<&[u8]> = vec![reading, key, b"FIELDS", count.as_bytes()];
-        words.extend(fields.iter().map(Vec::as_slice));
-        let deadlines = link.ask_for_list(&words)?;
-        failed += u64::from(matches!(deadlines.first(), Some(Answer::Error(_))));
-        // The first item is the array header.
-        for (field, deadline) in fields.iter().zip(deadlines.iter().skip(1)) {
-            let Answer::Number(ms @ SHIFT_MS..) = deadline else {
-                continue;
-            };
-            let own = own_deadline(*ms).to_string();
-            let words: [&[u8]; 6] = [b"HPEXPIREAT", key, own.as_bytes(), b"FIELDS", b"1", field];
-            let write = |out: &mut Vec<u8>| put_command(out, &words);
-            link.send(SentAs::Command, write, &mut |answered| {
-                failed += u64::from(matches!(answered.answer, Answer::Error(_)));
-            })?;
-        }
-        link.settle(&mut |answered| {
-            failed += u64::from(matches!(answered.answer, Answer::Error(_)));
-        })
-    })?;
-    Ok(failed)
 }
 
 #[cfg(test)]

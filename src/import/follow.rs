@@ -13,6 +13,7 @@ mod masters;
 mod note;
 mod old_server;
 mod orders;
+mod own_data;
 mod position;
 mod shard_map;
 mod spool;
@@ -33,19 +34,21 @@ use ending::Ending;
 use masters::{slot_layout, unassigned_slots, OldMaster};
 use note::ImportNote;
 use old_server::OldServer;
+use own_data::OwnData;
 use state::{lock, StreamState};
 use verify::Sampler;
 
-use crate::deadlines::{self, DeadlineShift};
+use crate::deadlines::DeadlineShift;
 use crate::evictions::EvictionWatch;
-use crate::field_deadlines;
 use crate::indexes::MissingIndexes;
-use crate::link::{Answer, Duplex, LinkError, ServerLink};
+use crate::link::{Duplex, LinkError, ServerLink};
+use crate::stored_ttls::TtlShift;
 use crate::tally::ImportTally;
 use ringfort_cluster::ShardMap;
 
 pub use cut_over::{cut_over, CutOverRequest, FollowEnd};
 pub use exclusive::as_importer;
+pub(crate) use note::is_import_key;
 pub use orders::{
     abandon, end_without_source, followed_into, forget_order, order_node, FollowedInto, NodeOrder,
 };
@@ -77,7 +80,7 @@ pub struct FollowOrder {
     pub port: u16,
     pub connect_old: ConnectAt,
     pub connect_cluster: ConnectTo,
-    /// Whether the cluster may already hold keys, which are then overwritten.
+    /// Whether the cluster may already hold keys. The source overwrites those whose names it uses.
     pub replaces: bool,
     /// Whether to compare keys of the source and the cluster continuously.
     pub verifies: bool,
@@ -147,7 +150,6 @@ pub fn follow(
         evictions: EvictionWatch::default(),
         earlier_losses: Vec::new(),
         missing_indexes: Arc::default(),
-        is_exclusive: false,
     };
     let mut is_new = following.begin_note()?;
     loop {
@@ -189,8 +191,6 @@ struct Following<'a> {
     /// Recorded by earlier runs of this import.
     earlier_losses: Vec<String>,
     missing_indexes: Arc<Mutex<MissingIndexes>>,
-    /// Whether other clients are to be kept from writing. A cluster that had keys of its own keeps serving them.
-    is_exclusive: bool,
 }
 
 impl Following<'_> {
@@ -293,22 +293,66 @@ impl Following<'_> {
             slots,
             ..ImportNote::default()
         };
-        let note = self.note.clone();
-        // A client that still waits for its cut-over repeats the request.
-        self.insist(|link| ImportNote::withdraw_request(link).and_then(|()| note.write(link)))?;
-        self.is_exclusive = was_empty;
-        self.insist(|link| exclusive::set(link, was_empty))?;
-        if is_new && was_empty {
-            // Blocked clients must be gone before the first element arrives.
+        // A node that starts lifts the read-only mode unless there is a note, so that comes first.
+        self.note.waits = is_new && !was_empty;
+        self.write_note()?;
+        if !self.insist(exclusive::begin)? {
+            if is_new {
+                self.insist(ImportNote::remove)?;
+            }
+            return Err(FollowError::Refused(exclusive::UNSUPPORTED.into()));
+        }
+        if is_new {
+            // Blocked clients must be gone before the first element arrives, and earlier writes must have been applied.
             sleep(PAUSE);
+        }
+        if std::mem::take(&mut self.note.waits) {
+            self.prepare_own_data()?;
+            self.write_note()?;
         }
         self.count_evictions();
         Ok(is_new)
     }
 
+    fn write_note(&mut self) -> Result<(), FollowError> {
+        let note = self.note.clone();
+        // A client that still waits for its cut-over repeats the request.
+        let write = |link: &mut ServerLink| {
+            ImportNote::withdraw_request(link).and_then(|()| note.write(link))
+        };
+        // Try once even if the import was stopped meanwhile: a later run must know what has been done.
+        self.ask(write).or_else(|_| self.insist(write))
+    }
+
+    /// Lists the cluster's keys, and protects their expiry times from the cut-over.
+    fn prepare_own_data(&mut self) -> Result<(), FollowError> {
+        if let Err(error) = self.ask(OwnData::record) {
+            forget_order(&self.order.connect_cluster)?;
+            return Err(FollowError::Unreachable(format!(
+                "cannot list the cluster's own keys: {error}"
+            )));
+        }
+        shift_ttls(&self.order.connect_cluster, TtlShift::escaping());
+        Ok(())
+    }
+
+    /// `None` if the cluster was empty.
+    fn own_data(&mut self) -> Result<Option<Arc<OwnData>>, FollowError> {
+        if self.note.was_empty {
+            return Ok(None);
+        }
+        match self.insist(OwnData::load)? {
+            Some(own) => Ok(Some(Arc::new(own))),
+            None => Err(FollowError::Refused(
+                "the list of the cluster's own keys is missing, so they cannot be told from the imported ones. End the import with `ringfort import --cut-over --force`".into(),
+            )),
+        }
+    }
+
     /// Starts the threads.
     fn start(&mut self, is_new: bool) -> Result<(), FollowError> {
         let masters = self.masters();
+        let own = self.own_data()?;
         let mut places = Vec::new();
         for number in 0..masters.len() {
             let state = Arc::new(StreamState::default());
@@ -364,6 +408,7 @@ impl Following<'_> {
                 is_one_of_several: masters.len() > 1,
                 shift: DeadlineShift::of_all(),
                 missing_indexes: self.missing_indexes.clone(),
+                own: own.clone(),
             };
             self.servers.push(Followed {
                 state,
@@ -542,16 +587,14 @@ impl Following<'_> {
         self.note.beat += 1;
         self.note.losses = self.losses();
         self.note.missing_indexes = lock(&self.missing_indexes).clone();
-        let (own, is_exclusive) = (self.note.clone(), self.is_exclusive);
+        let own = self.note.clone();
         let found = self.ask(|link| {
             let found = ImportNote::read(link)?;
             let is_mine = |note: &ImportNote| note.writer == own.writer;
             if found.as_ref().is_none_or(is_mine) {
                 own.write(link)?;
-                // The cluster may have lacked the means, or have restarted empty.
-                if is_exclusive {
-                    exclusive::set(link, true)?;
-                }
+                // The cluster may have restarted empty.
+                exclusive::begin(link)?;
             }
             Ok(found)
         });
@@ -597,19 +640,13 @@ impl Following<'_> {
 
     /// Removes the imported data, so that the import can start from scratch.
     fn clear(&mut self, why: &str) -> Result<(), FollowError> {
-        let own = format!("{}:{}", self.order.host, self.order.port);
-        if !self.note.was_empty || self.note.source != own {
-            let what = match self.note.source == own {
-                true => {
-                    "The cluster was not empty before the import, so the imported keys cannot be removed automatically"
-                        .into()
-                }
-                false => format!("The cluster's data was imported from {}", self.note.source),
-            };
+        if self.note.source != format!("{}:{}", self.order.host, self.order.port) {
             return Err(FollowError::Refused(format!(
-                "{why}. {what}. Empty the cluster with FLUSHALL and start again"
+                "{why}. The cluster's data was imported from {}. Empty the cluster with FLUSHALL and start again, or keep it with `ringfort import --cut-over --force`",
+                self.note.source
             )));
         }
+        let own = self.own_data()?;
         (
             self.tally,
             self.samples,
@@ -619,10 +656,21 @@ impl Following<'_> {
         self.earlier_losses.clear();
         self.note.losses.clear();
         let note = self.note.clone();
+        let whole = |number| note::position_keys(number, self.map()).pop();
+        let positions = Vec::from_iter((0..note.servers).filter_map(whole));
         self.insist(|link| {
-            for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
-                if let Answer::Error(error) = link.ask(words)? {
-                    return Err(LinkError::Io(std::io::Error::other(error)));
+            match &own {
+                None => {
+                    note::done(link, &["FLUSHALL"])?;
+                    note::done(link, &["FUNCTION", "FLUSH"])?;
+                }
+                Some(own) => {
+                    // The positions go first: an import that resumed from them would miss keys.
+                    for name in &positions {
+                        note::done(link, &["DEL", name])?;
+                    }
+                    own.remove_imported_keys(link)?;
+                    own.remove_imported_libraries(link)?;
                 }
             }
             note.write(link)
@@ -632,15 +680,12 @@ impl Following<'_> {
 
 /// Retries until all keys and fields have their original expiry times again.
 fn put_back_deadlines(connect: &ConnectTo) {
-    let put_back =
-        || -> Result<bool, String> {
-            let mut link = ServerLink::new(connect()?);
-            let keys = deadlines::put_back(&mut link);
-            let fields = field_deadlines::put_back(&mut link);
-            Ok(keys.map_err(|error| error.to_string())?
-                && fields.map_err(|error| error.to_string())?)
-        };
-    while put_back() != Ok(true) {
+    shift_ttls(connect, TtlShift::restoring(true, &|_| true));
+}
+
+fn shift_ttls(connect: &ConnectTo, mut shift: TtlShift<'_>) {
+    while !connect().is_ok_and(|stream| matches!(shift.run(&mut ServerLink::new(stream)), Ok(true)))
+    {
         sleep(PAUSE);
     }
 }

@@ -18,8 +18,10 @@ mod parts;
 mod pipelined_sender;
 mod rdb;
 mod restored;
+mod scan;
 mod send;
 mod source;
+mod stored_ttls;
 mod tally;
 mod walk;
 

@@ -1,4 +1,4 @@
-//! Finds the keys that the commands of append-only files write.
+//! Finds the keys that the commands of a source write.
 
 use std::path::PathBuf;
 
@@ -27,34 +27,51 @@ pub fn for_each(
             database = 0;
         }
         database = selected(command).unwrap_or(database);
-        let args = OwnedArgs::new(command.arguments());
-        let args = args.as_args();
-        for (other, at) in written_keys(&args) {
-            visit(other.unwrap_or(database), args.at(at))?;
+        for key in named_keys(database, command.arguments()) {
+            if key.is_written {
+                visit(key.database, key.name)?;
+            }
         }
     }
     Ok(())
 }
 
-/// The positions of the keys, each with its database if that is not the selected one.
-fn written_keys(args: &Args) -> Vec<(Option<u64>, usize)> {
+/// A key that a command names.
+pub struct NamedKey<'a> {
+    pub database: u64,
+    pub name: &'a [u8],
+    pub is_written: bool,
+}
+
+/// The keys of a command that runs in `database`.
+pub fn named_keys<'a>(database: u64, words: impl Iterator<Item = &'a [u8]>) -> Vec<NamedKey<'a>> {
+    let words: Vec<_> = words.collect();
+    let keys = key_positions(&OwnedArgs::new(words.iter()).as_args()).into_iter();
+    keys.map(|(other, at, is_written)| NamedKey {
+        database: other.unwrap_or(database),
+        name: words[at],
+        is_written,
+    })
+    .collect()
+}
+
+/// The positions of the keys, each with its database if that is not the selected one, and whether it is written.
+fn key_positions(args: &Args) -> Vec<(Option<u64>, usize, bool)> {
     let Some(command) = registry().called(args, None) else {
         return Vec::new();
     };
     let number = |at: usize| std::str::from_utf8(args.get(at)?).ok()?.parse().ok();
     match command.command.name {
-        "MOVE" if args.len() == 3 => return vec![(None, 1), (number(2), 1)],
+        "MOVE" if args.len() == 3 => return vec![(None, 1, true), (number(2), 1, true)],
         "COPY" if args.len() >= 3 => {
             let option = (3..args.len()).find(|at| args.at(*at).eq_ignore_ascii_case(b"DB"));
-            return vec![(option.and_then(|at| number(at + 1)), 2)];
+            return vec![(option.and_then(|at| number(at + 1)), 2, true)];
         }
         _ => {}
     }
     let mut keys = Vec::new();
     for_each_key(command.command, args, |at, flags| {
-        if !flags.has(KeyFlags::RO) {
-            keys.push((None, at));
-        }
+        keys.push((None, at, !flags.has(KeyFlags::RO)));
     });
     keys
 }

@@ -3,15 +3,18 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashSet;
+use std::hash::BuildHasher;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringfort_store::rdb::{seal_value, string_in};
 
 use crate::commands::CommandReader;
-use crate::deadlines::{self, DeadlineShift};
+use crate::deadlines::DeadlineShift;
 use crate::evictions::EvictionWatch;
-use crate::field_deadlines::{self, put_off_command, put_off_value};
+use crate::field_deadlines::{put_off_command, put_off_value};
+use crate::follow::is_import_key;
 use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
 use crate::link::{
     put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
@@ -21,6 +24,8 @@ use crate::overwritten;
 use crate::parts::StagedKey;
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
 use crate::rdb::{RdbIndex, RdbItem, RdbKey, RdbValue};
+use crate::scan;
+use crate::stored_ttls::TtlShift;
 use crate::tally::{shown, ImportTally};
 use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
 
@@ -63,6 +68,8 @@ pub struct Import {
     shift: Option<DeadlineShift>,
     /// Whether the expiry time of a hash field was deferred too.
     has_deferred_fields: bool,
+    /// If the cluster has other keys: the hashes of the names whose expiry times may be deferred. Those of the others may only look so.
+    deferred_names: Option<HashSet<u64>>,
     evictions: EvictionWatch,
     was_empty: bool,
     /// Whether the keys that commands write hold nothing from before the import.
@@ -86,7 +93,7 @@ impl Import {
         view: Option<&FilesView>,
     ) -> Result<Self, ImportError> {
         let mut link = ServerLink::new(stream);
-        let was_empty = deadlines::databases(&mut link)?.is_empty();
+        let was_empty = scan::databases(&mut link)?.is_empty();
         let mut import = Self {
             sender: PipelinedSender::new(link, options.replaces),
             replaces_indexes: options.replaces,
@@ -97,6 +104,7 @@ impl Import {
             open: None,
             shift: None,
             has_deferred_fields: false,
+            deferred_names: None,
             evictions: EvictionWatch::default(),
             was_empty,
             may_replay: was_empty,
@@ -125,6 +133,7 @@ impl Import {
             open: None,
             shift: Some(DeadlineShift::of_all()),
             has_deferred_fields: false,
+            deferred_names: None,
             evictions: EvictionWatch::default(),
             was_empty: false,
             may_replay: false,
@@ -223,11 +232,11 @@ impl Import {
     /// Retries while a shard is unavailable.
     fn restore_ttls(&mut self) -> Result<(), ImportError> {
         const TRIES_MAX: usize = 30;
+        let names = self.deferred_names.as_ref();
+        let covers = |key: &[u8]| names.is_none_or(|it| it.contains(&it.hasher().hash_one(key)));
+        let mut shift = TtlShift::restoring(self.has_deferred_fields, &covers);
         for _ in 0..TRIES_MAX {
-            let link = self.sender.link();
-            if deadlines::put_back(link)?
-                && (!self.has_deferred_fields || field_deadlines::put_back(link)?)
-            {
+            if shift.run(self.sender.link())? {
                 return Ok(());
             }
             std::thread::sleep(std::time::Duration::from_secs(1));
@@ -292,6 +301,7 @@ impl Import {
             ));
         }
         self.has_commands = true;
+        self.deferred_names = (!self.was_empty).then(HashSet::new);
         self.shift = Some(DeadlineShift::new(now_ms()));
         Ok(())
     }
@@ -345,6 +355,11 @@ impl Import {
             self.sender.tally().left_out += 1;
             return Ok(());
         }
+        // The data of a cluster that was itself importing has the state of that import.
+        if is_import_key(key.database, key.key) {
+            return Ok(());
+        }
+        self.note_deferred(key.key);
         let mut deadline_ms = key.deadline_ms;
         match (&self.shift, deadline_ms) {
             (Some(shift), Some(ms)) => deadline_ms = Some(shift.apply(ms)),
@@ -403,6 +418,12 @@ impl Import {
         }
         self.open = StagedKey::begin(&mut self.sender, key, bytes, deadline_ms)?;
         Ok(())
+    }
+
+    fn note_deferred(&mut self, key: &[u8]) {
+        if let Some(names) = &mut self.deferred_names {
+            names.insert(names.hasher().hash_one(key));
+        }
     }
 
     /// If commands follow, defers the field expiry times of a hash that has any.
@@ -526,6 +547,12 @@ impl Import {
             Some("FLUSHALL") => self.missing_indexes.flush(None),
             Some("FLUSHDB") => self.missing_indexes.flush(Some(database)),
             _ => {}
+        }
+        if self.deferred_names.is_some() {
+            let keys = overwritten::named_keys(database, command.arguments());
+            for key in keys.iter().filter(|key| key.is_written) {
+                self.note_deferred(key.name);
+            }
         }
         match in_our_words(command) {
             Wording::Same => {}

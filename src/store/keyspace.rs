@@ -40,6 +40,7 @@ use super::sip::{hash_key, HashSeed};
 use super::table::{KeyCounts, KeyTable, Side, SlotOf, TablePosition};
 use super::value::{StrRef, Value, ValueRef};
 use super::{Limits, Timestamp, WrongType};
+use crate::deferral::has_passed;
 use crate::shared_lookups::{known_hash, KnownHash};
 
 pub use ahead::BegunLookup;
@@ -321,7 +322,10 @@ impl Keyspace {
             .flat_map(|segment| segment.entries_with_deadline())
             .filter_map(|entry| entry.deadline());
         let (sum, count) = deadlines.fold((0u64, 0u64), |(sum, count), at| {
-            (sum.saturating_add(at.0.saturating_sub(now.0)), count + 1)
+            (
+                sum.saturating_add(self.limits.shown_deadline(at).0.saturating_sub(now.0)),
+                count + 1,
+            )
         });
         sum.checked_div(count).unwrap_or(0)
     }
@@ -635,7 +639,7 @@ fn container_in<T: Container>(entry: &KeyEntry) -> Result<&T, WrongType> {
 /// Whether the entry has expired. As in Redis, a key is still alive during the millisecond of its expiry time.
 #[inline]
 pub(super) fn is_due(entry: &KeyEntry, now: Timestamp) -> bool {
-    matches!(entry.deadline(), Some(at) if at < now)
+    matches!(entry.deadline(), Some(at) if has_passed(at, now))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod zero_copy;
 #[macro_use]
 mod container;
 mod databases;
+mod deferral;
 mod defrag;
 mod digest;
 mod edited_str;
@@ -62,6 +63,7 @@ pub use capture::{CapturedLargeValue, Copied, Encode};
 pub use compressed::{compress, is_worth_trying, Compressed, CompressedRef, CompressedTotals};
 pub use container::Container;
 pub use databases::{client_key, Databases, KeyScope, Observer, UndoLog};
+pub use deferral::ReadScope;
 pub use defrag::{DefragCursor, MoveCounts, Mover, SlabUsage};
 pub use digest::Digest;
 pub use edited_str::EditedStr;

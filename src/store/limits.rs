@@ -71,23 +71,11 @@ limits! {
     stream_node_max_entries: u64 = 100, since 3;
     stream_idmp_duration_seconds: u64 = 100, since 8;
     stream_idmp_maxsize: u64 = 100, since 8;
-    /// 1 while a live import has added [`Limits::DEFERRAL_MS`] to all expiry times, because only its source may expire keys.
+    /// 1 while a live import has added [`Limits::DEFERRAL_MS`] to the expiry times of its keys.
     defers_expiry: u8 = 0, since 12;
 }
 
 impl Limits {
-    /// A thousand years.
-    pub const DEFERRAL_MS: u64 = 31_556_952_000_000;
-
-    /// The expiry time that clients see for a stored one.
-    #[inline]
-    pub fn shown_deadline(&self, stored: Timestamp) -> Timestamp {
-        match self.defers_expiry != 0 && stored.0 > Self::DEFERRAL_MS {
-            true => Timestamp(stored.0 - Self::DEFERRAL_MS),
-            false => stored,
-        }
-    }
-
     /// The encoding for log entries: the first [`LIMITS_ALWAYS_HELD`] limits, and further ones up to the last that
     /// differs from its default. Older nodes thus never receive a limit that they do not know.
     pub fn to_numbers(self) -> Vec<i64> {

@@ -2,6 +2,7 @@
 
 mod backup;
 mod backup_log;
+mod expired;
 mod follow;
 mod import;
 mod indexes;

@@ -35,7 +35,10 @@ fn dispatch(
     reply: &mut Reply,
 ) -> CommandResult {
     match command.command.run {
-        Run::Read(run) => run(databases.keyspace(call.database), call, reply),
+        Run::Read(run) => {
+            let _scope = databases.limits().read_as_client();
+            run(databases.keyspace(call.database), call, reply)
+        }
         Run::View(run) => run(databases, call, reply),
         Run::Write(run) => {
             let keyspace = databases.keyspace_mut(call.database);

@@ -3,7 +3,7 @@
 use crate::events::GENERIC;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
-use ringfort_store::{Keyspace, Timestamp};
+use ringfort_store::{Keyspace, ReadScope, Timestamp};
 
 /// The unit of an expiry time in a command's argument or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +133,7 @@ fn show_deadline(
     clock: DeadlineUnit,
     reply: &mut Reply,
 ) -> CommandResult {
+    let _scope = clock.scope(keyspace);
     let found = keyspace.deadline(call.arg(1), call.now);
     keyspace.count_key_lookup(call.arg(1), found.is_some());
     reply.int(match found {
@@ -158,6 +159,11 @@ impl DeadlineUnit {
             true => ms.checked_add(now.0 as i64),
             false => Some(keyspace.at_wall_ms(ms)),
         }
+    }
+
+    /// Lets a read of stored times see the keys and fields that an import hides.
+    pub fn scope(self, keyspace: &Keyspace) -> Option<ReadScope> {
+        self.is_stored.then(|| keyspace.limits().read_as_source())?
     }
 
     /// The time that a reply in this unit is about.

@@ -19,6 +19,8 @@ pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
     match keyspace.get(call.arg(1), call.now) {
         Some(value) => {
             expect_values(reply, std::iter::once(value))?;
+            let shown = keyspace.limits().shown_value(value);
+            let value = shown.as_ref().map_or(value, Value::as_value_ref);
             let item_flags = keyspace.marks(call.arg(1), call.now).item_flags;
             reply.bulk(&match item_flags != 0 && call.semantics >= FLAGS_SINCE {
                 true => dump_flagged(value, item_flags),

@@ -10,18 +10,20 @@ use ringfort_store::{Keyspace, Timestamp, ValueRef};
 /// the start and at the end. Clients see a different cursor, which also encodes the group.
 pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let from = parse_cursor(call.arg(1))?;
-    answer_scan(call, reply, |count, visit| {
+    answer_scan(keyspace, call, reply, |count, visit| {
         keyspace.scan(from, count, call.now, visit).unwrap_or(0)
     })
 }
 
 /// `step` visits about so many keys, and returns the next cursor.
 fn answer_scan(
+    keyspace: &Keyspace,
     call: &Call,
     reply: &mut Reply,
     step: impl FnOnce(usize, &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64,
 ) -> CommandResult {
     let options = ScanOptions::parse(call, 2, true)?;
+    let _scope = options.scope(keyspace);
     let mut keys = Vec::new();
     let mut shown = 0;
     let mut out = Reply::new(&mut keys, call.proto);
@@ -136,7 +138,7 @@ pub fn scan_in_order(
     reply: &mut Reply,
 ) -> Result<(usize, bool), CommandError> {
     let (mut seen, mut has_placeholders) = (0, false);
-    answer_scan(call, reply, |count, visit| {
+    answer_scan(keyspace, call, reply, |count, visit| {
         let step = (cursor, end, count.max(STEP_KEYS_MIN));
         shown(step_in_order(keyspace, step, call.now, |key, value| {
             seen += 1;

@@ -182,6 +182,7 @@ fn show_deadlines(
     unit: DeadlineUnit,
     reply: &mut Reply,
 ) -> CommandResult {
+    let _scope = unit.scope(keyspace);
     let hash = keyspace.get_as::<Hash>(call.arg(1), call.now)?;
     let fields = fields_at(call, 2)?;
     reply.expect_look_ups(fields.len())?;

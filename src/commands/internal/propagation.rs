@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::rdb::{encode_value, seal_value, Form};
-use ringfort_store::{KeyMarks, Keyspace, Timestamp, ValueRef};
+use ringfort_store::{KeyMarks, Keyspace, Timestamp, Value, ValueRef};
 
 use crate::generic::serialize::FLAGS_SINCE;
 use crate::{Call, Command};
@@ -138,7 +138,7 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp, semantics: u1
         item_flags,
         ..
     } = keyspace.marks(key, now);
-    let at = deadline.map_or(0, |at| keyspace.wall_ms(at));
+    let at = deadline.map_or(0, |at| shown_ms(keyspace, at));
     let mut digits = itoa::Buffer::new();
     let at = digits.format(at).as_bytes();
     let mut value = Vec::new();
@@ -146,6 +146,8 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp, semantics: u1
         None => return propagate(keyspace, [b"DEL", key]),
         Some(ValueRef::Str(string)) => string.with_bytes(|bytes| value.extend_from_slice(bytes)),
         Some(other) => {
+            let shown = keyspace.limits().shown_value(other);
+            let other = shown.as_ref().map_or(other, Value::as_value_ref);
             encode_value(other, Form::Dump, &mut value);
             seal_value(&mut value);
             let words = [b"RESTORE", key, at, &value[..], b"REPLACE", b"ABSTTL"];
@@ -164,6 +166,11 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp, semantics: u1
         None => propagate(keyspace, [b"SET", key, &value]),
         Some(_) => propagate(keyspace, [b"SET", key, &value, b"PXAT", at]),
     }
+}
+
+/// A key's expiry time as clients see it, in Unix time.
+fn shown_ms(keyspace: &Keyspace, stored: Timestamp) -> u64 {
+    keyspace.wall_ms(keyspace.limits().shown_deadline(stored))
 }
 
 /// Propagates the call verbatim. For commands whose result depends only on the values of their keys.
@@ -190,7 +197,7 @@ fn deadline(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
         Some(None) => propagate(keyspace, [b"PERSIST", key]),
         Some(Some(at)) => {
             let mut digits = itoa::Buffer::new();
-            let at = digits.format(keyspace.wall_ms(at)).as_bytes();
+            let at = digits.format(shown_ms(keyspace, at)).as_bytes();
             propagate(keyspace, [b"PEXPIREAT", key, at]);
         }
     }

@@ -159,7 +159,11 @@ pub(super) fn describe(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> C
     };
     let now_seconds = keyspace.wall_ms(call.now) / 1000;
     let numbers = [
-        (item.marks.deadline).map_or(u64::MAX, |at| keyspace.wall_ms(at).div_ceil(1000)),
+        (item.marks.deadline).map_or(u64::MAX, |at| {
+            keyspace
+                .wall_ms(keyspace.limits().shown_deadline(at))
+                .div_ceil(1000)
+        }),
         now_seconds.saturating_sub(item.access.idle_seconds(call.now)),
         cas_of(&item, call),
         item.was_fetched.into(),

@@ -72,14 +72,15 @@ pub async fn order_flush(shared: &Shared, at_ms: u64) -> Vec<u8> {
     submit(shared, request, "the scheduled flushes").await
 }
 
-/// Makes the cluster read-only for all clients but a live import, or writable again, and returns the reply. It stays writable while
+/// Makes the cluster read-only for all clients but a live import, or writable again, and returns the reply. Fails while
 /// some node would not refuse writes.
 pub async fn set_importing(shared: &Shared, is_on: bool) -> Vec<u8> {
     let topology = shared.topology.current();
-    if live_import::is_on(&topology) == is_on
-        || !Capability::READ_ONLY_IMPORTS.is_in(topology.semantics)
-    {
+    if live_import::is_on(&topology) == is_on {
         return b"+OK\r\n".to_vec();
+    }
+    if !Capability::READ_ONLY_IMPORTS.is_in(topology.semantics) {
+        return b"-ERR a live import is refused until all nodes are upgraded\r\n".to_vec();
     }
     let set = vec![live_import::item(is_on)];
     submit(shared, OperatorRequest::Settings { set }, "the settings").await

@@ -13,7 +13,9 @@ use ringfort_cluster::ShardMap;
 use super::batch::CommandBatch;
 use super::cluster_side::ClusterSide;
 use super::grouped::{ShardGroup, WaitingCommands};
+use super::note::is_import_key;
 use super::old_server::StreamBegin;
+use super::own_data::{self, OwnData};
 use super::position::StreamPosition;
 use super::spool::{SpoolReader, StreamSpool};
 use super::state::{lock, ConnectTo, FollowError, StreamState};
@@ -22,8 +24,9 @@ use crate::commands::CommandReader;
 use crate::deadlines::DeadlineShift;
 use crate::field_deadlines::put_off_command;
 use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
-use crate::link::put_command;
+use crate::link::{put_command, Answer};
 use crate::newer_redis::{in_our_words, Wording};
+use crate::overwritten::named_keys;
 use crate::rdb::{RdbItem, RdbReader};
 use crate::send::Import;
 use crate::source::ByteSource;
@@ -103,6 +106,8 @@ pub struct Applier {
     pub is_one_of_several: bool,
     pub shift: DeadlineShift,
     pub missing_indexes: Arc<Mutex<MissingIndexes>>,
+    /// `None` if the cluster was empty.
+    pub own: Option<Arc<OwnData>>,
 }
 
 /// Commands that are waiting to be applied.
@@ -194,7 +199,7 @@ impl Applier {
             Err(_) if spool.is_closed() => return Ok(None),
             Err(error) => return Err(damaged("the dump of the old server", &error)),
         };
-        let mut import = None;
+        let (mut import, mut given_up) = (None, Vec::new());
         loop {
             match reader.advance() {
                 Ok(true) => {}
@@ -210,9 +215,16 @@ impl Applier {
                 Some(import) => import,
                 none => none.insert(self.begin_import()?),
             };
+            if let (RdbItem::Key(key), Some(own)) = (&item, &self.own) {
+                given_up.extend(own.give_up(key.database, key.key));
+            }
+            if given_up.len() >= 1000 {
+                self.unlist(&mut given_up)?;
+            }
             import.take_item(item)?;
             self.note_loaded(import);
         }
+        self.unlist(&mut given_up)?;
         if let Some(import) = &mut import {
             import.settle()?;
             *self.state.tally() = import.tally().clone();
@@ -223,6 +235,16 @@ impl Applier {
             ));
         }
         Ok(Some(reader.into_source()))
+    }
+
+    /// Removes members from the stored list of the cluster's own keys.
+    fn unlist(&mut self, members: &mut Vec<Vec<u8>>) -> Result<(), FollowError> {
+        if !members.is_empty() {
+            self.cluster
+                .insist_in(0, &own_data::change("SREM", members))?;
+            members.clear();
+        }
+        Ok(())
     }
 
     /// Called when the dump turns out to have data to import.
@@ -290,8 +312,12 @@ impl Applier {
     ) -> Result<(), FollowError> {
         let mut words = command.arguments();
         let name = words.next().unwrap_or_default();
-        let handling = handling_of(name, words.next());
+        let first = words.next();
+        let handling = handling_of(name, first);
+        self.make_room(waiting, command, offset);
         match handling {
+            // The source is a ringfort cluster with an import of its own.
+            Handling::Together if first.is_some_and(|key| is_import_key(waiting.reached.database, key)) => {}
             // A migrating key is added by this stream and deleted by another one, in either order.
             Handling::Together if self.is_one_of_several && command.is_named("RESTORE-ASKING") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
@@ -335,6 +361,12 @@ impl Applier {
             }
             Handling::Exec => waiting.begun = None,
             Handling::Message => waiting.messages.push(command.bytes()),
+            Handling::Flush | Handling::SwapDatabases if self.own.is_some() => {
+                return Err(FollowError::NeedsFullSync(format!(
+                    "{} on the old server must not affect the cluster's own keys",
+                    String::from_utf8_lossy(name)
+                )))
+            }
             Handling::Flush if self.is_one_of_several => {
                 return Err(FollowError::Refused(format!(
                     "a master of the old cluster was emptied by {}. Applying that here would delete the keys of all its masters. Empty this cluster with FLUSHALL and start again",
@@ -358,6 +390,35 @@ impl Applier {
         }
         waiting.reached.offset = offset;
         Ok(())
+    }
+
+    /// The source lacks the cluster's own keys, so its command must not find them. Deletes those that it writes.
+    fn make_room<R: Read>(&self, waiting: &mut Waiting, command: &CommandReader<R>, offset: u64) {
+        let Some(own) = &self.own else { return };
+        let mut keys = named_keys(waiting.reached.database, command.arguments());
+        keys.retain(|key| own.has(key.database, key.name));
+        if keys.is_empty() {
+            return;
+        }
+        let shards = waiting.commands.shards_of(command.arguments());
+        if self.cluster.has(shards[0], offset) {
+            return;
+        }
+        keys.sort_by_key(|key| !key.is_written);
+        for key in keys {
+            let mut push = |database, words: &[&[u8]]| {
+                let mut bytes = Vec::new();
+                put_command(&mut bytes, words);
+                waiting.commands.push(&bytes, database, &shards, None);
+            };
+            if !key.is_written && own.has(key.database, key.name) {
+                let reason = "a command of the source has read a key that only the cluster has";
+                self.state.tally().refuse(reason, key.name, 1);
+            } else if let Some(member) = own.give_up(key.database, key.name) {
+                push(key.database, &[b"UNLINK", key.name]);
+                push(0, &own_data::change("SREM", &[member]));
+            }
+        }
     }
 
     /// `bytes` produces the encoded command. It is lazy, because some commands are skipped.
@@ -389,19 +450,13 @@ impl Applier {
         if handling == Handling::Flush {
             lock(&self.missing_indexes).flush(command.is_named("FLUSHDB").then_some(database));
         }
-        let words: Vec<&[u8]> = command.arguments().collect();
+        let mut words: Vec<&[u8]> = command.arguments().collect();
         let may_repeat = handling != Handling::SwapDatabases;
-        let is_load = handling == Handling::Alone
-            && command.is_named("FUNCTION")
-            && words
-                .get(1)
-                .is_some_and(|word| word.eq_ignore_ascii_case(b"load"));
-        let mut alone = CommandBatch::default();
-        match words.last().filter(|_| is_load) {
-            // Use REPLACE, because the library may have been loaded already.
-            Some(code) => alone.push_words(&[b"FUNCTION", b"LOAD", b"REPLACE", code]),
-            None => alone.push(command.bytes()),
+        if command.is_named("FUNCTION") && !self.adapt_function(&mut words)? {
+            return Ok(());
         }
+        let mut alone = CommandBatch::default();
+        alone.push_words(&words);
         self.cluster
             .carry_out_alone(&alone.bytes, database, may_repeat)?;
         if let (Handling::SwapDatabases, [_, one, other]) = (handling, &words[..]) {
@@ -416,6 +471,28 @@ impl Applier {
             }
         }
         Ok(())
+    }
+
+    /// Makes a FUNCTION command repeatable, and keeps it from flushing the cluster's own libraries. Returns whether to send it.
+    fn adapt_function(&mut self, words: &mut Vec<&[u8]>) -> Result<bool, FollowError> {
+        let is = |at: usize, word: &[u8]| {
+            words
+                .get(at)
+                .is_some_and(|it| it.eq_ignore_ascii_case(word))
+        };
+        let (is_flush, restore_flushes) = (is(1, b"FLUSH"), is(1, b"RESTORE") && is(3, b"FLUSH"));
+        if is(1, b"LOAD") && words.len() == 3 {
+            words.insert(2, b"REPLACE");
+        }
+        let Some(own) = self.own.as_ref().filter(|_| is_flush || restore_flushes) else {
+            return Ok(true);
+        };
+        (self.cluster)
+            .insist_on(|link| own.remove_imported_libraries(link).map(|()| Answer::Done))?;
+        if restore_flushes {
+            words[3] = b"REPLACE";
+        }
+        Ok(restore_flushes)
     }
 
     fn change_index(&mut self, change: &IndexChange) -> Result<(), FollowError> {

@@ -230,7 +230,7 @@ impl ClusterSide {
     /// If the import is stopped.
     pub fn insist_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Answer, FollowError> {
         // One attempt covers all three commands, because a new connection starts in database 0.
-        let ask = |link: &mut ServerLink| {
+        self.insist_on(|link| {
             if database == 0 {
                 return link.ask(words);
             }
@@ -241,7 +241,17 @@ impl ClusterSide {
             }
             let answer = link.ask(words)?;
             link.ask(&[b"SELECT", b"0"]).map(|_| answer)
-        };
+        })
+    }
+
+    /// Like [`insist`](Self::insist), for any exchange.
+    ///
+    /// # Errors
+    /// If the import is stopped.
+    pub fn insist_on(
+        &mut self,
+        ask: impl Fn(&mut ServerLink) -> Result<Answer, LinkError>,
+    ) -> Result<Answer, FollowError> {
         loop {
             self.go_on()?;
             let asked = self.link().map_err(LinkTrouble::Connect);

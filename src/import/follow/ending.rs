@@ -129,8 +129,6 @@ impl Following<'_> {
         ending: Ending,
         progress: &mut dyn FnMut(&FollowStats),
     ) -> Result<FollowEnd, FollowError> {
-        // From here on the mode must stay as it is: it decides how the expiry times are read.
-        self.is_exclusive = false;
         let connect = self.order.connect_cluster.clone();
         let restoring = std::thread::spawn(move || put_back_deadlines(&connect));
         let stats = FollowStats {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use super::state::ConnectTo;
 use crate::link::{Answer, LinkError, ServerLink};
 
+pub(super) const UNSUPPORTED: &str = "a live import is refused until all nodes are upgraded";
+
 /// Connections that may write during a live import.
 pub fn as_importer(connect: ConnectTo) -> ConnectTo {
     Arc::new(move || {
@@ -17,19 +19,28 @@ pub fn as_importer(connect: ConnectTo) -> ConnectTo {
     })
 }
 
-/// Makes all nodes refuse the writes of other clients, or accept them again. Costs nothing if they do already.
-pub(super) fn set(link: &mut ServerLink, is_on: bool) -> Result<(), LinkError> {
-    ask(link, if is_on { b"BEGIN" } else { b"END" })
+/// Makes all nodes refuse the writes of other clients. Costs nothing if they do already. Returns false if some cannot.
+pub(super) fn begin(link: &mut ServerLink) -> Result<bool, LinkError> {
+    ask(link, b"BEGIN")
 }
 
-fn ask(link: &mut ServerLink, word: &[u8]) -> Result<(), LinkError> {
+/// Lets other clients write again.
+pub(super) fn end(link: &mut ServerLink) -> Result<(), LinkError> {
+    ask(link, b"END").map(drop)
+}
+
+/// Returns false if the cluster has nodes of an earlier release.
+fn ask(link: &mut ServerLink, word: &[u8]) -> Result<bool, LinkError> {
     match link.ask(&[b"RF.IMPORT", word])? {
-        // A node of an earlier release refuses no writes.
-        Answer::Error(error) if error.starts_with("ERR unknown") => Ok(()),
+        Answer::Error(error)
+            if error.starts_with("ERR unknown") || error.ends_with(UNSUPPORTED) =>
+        {
+            Ok(false)
+        }
         Answer::Error(error) if error.starts_with("NOPERM") => Err(LinkError::Io(
             std::io::Error::other("a live import needs a user that may run REPLICAOF"),
         )),
         Answer::Error(error) => Err(LinkError::Io(std::io::Error::other(error))),
-        _ => Ok(()),
+        _ => Ok(true),
     }
 }

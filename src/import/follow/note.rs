@@ -6,6 +6,7 @@ use ringfort_cluster::ShardMap;
 
 use super::cut_over::CutOverRequest;
 use super::exclusive;
+use super::own_data::OWN_KEY;
 use crate::indexes::MissingIndexes;
 use crate::link::{Answer, LinkError, ServerLink};
 
@@ -42,6 +43,12 @@ mod field {
     pub const WAITS: &str = "waits";
     pub const SERVERS: &str = "servers";
     pub const BEHIND: &str = "behind";
+}
+
+/// Whether a key holds the state of a live import.
+pub fn is_import_key(database: u64, key: &[u8]) -> bool {
+    let rest = key.strip_prefix(NOTE_KEY.as_bytes());
+    database == 0 && matches!(rest, Some([] | b":own" | [b':', b'0'..=b'9', ..]))
 }
 
 /// The keys that store the positions in one server's replication stream: one per shard, stored in that shard, and last
@@ -196,7 +203,7 @@ impl ImportNote {
     }
 
     pub fn remove(link: &mut ServerLink) -> Result<(), LinkError> {
-        done(link, &["DEL", NOTE_KEY])
+        done(link, &["UNLINK", NOTE_KEY, OWN_KEY])
     }
 
     pub fn request(link: &mut ServerLink, request: CutOverRequest) -> Result<(), LinkError> {
@@ -241,7 +248,7 @@ impl ImportNote {
         )
     }
 
-    /// Deletes the position keys, lets other clients write, and stores the outcome for the client that requested the cut-over.
+    /// Deletes the import's other keys, lets other clients write, and stores the outcome for the client that requested the cut-over.
     pub fn end(
         link: &mut ServerLink,
         servers: usize,
@@ -254,7 +261,8 @@ impl ImportNote {
             let words: Vec<&str> = std::iter::once("DEL").chain(names).collect();
             done(link, &words)?;
         }
-        exclusive::set(link, false)?;
+        done(link, &["UNLINK", OWN_KEY])?;
+        exclusive::end(link)?;
         done(
             link,
             &[
@@ -270,8 +278,9 @@ impl ImportNote {
     }
 }
 
-fn done(link: &mut ServerLink, words: &[&str]) -> Result<(), LinkError> {
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+/// Runs a command that must succeed.
+pub fn done(link: &mut ServerLink, words: &[impl AsRef<[u8]>]) -> Result<(), LinkError> {
+    let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
     match link.ask(&words)? {
         Answer::Error(error) => Err(LinkError::Io(std::io::Error::other(error))),
         _ => Ok(()),

@@ -130,7 +130,11 @@ pub fn order_node(connect: &ConnectTo, order: &NodeOrder) -> Result<(), FollowEr
                 ..ImportNote::default()
             };
             note.write(&mut link).map_err(unreachable)?;
-            exclusive::set(&mut link, true).map_err(unreachable)
+            if exclusive::begin(&mut link).map_err(unreachable)? {
+                return Ok(());
+            }
+            ImportNote::remove(&mut link).map_err(unreachable)?;
+            Err(FollowError::Refused(exclusive::UNSUPPORTED.into()))
         }
     }
 }
@@ -145,7 +149,7 @@ pub fn forget_order(connect: &ConnectTo) -> Result<(), FollowError> {
     if note.is_some_and(|note| note.waits) {
         ImportNote::remove(&mut link).map_err(unreachable)?;
     }
-    exclusive::set(&mut link, false).map_err(unreachable)
+    exclusive::end(&mut link).map_err(unreachable)
 }
 
 /// Empties the cluster and lets clients write again, unless the import is still running. Returns whether it did.
@@ -167,7 +171,7 @@ pub fn abandon(connect: &ConnectTo) -> Result<bool, FollowError> {
     if let Answer::Error(error) = link.ask(&[b"FLUSHALL"]).map_err(unreachable)? {
         return Err(FollowError::Unreachable(error));
     }
-    exclusive::set(&mut link, false).map_err(unreachable)?;
+    exclusive::end(&mut link).map_err(unreachable)?;
     Ok(true)
 }
 
@@ -188,13 +192,19 @@ fn read(link: &mut ServerLink) -> Result<Option<ImportNote>, String> {
 /// stops. Returns the data that is known to be missing.
 ///
 /// # Errors
-/// If there is no import to end, or the dump was not fully received.
+/// If there is no import to end, or the dump was not fully received by a cluster that was empty.
 pub fn end_without_source(
     connect: &ConnectTo,
     progress: &mut dyn FnMut(&str),
 ) -> Result<Vec<String>, String> {
     let mut link = ServerLink::new(connect()?);
-    let note = wait_until_applied(&mut link, progress)?;
+    if read(&mut link)?.is_some_and(|note| note.waits && !note.was_empty) {
+        forget_order(connect).map_err(|error| error.to_string())?;
+        return Ok(vec![
+            "all data of the old server, because the import had not started".into(),
+        ]);
+    }
+    let mut note = wait_until_applied(&mut link, progress)?;
     let map = shard_map::read(&mut link).map_err(|error| error.to_string())?;
     let map = map.map_err(|error| error.to_string())?;
     let writer = now().as_micros() as u64;
@@ -202,7 +212,12 @@ pub fn end_without_source(
         let state = Arc::new(StreamState::default());
         let whole = position_keys(number, map.clone()).pop().unwrap_or_default();
         let found = link.ask(&[b"EXISTS", whole.as_bytes()]);
-        if !matches!(found, Ok(Answer::Number(1))) {
+        let has_dump = matches!(found, Ok(Answer::Number(1)));
+        // A cluster with keys of its own must become writable without a flush.
+        if !has_dump && !note.was_empty {
+            note.losses
+                .push("a part of the old server's dump, which was not fully loaded".into());
+        } else if !has_dump {
             // Stops the import, so that FLUSHALL is accepted.
             let stopped = ImportNote {
                 writer,

@@ -13,7 +13,6 @@ use super::catch_up::SourceState;
 use super::masters::OldMaster;
 use super::state::{ConnectTo, StreamState};
 use super::{ConnectAt, ANSWER_WITHIN};
-use crate::deadlines::own_deadline;
 use crate::link::{Answer, LinkError, ServerLink};
 
 /// The delay between two keys.
@@ -164,7 +163,7 @@ fn read_sample(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, Stri
         return Ok(None);
     };
     let deadline_ms = match link.ask(&[b"PEXPIRETIME", key]) {
-        Ok(Answer::Number(ms)) => Some(own_deadline(ms)),
+        Ok(Answer::Number(ms)) => Some(ms),
         // Redis before 7.0 has no PEXPIRETIME.
         Ok(_) => None,
         Err(error) => return Err(error.to_string()),
@@ -219,9 +218,7 @@ fn parts(value: &Value) -> Vec<Vec<u8>> {
         ValueRef::Hash(hash) => {
             let pairs = hash.iter().map(|(field, value)| {
                 let field = field.to_vec();
-                let deadline = hash
-                    .deadline(&field)
-                    .map_or(0, |at| own_deadline(at.0 as i64));
+                let deadline = hash.deadline(&field).map_or(0, |at| at.0);
                 joined(&[&field, &value.to_vec(), &deadline.to_le_bytes()])
             });
             pairs.collect()

@@ -89,6 +89,10 @@ impl SnapshotKeys {
         Ok(())
     }
 
+    pub fn limits(&self) -> &ringfort_store::Limits {
+        self.metadata.limits()
+    }
+
     /// The slots that an entry has given to the group.
     pub fn ownership(&self) -> Option<Ownership> {
         ownership_in(&self.metadata)

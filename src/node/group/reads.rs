@@ -164,6 +164,7 @@ impl GroupReplica {
         elements_max: usize,
         out: &mut Vec<u8>,
     ) -> bool {
+        let _scope = self.databases.limits().read_as_client();
         answer_up_to(call.proto, elements_max, out, |reply| {
             match command.command.run {
                 Run::Read(run) => run(self.databases.keyspace(call.database), call, reply),

@@ -86,6 +86,7 @@ fn run(read: &LargeRead) -> Vec<u8> {
     let Run::Read(handler) = read.request.command.command.run else {
         unreachable!("only keyspace reads are offloaded")
     };
+    let _scope = read.keyspace.limits().read_as_client();
     let mut out = Vec::new();
     answer_up_to(call.proto, usize::MAX, &mut out, |reply| {
         handler(&read.keyspace, &call, reply)

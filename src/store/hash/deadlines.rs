@@ -4,6 +4,7 @@
 use smallvec::SmallVec;
 
 use super::{Element, Hash, Repr};
+use crate::deferral::{has_passed, is_hiding};
 use crate::listpack::Listpack;
 use crate::memory::allocation_bytes;
 use crate::Mover;
@@ -324,13 +325,13 @@ impl Hash {
     /// Whether the field has expired.
     #[inline]
     pub fn is_due(&self, field: &[u8], now: Timestamp) -> bool {
-        self.has_due(now) && self.deadline(field).is_some_and(|at| at < now)
+        self.has_due(now) && self.deadline(field).is_some_and(|at| has_passed(at, now))
     }
 
     /// Whether any field has expired.
     #[inline]
     pub fn has_due(&self, now: Timestamp) -> bool {
-        self.next_deadline().is_some_and(|at| at < now)
+        (self.next_deadline()).is_some_and(|at| at < now || is_hiding() && self.due(now) > 0)
     }
 
     /// The number of unexpired fields.
@@ -341,15 +342,18 @@ impl Hash {
     fn due(&self, now: Timestamp) -> usize {
         match self.deadlines.as_deref() {
             Some(HashDeadlines::Table(deadlines)) => {
-                let range = ScoreRange {
-                    min: ScoreBound::Inclusive(0.0),
-                    max: ScoreBound::Exclusive(now.0 as f64),
+                let count = |min, from_ms: u64| {
+                    let max = ScoreBound::Exclusive((from_ms + now.0) as f64);
+                    deadlines.ranks_by_score(&ScoreRange { min, max }).len()
                 };
-                deadlines.ranks_by_score(&range).len()
+                let deferred = ScoreBound::Exclusive(Limits::DEFERRAL_MS as f64);
+                let hidden = is_hiding().then(|| count(deferred, Limits::DEFERRAL_MS));
+                count(ScoreBound::Inclusive(0.0), 0) + hidden.unwrap_or(0)
             }
-            Some(deadlines) if self.has_due(now) => {
+            Some(deadlines) if is_hiding() || self.has_due(now) => {
                 let all = deadlines.packed();
-                all.filter(|ms| (1..now.0).contains(ms)).count()
+                all.filter(|ms| *ms > 0 && has_passed(Timestamp(*ms), now))
+                    .count()
             }
             _ => 0,
         }

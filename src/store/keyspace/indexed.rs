@@ -111,12 +111,15 @@ impl Keyspace {
         self.entry_bytes.total()
     }
 
-    /// The hash or JSON document at `key`, even if it has expired.
+    /// The hash or JSON document at `key`, even if it has expired, with the expiry times that clients see.
     pub fn share_document(&mut self, key: &[u8]) -> Option<SharedDocument> {
         let (place, _) = self.table.find(self.hash(key), key)?;
         let entry = self.table.entry_mut(place);
-        let deadline = entry.deadline();
+        let deadline = entry.deadline().map(|at| self.limits.shown_deadline(at));
         let value = entry.boxed_mut().filter(|it| is_document(it))?;
+        if let Some(value) = self.limits.shown_value(value.as_value_ref()).map(Arc::new) {
+            return Some(SharedDocument { value, deadline });
+        }
         value.share();
         let Value::Shared(value) = value else {
             unreachable!("it was just shared")

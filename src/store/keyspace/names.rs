@@ -86,6 +86,7 @@ impl Keyspace {
         visit: &mut impl FnMut(&[u8]),
     ) -> Option<u64> {
         let range = self.table.range_from(from)?;
+        let _scope = self.limits.read_as_client();
         for segment in range.segments() {
             segment.expect_entries();
             // Segments may have been merged since, or be wider on one side of the table.
@@ -105,6 +106,7 @@ impl Keyspace {
         let Some(watched) = &mut self.watched else {
             return;
         };
+        let _scope = self.limits.read_as_client();
         let hash = hash_key(self.seed, key);
         let found = self.table.find(hash, key).map(|(_, entry)| entry);
         for names in &mut watched.names {

@@ -129,6 +129,8 @@ impl Keyspace {
 
     /// The state of a key, for [`Keyspace::is_unchanged`].
     pub fn key_state(&self, key: &[u8], now: Timestamp) -> KeyState {
+        // A state is compared where no key is hidden.
+        let _scope = self.limits.read_as_source();
         match self.find_live(key, now) {
             Some(entry) => KeyState::Present {
                 version: self.versions.seen_in(entry),
@@ -165,6 +167,7 @@ impl Keyspace {
         let KeyState::Missing(since) = state else {
             return self.key_state(key, now) == state;
         };
+        let _scope = self.limits.read_as_source();
         let (hash, history) = (self.hash(key), &self.versions.history);
         match self.table.find(hash, key) {
             Some((_, entry)) if !is_due(entry, now) => false,

@@ -94,14 +94,15 @@ fn no_key_ends_before_the_old_server_says_so() {
     until(&mut client, "GET a", "1");
     let set = |key: &str, ago| format!("SET {key} x PXAT {}", now_ms - ago);
     old.write(&[&set("session", 5), &set("forgotten", 5), "SETEX brief 1 x"]);
-    until(&mut client, "EXISTS session forgotten brief", ":3");
+    old.write(&["INCR a"]);
+    until(&mut client, "GET a", "2");
     sleep(Duration::from_millis(1100));
-    assert_eq!(ask(&mut client, "EXISTS session forgotten brief"), ":3");
+    assert_eq!(ask(&mut client, "EXISTS session forgotten brief"), ":0");
     let later = now_ms + 600_000;
     old.write(&[&format!("PEXPIREAT session {later}")]);
     cut_over(&node, follower);
     assert_eq!(ask(&mut client, "PEXPIRETIME session"), format!(":{later}"));
-    assert_eq!(ask(&mut client, "EXISTS forgotten brief"), ":0");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":2");
 }
 
 #[test]
@@ -311,9 +312,46 @@ fn the_cluster_is_read_only_until_an_interrupted_import_is_flushed() {
     assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
     assert_eq!(ask(&mut client, "SET own 1"), "+OK");
     assert_eq!(ask(&mut client, "DBSIZE"), ":1");
-    // A cluster with keys of its own keeps serving them.
-    let follower = follow(&old, &node, &["--replace"]);
+}
+
+/// Clients' writes were overwritten, TTLs were a thousand years too long, the source's commands built on the cluster's keys, its
+/// FLUSHALL deleted them, and so did the cut-over if they were to expire in the year 3000.
+#[test]
+fn a_cluster_keeps_its_own_keys_until_the_source_writes_them() {
+    const FAR: &str = "32503680000000";
+    let (old, node) = (PlayedRedis::start(), NodeProcess::start(&[]));
+    let mut client = node.connect();
+    let library = "\"#!lua name=own\\nredis.register_function{function_name='f', callback=function() return 7 end, flags={'no-writes'}}\"";
+    for write in [
+        "MSET a own kept x counter 10 later 10",
+        &format!("SET far x PXAT {FAR}"),
+        &format!("FUNCTION LOAD {library}"),
+        "SET brief x PX 1500",
+    ] {
+        assert!(!ask(&mut client, write).starts_with('-'), "{write}");
+    }
+    let mut follower = follow(&old, &node, &["--replace"]);
     until(&mut client, "GET a", "1");
-    assert_eq!(ask(&mut client, "INCR own"), ":2");
+    assert!(ask(&mut client, "SET kept y").starts_with("-READONLY"));
+    let session = "SET session x PXAT 4102444800000";
+    old.write(&["FUNCTION FLUSH", "INCR counter", session]);
+    until(&mut client, "PEXPIRETIME session", ":4102444800000");
+    until(&mut client, "GET counter", "1");
+    assert_eq!(ask(&mut client, "PEXPIRETIME far"), format!(":{FAR}"));
+    until(&mut client, "RF.PEXPIRETIME brief", ":-2");
+    follower.kill().expect("it ran");
+    follower.wait().expect("it ends");
+    old.write(&["INCR counter", "INCR later"]);
+    let follower = follow(&old, &node, &["--replace"]);
+    until(&mut client, "GET later", "1");
+    until(&mut client, "GET counter", "2");
+    // The played server's dump still has `a`.
+    old.write(&["FLUSHALL"]);
+    until(&mut client, "EXISTS counter later session", ":0");
     cut_over(&node, follower);
+    assert_eq!(ask(&mut client, "EXISTS a kept far"), ":3");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":3");
+    assert_eq!(ask(&mut client, "PEXPIRETIME far"), format!(":{FAR}"));
+    assert_eq!(ask(&mut client, "FCALL f 0"), ":7");
+    assert_eq!(ask(&mut client, "SET kept y"), "+OK");
 }

@@ -394,3 +394,24 @@ fn large_values_arrive_whole_and_leave_no_staging_key() {
         assert_eq!(found, [":3", ":-1", ":9437184", ":1", ":2"]);
     }
 }
+
+/// Restoring the deferred TTLs moved those of other keys a thousand years back.
+#[test]
+fn commands_leave_the_ttls_of_other_keys_alone() {
+    let (dir, node) = (
+        tempfile::tempdir().expect("a directory"),
+        NodeProcess::start(&[]),
+    );
+    let mut client = node.connect();
+    let set = |key| ["SET", key, "x", "PXAT", "32503680000000"];
+    assert_eq!(ask(&mut client, &set("own")), "+OK");
+    let path = write(
+        dir.path(),
+        "appendonly.aof",
+        &command_bytes(&set("imported")),
+    );
+    assert_eq!(outcome(&import(&path, node.port, &["--replace"])).0, 0);
+    for key in ["own", "imported"] {
+        assert_eq!(ask(&mut client, &["PEXPIRETIME", key]), ":32503680000000");
+    }
+}

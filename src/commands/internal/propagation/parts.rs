@@ -102,7 +102,10 @@ fn tell_fields(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
             Some(value) => {
                 there.push(field.to_vec());
                 there.push(value.to_vec());
-                timed.extend(hash.deadline(field).map(|at| (field, at.0.to_string())));
+                let at = hash
+                    .deadline(field)
+                    .map(|at| keyspace.limits().shown_deadline(at));
+                timed.extend(at.map(|at| (field, at.0.to_string())));
             }
         }
     }

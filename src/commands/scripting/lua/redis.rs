@@ -411,6 +411,11 @@ fn run_allowed(
     if !command.runs_on_groups {
         return super::session::run(running, command, call, reply);
     }
+    // During an import, only the source's scripts may write.
+    let _scope = match (running.data.databases().limits(), running.is_read_only) {
+        (limits, true) => limits.read_as_client(),
+        (limits, false) => limits.read_as_source(),
+    };
     if super::own::is_walk(running.data.databases(), command, call) {
         running.budget.left -= super::own::walk(running.data.databases(), command, call, reply)?;
         return Ok(());
