@@ -4,6 +4,7 @@
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{canonical_int, Timestamp};
 
+use super::internal::slot_flush::PURGE_SLOTS;
 use super::items::FLUSH_ONCE;
 use super::monitor::redacted;
 use super::scripting::ScriptCaller;
@@ -33,8 +34,8 @@ pub fn change_of(command: &Registered, args: &Args) -> Option<(&'static str, Str
 
 /// Whether a command of this name empties or exchanges whole databases.
 pub fn is_flush(name: &[u8]) -> bool {
-    let names: [&[u8]; 4] = [b"FLUSHALL", b"FLUSHDB", b"SWAPDB", FLUSH_ONCE.as_bytes()];
-    names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    let names = ["FLUSHALL", "FLUSHDB", "SWAPDB", FLUSH_ONCE, PURGE_SLOTS];
+    (names.iter()).any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The text of a FLUSHALL, FLUSHDB or SWAPDB whose arguments are valid on a node with this many databases.

@@ -5,6 +5,7 @@ pub mod propagation;
 pub mod recording;
 pub mod sessions;
 pub mod sizes;
+pub mod slot_flush;
 pub mod split;
 pub mod staged;
 pub mod two_phase;
@@ -20,7 +21,6 @@ use super::blocking::{BlockingKeyState, BlockingType, BlockingWait};
 use super::events::HASH;
 use super::large_work::expect_encoded;
 use super::{Call, CommandError, CommandResult};
-use crate::cluster::SlotList;
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
@@ -39,10 +39,6 @@ pub const SYNC_SINCE: u16 = 10;
 /// The commands with which the cluster port covers a part of a group's slots.
 pub const SLOT_KEYS: &str = "RF.SLOTKEYS";
 pub const PURGE: &str = "RF.PURGE";
-pub const PURGE_SLOTS: &str = "RF.PURGESLOTS";
-
-/// RF.PURGESLOTS leaves a larger keyspace as it is, because it would stall the nodes for longer than their peers wait.
-const PURGED_AT_ONCE_MAX: usize = 500_000;
 
 /// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
@@ -74,7 +70,7 @@ pub static COMMANDS: &[Command] = &[
         family: CommandFamily::Server,
         complexity: "O(N), N: databases",
         summary: "Returns the sizes of a group's databases.",
-        arity: Arity::Exact(1),
+        arity: Arity::AtLeast(1),
         flags: Flags::READONLY.and(Flags::INTERNAL),
         semantics: sizes::SIZES_SINCE,
         run: Run::View(sizes::sizes),
@@ -222,16 +218,16 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
     Command {
-        name: PURGE_SLOTS,
+        name: slot_flush::PURGE_SLOTS,
         since: "8.8.0",
         family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the database",
-        summary: "Removes all keys of some slots in one step, or replies 1 if the database is too large for that.",
-        arity: Arity::Exact(2),
+        summary: "Removes all keys of some slots in one step.",
+        arity: Arity::Exact(4),
         flags: Flags::WRITE.and(Flags::INTERNAL),
         semantics: 12,
-        run: Run::Write(purge_slots),
-        spread: Spread::Everywhere(Merge::Sum),
+        run: Run::Databases(slot_flush::run),
+        spread: Spread::Everywhere(Merge::Ok),
         ..Command::BASE
     },
     Command {
@@ -437,22 +433,6 @@ fn remove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
         .from(1)
         .filter(|key| keyspace.remove(key, call.now));
     reply.int(removed.count() as i64);
-    Ok(())
-}
-
-fn purge_slots(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let is_too_large = keyspace.len() > PURGED_AT_ONCE_MAX;
-    if !is_too_large {
-        let (slots, mut keys) = (SlotList(call.arg(1)), Vec::<Box<[u8]>>::new());
-        keyspace.for_each(call.now, |key, _, _| {
-            keys.extend(slots.contains_key(key).then(|| key.into()));
-        });
-        // The storage order differs between replicas.
-        keys.sort_unstable();
-        keys.iter()
-            .for_each(|key| _ = keyspace.remove(key, call.now));
-    }
-    reply.int(is_too_large.into());
     Ok(())
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_cluster::{slot_of, SlotSet};
 use ringfort_settings::{Live, MaxmemoryPolicy};
-use ringfort_store::{Databases, FreedElsewhere, Timestamp};
+use ringfort_store::{Databases, FreedElsewhere, KeyCounts, Keyspace, Timestamp};
 
 use super::cluster::ClusterStats;
 use super::histogram::Histogram;
@@ -38,8 +39,6 @@ pub struct InfoReport {
     pub errors: Vec<(String, u64)>,
     /// Databases that hold keys.
     pub databases: Vec<DatabaseSize>,
-    /// The same for the slots of which this node is the master.
-    pub own_databases: Vec<DatabaseSize>,
     pub gathered: GatheredInfo,
     /// Databases that were read or had keys evicted, ascending.
     pub database_counts: Vec<(u16, DatabaseCounts)>,
@@ -420,7 +419,7 @@ pub struct DatabaseSize {
 /// What only INFO needs, and is collected for each call.
 #[derive(Clone, Debug, Default)]
 pub struct GatheredInfo {
-    /// The databases of the whole cluster that hold keys. `None` if those of this node are meant.
+    /// The databases that hold keys, in the whole cluster or in the slots of a master. `None` if those of this node are meant.
     pub databases: Option<Vec<DatabaseSize>>,
     /// The keys on which this node's clients are blocked, and those of them whose deletion unblocks one.
     pub blocking_keys: u64,
@@ -431,15 +430,48 @@ impl DatabaseSize {
     /// The sizes of the databases that hold keys.
     pub fn of_all(databases: &Databases, now: Timestamp) -> impl Iterator<Item = Self> + '_ {
         let keyspaces = (0..).zip(databases.in_use());
-        let keyspaces = keyspaces.filter(|(_, it)| !it.is_empty());
-        keyspaces.map(move |(number, keyspace)| Self {
+        let keyspaces = keyspaces.filter(|(_, it)| it.total_keys() > 0);
+        keyspaces.map(move |(number, it)| Self::of(number, it, it.total_counts(), now))
+    }
+
+    /// The same for some slots. `None` while a large database is being counted, which each call advances.
+    pub fn within(databases: &Databases, slots: &SlotSet, now: Timestamp) -> Option<Vec<Self>> {
+        let mut sizes = Vec::new();
+        for (number, keyspace) in (0..).zip(databases.in_use()).filter(|_| !slots.is_empty()) {
+            let counts = keyspace.count_in(slots.ranges(), |key| slot_of(key).0)?;
+            sizes.extend((counts.keys > 0).then(|| Self::of(number, keyspace, counts, now)));
+        }
+        Some(sizes)
+    }
+
+    /// [`DatabaseSize::within`] in one call, for a command that cannot wait. `None` stands for all slots.
+    pub fn at_once(databases: &Databases, slots: Option<&SlotSet>, now: Timestamp) -> Vec<Self> {
+        let Some(slots) = slots else {
+            return Self::of_all(databases, now).collect();
+        };
+        let mut steps = std::iter::repeat_with(|| Self::within(databases, slots, now));
+        steps.find_map(|it| it).expect("the count ends")
+    }
+
+    fn of(number: u32, keyspace: &Keyspace, counts: KeyCounts, now: Timestamp) -> Self {
+        Self {
             number,
-            keys: keyspace.len() as u64,
-            expires: keyspace.len_with_deadline() as u64,
-            ttl_ms_mean: keyspace.ttl_ms_mean(now),
-            with_timed_fields: keyspace.len_with_field_deadline() as u64,
+            keys: counts.keys,
+            expires: counts.with_deadline,
+            ttl_ms_mean: keyspace.ttl_ms_mean(now) * counts.with_deadline.min(1),
+            with_timed_fields: counts.with_timed_fields,
             bytes: keyspace.bytes() as u64,
-        })
+        }
+    }
+
+    /// For [`Databases::set_uncopied`].
+    pub fn totals(&self) -> (KeyCounts, u64) {
+        let counts = KeyCounts {
+            keys: self.keys,
+            with_deadline: self.expires,
+            with_timed_fields: self.with_timed_fields,
+        };
+        (counts, self.ttl_ms_mean)
     }
 
     /// Adds it to a list that is sorted by database.

@@ -72,6 +72,7 @@ pub use shared::Shared;
 pub use txn::multi::take_states;
 pub use worker::forward as forward_link;
 pub use worker::local::{on_all_workers, Local};
+pub use worker::node_commands::GroupSizes;
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};
 pub use worker::staged_writes::ThreadTurn;
 pub use worker::usage::{node_usage, reserve_room, WorkerUsage};

@@ -15,7 +15,7 @@ use super::access::AccessRules;
 use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
 use super::rdb::KeyRecord;
-use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
+use super::{EventFilter, HashSeed, KeyCounts, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
 use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 pub(crate) use touched::ListedFor;
 pub use touched::Observer;
@@ -254,13 +254,26 @@ impl Databases {
         b.note_all_changed();
     }
 
-    /// For copies of some keys, taken while all groups are locked. `totals` has the number of keys of each database in all
+    /// For copies of some keys, taken while all groups are locked. `totals` has the counts and the mean TTL of each database in all
     /// groups, and `names` the database and name of each key that KEYS must find although it was not copied.
-    pub fn set_uncopied(&mut self, totals: &[usize], names: Vec<(u16, Vec<u8>)>) {
+    pub fn set_uncopied(
+        &mut self,
+        totals: impl Iterator<Item = (KeyCounts, u64)>,
+        names: Vec<(u16, Vec<u8>)>,
+    ) {
         self.has_key_totals = true;
-        for (number, total) in (0..self.count()).zip(totals) {
+        for (number, (total, ttl_ms_mean)) in (0..self.count()).zip(totals) {
             let keyspace = self.keyspace_mut(number as u16);
-            keyspace.uncopied.get_or_insert_default().count = total.saturating_sub(keyspace.len());
+            keyspace.uncopied = None;
+            let copied = keyspace.total_counts();
+            let uncopied = keyspace.uncopied.get_or_insert_default();
+            uncopied.ttl_ms_mean = ttl_ms_mean;
+            uncopied.counts = KeyCounts {
+                keys: total.keys.saturating_sub(copied.keys),
+                with_deadline: total.with_deadline.saturating_sub(copied.with_deadline),
+                with_timed_fields: (total.with_timed_fields)
+                    .saturating_sub(copied.with_timed_fields),
+            };
         }
         for (number, name) in names {
             let uncopied = self.keyspace_mut(number).uncopied.get_or_insert_default();

@@ -53,6 +53,7 @@ struct Gone {
 enum What {
     Value(Box<Value>),
     Table(KeyTable),
+    Entries(Vec<KeyEntry>),
 }
 
 impl Gone {
@@ -61,6 +62,7 @@ impl Gone {
         match &self.what {
             What::Value(value) => (1, value.allocations() as u64),
             What::Table(table) => (table.len() as u64, table.len() as u64),
+            What::Entries(all) => (all.len() as u64, all.len() as u64),
         }
     }
 
@@ -88,6 +90,7 @@ pub fn free_for_others() {
         match one.what {
             What::Value(value) => drop(value),
             What::Table(mut table) => table.free_entries(KeyEntry::free_here),
+            What::Entries(all) => all.into_iter().for_each(KeyEntry::free_here),
         }
         ALLOCATIONS_WAITING.fetch_sub(allocations, Relaxed);
         KEYS_WAITING.fetch_sub(keys, Relaxed);
@@ -117,6 +120,20 @@ pub(super) fn free_table(table: KeyTable, bytes: usize) {
     };
     if let Err(What::Table(mut table)) = left {
         table.free_entries(KeyEntry::free);
+    }
+}
+
+/// Frees entries that were taken out of a table.
+pub(super) fn free_entries(entries: Vec<KeyEntry>) {
+    let is_small = entries.len() <= FREED_AT_ONCE;
+    let bytes = entries.iter().map(|it| it.total_bytes() as u64).sum();
+    let what = What::Entries(entries);
+    let left = match is_small {
+        true => Err(what),
+        false => Gone { what, bytes }.hand_over(),
+    };
+    if let Err(What::Entries(entries)) = left {
+        entries.into_iter().for_each(KeyEntry::free);
     }
 }
 

@@ -17,6 +17,7 @@ mod indexed;
 mod items;
 mod key_events;
 mod names;
+mod partial_clear;
 mod propagation;
 mod sorting;
 mod strings;
@@ -135,7 +136,9 @@ pub struct Keyspace {
 /// See [`crate::Databases::set_uncopied`].
 #[derive(Default)]
 pub(super) struct UncopiedKeys {
-    pub count: usize,
+    pub counts: KeyCounts,
+    /// Of all keys that have a TTL.
+    pub ttl_ms_mean: u64,
     pub names: Vec<Vec<u8>>,
 }
 
@@ -186,7 +189,22 @@ impl Keyspace {
 
     /// The number of keys in the database, of which this may be a [partial copy](crate::Databases::set_uncopied).
     pub fn total_keys(&self) -> usize {
-        self.len() + self.uncopied.as_ref().map_or(0, |it| it.count)
+        self.len()
+            + self
+                .uncopied
+                .as_ref()
+                .map_or(0, |it| it.counts.keys as usize)
+    }
+
+    /// Like [`Keyspace::total_keys`], with those that expire.
+    pub fn total_counts(&self) -> KeyCounts {
+        let others = self.uncopied.as_ref().map(|it| it.counts);
+        let others = others.unwrap_or_default();
+        KeyCounts {
+            keys: self.len() as u64 + others.keys,
+            with_deadline: self.len_with_deadline() as u64 + others.with_deadline,
+            with_timed_fields: self.len_with_field_deadline() as u64 + others.with_timed_fields,
+        }
     }
 
     /// The names of the listed keys that a partial copy lacks.
@@ -312,6 +330,13 @@ impl Keyspace {
     /// The mean TTL of the keys that have one, in milliseconds, estimated from a sample.
     pub fn ttl_ms_mean(&self, now: Timestamp) -> u64 {
         const RANGES_SAMPLED: usize = 8;
+        if let Some(uncopied) = self
+            .uncopied
+            .as_ref()
+            .filter(|it| it.counts.with_deadline > 0)
+        {
+            return uncopied.ttl_ms_mean;
+        }
         if self.len_with_deadline() == 0 {
             return 0;
         }
@@ -507,7 +532,7 @@ impl Keyspace {
         let side = self.table.side_of(place);
         let entry = self.table.remove(place);
         self.versions.note_removal();
-        self.fields.forget(hash, &entry);
+        self.forget_fields(hash, &entry);
         self.compressed.forget(side, entry.boxed());
         self.entry_bytes.change(side, entry.total_bytes(), 0);
         entry
@@ -594,7 +619,7 @@ impl Keyspace {
     #[inline(always)]
     fn link(&mut self, side: Side, hash: u64, entry: KeyEntry) {
         self.entry_bytes.change(side, 0, entry.total_bytes());
-        self.fields.note(side, hash, &entry);
+        self.note_fields(side, hash, &entry);
         self.compressed.note(side, entry.boxed());
         let seed = self.seed;
         (self.table).insert(side, hash, entry, |key| hash_key(seed, key));
@@ -613,10 +638,12 @@ impl Keyspace {
         let entry = KeyEntry::new(key, content, marks, access);
         let (old, side) = (self.table.entry(place), self.table.side_of(place));
         (self.entry_bytes).change(side, old.total_bytes(), entry.total_bytes());
-        self.fields.forget(hash, old);
         self.compressed.forget(side, old.boxed());
-        self.fields.note(side, hash, &entry);
         self.compressed.note(side, entry.boxed());
+        let bounds = [old, &entry].map(fields::deadline_bound);
+        if bounds[0] != bounds[1] {
+            self.change_bound((hash, place), bounds[0], bounds[1]);
+        }
         self.table.replace(place, entry).free();
     }
 }

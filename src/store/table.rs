@@ -339,7 +339,7 @@ impl KeyTable {
         self.with_deadline += deadline.is_some() as usize;
         self.with_deadline -= had as usize;
         if had != deadline.is_some() && self.census.is_active() {
-            self.count_deadline_change(place, if had { -1 } else { 1 });
+            self.count_change_at(place, [0, if had { -1 } else { 1 }, 0]);
         }
         if let Some(child) = self.child_counts(place.slot) {
             child.with_deadline += deadline.is_some() as usize;
@@ -373,7 +373,7 @@ impl KeyTable {
         let has_deadline = entry.deadline().is_some() as usize;
         self.len += 1;
         self.with_deadline += has_deadline;
-        self.census.note(entry.key(), [1, has_deadline as i32]);
+        self.census.note(entry.key(), [1, has_deadline as i32, 0]);
         if let Some(child) = self.child_counts(self.slot_on(side, hash)) {
             child.len += 1;
             child.with_deadline += has_deadline;
@@ -461,7 +461,8 @@ impl KeyTable {
         let had_deadline = entry.deadline().is_some() as usize;
         self.len -= 1;
         self.with_deadline -= had_deadline;
-        self.census.note(entry.key(), [-1, -(had_deadline as i32)]);
+        self.census
+            .note(entry.key(), [-1, -(had_deadline as i32), 0]);
         if let Some(child) = self.child_counts(place.slot) {
             child.len -= 1;
             child.with_deadline -= had_deadline;

@@ -1,7 +1,9 @@
 //! A set of slots as one word of a log entry: the first and the last slot of each range, as four hexadecimal digits each. It is
 //! searched without being parsed.
 
-use ringfort_cluster::slot_of;
+use ringfort_cluster::{slot_of, SlotSet};
+
+use super::view::SLOTS;
 
 const DIGITS: usize = 4;
 
@@ -17,6 +19,18 @@ impl SlotList<'_> {
     pub fn encode(ranges: impl IntoIterator<Item = (u16, u16)>) -> Vec<u8> {
         let bounds = ranges.into_iter().flat_map(<[u16; 2]>::from);
         bounds.flat_map(digits).collect()
+    }
+
+    pub fn of(slots: &SlotSet) -> Vec<u8> {
+        Self::encode(slots.ranges().iter().copied())
+    }
+
+    /// Malformed ranges are left out.
+    pub fn decode(self) -> SlotSet {
+        let slot = |digits| u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+        let ranges = self.0.chunks_exact(2 * DIGITS);
+        let ranges = ranges.filter_map(|it| slot(&it[..DIGITS]).zip(slot(&it[DIGITS..])));
+        ranges.filter(|it| it.0 <= it.1 && it.1 < SLOTS).collect()
     }
 
     pub fn contains_key(self, key: &[u8]) -> bool {
@@ -47,5 +61,8 @@ mod tests {
         assert!(has_foo(&[(0, 16_383)]));
         assert!(!has_foo(&[(0, 12_181), (12_183, 16_383)]));
         assert!(!has_foo(&[]));
+        let slots = SlotSet::from_iter([(0, 9), (16_000, 16_383)]);
+        assert_eq!(SlotList(&SlotList::of(&slots)).decode(), slots);
+        assert!(SlotList(b"00024000000200010x").decode().is_empty());
     }
 }

@@ -1,13 +1,20 @@
 //! Commands on whole databases in a transaction between groups: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL and
 //! SWAPDB. Such a transaction is *exclusive*: it locks all keys of all groups. The protocol is in `node/txn`.
 
-use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
-use ringfort_store::{canonical_int, Keyspace, Timestamp};
+use std::collections::BTreeSet;
 
+use ringfort_protocol::replies::{elements, integer};
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
+use ringfort_store::{canonical_int, Databases, Keyspace, Timestamp};
+
+use super::sizes;
+use super::slot_flush::PURGE_SLOTS;
 use super::two_phase::{Effect, EFFECTS_AT};
 use crate::audit::is_flush;
+use crate::cluster::SlotList;
 use crate::generic::{names_from, names_in, write_names, STEP_KEYS_MIN};
 use crate::items::FLUSH_ONCE;
+use crate::report::DatabaseSize;
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::scripting::{locked_listings, CursorBlock};
 use crate::transactions::packed::{may_find_keys, Item, Items};
@@ -21,12 +28,58 @@ pub const PARTIAL_LISTINGS_SINCE: u16 = 12;
 
 /// `RF.LOCKALL id mode map-version key...`. The modes are those of RF.LOCK, [`PROBE`] and [`LIST`]. The reply has the sizes of the
 /// databases, without those of the keys that have expired: the transaction will find them missing, and may create them.
+///
+/// A colon and a slot list may follow the version. The sizes are then those of these slots, or with `*` of all, in the form of RF.SIZES.
 pub const LOCK_ALL: &str = "RF.LOCKALL";
 /// Locks nothing, and only shows that the group is available.
 pub const PROBE: &[u8] = b"PROBE";
 /// Runs KEYS for the transaction that holds the lock. A database and a pattern take the place of the keys. To list only
 /// some, two positions in the order of hashes follow, or the number of keys to draw.
 pub const LIST: &[u8] = b"LIST";
+
+/// The map version of an RF.LOCKALL, and the slots whose sizes it asks for.
+pub fn version_and_slots<'a>(step: &Args<'a>) -> (&'a [u8], Option<&'a [u8]>) {
+    let mut parts = step.at(3).splitn(2, |it| *it == b':');
+    (parts.next().unwrap_or_default(), parts.next())
+}
+
+/// Answers an RF.LOCKALL that has got its lock.
+pub fn write_sizes(databases: &Databases, step: &Call, reply: &mut Reply) {
+    let keys: BTreeSet<&[u8]> = step.args.from(4).collect();
+    let expired_in = |keyspace: &Keyspace| {
+        let keys = keys.iter().take_while(|_| !keyspace.is_empty());
+        let expired = keys.filter(|key| {
+            keyspace.peek(key, Timestamp(0)).is_some() && keyspace.peek(key, step.now).is_none()
+        });
+        expired.count() as u64
+    };
+    let keyspaces = databases.in_use();
+    let Some(slots) = version_and_slots(&step.args).1 else {
+        reply.array(keyspaces.len());
+        let size = |it: &Keyspace| (it.len() as u64 - expired_in(it)) as i64;
+        return keyspaces.iter().for_each(|it| reply.int(size(it)));
+    };
+    let slots = (slots != b"*").then(|| SlotList(slots).decode());
+    let mut all = DatabaseSize::at_once(databases, slots.as_ref(), step.now);
+    for size in &mut all {
+        let expired = expired_in(&keyspaces[size.number as usize]);
+        size.keys = size.keys.saturating_sub(expired);
+        size.expires = size.expires.saturating_sub(expired);
+    }
+    sizes::write(&all, reply);
+}
+
+/// Decodes either form of that reply.
+pub fn read_sizes(reply: &[u8]) -> Option<Vec<DatabaseSize>> {
+    let size = |(number, keys)| {
+        Some(DatabaseSize {
+            number,
+            keys: integer(keys)? as u64,
+            ..DatabaseSize::default()
+        })
+    };
+    sizes::read(reply).or_else(|| (0..).zip(elements(reply)?).map(size).collect())
+}
 
 /// Whether a transaction with this command has to be exclusive.
 pub fn covers_databases(command: &Command) -> bool {
@@ -101,8 +154,7 @@ pub enum Extent {
     Sample(usize),
 }
 
-/// What an exclusive transaction has to list. One that sees only `some_slots` has to count their names, and may find none of them
-/// in a sample.
+/// What an exclusive transaction has to list. One that sees only `some_slots` may find none of their keys in a sample.
 pub fn listings(args: &Args, some_slots: bool) -> Vec<Listing> {
     let mut all = Vec::from_iter(
         locked_listings(args).map(|(database, block, pattern)| Listing {
@@ -126,8 +178,7 @@ pub fn listings(args: &Args, some_slots: bool) -> Vec<Listing> {
         true => Extent::All,
         false => Extent::Sample(args.len() + STEP_KEYS_MIN),
     };
-    let is_listed = |it: &Command| lists_names(it) || some_slots && it.name == "DBSIZE";
-    for (database, it, args) in commands().filter(|it| is_listed(it.1.command)) {
+    for (database, it, args) in commands().filter(|it| lists_names(it.1.command)) {
         let (pattern, extent, is_fetched) = match it.command.spread {
             Spread::Draw => (&b"*"[..], sample, false),
             Spread::Cursor => match page_of(args) {
@@ -225,5 +276,15 @@ impl DatabaseWrite {
 
 /// Whether the effects of a step may change any key of its group.
 pub fn changes_databases(step: &Args) -> bool {
-    DatabaseWrite::in_step(step).next().is_some()
+    DatabaseWrite::in_step(step).next().is_some() || slot_flushes(step).next().is_some()
+}
+
+/// The flushes of some slots among the effects of a step, with their databases. They precede all others too.
+pub(super) fn slot_flushes<'a>(step: &Args<'a>) -> impl Iterator<Item = (u16, Args<'a>)> + 'a {
+    Items::starting_at(*step, EFFECTS_AT).map_while(|item| match item {
+        Item::Command { database, args, .. } if args.at(0) == PURGE_SLOTS.as_bytes() => {
+            Some((database, args))
+        }
+        _ => None,
+    })
 }

@@ -1,9 +1,14 @@
-//! RF.SIZES, from which INFO adds up the keyspace of the whole cluster.
+//! RF.SIZES, from which INFO adds up the keyspace of the whole cluster, or of a master's slots.
+//!
+//! ```text
+//! RF.SIZES [slots]      with a slot list, the reply is `COUNTING` until the group has counted its keys by slot
+//! ```
 
 use ringfort_protocol::replies::{elements, integer};
 use ringfort_protocol::Reply;
 use ringfort_store::Databases;
 
+use crate::cluster::SlotList;
 use crate::report::DatabaseSize;
 use crate::{Call, CommandResult};
 
@@ -11,9 +16,23 @@ pub const SIZES: &str = "RF.SIZES";
 /// The first semantics version with it.
 pub const SIZES_SINCE: u16 = 12;
 
-/// An array of numbers for each database that holds keys.
+/// Each call advances the count.
+pub const COUNTING: &[u8] = b"+RF.COUNTING\r\n";
+
 pub(super) fn sizes(databases: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
-    let sizes: Vec<_> = DatabaseSize::of_all(databases, call.now).collect();
+    let sizes = match call.args.get(1) {
+        Some(slots) => DatabaseSize::within(databases, &SlotList(slots).decode(), call.now),
+        None => Some(DatabaseSize::of_all(databases, call.now).collect()),
+    };
+    match sizes {
+        Some(sizes) => write(&sizes, reply),
+        None => reply.raw(COUNTING),
+    }
+    Ok(())
+}
+
+/// An array of numbers for each database that holds keys.
+pub(super) fn write(sizes: &[DatabaseSize], reply: &mut Reply) {
     reply.array(sizes.len());
     for it in sizes {
         let (number, timed) = (it.number.into(), it.with_timed_fields);
@@ -21,7 +40,6 @@ pub(super) fn sizes(databases: &Databases, call: &Call, reply: &mut Reply) -> Co
         reply.array(fields.len());
         fields.into_iter().for_each(|it| reply.int(it as i64));
     }
-    Ok(())
 }
 
 /// Decodes the reply; `None` if it is an error.

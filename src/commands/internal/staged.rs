@@ -15,8 +15,9 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{group_ids, Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
-use super::exclusive::DatabaseWrite;
+use super::exclusive::{slot_flushes, DatabaseWrite};
 use super::sessions::{Receipts, SESSIONS_SINCE};
+use super::slot_flush;
 use super::two_phase::{id_of, put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
@@ -310,6 +311,17 @@ pub(super) fn delete_changed_keys(databases: &mut Databases, call: &Call, record
                 databases.keyspace_mut(database).clear();
             }
         }
+    }
+    for (database, args) in slot_flushes(&step.args()) {
+        let (call, mut unread) = (
+            Call {
+                args,
+                database,
+                ..*call
+            },
+            Vec::new(),
+        );
+        let _ = slot_flush::run(databases, &call, &mut Reply::new(&mut unread, call.proto));
     }
     let mut deletes = Packing::default();
     let delete = registry().find(b"DEL").expect("it is declared");

@@ -9,6 +9,7 @@ use ringfort_store::{
 use super::exclusive::{DatabaseWrite, EXCLUSIVE_SINCE, LOCK_ALL};
 use super::held_in;
 use super::sessions::Receipts;
+use super::slot_flush::PURGE_SLOTS;
 use super::staged::{self, StageHead};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
 use crate::large_work::expect_encoded;
@@ -294,6 +295,7 @@ fn id(call: &Call) -> Result<TransactionId, CommandError> {
 fn check(databases: &Databases, args: &Args) -> CommandResult {
     for_each_effect(args, |database, command, words| {
         let is_write = matches!(command.command.run, Run::Write(_))
+            || command.command.name == PURGE_SLOTS
             || DatabaseWrite::of(database, &words).is_some();
         let is_known = usize::from(database) < databases.count();
         match is_known && is_write {

@@ -1,7 +1,7 @@
 //! Recognizes a command that was routed before its group was divided or joined, and now concerns another group.
 
 use ringfort_cluster::{GroupId, MapVersion};
-use ringfort_commands::internal::exclusive::LOCK_ALL;
+use ringfort_commands::internal::exclusive::{version_and_slots, LOCK_ALL};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::transactions::packed::holds_scripts;
@@ -63,7 +63,7 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
     };
     match (command.name, command.spread, target.waiter) {
         (LOCK_ALL, ..) => {
-            let version = canonical_int(args.at(3))
+            let version = canonical_int(version_and_slots(args).0)
                 .and_then(|it| u32::try_from(it).ok())
                 .map(MapVersion);
             return version.is_some_and(|it| !cx.reader.map.is_unchanged_since(group, it));

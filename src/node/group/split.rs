@@ -7,6 +7,7 @@ use ringfort_cluster::replica::{EntryKind, Membership, Message};
 use ringfort_cluster::{
     codec, Batch, GroupId, Index, LogEntry, MapVersion, Monotonic, SlotSet, Term,
 };
+pub use ringfort_commands::internal::slot_flush::ownership_in;
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
 use super::join::JoinState;
@@ -71,14 +72,6 @@ pub struct SplitChild {
 #[inline]
 pub fn split_in(entry: &LogEntry) -> Option<RegroupEntry> {
     RegroupEntry::of(&entry.data).filter(|_| entry.kind == EntryKind::Commands)
-}
-
-/// The slots that an entry has given to the group with this data.
-pub fn ownership_in(databases: &Databases) -> Option<Ownership> {
-    match databases.slots() {
-        Some(bounds) => Some(Ownership::unversioned(bounds.into())),
-        None => codec::decode(&databases.slot_record()?).ok(),
-    }
 }
 
 fn store_ownership(databases: &mut Databases, owned: &Ownership) {

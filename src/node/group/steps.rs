@@ -1,11 +1,9 @@
 //! How a group's leader admits transaction steps, and commands on locked keys. Decides what may
 //! join the turn and what waits; routing is the worker's job.
 
-use std::collections::BTreeSet;
-
 use ringfort_cluster::timers;
 use ringfort_cluster::Monotonic;
-use ringfort_commands::internal::exclusive::{list_some, lists_all, LIST, PROBE};
+use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes, LIST, PROBE};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
@@ -13,7 +11,7 @@ use ringfort_commands::internal::SLOT_KEYS;
 use ringfort_commands::search::{LOCKED_POSITION, POSITION};
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::{OwnedArgs, Reply};
-use ringfort_store::{Databases, Keyspace, Timestamp, TxnRecord, ValueRef};
+use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
 use super::locks::reservations::{Ticket, RESERVE};
@@ -276,21 +274,7 @@ impl GroupReplica {
                 );
                 reply.raw(&names);
             }
-            b"RF.LOCKALL" => {
-                let keys: BTreeSet<&[u8]> = call.args.from(4).collect();
-                let keyspaces = self.databases.in_use();
-                reply.array(keyspaces.len());
-                for keyspace in keyspaces {
-                    let expired = keys
-                        .iter()
-                        .take_while(|_| !keyspace.is_empty())
-                        .filter(|key| {
-                            keyspace.peek(key, Timestamp(0)).is_some()
-                                && keyspace.peek(key, call.now).is_none()
-                        });
-                    reply.int((keyspace.len() - expired.count()) as i64);
-                }
-            }
+            b"RF.LOCKALL" => write_sizes(&self.databases, call, reply),
             b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
             // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.
             _ => reply.int(i64::from(self.databases.txn_record(id).is_some())),

@@ -158,8 +158,6 @@ pub struct WorkerStats {
     commands: Box<[CommandCounters]>,
     errors: Mutex<BTreeMap<String, u64>>,
     databases: Mutex<Vec<DatabaseSize>>,
-    /// Their parts in the slots of which the node is the master. Kept once the node has had a cluster client.
-    own_databases: Mutex<Vec<DatabaseSize>>,
 }
 
 /// Commands that read or write data, and the writes among them.
@@ -338,10 +336,6 @@ impl WorkerStats {
             self.health.count_in_script(kind, *count);
             self.count_errors(kind, *count);
         }
-    }
-
-    pub fn publish_own_databases(&self, databases: Vec<DatabaseSize>) {
-        *self.own_databases.locked() = databases;
     }
 
     /// Called about once a second.
@@ -572,21 +566,9 @@ impl NodeStats {
 
     /// The databases that hold keys, as the workers last published them.
     pub fn databases(&self) -> Vec<DatabaseSize> {
-        self.sum_of_sizes(|worker| &worker.databases)
-    }
-
-    /// The same for the slots of which the node is the master.
-    pub fn own_databases(&self) -> Vec<DatabaseSize> {
-        self.sum_of_sizes(|worker| &worker.own_databases)
-    }
-
-    fn sum_of_sizes(
-        &self,
-        sizes: fn(&WorkerStats) -> &Mutex<Vec<DatabaseSize>>,
-    ) -> Vec<DatabaseSize> {
         let mut sums: BTreeMap<u32, DatabaseSize> = BTreeMap::new();
         for worker in &self.workers {
-            for part in sizes(worker).locked().iter().filter(|db| db.keys > 0) {
+            for part in worker.databases.locked().iter().filter(|db| db.keys > 0) {
                 let sum = sums.entry(part.number).or_insert(DatabaseSize {
                     number: part.number,
                     ..DatabaseSize::default()

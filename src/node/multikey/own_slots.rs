@@ -1,13 +1,15 @@
 //! DBSIZE, KEYS, RANDOMKEY and flushes on the cluster port, where they cover the slots of which the node is the master.
 //!
 //! The groups are visited in turn. One that has no other slots gets the command itself, and so does any for KEYS. The others are
-//! read in pages (RF.SLOTKEYS). A flush removes the keys of a database in one step, or page by page if it is too large for that.
-//! The slots of a group that changes meanwhile are visited again.
+//! read in pages (RF.SLOTKEYS). The slots of a group that changes meanwhile are visited again.
+//!
+//! A flush of several groups is a transaction instead, unless the log is full. Each group flushes in one step (RF.PURGESLOTS), or
+//! page by page while there are older nodes.
 
 use ringfort_cluster::{codec, GroupId, MapVersion, SlotSet, SLOTS};
 use ringfort_commands::audit::flush_of;
-use ringfort_commands::cluster::SlotList;
-use ringfort_commands::internal::{PURGE, PURGE_SLOTS};
+use ringfort_commands::internal::slot_flush::flush_args;
+use ringfort_commands::internal::PURGE;
 use ringfort_commands::Coverage;
 use ringfort_protocol::replies::{integer, strings, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Reply};
@@ -55,8 +57,6 @@ struct Visit {
     next: Option<(u16, u64)>,
     /// It began in the middle of the database.
     wraps: bool,
-    /// The database that is too large to be flushed in one step.
-    paged: Option<u16>,
     /// The count and the length of the names before it.
     before: (u64, usize),
 }
@@ -137,13 +137,19 @@ impl Sweep {
                 _ => (database, 0),
             }),
             wraps: is_draw,
-            paged: None,
             before: (self.count, self.names.len()),
         };
-        if self.job != Job::List && !self.remaining.includes(&self.visit.slots) {
-            return self.read_page(host);
-        }
-        let args = OwnedArgs::clone(&self.request.args);
+        let args = match self.job {
+            Job::Flush | Job::FlushAll if cx.has(Capability::SLOT_LISTS) => flush_args(
+                self.job == Job::FlushAll,
+                &self.remaining,
+                &self.visit.slots,
+            ),
+            job if job == Job::List || self.remaining.includes(&self.visit.slots) => {
+                OwnedArgs::clone(&self.request.args)
+            }
+            _ => return self.read_page(host),
+        };
         self.ask(host, &args, database, |mut it, host, reply| {
             match it.job {
                 Job::Count => it.count += integer(reply).unwrap_or(0) as u64,
@@ -196,36 +202,12 @@ impl Sweep {
             Job::Count => self.count += head.count,
             _ if names.is_empty() => {}
             Job::List | Job::Draw => self.add(&[names[host.cx_mut().rng.below(names.len())]]),
-            Job::Flush | Job::FlushAll => return self.purge(host, database, names, next_database),
+            Job::Flush | Job::FlushAll => {
+                let page = OwnedArgs::new([PURGE.as_bytes()].iter().chain(names));
+                return self.ask(host, &page, database, |it, host, _| it.read_page(host));
+            }
         }
         self.read_page(host);
-    }
-
-    /// Removes the keys of the slots from a database and continues with `after`. If that takes too long, it removes only `page`.
-    fn purge<D: Dispatcher>(
-        self,
-        host: &mut D,
-        database: u16,
-        page: &[&[u8]],
-        after: Option<(u16, u64)>,
-    ) {
-        let page = OwnedArgs::new([PURGE.as_bytes()].iter().chain(page));
-        let purge_page = move |it: Self, host: &mut D| {
-            it.ask(host, &page, database, |it, host, _| it.read_page(host));
-        };
-        if self.visit.paged == Some(database) || !host.cx().has(Capability::SLOT_LISTS) {
-            return purge_page(self, host);
-        }
-        let slots = SlotList::encode(self.remaining.ranges().iter().copied());
-        let args = OwnedArgs::new([PURGE_SLOTS.as_bytes(), &slots]);
-        self.ask(host, &args, database, move |mut it, host, reply| {
-            if integer(reply) == Some(0) {
-                it.visit.next = after;
-                return it.read_page(host);
-            }
-            it.visit.paged = Some(database);
-            purge_page(it, host);
-        });
     }
 
     /// Sends a command to the group. `then` gets its reply, unless that is an error or the group has changed.

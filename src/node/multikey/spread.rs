@@ -97,7 +97,8 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
     let frees_log = cx.log.write_error.is_some() && command.name != "SWAPDB";
     call.command.is_write
         && covers_databases(command)
-        && !call.caller.is_cluster
+        && (!call.caller.is_cluster
+            || cx.has(Capability::SLOT_LISTS) && groups_for(cx, call.caller).len() > 1)
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
         && cx.has(Capability::EXCLUSIVE_TRANSACTIONS)
@@ -105,12 +106,12 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
 
 /// Runs the command on every group.
 pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge: Merge) {
-    if super::own_slots::run(host, call) {
-        return;
-    }
     if needs_all_locks(host.cx(), &call.invocation) {
         let target = host.cx_mut().io.target_of(call);
         return host.run_as_transaction(&call.invocation, target);
+    }
+    if super::own_slots::run(host, call) {
+        return;
     }
     let groups = groups_for(host.cx(), call.invocation.caller);
     if groups.is_empty() {

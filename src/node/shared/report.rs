@@ -112,7 +112,6 @@ impl Shared {
             external_replicas: self.external_replicas.report(steady_clock().0),
             databases: self.stats.databases(),
             gathered: Default::default(),
-            own_databases: self.stats.own_databases(),
             database_counts: self.stats.database_counts(),
             workers: self.stats.worker_reports(),
             paths: (Path::ALL

@@ -19,6 +19,7 @@ mod two_phase;
 
 use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::two_phase::{finish_args, Effects};
+use ringfort_commands::report::DatabaseSize;
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
@@ -27,6 +28,7 @@ use crate::group::locks::reservations::Ticket;
 use crate::group::locks::{LOST, RUNNING, TAKEN, WAITING};
 use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
+pub(super) use exclusive::Exclusion;
 pub(super) use locking::COPY;
 
 pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a group of the transaction; the command may or may not have been applied\r\n";
@@ -220,8 +222,8 @@ pub struct Coordinator {
     pub sealed_at: Option<GroupId>,
     /// The version of the group map by which its keys were assigned to the participants.
     pub map_version: MapVersion,
-    /// If it is exclusive: the number of keys in each database of the groups that are locked.
-    pub key_totals: Option<Vec<usize>>,
+    /// If it is exclusive: the size of each database, by its number, in the groups that are locked.
+    pub key_totals: Option<Vec<DatabaseSize>>,
     listings: exclusive::Listings,
     /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,

@@ -386,7 +386,7 @@ fn use_of(session: &Session, command: &Registered, args: &Args) -> Use {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
     AllSlots,
-    /// The slots of a master on the cluster port. Its reads are part of the commit, which lists the names in them.
+    /// The slots of a master on the cluster port. They are part of the commit.
     OwnSlots,
     /// The same, but they run by themselves.
     OwnSlotsAside,
@@ -400,7 +400,7 @@ impl Reach {
         // A command that is alone is one step anyway, and costs less.
         let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
         let is_alone = !contents.has_guards && on_keys.nth(1).is_none();
-        match is_alone || queue.scans_other_slots {
+        match is_alone || queue.scans_other_slots || !cx.has(Capability::SLOT_LISTS) {
             true => Self::OwnSlotsAside,
             false => Self::OwnSlots,
         }
@@ -419,7 +419,7 @@ fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
     };
     (covers_databases(command.command) || lists_names(command.command))
         && cx.has(capability)
-        && (reach == Reach::AllSlots || reach == Reach::OwnSlots && !command.is_write)
+        && reach != Reach::OwnSlotsAside
         // A flush is the way out of a full log, whose reserve has no room for a transaction.
         && (cx.log.write_error.is_none() || !command.is_write)
 }

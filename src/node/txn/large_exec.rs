@@ -10,7 +10,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::exec_plan::can_be_packed;
 use super::plan::{self, Cluster};
-use super::request::{slots_of_exec, TransactionRequest};
+use super::request::{slots_of_call, TransactionRequest};
 use super::{driver, TxnHost};
 use crate::clients::OpenConn;
 use crate::multikey::gathered::named_keys;
@@ -58,7 +58,7 @@ pub(super) fn exec(
 #[cold]
 pub(crate) fn transact_many_keys(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
     let owned = (call.line.copied(), call.database);
-    let own_slots = slots_of_exec(host.cx(), call);
+    let own_slots = slots_of_call(host.cx(), call);
     plan_offloaded(host, move || Some(owned), target, None, own_slots);
 }
 

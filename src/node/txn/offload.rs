@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::{GroupId, GroupMap, SlotSet};
+use ringfort_commands::internal::slot_flush::flush_args;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
+use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{was_put_off, WantedKeys};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
@@ -151,11 +153,13 @@ pub struct Work {
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
     /// The arguments of [`Databases::set_uncopied`].
-    key_totals: Option<Vec<usize>>,
+    key_totals: Option<Vec<DatabaseSize>>,
     uncopied_names: Vec<(u16, Vec<u8>)>,
     pub(super) pages: Option<Arc<dyn Pages>>,
     /// See [`TransactionRequest::may_run_again`].
     may_run_again: bool,
+    /// See [`TransactionRequest::covered_slots`].
+    slots: Option<SlotSet>,
     map: GroupMap,
     scratch: ScratchDatabases,
     /// Not in `scratch` yet.
@@ -225,6 +229,7 @@ impl Work {
             uncopied_names: Vec::new(),
             pages: None,
             may_run_again: request.may_run_again(),
+            slots: request.covered_slots(),
             map,
             scratch: ScratchDatabases::new(databases, Vec::new(), now),
             inputs: Inputs::default(),
@@ -249,7 +254,7 @@ impl Work {
     }
 
     /// For a transaction that has locked all groups.
-    pub(super) fn set_uncopied(&mut self, totals: Vec<usize>, names: Vec<(u16, Vec<u8>)>) {
+    pub(super) fn set_uncopied(&mut self, totals: Vec<DatabaseSize>, names: Vec<(u16, Vec<u8>)>) {
         (self.key_totals, self.uncopied_names) = (Some(totals), names);
     }
 
@@ -320,7 +325,7 @@ impl Work {
         };
         let databases = &mut scratch.databases;
         if let Some(totals) = &self.key_totals {
-            databases.set_uncopied(totals, self.uncopied_names);
+            databases.set_uncopied(totals.iter().map(|it| it.totals()), self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
         let run = || copy_run::run(databases, &invocation, &call, busy);
@@ -340,7 +345,12 @@ impl Work {
             CopyRun::Slow => fail(CommandError::new(NOT_ALONE)),
         };
         Ok(WorkResult {
-            effects: effects_by_group(&mut outcome, self.map.serving().iter().copied(), false),
+            effects: effects_by_group(
+                &mut outcome,
+                self.map.serving().iter().copied(),
+                self.slots.as_ref().zip(Some(&self.map)),
+                false,
+            ),
             outcome,
             lookups,
             took_ns: began.elapsed().as_nanos() as u64,
@@ -351,10 +361,11 @@ impl Work {
 }
 
 /// Takes the effects out of `outcome` and joins those of each group. `may_stage`: they are
-/// committed in parallel unless they are large. `all_groups` get the effects on whole databases.
+/// committed in parallel unless they are large. `all_groups` get the effects on whole databases, limited to any `slots`.
 pub(super) fn effects_by_group(
     outcome: &mut GatheredOutcome,
     all_groups: impl Iterator<Item = GroupId>,
+    slots: Option<(&SlotSet, &GroupMap)>,
     may_stage: bool,
 ) -> Vec<(GroupId, Effects)> {
     let bytes = outcome
@@ -366,7 +377,18 @@ pub(super) fn effects_by_group(
     }
     let mut by_group: BTreeMap<GroupId, Vec<Effect>> = BTreeMap::new();
     if !outcome.database_effects.is_empty() {
-        by_group.extend(all_groups.map(|group| (group, outcome.database_effects.clone())));
+        let effects = |group| match slots {
+            None => Some(outcome.database_effects.clone()),
+            Some((own, map)) => {
+                let of_group = map.slots(group).filter(|it| it.overlaps(own))?;
+                let flush = |it: &Effect| Effect {
+                    database: it.database,
+                    args: flush_args(it.args.as_args().at(0) == b"FLUSHALL", own, of_group),
+                };
+                Some(outcome.database_effects.iter().map(flush).collect())
+            }
+        };
+        by_group.extend(all_groups.filter_map(|group| Some((group, effects(group)?))));
     }
     for (group, effect) in std::mem::take(&mut outcome.effects) {
         by_group.entry(group).or_default().push(effect);

@@ -33,6 +33,8 @@ pub(super) struct Cluster {
     pub has_versions: bool,
     /// All nodes know [`wanted::Bounds`].
     pub has_bounds: bool,
+    /// All nodes can report their sizes in full.
+    pub has_sizes: bool,
 }
 
 impl Cluster {
@@ -40,6 +42,7 @@ impl Cluster {
         Self {
             map: cx.reader.map.clone(),
             has_bounds: cx.has(Capability::KEY_NAMES),
+            has_sizes: cx.has(Capability::KEYSPACE_SIZES),
             has_versions: cx.has(Capability::KEY_VERSIONS) && !crate::os::forces_two_phase_commit(),
         }
     }
@@ -88,7 +91,7 @@ pub(super) fn start(
         }
     };
     if request.is_exclusive {
-        coordinator.make_exclusive(&cluster.map, request.listings());
+        coordinator.make_exclusive(&cluster.map, request.exclusion(cluster.has_sizes));
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers =
@@ -207,7 +210,7 @@ pub(super) fn two_phase(
     match request.is_blind_write() {
         true => of_blind_write(old, id, request),
         false => {
-            let map = cluster.map.clone();
+            let (map, has_sizes) = (cluster.map.clone(), cluster.has_sizes);
             let participants = locks(
                 cluster,
                 request,
@@ -218,7 +221,7 @@ pub(super) fn two_phase(
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
             coordinator.map_version = map.version();
             if request.is_exclusive {
-                coordinator.make_exclusive(&map, request.listings());
+                coordinator.make_exclusive(&map, request.exclusion(has_sizes));
             }
             coordinator
         }

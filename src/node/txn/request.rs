@@ -5,9 +5,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::ReplicaIdState;
-use ringfort_cluster::{GroupId, Monotonic, ReplicaId, SlotSet};
+use ringfort_cluster::{slot_of, GroupId, Monotonic, ReplicaId, SlotSet};
+use ringfort_commands::cluster::SlotList;
 use ringfort_commands::compression::joined_mset;
-use ringfort_commands::internal::exclusive::{is_exclusive, listings, Listing};
+use ringfort_commands::internal::exclusive::{is_exclusive, listings};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{
     self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
@@ -23,7 +24,7 @@ use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::hash_key;
 
-use super::coordinator::CoordinatorAction;
+use super::coordinator::{CoordinatorAction, Exclusion};
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
@@ -89,7 +90,7 @@ pub struct TransactionRequest {
     pub(super) runs_scripts: bool,
     /// It uses whole databases, so it locks all groups.
     pub(super) is_exclusive: bool,
-    /// For an exclusive EXEC at a master on the cluster port: the slots whose keys it sees.
+    /// For a flush or an exclusive EXEC at a master on the cluster port: the slots whose keys it sees.
     pub(super) own_slots: Option<SlotSet>,
     /// It may run in one transaction with other requests.
     pub(crate) is_batchable: bool,
@@ -123,7 +124,7 @@ impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
         let forwarded = Forwarded::new(call, GroupId(0), target);
         Self {
-            own_slots: slots_of_exec(cx, call),
+            own_slots: slots_of_call(cx, call),
             ..Self::of(cx, forwarded, cx.wait_deadline())
         }
     }
@@ -430,9 +431,29 @@ impl TransactionRequest {
         self.line = CommandLine::expecting(self.command, args).shared();
     }
 
-    /// What the groups have to list for it, if it is exclusive.
-    pub(super) fn listings(&self) -> Vec<Listing> {
-        listings(&self.args.as_args(), self.own_slots.is_some())
+    /// What it needs of the groups, if it is exclusive. `has_sizes`: all can report their sizes in full.
+    pub(super) fn exclusion(&self, has_sizes: bool) -> Exclusion {
+        let (slots, is_exec) = (
+            self.covered_slots(),
+            self.command.command.keys_within.is_some(),
+        );
+        Exclusion {
+            listings: listings(&self.args.as_args(), slots.is_some()),
+            // A search covers all slots.
+            locks_others: is_exec,
+            needs_sizes: has_sizes && (self.runs_scripts || is_exec && slots.is_some()),
+            slots,
+        }
+    }
+
+    /// The slots that its commands on whole databases cover, unless those are all.
+    pub(super) fn covered_slots(&self) -> Option<SlotSet> {
+        let of_script = |call| Some(SlotList(Terms::of_call(&call)?.slots?).decode());
+        let of_scripts = || self.scripts().find_map(of_script);
+        let slots = self
+            .is_exclusive
+            .then(|| self.own_slots.clone().or_else(of_scripts));
+        slots.flatten()
     }
 
     /// Whether its scripts wait for the result of KEYS or SCAN.
@@ -539,10 +560,14 @@ impl TransactionRequest {
 }
 
 /// See [`TransactionRequest::own_slots`].
-pub(super) fn slots_of_exec(cx: &Context, call: &Invocation) -> Option<SlotSet> {
-    let is_cluster_exec = call.caller.is_cluster && call.command.command.keys_within.is_some();
-    let is_exclusive = is_cluster_exec && is_exclusive(call.command.command, &call.args);
-    is_exclusive.then(|| own_slots(cx, call.caller))?
+pub(super) fn slots_of_call(cx: &Context, call: &Invocation) -> Option<SlotSet> {
+    let is_limited = call.caller.is_cluster && is_exclusive(call.command.command, &call.args);
+    let (own, mut slot) = (is_limited.then(|| own_slots(cx, call.caller))??, None);
+    // Its keys are in one slot, which the node may serve before it shows it as its own.
+    for_each_key(call.command.command, &call.args, |at, _| {
+        slot.get_or_insert_with(|| slot_of(call.args.at(at)).0);
+    });
+    Some(own.union(&slot.map(|it| (it, it)).into_iter().collect()))
 }
 
 /// Whether the scripts of a call list keys, for which all groups are locked.

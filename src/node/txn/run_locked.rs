@@ -6,8 +6,6 @@
 //!   to create them, and then its result stands. Another run could draw other names.
 //! - Otherwise it runs again.
 
-use std::collections::HashSet;
-
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
 use ringfort_commands::transactions::on_copies::with_pages;
 use ringfort_commands::transactions::packed::scripts_within;
@@ -55,7 +53,7 @@ pub(super) fn execute_locked(
         // The new keys are missing, as the run has assumed.
         let outcome = scratch::confirm(cx, *run, &request.invocation());
         time_run(&mut cx.io, request);
-        return Some(executed(running, request, Ok(outcome)));
+        return Some(executed(cx, running, request, Ok(outcome)));
     }
     if request.runs_scripts && !std::mem::replace(&mut running.has_predicted, true) {
         let keys = predict_keys(&transactions.predictor, request, &values).into();
@@ -75,7 +73,10 @@ pub(super) fn execute_locked(
     }
     let mut table = scratch::load(cx, request.only_database, values, now);
     if let Some(totals) = &running.coordinator.key_totals {
-        (table.databases).set_uncopied(totals, running.uncopied_names(request));
+        (table.databases).set_uncopied(
+            totals.iter().map(|it| it.totals()),
+            running.uncopied_names(request),
+        );
     }
     let ran = with_pages(running.pages(cx), || {
         let (predictor, call) = (&mut transactions.predictor, request.invocation());
@@ -88,7 +89,7 @@ pub(super) fn execute_locked(
         running.inputs = kept.expect("it may run again");
     }
     match ran {
-        Executed::Done(outcome) => Some(executed(running, request, outcome)),
+        Executed::Done(outcome) => Some(executed(cx, running, request, outcome)),
         Executed::Wants(wanted, assumed) => {
             running.assumed = assumed.map(|run| (run, count));
             Some(lock_more(transactions, cx, running, request, &wanted))
@@ -110,24 +111,18 @@ pub(super) fn take_listed(
     request: &mut TransactionRequest,
 ) -> Vec<Step> {
     let (replies, mut fetched) = (running.coordinator.take_listed(), Vec::new());
+    let slots = request.covered_slots();
     for (of, reply) in &replies {
         let Some(mut names) = strings(reply) else {
             return running.fail(UNREADABLE.to_vec());
         };
-        if let Some(slots) = &request.own_slots {
+        if let Some(slots) = &slots {
             names.retain(|name| slots.contains_key(name));
         }
         match of.is_fetched {
             true => fetched.extend(names),
             false => (running.listed).extend(names.iter().map(|it| (of.database, it.to_vec()))),
         }
-    }
-    if let Some(totals) =
-        (running.coordinator.key_totals.as_mut()).filter(|_| request.own_slots.is_some())
-    {
-        totals.fill(0);
-        let distinct: HashSet<_> = running.listed.iter().collect();
-        (distinct.iter()).for_each(|(database, _)| totals[usize::from(*database)] += 1);
     }
     if fetched.is_empty() {
         return running.coordinator.fetch_instead(Vec::new());
@@ -195,6 +190,7 @@ pub(super) fn lock_more(
 }
 
 fn executed(
+    cx: &Context,
     running: &mut RunningTransaction,
     request: &TransactionRequest,
     outcome: Result<GatheredOutcome, CommandError>,
@@ -203,6 +199,7 @@ fn executed(
         let effects = effects_by_group(
             &mut outcome,
             running.coordinator.participants.iter().map(|it| it.group),
+            request.covered_slots().as_ref().zip(Some(&cx.reader.map)),
             running.coordinator.protocol != Protocol::TwoPhase,
         );
         (outcome, effects)

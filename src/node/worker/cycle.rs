@@ -14,7 +14,6 @@ use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
 use ringfort_store::{Limits, Timestamp};
 
-use super::shard_totals::publish_own_sizes;
 use super::Worker;
 use crate::memory::budgets::enforce;
 use crate::notify;
@@ -65,9 +64,6 @@ impl Worker {
                 self.publish_groups(false);
             }
             self.publish_worker();
-        }
-        if is_due {
-            publish_own_sizes(&self.cx);
         }
         if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             self.sampler.busy_keys.second();
@@ -320,7 +316,6 @@ impl Worker {
     /// Publishes the worker's current statistics.
     pub fn publish(&mut self) {
         self.publish_groups(true);
-        publish_own_sizes(&self.cx);
         self.publish_worker();
     }
 

@@ -141,6 +141,9 @@ impl Worker {
             _ if can_be_deferred => false,
             // It may use the keys of any earlier command.
             Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn.key()),
+            Plan::Keyspace if session.is_cluster && invocation.command.is_write => {
+                self.cx.io.is_waiting(call.conn.key())
+            }
             _ => {
                 pipeline::is_sequenced(&self.cx, session)
                     && pipeline::must_wait(&mut self.cx, call, plan)

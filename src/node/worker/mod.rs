@@ -20,7 +20,7 @@ pub(crate) mod lock;
 mod log_room;
 mod memory;
 mod multikey;
-mod node_commands;
+pub mod node_commands;
 mod offload;
 mod places;
 mod positions;

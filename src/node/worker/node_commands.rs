@@ -1,6 +1,9 @@
 //! Commands that run on the connection or the node, and touch no group.
 
-use ringfort_cluster::GroupId;
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{GroupId, SlotSet};
+use ringfort_commands::cluster::SlotList;
 use ringfort_commands::internal::sizes;
 use ringfort_commands::report::{DatabaseSize, GatheredInfo};
 use ringfort_commands::scripting::busy::is_idle;
@@ -15,10 +18,20 @@ use super::Worker;
 use crate::auth::audit::{self, Actor};
 use crate::clients::OpenConn;
 use crate::context::Dispatcher;
+use crate::multikey::own_slots::own_slots;
 use crate::notify;
+use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::scripting::{denials, speculation};
 use crate::txn::pipeline;
+
+/// The sizes of a group's databases.
+pub enum GroupSizes {
+    Known(Vec<DatabaseSize>),
+    /// Its keys are being counted by slot, which each request advances.
+    Counting,
+    Unknown,
+}
 
 impl Worker {
     /// Carries out `Plan::Node`.
@@ -112,32 +125,53 @@ impl Worker {
         Some(reply)
     }
 
+    /// The groups whose keys INFO counts for a session, each with the slots to count unless those are all of its own.
+    pub fn counted_groups(&self, session: &Session) -> BTreeMap<GroupId, Option<SlotSet>> {
+        let (map, own) = (
+            &self.cx.reader.map,
+            own_slots(&self.cx, Caller::of(session)),
+        );
+        let part = |group: &GroupId| match own.as_ref().zip(map.slots(*group)) {
+            Some((own, slots)) if !own.overlaps(slots) => None,
+            Some((own, slots)) if !own.includes(slots) => Some((*group, Some(own.clone()))),
+            _ => Some((*group, None)),
+        };
+        map.serving().iter().filter_map(part).collect()
+    }
+
     /// Asks a group's leader for the sizes of its databases.
     pub fn ask_sizes(
         &mut self,
-        group: GroupId,
-        then: impl FnOnce(Option<Vec<DatabaseSize>>) + Send + 'static,
+        (group, slots): (GroupId, Option<&SlotSet>),
+        then: impl FnOnce(GroupSizes) + Send + 'static,
     ) {
         if !self.cx.reader.map.knows(group) {
-            return then(None);
+            return then(GroupSizes::Unknown);
         }
         self.cx.refresh_clock();
-        let args = OwnedArgs::new([sizes::SIZES]);
-        let target = (self.cx.io).call_back(Box::new(|reply| then(sizes::read(reply))));
+        let mut args = OwnedArgs::new([sizes::SIZES]);
+        args.extend(slots.map(SlotList::of));
+        let target = (self.cx.io).call_back(Box::new(|reply| {
+            then(match sizes::read(reply) {
+                Some(sizes) => GroupSizes::Known(sizes),
+                None if reply == sizes::COUNTING => GroupSizes::Counting,
+                None => GroupSizes::Unknown,
+            })
+        }));
         self.send(&Invocation::internal(args.as_args(), 0), group, target);
     }
 
-    /// The sizes of the databases in each of this worker's replicas.
-    pub fn replica_sizes(&self) -> Vec<(GroupId, Vec<DatabaseSize>)> {
-        let held = self.cx.groups.iter().filter(|it| it.standing.is_held);
-        let sizes = held.map(|group| {
-            let now = group.read_clock(self.cx.now());
-            (
-                group.id,
-                DatabaseSize::of_all(&group.databases, now).collect(),
-            )
-        });
-        sizes.collect()
+    /// The same from this worker's replica, if it has one.
+    pub fn replica_sizes(&self, group: GroupId, slots: Option<&SlotSet>) -> GroupSizes {
+        let Some(replica) = self.cx.held_place(group).map(|it| &self.cx.groups[it]) else {
+            return GroupSizes::Unknown;
+        };
+        let (databases, now) = (&replica.databases, replica.read_clock(self.cx.now()));
+        match slots {
+            Some(slots) => DatabaseSize::within(databases, slots, now)
+                .map_or(GroupSizes::Counting, GroupSizes::Known),
+            None => GroupSizes::Known(DatabaseSize::of_all(databases, now).collect()),
+        }
     }
 
     /// The reply to INFO. Call it after every worker has run [`Worker::publish`].

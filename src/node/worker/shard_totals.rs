@@ -1,12 +1,9 @@
 //! Publishes the totals of a worker's shards, for INFO and the metrics.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use ringfort_cluster::{slot_of, ByGroup, Epoch, SlotSet, Topology};
+use ringfort_cluster::{ByGroup, Epoch, Topology};
 use ringfort_commands::report::DatabaseSize;
 use ringfort_store::{CompressedTotals, Keyspace, Observer, Timestamp};
 
-use crate::context::Context;
 use crate::group::GroupReplica;
 use crate::metrics::stats::WorkerStats;
 use crate::state::reply_memory::ReplyMemory;
@@ -106,45 +103,6 @@ fn take_counts(keyspace: &mut Keyspace, database: u16, leads: bool, stats: &Work
     }
     stats.expired_fields.add(keyspace.take_expired_fields());
     hits + misses
-}
-
-/// The sizes of the databases in the slots of which this node is the master, for INFO on the cluster port. They are estimated while a
-/// keyspace is being counted, and for the databases that this port does not serve.
-pub(super) fn publish_own_sizes(cx: &Context) {
-    if !cx.shared.has_cluster_clients.load(Relaxed) {
-        return;
-    }
-    let (view, mut sizes) = (cx.shared.view.current(), Vec::new());
-    let own = SlotSet::from_iter(view.covered().iter().map(|it| (it.first, it.last)));
-    let served = cx.shared.settings.startup().cluster.databases;
-    for group in cx.groups.iter() {
-        let Some(slots) = cx.reader.map.slots(group.id).filter(|it| it.overlaps(&own)) else {
-            continue;
-        };
-        let own_width = slots.len() - slots.without(&own).len();
-        let part = |amount: usize| (amount * own_width / slots.len()) as u64;
-        for (number, keyspace) in (0..)
-            .zip(group.databases.in_use())
-            .filter(|it| !it.1.is_empty())
-        {
-            let counted = (own_width < slots.len() && number < served)
-                .then(|| keyspace.count_in(own.ranges(), |key| slot_of(key).0));
-            let estimate = (part(keyspace.len()), part(keyspace.len_with_deadline()));
-            let (keys, expires) = counted
-                .flatten()
-                .map_or(estimate, |it| (it.keys, it.with_deadline));
-            let size = DatabaseSize {
-                number,
-                keys,
-                expires,
-                ttl_ms_mean: keyspace.ttl_ms_mean(group.read_clock(cx.now())),
-                with_timed_fields: part(keyspace.len_with_field_deadline()),
-                bytes: part(keyspace.bytes()),
-            };
-            size.add_to(&mut sizes);
-        }
-    }
-    cx.io.stats.publish_own_databases(sizes);
 }
 
 impl Published {

@@ -1,4 +1,4 @@
-//! Collects what INFO shows beyond the node's counters: the keyspace of the whole cluster, and the keys of blocked clients.
+//! Collects what INFO shows beyond the node's counters: the keyspace of the whole cluster or of a master's slots, and the keys of blocked clients.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -6,11 +6,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, SlotSet};
 use ringfort_node::capability::Capability;
 use ringfort_node::metrics::{info_sections, DatabaseSize, GatheredInfo};
-use ringfort_node::{on_all_workers, Local, Session, Worker};
+use ringfort_node::{on_all_workers, GroupSizes, Local, Session, Worker};
 use ringfort_protocol::OwnedArgs;
+
+use super::slot_walks::catch_up;
 
 /// How long the other sections wait for a group's leader: monitors need them most when there is none.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,11 +35,19 @@ pub async fn gather(
     let (shared, sections) = (&local.shared, info_sections(&args.as_args()));
     let mut gathered = GatheredInfo::default();
     if sections.contains(&"keyspace")
-        && !session.is_cluster
         && shared.settings.has_others()
-        && Capability::KEYSPACE_SIZES.is_in(shared.topology.semantics())
+        && (asks_leaders(local) || session.is_cluster)
     {
-        let (databases, is_complete) = count_keys(local, sections.len() == 1).await;
+        let wait = match () {
+            // It waits for leaders as DBSIZE does.
+            () if sections.len() == 1 => None,
+            () if shared.serving.outage().is_some() => Some(Duration::ZERO),
+            () if shared.topology.current().is_fully_replicated() => {
+                Some(LEADER_TIMEOUT_WITH_REPLICAS)
+            }
+            () => Some(LEADER_TIMEOUT),
+        };
+        let (databases, is_complete) = count_keys(local, session, wait).await;
         if !is_complete && sections.len() == 1 {
             return Err(UNCOUNTED.to_vec());
         }
@@ -58,63 +68,109 @@ pub async fn gather(
     Ok(gathered)
 }
 
-/// The sizes of each group's databases, as far as they are known.
-type Counts = BTreeMap<GroupId, Option<Vec<DatabaseSize>>>;
+/// Older leaders cannot count. A master then counts its own replicas.
+fn asks_leaders(local: &Local) -> bool {
+    Capability::KEYSPACE_SIZES.is_in(local.shared.topology.semantics())
+}
 
-/// Adds up the groups, and returns whether all were counted. With `is_patient` it waits for leaders as DBSIZE does.
-async fn count_keys(local: &Local, is_patient: bool) -> (Vec<DatabaseSize>, bool) {
-    let shared = &local.shared;
-    let wait = match () {
-        () if is_patient => None,
-        () if shared.serving.outage().is_some() => Some(Duration::ZERO),
-        () if shared.topology.current().is_fully_replicated() => Some(LEADER_TIMEOUT_WITH_REPLICAS),
-        () => Some(LEADER_TIMEOUT),
-    };
-    let mut counts = Counts::new();
+/// The groups that have yet to be counted; see [`Worker::counted_groups`].
+type Uncounted = BTreeMap<GroupId, Option<SlotSet>>;
+
+/// Adds up the groups, and returns whether all were counted. `wait` limits the time for each answer of a leader.
+async fn count_keys(
+    local: &Local,
+    session: &Session,
+    wait: Option<Duration>,
+) -> (Vec<DatabaseSize>, bool) {
+    let (mut total, mut left) = (Vec::new(), Uncounted::new());
     for _ in 0..ATTEMPTS_MAX {
-        let reader = local.worker.lock().cx.reader.clone();
-        counts = reader.map.serving().iter().map(|it| (*it, None)).collect();
+        let version = {
+            let worker = local.worker.lock();
+            (total, left) = (Vec::new(), worker.counted_groups(session));
+            worker.cx.reader.map.version()
+        };
         match wait {
-            None => ask_leaders(local, &mut counts).await,
             Some(Duration::ZERO) => {}
-            Some(wait) => _ = timeout(wait, ask_leaders(local, &mut counts)).await,
+            _ if asks_leaders(local) => ask_leaders(local, &mut left, &mut total, wait).await,
+            _ => {
+                let replicas = async {
+                    for group in left.keys() {
+                        catch_up(local, *group).await;
+                    }
+                };
+                _ = timeout(wait.unwrap_or(LEADER_TIMEOUT), replicas).await;
+            }
         }
-        if counts.values().any(Option::is_none) {
-            ask_replicas(local, &mut counts).await;
-        }
+        ask_replicas(local, &mut left, &mut total).await;
         let mut worker = local.worker.lock();
         worker.take_up_changes();
-        if worker.cx.reader.map.version() == reader.map.version() {
+        if worker.cx.reader.map.version() == version {
             break;
         }
     }
-    let (mut total, is_complete) = (Vec::new(), counts.values().all(Option::is_some));
-    for size in counts.into_values().flatten().flatten() {
-        size.add_to(&mut total);
-    }
-    (total, is_complete)
+    (total, left.is_empty())
 }
 
-async fn ask_leaders(local: &Local, counts: &mut Counts) {
+async fn ask_leaders(
+    local: &Local,
+    left: &mut Uncounted,
+    total: &mut Vec<DatabaseSize>,
+    wait: Option<Duration>,
+) {
     let (sender, mut replies) = mpsc::unbounded_channel();
-    for &group in counts.keys() {
-        let sender = sender.clone();
-        let done = move |sizes| drop(sender.send((group, sizes)));
-        local.worker.lock().ask_sizes(group, done);
-    }
-    local.want_turn();
+    let ask = |group, slots: &Option<SlotSet>, sender: mpsc::UnboundedSender<Answer>| {
+        let done = move |sizes| drop(sender.clone().send(Answer(group, sizes, sender)));
+        local.worker.lock().ask_sizes((group, slots.as_ref()), done);
+        local.want_turn();
+    };
+    left.iter()
+        .for_each(|(group, slots)| ask(*group, slots, sender.clone()));
     drop(sender);
-    while let Some((group, sizes)) = replies.recv().await {
-        counts.insert(group, sizes);
+    loop {
+        let answer = match wait {
+            Some(wait) => timeout(wait, replies.recv()).await.ok().flatten(),
+            None => replies.recv().await,
+        };
+        match answer {
+            Some(Answer(group, GroupSizes::Counting, sender)) => {
+                // Other clients run between the steps.
+                tokio::task::yield_now().await;
+                ask(group, &left[&group], sender);
+            }
+            Some(Answer(group, sizes, _)) => add(group, sizes, left, total),
+            None => return,
+        }
     }
 }
 
-/// Fills in the groups that this node has a replica of.
-async fn ask_replicas(local: &Local, counts: &mut Counts) {
-    let own = on_all_workers(&local.shared, |worker| worker.replica_sizes()).await;
-    for (group, sizes) in own.into_iter().flatten() {
-        if let Some(count) = counts.get_mut(&group) {
-            count.get_or_insert(sizes);
+/// A leader's answer, and the channel for its next one. The channel closes when no answer is awaited.
+struct Answer(GroupId, GroupSizes, mpsc::UnboundedSender<Answer>);
+
+/// Adds the groups that this node has a replica of.
+async fn ask_replicas(local: &Local, left: &mut Uncounted, total: &mut Vec<DatabaseSize>) {
+    let mut is_counting = !left.is_empty();
+    while std::mem::take(&mut is_counting) {
+        let asked = left.clone();
+        let count = move |worker: &mut Worker| {
+            let sizes = |(group, slots): (&GroupId, &Option<SlotSet>)| {
+                (*group, worker.replica_sizes(*group, slots.as_ref()))
+            };
+            Vec::from_iter(asked.iter().map(sizes))
+        };
+        for (group, sizes) in on_all_workers(&local.shared, count)
+            .await
+            .into_iter()
+            .flatten()
+        {
+            is_counting |= matches!(sizes, GroupSizes::Counting);
+            add(group, sizes, left, total);
         }
+    }
+}
+
+fn add(group: GroupId, sizes: GroupSizes, left: &mut Uncounted, total: &mut Vec<DatabaseSize>) {
+    if let GroupSizes::Known(sizes) = sizes {
+        left.remove(&group);
+        sizes.into_iter().for_each(|it| it.add_to(total));
     }
 }

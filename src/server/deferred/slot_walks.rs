@@ -39,7 +39,7 @@ async fn try_walk(local: &Local, mut query: impl SlotQuery) -> Option<Vec<u8>> {
 }
 
 /// Waits until the local replica has all acknowledged writes. Returns whether it has.
-async fn catch_up(local: &Local, group: GroupId) -> Option<bool> {
+pub(super) async fn catch_up(local: &Local, group: GroupId) -> Option<bool> {
     if local.shared.leadership.leads(group) {
         return Some(true);
     }

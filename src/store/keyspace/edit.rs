@@ -121,8 +121,7 @@ impl<T: Container> Drop for Edit<'_, T> {
         (self.keyspace.entry_bytes).change(side, self.bytes_before, bytes_after);
         let bound = self.deadline_bound();
         if bound != self.bound_before {
-            let fields = &mut self.keyspace.fields;
-            fields.change(side, self.hash, self.bound_before, bound);
+            (self.keyspace).change_bound((self.hash, self.place), self.bound_before, bound);
         }
         if !self.keeps_its_key() {
             let entry = self.keyspace.unlink(self.hash, self.place);

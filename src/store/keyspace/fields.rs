@@ -4,7 +4,7 @@
 use super::Keyspace;
 use crate::entry::KeyEntry;
 use crate::pieced_map::PiecedMap;
-use crate::table::Side;
+use crate::table::{Side, TablePosition};
 use crate::{Container, Hash, Timestamp};
 
 /// The keyspace's index of hashes with expiring fields.
@@ -18,30 +18,8 @@ pub(super) struct FieldDeadlines {
 }
 
 impl FieldDeadlines {
-    /// Records an added entry.
-    #[inline]
-    pub fn note(&mut self, side: Side, hash: u64, entry: &KeyEntry) {
-        if entry.boxed().is_some() {
-            self.change(side, hash, None, deadline_bound(entry));
-        }
-    }
-
-    /// Records a removed entry.
-    #[inline]
-    pub fn forget(&mut self, hash: u64, entry: &KeyEntry) {
-        if self.len() > 0 && entry.boxed().is_some() {
-            self.remove(hash, deadline_bound(entry));
-        }
-    }
-
     /// Updates the bound of a hash.
-    pub fn change(
-        &mut self,
-        side: Side,
-        hash: u64,
-        old: Option<Timestamp>,
-        new: Option<Timestamp>,
-    ) {
+    fn change(&mut self, side: Side, hash: u64, old: Option<Timestamp>, new: Option<Timestamp>) {
         self.remove(hash, old);
         if let Some(new) = new {
             self.first[side as usize].insert((new, hash), ());
@@ -106,11 +84,45 @@ impl FieldDeadlines {
     }
 }
 
-fn deadline_bound(entry: &KeyEntry) -> Option<Timestamp> {
+#[inline]
+pub(super) fn deadline_bound(entry: &KeyEntry) -> Option<Timestamp> {
     entry.boxed().and_then(Hash::of)?.deadline_bound()
 }
 
 impl Keyspace {
+    /// Records the fields of an entry that is being added.
+    #[inline]
+    pub(super) fn note_fields(&mut self, side: Side, hash: u64, entry: &KeyEntry) {
+        if let Some(bound) = deadline_bound(entry) {
+            self.fields.change(side, hash, None, Some(bound));
+            self.table.count_timed_fields(entry.key(), 1);
+        }
+    }
+
+    /// Records that an entry was removed.
+    #[inline]
+    pub(super) fn forget_fields(&mut self, hash: u64, entry: &KeyEntry) {
+        if self.fields.len() > 0 && deadline_bound(entry).is_some() {
+            self.fields.remove(hash, deadline_bound(entry));
+            self.table.count_timed_fields(entry.key(), -1);
+        }
+    }
+
+    /// Records that the bound of the hash at `place` has changed.
+    pub(super) fn change_bound(
+        &mut self,
+        (hash, place): (u64, TablePosition),
+        old: Option<Timestamp>,
+        new: Option<Timestamp>,
+    ) {
+        let side = self.table.side_of(place);
+        self.fields.change(side, hash, old, new);
+        let change = i32::from(new.is_some()) - i32::from(old.is_some());
+        if change != 0 {
+            self.table.count_change_at(place, [0, 0, change]);
+        }
+    }
+
     /// Converts the group's time to wall-clock time, in which fields' expiry times are stored.
     #[inline]
     pub fn wall_now(&self, now: Timestamp) -> Timestamp {
@@ -173,7 +185,10 @@ impl Keyspace {
             }
             self.entry_bytes.change(side, before, value.total_bytes());
         }
-        self.fields.change(side, hash, Some(bound), next);
+        match place {
+            Some(place) => self.change_bound((hash, place), Some(bound), next),
+            None => self.fields.remove(hash, Some(bound)),
+        }
         next
     }
 

@@ -5,7 +5,7 @@
 use super::{Keyspace, KeyspaceEvent};
 
 /// If a database with more keys than this is cleared, its keys are not reported one by one.
-const KEYS_MAX: usize = 10_000;
+pub(super) const KEYS_MAX: usize = 10_000;
 
 /// The key of a hash, and its expired fields.
 pub type DueFields = (Box<[u8]>, Vec<Box<[u8]>>);

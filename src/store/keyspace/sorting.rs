@@ -40,7 +40,7 @@ impl Keyspace {
                 let hash = hash_key(self.seed, entry.key());
                 self.capture_key(hash);
                 self.entry_bytes.change(side, entry.total_bytes(), 0);
-                self.fields.forget(hash, &entry);
+                self.forget_fields(hash, &entry);
                 self.compressed.forget(side, entry.boxed());
                 self.link(side.other(), hash, entry);
             }

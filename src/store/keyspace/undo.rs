@@ -217,6 +217,20 @@ impl Keyspace {
         }
     }
 
+    /// Moves an entry that was just removed into the undo log. Returns it if it is not needed there.
+    pub(super) fn save_removed(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        entry: KeyEntry,
+    ) -> Option<KeyEntry> {
+        let Some(undo) = self.undo.as_mut().filter(|it| !it.has_whole(hash, key)) else {
+            return Some(entry);
+        };
+        undo.push(hash, key, Saved::Entry(Some(entry)));
+        None
+    }
+
     /// Moves all keys into the undo log, before the keyspace is cleared.
     pub(super) fn save_all(&mut self) {
         let Some(mut undo) = self.undo.take() else {

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use super::KeyTable;
 use crate::entry::KeyEntry;
 use crate::sip::{hash_key, HashSeed};
+use crate::{Container, Hash};
 
 /// Gives the slot of a key.
 pub type SlotOf = fn(&[u8]) -> u16;
@@ -20,14 +21,16 @@ const STEP_KEYS: usize = 16_384;
 pub struct KeyCounts {
     pub keys: u64,
     pub with_deadline: u64,
+    /// The hashes with expiring fields.
+    pub with_timed_fields: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Census(Mutex<Option<Box<Counts>>>);
 
 struct Counts {
-    /// The keys, and those with a deadline.
-    by_slot: Box<[[u32; 2]]>,
+    /// In the order of the fields of [`KeyCounts`].
+    by_slot: Box<[[u32; 3]]>,
     /// The keys from this hash on are not counted yet.
     uncounted_from: Option<u64>,
     seed: HashSeed,
@@ -45,9 +48,9 @@ impl Census {
         self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a key, or its deadline, was added (1) or removed (-1).
+    /// Records that a key, its deadline, or those of its fields were added (1) or removed (-1).
     #[inline(always)]
-    pub fn note(&mut self, key: &[u8], change: [i32; 2]) {
+    pub fn note(&mut self, key: &[u8], change: [i32; 3]) {
         if let Some(counts) = self.counts() {
             counts.note(key, change);
         }
@@ -56,7 +59,7 @@ impl Census {
 
 impl Counts {
     #[inline(never)]
-    fn note(&mut self, key: &[u8], change: [i32; 2]) {
+    fn note(&mut self, key: &[u8], change: [i32; 3]) {
         if self
             .uncounted_from
             .is_none_or(|it| hash_key(self.seed, key) < it)
@@ -65,19 +68,24 @@ impl Counts {
         }
     }
 
-    fn add(&mut self, key: &[u8], change: [i32; 2]) {
+    fn add(&mut self, key: &[u8], change: [i32; 3]) {
         let counts = &mut self.by_slot[usize::from((self.slot_of)(key))];
-        *counts = [0, 1].map(|at| counts[at].wrapping_add_signed(change[at]));
+        *counts = [0, 1, 2].map(|at| counts[at].wrapping_add_signed(change[at]));
     }
 }
 
 impl KeyTable {
-    /// Records that the entry at `place` has gained (1) or lost (-1) its deadline.
+    /// Like [`Census::note`], for the entry at `place`.
     #[cold]
-    pub(super) fn count_deadline_change(&mut self, place: super::TablePosition, change: i32) {
+    pub(crate) fn count_change_at(&mut self, place: super::TablePosition, change: [i32; 3]) {
         let mut census = std::mem::take(&mut self.census);
-        census.note(self.entry(place).key(), [0, change]);
+        census.note(self.entry(place).key(), change);
         self.census = census;
+    }
+
+    /// Records that a hash with expiring fields was added (1) or removed (-1).
+    pub(crate) fn count_timed_fields(&mut self, key: &[u8], change: i32) {
+        self.census.note(key, [0, 0, change]);
     }
 
     /// The keys in these inclusive ranges of slots. `None` while a large table is being counted, which each call advances by a step.
@@ -89,23 +97,24 @@ impl KeyTable {
     ) -> Option<KeyCounts> {
         let mut census = self.census.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut total = KeyCounts::default();
-        let mut add = |[keys, with_deadline]: [u32; 2]| {
+        let mut add = |[keys, with_deadline, with_timed_fields]: [u32; 3]| {
             total.keys += u64::from(keys);
             total.with_deadline += u64::from(with_deadline);
+            total.with_timed_fields += u64::from(with_timed_fields);
         };
         if self.len <= READ_KEYS_MAX {
             *census = None;
             self.read_from(0, usize::MAX, seed, |entry| {
                 let slot = slot_of(entry.key());
                 if slots.iter().any(|it| (it.0..=it.1).contains(&slot)) {
-                    add([1, entry.deadline().is_some().into()]);
+                    add(counts_of(entry).map(u32::from));
                 }
             });
             return Some(total);
         }
         let new = || {
             Box::new(Counts {
-                by_slot: vec![[0; 2]; SLOTS].into(),
+                by_slot: vec![[0; 3]; SLOTS].into(),
                 uncounted_from: Some(0),
                 seed,
                 slot_of,
@@ -113,8 +122,7 @@ impl KeyTable {
         };
         let counts = census.get_or_insert_with(new);
         if let Some(from) = counts.uncounted_from {
-            let count =
-                |entry: &KeyEntry| counts.add(entry.key(), [1, entry.deadline().is_some().into()]);
+            let count = |entry: &KeyEntry| counts.add(entry.key(), counts_of(entry).map(i32::from));
             counts.uncounted_from = self.read_from(from, STEP_KEYS, seed, count);
         }
         counts.uncounted_from.is_none().then(|| {
@@ -150,6 +158,12 @@ impl KeyTable {
         }
         Some(from)
     }
+}
+
+fn counts_of(entry: &KeyEntry) -> [bool; 3] {
+    let hash = entry.boxed().and_then(Hash::of);
+    let has_timed_fields = hash.is_some_and(|it| it.deadline_bound().is_some());
+    [true, entry.deadline().is_some(), has_timed_fields]
 }
 
 #[cfg(test)]
@@ -191,6 +205,7 @@ mod tests {
             let expected = KeyCounts {
                 keys: own.clone().count() as u64,
                 with_deadline: own.filter(|it| *it.1).count() as u64,
+                with_timed_fields: 0,
             };
             let counts = keyspace.count_in(&[(0, 20), (40, 40)], slot_of);
             assert!(

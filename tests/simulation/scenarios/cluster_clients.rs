@@ -6,8 +6,8 @@ use std::io::Write;
 use ringfort_cluster::{slot_of, SlotSet};
 
 use super::support::{
-    ask, both_ways, connect_to, exchange, next_reply, simulated, sleep, split_shard, until, with,
-    TestCluster, TestConnection,
+    ask, both_ways, connect_to, exchange, next_reply, simulated, sleep, split_shard, until, whole,
+    with, TestCluster, TestConnection,
 };
 use crate::clients::own_slots;
 use crate::plan::SECOND;
@@ -87,7 +87,6 @@ fn each_master_covers_exactly_its_slots_wherever_the_leader_is() {
             assert_eq!(master.elements(&header), keys);
             let client = &mut master.client;
             assert_eq!(ask(client, &["DBSIZE"]), format!(":{}", keys.len()));
-            sleep(2 * SECOND);
             let info = ask(client, &["INFO", "keyspace"]);
             assert!(
                 info.contains(&format!("db0:keys={},", keys.len())),
@@ -168,21 +167,22 @@ fn a_script_without_declared_keys_covers_the_slots_of_its_master_in_any_group() 
             for line in [&["MULTI"][..], &["EVAL", CALL, "0", "FLUSHALL"], &["EXEC"]] {
                 ask(client, line);
             }
-            let is_refused = next_reply(client).starts_with('-');
-            let left = KEYS - keys.len() + usize::from(is_refused);
-            assert_eq!(cluster.ask(at, &["DBSIZE"]), format!(":{left}"));
+            assert_eq!(next_reply(client), "+OK");
+            assert_eq!(cluster.ask(at, &["DBSIZE"]), others);
         }
     });
 }
 
-/// A flush removed a master's keys page by page, so a reader could see a part of them.
+/// A flush removed a master's keys page by page and group by group, so a reader could see a part of them.
 #[test]
 fn a_master_flushes_its_slots_in_one_step() {
-    simulated(|| {
+    both_ways(|| {
         let cluster = TestCluster::start();
-        let [mut master, ..] = masters(&cluster);
-        let (tag, mut reader) = (master.keys().pop_first().unwrap(), cluster.connect(1));
-        let keys = Vec::from_iter((0..10_000).map(|it| format!("{{{tag}}}{it}")));
+        let mut masters = masters(&cluster);
+        masters.iter_mut().for_each(Master::write_keys);
+        let (master, mut reader) = (&mut masters[0], cluster.connect(1));
+        let (tag, own) = (master.keys().pop_first().unwrap(), master.keys().len());
+        let keys = Vec::from_iter((0..12_000).map(|it| format!("{{{tag}}}{it}")));
         let pairs = keys.iter().flat_map(|it| [it.as_str(), ""]);
         assert_eq!(
             ask(
@@ -192,10 +192,120 @@ fn a_master_flushes_its_slots_in_one_step() {
             "+OK"
         );
         master.client.0.get_mut().write_all(b"FLUSHDB\r\n").unwrap();
-        let mut counts = std::iter::repeat_with(|| ask(&mut reader, &["DBSIZE"]));
-        assert_eq!(counts.find(|it| it != ":10000").unwrap(), ":0");
+        let count = ["EVAL_RO", "return redis.call('DBSIZE')", "0"];
+        let mut counts = std::iter::repeat_with(|| ask(&mut reader, &count));
+        let before = format!(":{}", KEYS + keys.len());
+        assert_eq!(
+            counts.find(|it| *it != before).unwrap(),
+            format!(":{}", KEYS - own)
+        );
         assert_eq!(next_reply(&mut master.client), "+OK");
         cluster.verify();
+    });
+}
+
+/// EXEC refused a flush beside WATCH or commands on keys, and a script's flush published `del` events.
+#[test]
+fn a_flush_at_a_master_is_part_of_its_transaction_or_script() {
+    both_ways(|| {
+        const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) redis.call('FLUSHALL') \
+            redis.call('INCR', KEYS[1]) return redis.call('DBSIZE')";
+        let cluster = TestCluster::start_with(&[("--notify-keyspace-events", "Eg")]);
+        let (mut masters, mut listener) = (masters(&cluster), cluster.connect(1));
+        masters.iter_mut().for_each(Master::write_keys);
+        whole(&mut listener, &["SUBSCRIBE", "__keyevent@0__:del"]);
+        let [master, other, _] = &mut masters;
+        let (key, foreign) = (
+            master.keys().pop_first().unwrap(),
+            other.keys().pop_first().unwrap(),
+        );
+        let left = format!(":{}", KEYS - master.keys().len() + 1);
+        let mut watchers = [&key, &foreign].map(|key| {
+            let mut watcher = cluster.connect(2);
+            ask(&mut watcher, &["WATCH", key]);
+            ask(&mut watcher, &["MULTI"]);
+            watcher
+        });
+        let own = master.keys().len();
+        for (is_touched, reply) in [
+            (true, "*-1".into()),
+            (false, format!("*5 +OK :{own} +OK :1 :1")),
+        ] {
+            ask(&mut master.client, &["WATCH", &key]);
+            if is_touched {
+                cluster.ask(1, &["SET", &key, "touched"]);
+            }
+            for line in [
+                &["MULTI"][..],
+                &["SET", &key, "5"],
+                &["DBSIZE"],
+                &["FLUSHDB"],
+                &["INCR", &key],
+                &["DBSIZE"],
+            ] {
+                ask(&mut master.client, line);
+            }
+            assert_eq!(whole(&mut master.client, &["EXEC"]), reply);
+        }
+        assert_eq!(cluster.ask(0, &["DBSIZE"]), left);
+        assert_eq!(
+            watchers.each_mut().map(|it| ask(it, &["EXEC"])),
+            ["*-1", "*0"]
+        );
+        master.write_keys();
+        assert_eq!(ask(&mut master.client, &["EVAL", SCRIPT, "1", &key]), ":1");
+        assert_eq!(
+            (cluster.ask(0, &["DBSIZE"]), cluster.ask(0, &["GET", &key])),
+            (left, "1".into())
+        );
+        cluster.ask(0, &["DEL", &foreign]);
+        assert_eq!([(); 4].map(|()| next_reply(&mut listener))[3], foreign);
+        cluster.verify();
+    });
+}
+
+/// It was an estimate until the node had counted its keys by slot in the background.
+#[test]
+fn info_counts_the_keys_of_a_master_exactly_from_the_first_call() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        let [mut master, ..] = masters(&cluster);
+        let tag = master.keys().pop_first().unwrap();
+        let fill =
+            "for i = 1, 20000 do redis.call('SET', '{' .. KEYS[1] .. '}' .. i, '', 'EX', 999) end \
+            redis.call('HSETEX', KEYS[1], 'EX', 999, 'FIELDS', 1, 'f', 'v')";
+        assert_eq!(cluster.ask(1, &["EVAL", fill, "1", &tag]), "$-1");
+        let mut check = |change: &[&str], start: &str, end: &str| {
+            assert!(!cluster.ask(2, change).starts_with('-'));
+            for line in [
+                &["INFO"][..],
+                &["EVAL", "return redis.call('INFO', 'keyspace')", "1", &tag],
+            ] {
+                let info = ask(&mut master.client, line);
+                let found = info.lines().find(|it| it.starts_with("db0:")).expect(&info);
+                assert!(
+                    found.starts_with(start) && found.ends_with(end),
+                    "{change:?}: {found}"
+                );
+            }
+        };
+        let other = format!("{{{tag}}}1");
+        check(&["PING"], "db0:keys=20001,expires=20000,", "subexpiry=1");
+        check(
+            &["COPY", &tag, &other, "REPLACE"],
+            "db0:keys=20001,expires=19999,",
+            "subexpiry=2",
+        );
+        check(
+            &["DEL", &other],
+            "db0:keys=20000,expires=19999,",
+            "subexpiry=1",
+        );
+        check(
+            &["HDEL", &tag, "f"],
+            "db0:keys=19999,expires=19999,",
+            "subexpiry=0",
+        );
     });
 }
 

@@ -342,3 +342,19 @@ impl TestCluster {
         assert!(result["differ"] == 0 && result["incomplete"] == 0, "{body}");
     }
 }
+
+/// Sends a command, and returns the lines and strings of its whole reply, separated by spaces.
+pub fn whole(connection: &mut TestConnection, words: &[&str]) -> String {
+    let (mut all, mut left) = (vec![ask(connection, words)], 0);
+    loop {
+        let count = all[all.len() - 1]
+            .strip_prefix('*')
+            .and_then(|it| it.parse().ok());
+        left += count.unwrap_or(0usize);
+        if left == 0 {
+            return all.join(" ");
+        }
+        all.push(next_reply(connection));
+        left -= 1;
+    }
+}

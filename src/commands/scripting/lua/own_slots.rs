@@ -1,16 +1,18 @@
 //! Limits a script from the cluster port to the slots of the master that has received it, as in Redis Cluster.
+//!
+//! On copies, its transaction lists, counts and flushes only those slots. In a group that has all keys, this module does.
 
+use ringfort_cluster::SlotSet;
 use ringfort_protocol::replies::{strings, ReplyReader};
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{OwnedArgs, Reply};
 
-use super::redis::run_on_behalf;
+use super::redis::{run_allowed, run_on_behalf};
 use super::running::RunningScript;
 use crate::audit::flush_of;
 use crate::cluster::{port, SlotList};
-use crate::{for_each_key, Call, CommandError, CommandResult, Flags, Registered};
-
-/// A flush removes this many keys with one command.
-const KEYS_TOGETHER: usize = 1_000;
+use crate::internal::slot_flush::{flush_args, PURGE_SLOTS};
+use crate::report::DatabaseSize;
+use crate::{for_each_key, registry, Call, CommandError, CommandResult, Flags, Registered};
 
 /// Refuses a call that uses keys of other masters.
 pub fn check(slots: SlotList, command: &Registered, call: &Call) -> CommandResult {
@@ -35,10 +37,12 @@ pub fn check(slots: SlotList, command: &Registered, call: &Call) -> CommandResul
 /// Whether [`run`] answers this command for the script.
 pub fn covers(running: &RunningScript, command: &Registered) -> bool {
     const ON_ALL_KEYS: [&str; 6] = ["KEYS", "SCAN", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"];
-    running.slots.is_some() && ON_ALL_KEYS.contains(&command.command.name)
+    running.slots.is_some()
+        && running.data.databases().holds_all_keys()
+        && ON_ALL_KEYS.contains(&command.command.name)
 }
 
-/// Runs a command on all keys. It lists those of the cluster, and keeps the master's.
+/// Runs a command on all keys. It covers only those of the master.
 pub fn run(
     running: &mut RunningScript,
     command: &Registered,
@@ -49,12 +53,18 @@ pub fn run(
     let (slots, name) = (SlotList(&slots), command.command.name);
     if command.is_write {
         flush_of(command, &call.args, 0).ok_or(CommandError::Syntax)?;
-        let mut databases = match name {
-            "FLUSHALL" => 0..=(running.data.databases().count() - 1) as u16,
-            _ => call.database..=call.database,
-        };
-        databases.try_for_each(|database| flush(running, slots, &Call { database, ..*call }))?;
-        reply.ok();
+        let args = flush_args(name == "FLUSHALL", &slots.decode(), &SlotSet::all());
+        let purge = registry()
+            .find(PURGE_SLOTS.as_bytes())
+            .expect("it is declared");
+        let args = args.as_args();
+        return run_allowed(running, purge, &Call { args, ..*call }, reply);
+    }
+    if name == "DBSIZE" {
+        let sizes =
+            DatabaseSize::at_once(running.data.databases(), Some(&slots.decode()), call.now);
+        let size = sizes.iter().find(|it| it.number == call.database.into());
+        reply.int(size.map_or(0, |it| it.keys as i64));
         return Ok(());
     }
     let listing = match name {
@@ -68,7 +78,6 @@ pub fn run(
     }
     let keys = own_keys(slots, reader.rest());
     match name {
-        "DBSIZE" => reply.int(keys.len() as i64),
         "RANDOMKEY" => reply.bulk_or_null(keys.get(call.rng().below(keys.len().max(1))).copied()),
         _ => {
             reply.array(keys.len());
@@ -78,20 +87,10 @@ pub fn run(
     Ok(())
 }
 
-fn flush(running: &mut RunningScript, slots: SlotList, call: &Call) -> CommandResult {
-    let listing = list_all(running, call)?;
-    for keys in own_keys(slots, &listing).chunks(KEYS_TOGETHER) {
-        let args = OwnedArgs::new([&b"UNLINK"[..]].iter().chain(keys));
-        run_with(running, call, args.as_args())?;
-    }
-    Ok(())
-}
-
-fn list_all(running: &mut RunningScript, call: &Call) -> Result<Vec<u8>, CommandError> {
-    run_with(running, call, OwnedArgs::new(["KEYS", "*"]).as_args())
-}
-
-fn run_with(running: &mut RunningScript, call: &Call, args: Args) -> Result<Vec<u8>, CommandError> {
+/// The reply to `KEYS *`.
+pub fn list_all(running: &mut RunningScript, call: &Call) -> Result<Vec<u8>, CommandError> {
+    let args = OwnedArgs::new(["KEYS", "*"]);
+    let args = args.as_args();
     run_on_behalf(running, &Call { args, ..*call })
 }
 

@@ -402,7 +402,7 @@ fn check_rights(
 /// The first semantics version in which a script that has written is no longer refused for lack of memory.
 const RUNS_TO_ITS_END_SINCE: u16 = 3;
 
-fn run_allowed(
+pub fn run_allowed(
     running: &mut RunningScript,
     command: &Registered,
     call: &Call,

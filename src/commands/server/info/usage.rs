@@ -192,11 +192,8 @@ pub fn databases(source: &Source, lines: &mut Lines) {
 }
 
 pub fn keyspace(source: &Source, lines: &mut Lines) {
-    let databases = match source.session.is_cluster && !source.host.cluster_view().covers_all() {
-        true => &source.report.own_databases,
-        false => (source.report.gathered.databases.as_ref()).unwrap_or(&source.report.databases),
-    };
-    for database in databases {
+    let gathered = source.report.gathered.databases.as_ref();
+    for database in gathered.unwrap_or(&source.report.databases) {
         lines.put(
             &format!("db{}", database.number),
             format_args!(

@@ -4,9 +4,12 @@
 //! Every group is probed first. Otherwise one without a leader would keep all others locked until the
 //! transaction fails.
 
-use ringfort_cluster::GroupMap;
-use ringfort_commands::internal::exclusive::{Extent, Listing, LIST, LOCK_ALL, PROBE};
-use ringfort_protocol::replies::{integer, ReplyReader};
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{GroupId, GroupMap, SlotSet};
+use ringfort_commands::cluster::SlotList;
+use ringfort_commands::internal::exclusive::{read_sizes, Extent, Listing, LIST, LOCK_ALL, PROBE};
+use ringfort_commands::report::DatabaseSize;
 use ringfort_protocol::OwnedArgs;
 
 use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
@@ -16,6 +19,17 @@ use crate::multikey::scan::pages::Page;
 /// A group leaves at most this many expired keys out of its sizes.
 const COUNTED_KEYS_MAX: usize = 4096;
 
+/// What an exclusive transaction needs of the groups.
+pub(crate) struct Exclusion {
+    pub listings: Vec<Listing>,
+    /// At a master on the cluster port: the slots that it covers.
+    pub slots: Option<SlotSet>,
+    /// Whether groups without any of those take part.
+    pub locks_others: bool,
+    /// Whether the groups report the sizes of those slots, and in full.
+    pub needs_sizes: bool,
+}
+
 /// The calls of KEYS, SCAN and RANDOMKEY in a transaction.
 #[derive(Default)]
 pub(super) struct Listings {
@@ -24,6 +38,8 @@ pub(super) struct Listings {
     begun: Vec<(u16, Listing, Option<Page>)>,
     pages: Vec<Page>,
     replies: Vec<(ListingOf, Vec<u8>)>,
+    /// By group, what follows the map version in its lock.
+    sized_slots: BTreeMap<GroupId, Vec<u8>>,
 }
 
 /// What a group's reply to a [`Listing`] is for.
@@ -34,10 +50,22 @@ pub struct ListingOf {
 }
 
 impl Coordinator {
-    /// Makes every group a participant. To be called before [`Coordinator::begin`].
-    pub fn make_exclusive(&mut self, map: &GroupMap, listings: Vec<Listing>) {
-        self.listings.wanted = listings;
+    /// Makes every group a participant, or those with its slots. To be called before [`Coordinator::begin`].
+    pub(crate) fn make_exclusive(&mut self, map: &GroupMap, needs: Exclusion) {
+        self.listings.wanted = needs.listings;
         for &group in map.serving() {
+            let mut sized = b":*".to_vec();
+            if let Some((own, slots)) = needs.slots.as_ref().zip(map.slots(group)) {
+                if !needs.locks_others && !own.is_empty() && !own.overlaps(slots) {
+                    continue;
+                } else if !own.includes(slots) {
+                    let shared = slots.without(&slots.without(own));
+                    sized = [&b":"[..], &SlotList::of(&shared)].concat();
+                }
+            }
+            if needs.needs_sizes {
+                self.listings.sized_slots.insert(group, sized);
+            }
             if let Err(at) = self
                 .participants
                 .binary_search_by_key(&group, |it| it.group)
@@ -57,7 +85,7 @@ impl Coordinator {
     }
 
     pub(super) fn probe_groups(&mut self) -> Vec<Step> {
-        let step = self.lock_all_args(PROBE);
+        let step = self.lock_all_args(PROBE, b"");
         self.broadcast(Stage::LockingGroups, Self::fetch_keys, |_, _| {
             Some(step.clone())
         })
@@ -92,7 +120,11 @@ impl Coordinator {
 
     fn group_step(&mut self, at: usize, mode: &[u8]) -> Step {
         self.participants[at].is_awaited = true;
-        (at, self.lock_all_args(mode))
+        let sized = self.listings.sized_slots.get(&self.participants[at].group);
+        (
+            at,
+            self.lock_all_args(mode, sized.map_or(&[], Vec::as_slice)),
+        )
     }
 
     /// Handles the reply to a probe or a lock.
@@ -101,14 +133,14 @@ impl Coordinator {
             self.participants[at].is_locked &= !is_error(reply, TAKEN);
             self.fail(at, reply);
         }
-        let mut reader = ReplyReader::new(reply);
-        if reader.array().is_some() {
-            let sizes = std::iter::from_fn(|| integer(reader.value()?));
-            let sizes: Vec<usize> = sizes.map(|keys| keys as usize).collect();
+        for size in read_sizes(reply).unwrap_or_default() {
+            let number = usize::from(size.number as u16);
             let totals = self.key_totals.get_or_insert_default();
-            totals.resize(totals.len().max(sizes.len()), 0);
-            (totals.iter_mut().zip(&sizes)).for_each(|(total, keys)| *total += keys);
-            self.participants[at].sizes = sizes;
+            totals.resize(totals.len().max(number + 1), DatabaseSize::default());
+            totals[number].add(&size);
+            let sizes = &mut self.participants[at].sizes;
+            sizes.resize(sizes.len().max(number + 1), 0);
+            sizes[number] = size.keys as usize;
         }
         self.when_all_replied(Self::lock_next_groups)
     }
@@ -119,7 +151,7 @@ impl Coordinator {
         }
         while self.listings.begun.is_empty() && self.begin_listing() {}
         if let Some((database, listing, page)) = self.listings.begun.pop() {
-            let mut head = self.lock_all_args(LIST);
+            let mut head = self.lock_all_args(LIST, b"");
             head.extend([database.to_string().as_bytes(), &listing.pattern]);
             let stage = Stage::Listing(ListingOf {
                 database,
@@ -154,7 +186,8 @@ impl Coordinator {
             return false;
         };
         let totals = (0..).zip(self.key_totals.iter().flatten());
-        let is_listed = |it: &(u16, &usize)| *it.1 > 0 && listing.database.unwrap_or(it.0) == it.0;
+        let is_listed =
+            |it: &(u16, &DatabaseSize)| it.1.keys > 0 && listing.database.unwrap_or(it.0) == it.0;
         let databases: Vec<u16> = totals.filter(is_listed).map(|it| it.0).collect();
         let mut page = None;
         if let Extent::Page { cursor, count } = listing.extent {
@@ -209,8 +242,8 @@ impl Coordinator {
         self.fetch_keys()
     }
 
-    fn lock_all_args(&self, mode: &[u8]) -> OwnedArgs {
-        let version = self.map_version.to_string();
-        OwnedArgs::new([LOCK_ALL.as_bytes(), &self.id.0, mode, version.as_bytes()])
+    fn lock_all_args(&self, mode: &[u8], sized_slots: &[u8]) -> OwnedArgs {
+        let version = [self.map_version.to_string().as_bytes(), sized_slots].concat();
+        OwnedArgs::new([LOCK_ALL.as_bytes(), &self.id.0, mode, &version])
     }
 }
