@@ -1,6 +1,7 @@
 //! CLUSTER, READONLY, READWRITE and ASKING: the commands of cluster-aware clients. The node supplies the topology as a
 //! [`RedisClusterView`]; these commands never change it.
 
+mod key_query;
 pub(crate) mod listing;
 pub mod port;
 mod refused;
@@ -13,6 +14,7 @@ mod table;
 mod tests;
 pub mod view;
 
+pub(crate) use key_query::{key_query, KeyQuery};
 pub use scan::ClusterScan;
 pub use slot_list::SlotList;
 pub use slot_stats::SlotStatsQuery;
@@ -181,27 +183,13 @@ fn check_node(session: &Session, host: &dyn Host, call: &Call) -> CommandResult 
 
 fn count_keys(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    let slot = slot(call.int(2)?).ok_or(CommandError::new("ERR Invalid slot"))?;
-    session.pending = Some(Pending::SlotKeys {
-        slot,
-        database: session.database,
-        keys_max: None,
-    });
+    session.pending = Some(KeyQuery::count(call)?.into_pending(call));
     Ok(())
 }
 
 fn get_keys(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     check_port(session, host)?;
-    let (number, count) = (call.int(2)?, call.int(3)?);
-    let count = usize::try_from(count).ok();
-    let (slot, count) = slot(number)
-        .zip(count)
-        .ok_or(CommandError::new("ERR Invalid slot or number of keys"))?;
-    session.pending = Some(Pending::SlotKeys {
-        slot,
-        database: session.database,
-        keys_max: Some(count),
-    });
+    session.pending = Some(KeyQuery::list(call)?.into_pending(call));
     Ok(())
 }
 

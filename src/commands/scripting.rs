@@ -41,7 +41,7 @@ pub use lua::{
     keep_published, lua_bytes, published_count, sha1_hex, take_published, take_published_after,
     Borrower, Loan, Said, PUT_OFF, WANTS,
 };
-pub use own_keys::is_confined_to_its_keys;
+pub use own_keys::{is_confined_to_its_keys, Mentions};
 pub use script::{missing_script, write_existing, write_text, ScriptTask};
 pub use speculative_run::{
     as_a_whole, try_out, SpeculationData, SpeculationOutcome, SpeculativeRun,
@@ -49,8 +49,8 @@ pub use speculative_run::{
 pub use stored_code::{code_args, script_digest, with_code, with_script, CalledCode};
 pub use table::COMMANDS;
 pub use terms::{
-    ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, FOUND_VALUES_MAX,
-    INSTRUCTIONS_DEFAULT,
+    ClusterPort, ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX,
+    FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,
 };
 pub use texts::{with_texts, ScriptText};
 pub use wanted_keys::WantedKeys;

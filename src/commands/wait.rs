@@ -107,20 +107,3 @@ fn waitaof_arguments(call: &Call) -> Result<(u64, u64, Option<u64>), CommandErro
     let replicas = call.int_at_least(2, 0, "ERR value is out of range, must be positive")? as u64;
     Ok((local, replicas, timeout_in_ms(call, 3)?))
 }
-
-/// A script cannot block, and no replica has its writes before it ends.
-pub(crate) fn wait_in_script(call: &Call, reply: &mut Reply) -> CommandResult {
-    call.int(1)?;
-    timeout_in_ms(call, 2)?;
-    reply.int(0);
-    Ok(())
-}
-
-/// As [`wait_in_script`].
-pub(crate) fn waitaof_in_script(call: &Call, reply: &mut Reply) -> CommandResult {
-    waitaof_arguments(call)?;
-    reply.array(2);
-    reply.int(0);
-    reply.int(0);
-    Ok(())
-}

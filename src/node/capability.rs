@@ -139,6 +139,8 @@ impl Capability {
     pub const GAP_REPORTS: Self = Self::since(9);
     /// The ack of a barrier says when its node last published.
     pub const PUBLISH_TIMES: Self = Self::since(12);
+    /// Nodes know which of each other's subscribers came by a replica port.
+    pub const REPLICA_PORT_INTERESTS: Self = Self::since(12);
     /// RF.SIZES. Before, INFO counts the keys of the node's own replicas.
     pub const KEYSPACE_SIZES: Self = Self::since(internal::sizes::SIZES_SINCE);
     /// A node tells those that connect to it of a CLIENT PAUSE.

@@ -24,6 +24,7 @@ mod one_server;
 mod one_shard;
 mod restarted_publisher;
 mod script_cache;
+mod script_questions;
 mod scripts_in_multi;
 mod self_healing;
 mod shared_groups;

@@ -4,7 +4,7 @@
 use ringfort_protocol::{Proto, Reply};
 
 use super::view::SLOTS;
-use super::{check_port, slot, Call, CommandError, CommandResult, Host, Pending, Session};
+use super::{check_port, slot, Call, CommandError, CommandResult, Host, KeyQuery, Session};
 
 /// The slots to report, and their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,24 +30,7 @@ pub fn slot_stats(
     _: &mut Reply,
 ) -> CommandResult {
     check_port(session, host)?;
-    let (first, last, order) = if call.len() == 5 && call.is_word(2, "SLOTSRANGE") {
-        let (first, last) = range(call)?;
-        (first, last, None)
-    } else if call.is_word(2, "ORDERBY") {
-        (0, SLOTS - 1, Some(order(call)?))
-    } else {
-        let name = String::from_utf8_lossy(call.arg(1));
-        return Err(CommandError::new(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLUSTER HELP."
-        )));
-    };
-    session.pending = Some(Pending::SlotStats(SlotStatsQuery {
-        database: session.database,
-        first,
-        last,
-        order,
-        proto: session.proto,
-    }));
+    session.pending = Some(KeyQuery::Stats(SlotStatsQuery::parse(call)?).into_pending(call));
     Ok(())
 }
 
@@ -101,6 +84,27 @@ fn order(call: &Call) -> Result<SlotOrder, CommandError> {
 }
 
 impl SlotStatsQuery {
+    pub(super) fn parse(call: &Call) -> Result<Self, CommandError> {
+        let (first, last, order) = if call.len() == 5 && call.is_word(2, "SLOTSRANGE") {
+            let (first, last) = range(call)?;
+            (first, last, None)
+        } else if call.is_word(2, "ORDERBY") {
+            (0, SLOTS - 1, Some(order(call)?))
+        } else {
+            let name = String::from_utf8_lossy(call.arg(1));
+            return Err(CommandError::new(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLUSTER HELP."
+        )));
+        };
+        Ok(Self {
+            database: call.database,
+            first,
+            last,
+            order,
+            proto: call.proto,
+        })
+    }
+
     /// The reply, given this node's slots and their key counts.
     pub fn answer(&self, mut slots: Vec<(u16, u32)>) -> Vec<u8> {
         slots.sort_unstable();

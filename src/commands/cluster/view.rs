@@ -174,6 +174,16 @@ impl RedisClusterView {
         }
     }
 
+    /// The same map, as another node would show it.
+    #[must_use]
+    pub fn seen_by(&self, own_id: String) -> Self {
+        Self {
+            roles: self.roles.clone(),
+            history: self.history.clone(),
+            ..Self::new(self.epoch, own_id, self.nodes.clone())
+        }
+    }
+
     /// All nodes, by id.
     pub fn nodes(&self) -> &[ViewNode] {
         &self.nodes

@@ -7,6 +7,7 @@ use ringfort_store::Databases;
 use super::cache::{ScriptOrigin, Scripts, Sha};
 use super::fcall::is_function;
 use super::lua::{self, Compiled, Data, RunningScript};
+use super::own_keys::Mentions;
 use super::shebang::ScriptFlags;
 use super::terms::Terms;
 use super::texts::{self, ScriptText};
@@ -60,8 +61,7 @@ pub struct PreparedEval {
     pub may_loop: bool,
     /// Whether it uses only the keys that its caller declares.
     pub names_its_keys: bool,
-    /// Whether it asks how its keys were used, which copies of them do not show.
-    pub asks_for_use: bool,
+    pub mentions: Mentions,
     /// Whether its terms allow deferring it. Its connection must then wait for the reply.
     pub may_be_put_off: bool,
     /// The script's digest; `None` for a function.
@@ -98,7 +98,7 @@ impl PreparedEval {
             no_cluster: flags.has(ScriptFlags::NO_CLUSTER),
             may_loop: true,
             names_its_keys: true,
-            asks_for_use: false,
+            mentions: Mentions::default(),
             may_be_put_off: false,
             sha: None,
             text: None,
@@ -181,7 +181,7 @@ pub fn prepare(
     Ok(PreparedEval {
         may_loop,
         names_its_keys,
-        asks_for_use: compiled.asks_for_use,
+        mentions: compiled.mentions,
         sha: Some(sha),
         text: found.map(|body| ScriptText { sha, body }),
         ..prepared

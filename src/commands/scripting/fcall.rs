@@ -113,7 +113,7 @@ pub fn prepare(
     let prepared = PreparedEval::new((command, args), with_code, function.flags)?;
     Ok(PreparedEval {
         names_its_keys: library.names_its_keys,
-        asks_for_use: library.asks_for_use,
+        mentions: library.mentions,
         ..prepared
     })
 }

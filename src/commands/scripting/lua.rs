@@ -41,7 +41,7 @@ use ringfort_store::{Databases, Limits, Timestamp};
 
 use super::finding;
 use super::key_predictor;
-use super::own_keys::{asks_for_use, names_its_keys};
+use super::own_keys::{names_its_keys, Mentions};
 use super::shebang::{self, ScriptFlags};
 use super::supervised::{self, Runner};
 use super::terms::Terms;
@@ -87,8 +87,8 @@ pub struct Compiled {
     pub may_loop: bool,
     /// Whether it uses only the keys in KEYS.
     pub names_its_keys: bool,
-    /// See [`asks_for_use`].
-    pub asks_for_use: bool,
+    /// For a script; a library has its own.
+    pub mentions: Mentions,
     code: Code,
     /// The function's reference in the Lua registry.
     function: c_int,
@@ -274,7 +274,10 @@ impl Lua {
             sha: sha1_hex(&body),
             may_loop: may_loop(&body),
             names_its_keys: code == Code::Library || names_its_keys(&body),
-            asks_for_use: code == Code::Script && asks_for_use(&body),
+            mentions: match code {
+                Code::Script => Mentions::of(&body),
+                Code::Library => Mentions::default(),
+            },
             flags,
             code,
             function,

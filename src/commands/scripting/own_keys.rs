@@ -4,11 +4,11 @@
 
 use std::collections::HashSet;
 
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::listing::lists_keys;
 use crate::internal::exclusive::covers_databases;
-use crate::registry;
+use crate::{info_sections, registry};
 
 /// Longer scripts are not analyzed for each call.
 const CONFINED_BYTES_MAX: usize = 4 << 10;
@@ -211,6 +211,7 @@ pub fn names_its_keys(body: &[u8]) -> bool {
         match command.single_key {
             Some(1) => arguments.first().is_none_or(is_key),
             _ if command.command.name == "OBJECT" => arguments.iter().skip(1).all(is_key),
+            _ if command.command.name == "INFO" => omits_keyspace(arguments),
             // These use all keys.
             _ if lists_keys(command.command) || covers_databases(command.command) => false,
             _ if command.command.keys.is_empty() && command.subcommands.is_empty() => true,
@@ -219,17 +220,51 @@ pub fn names_its_keys(body: &[u8]) -> bool {
     })
 }
 
-/// Whether a script may call OBJECT IDLETIME or OBJECT FREQ, as far as its text shows. Copies of keys do not have these.
-pub fn asks_for_use(body: &[u8]) -> bool {
-    let is_it = |it: &[Token]| match it {
-        [Token::Text(command), Token::Sign(b','), Token::Text(option)] => {
-            command.eq_ignore_ascii_case(b"object")
-                && (option.eq_ignore_ascii_case(b"idletime")
-                    || option.eq_ignore_ascii_case(b"freq"))
+/// Whether INFO with these arguments certainly leaves out the keyspace.
+fn omits_keyspace(arguments: &[&[Token]]) -> bool {
+    let mut args = OwnedArgs::new(["INFO"]);
+    for argument in arguments {
+        match argument {
+            [Token::Text(section)] if !section.contains(&b'\\') => args.extend([section]),
+            _ => return false,
         }
-        _ => false,
-    };
-    tokens(body).is_some_and(|tokens| tokens.windows(3).any(is_it))
+    }
+    !info_sections(&args.as_args()).contains(&"keyspace")
+}
+
+/// The kinds of commands that a script's text names. One that takes a command from its arguments counts as naming all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mentions {
+    /// Commands that the node answers.
+    pub node: bool,
+    /// Commands that list, count or flush all keys.
+    pub all_keys: bool,
+}
+
+impl Mentions {
+    pub fn of(body: &[u8]) -> Self {
+        use Token::{Sign, Text, Word};
+        let (tokens, mut found) = (tokens(body).unwrap_or_default(), Self::default());
+        for at in 0..tokens.len() {
+            let (node, all_keys) = match tokens[at..] {
+                [Word(b"call" | b"pcall"), Sign(b'('), Word(b"unpack" | b"ARGV" | b"args"), ..] => {
+                    (true, true)
+                }
+                [Text(name), ..] => match registry().find(name) {
+                    Some(it) if matches!(it.command.name, "INFO" | "CLUSTER") => (true, true),
+                    Some(it) => (
+                        !it.runs_on_groups && it.command.name != "TIME",
+                        lists_keys(it.command) || covers_databases(it.command),
+                    ),
+                    None => continue,
+                },
+                _ => continue,
+            };
+            found.node |= node;
+            found.all_keys |= all_keys;
+        }
+        found
+    }
 }
 
 /// Whether a call of EVAL or of a variant certainly touches no other keys than it declares. Locks rely on this, so it
@@ -316,6 +351,7 @@ mod tests {
         for named in [
             "return 1",
             "return redis.call('GET', KEYS[1])",
+            "return redis.call('INFO', 'server')",
             "local key = KEYS[1] -- redis.call('GET', 'x')\nreturn redis.call(\"set\", key, ARGV[1] .. 'x')",
             "for i, key in ipairs(KEYS) do redis.call('incr', key) end",
             "for i = 1, #KEYS do redis.call('del', KEYS[i]) end",
@@ -338,6 +374,8 @@ mod tests {
             "return redis['call']('GET', 'x')",
             "return redis.call('KEYS', '*')",
             "return redis.call('DBSIZE')",
+            "return redis.call('INFO')",
+            "return redis.call('INFO', 'server', ARGV[1])",
             "local keys = redis.call('smembers', KEYS[1]) for _, key in ipairs(keys) do redis.call('del', key) end",
             "return 'redis.call(",
         ] {

@@ -43,6 +43,35 @@ const CALLS: &[u8] = b" calls:";
 /// The prefix of the reader field.
 const READER: &str = " reader:";
 
+/// The prefix of the port field.
+const PORT: &str = " port:";
+
+/// The cluster port by which a script has come. The script may run on another node, which answers in the place of that one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterPort {
+    /// The id of its node.
+    pub node: u128,
+    pub is_replica_port: bool,
+    pub is_tls: bool,
+}
+
+impl ClusterPort {
+    fn encode(self) -> String {
+        let flags = u8::from(self.is_replica_port) | u8::from(self.is_tls) << 1;
+        format!("{PORT}{:x},{flags}", self.node)
+    }
+
+    fn decode(word: &[u8]) -> Option<Self> {
+        let (node, flags) = std::str::from_utf8(word).ok()?.split_once(',')?;
+        let flags: u8 = flags.parse().ok()?;
+        Some(Self {
+            node: u128::from_str_radix(node, 16).ok()?,
+            is_replica_port: flags & 1 != 0,
+            is_tls: flags & 2 != 0,
+        })
+    }
+}
+
 /// The connection that has called a script. Scripts run on other nodes too, and report their ACL denials to its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptClient {
@@ -94,6 +123,8 @@ pub struct Terms<'a> {
     pub reader: Option<ScriptReader>,
     /// The slots whose keys it may use, as a [`SlotList`](crate::cluster::SlotList), if it came by the cluster port.
     pub slots: Option<&'a [u8]>,
+    /// Set if it came by the cluster port, and may ask about its node.
+    pub port: Option<ClusterPort>,
     /// It came by a port at which the node is listed as a replica.
     pub is_on_replica: bool,
     /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
@@ -134,6 +165,7 @@ impl<'a> Terms<'a> {
             caller: None,
             reader: None,
             slots: None,
+            port: None,
             is_on_replica: false,
             is_full: false,
             full_databases: None,
@@ -187,8 +219,9 @@ impl<'a> Terms<'a> {
         let reader = (self.reader).map_or(String::new(), |ScriptReader { client, since }| {
             format!("{READER}{:x},{:x},{since:x}", client.node, client.id)
         });
+        let port = self.port.map_or(String::new(), ClusterPort::encode);
         let terms = format!(
-            "{}{full}{first}{copies}{replica}{found}{names}{runs}{reader}",
+            "{}{full}{first}{copies}{replica}{found}{names}{runs}{reader}{port}",
             self.instructions_max
         );
         let names = self.names.map(|names| [CALLS, names].concat());
@@ -217,6 +250,7 @@ impl<'a> Terms<'a> {
             caller: None,
             reader: None,
             slots: None,
+            port: None,
             is_on_replica: false,
             is_full: false,
             full_databases: None,
@@ -235,6 +269,9 @@ impl<'a> Terms<'a> {
                 word if word.starts_with(&BY[1..]) => terms.caller = Some(&word[BY.len() - 1..]),
                 word if word.starts_with(&READER.as_bytes()[1..]) => {
                     terms.reader = Some(decode_reader(&word[READER.len() - 1..])?)
+                }
+                word if word.starts_with(&PORT.as_bytes()[1..]) => {
+                    terms.port = Some(ClusterPort::decode(&word[PORT.len() - 1..])?)
                 }
                 word if word.starts_with(&SLOTS[1..]) => {
                     terms.slots = Some(&word[SLOTS.len() - 1..])
@@ -396,6 +433,11 @@ mod tests {
                     since: 31,
                 }),
                 slots: (bits % 7 < 2).then_some(&b"00000fff"[..bits as usize % 7 % 2 * 8]),
+                port: (bits % 13 < 4).then_some(ClusterPort {
+                    node: u128::MAX,
+                    is_replica_port: bits & 1 > 0,
+                    is_tls: bits & 2 > 0,
+                }),
                 is_on_replica: bits % 7 == 3,
                 is_full: bits & 1 > 0,
                 full_databases: (bits % 11 < 3).then_some(b"1,15"),

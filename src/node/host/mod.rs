@@ -1,5 +1,6 @@
 //! Implements [`Host`], through which connection and server commands reach the node.
 
+mod scripts;
 mod sentinel;
 mod users;
 
@@ -8,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_commands::acl::{DeniedWhat, Users};
 use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::cluster::RedisClusterView;
@@ -32,6 +33,7 @@ use crate::os::clock::{steady_clock, wall_clock, wall_clock_us};
 use crate::request::target::ConnKey;
 use crate::scripting::functions::FunctionsReader;
 use crate::shared::Shared;
+pub(crate) use scripts::answer_scripts;
 
 /// Work that a command leaves for after its handler has returned. A `u16` is the client's worker.
 pub enum Deferred {
@@ -45,6 +47,8 @@ pub enum Deferred {
 pub struct NodeHost {
     shared: Arc<Shared>,
     worker: u16,
+    /// The other node whose slots and subscribers it shows to a script from there.
+    shown_node: Option<NodeId>,
     pub(crate) deferred: RefCell<Vec<Deferred>>,
     /// Killed connections that stay open for their commands in flight, each until a deadline.
     pub(crate) killed: Vec<(ConnKey, Monotonic)>,
@@ -71,6 +75,7 @@ impl NodeHost {
             },
             shared,
             worker,
+            shown_node: None,
             deferred: RefCell::default(),
             gathered_info: Cell::default(),
             killed: Vec::new(),
@@ -271,7 +276,11 @@ impl Host for NodeHost {
     }
 
     fn cluster_view(&self) -> Arc<RedisClusterView> {
-        self.shared.view.current()
+        let view = self.shared.view.current();
+        match self.shown_node {
+            Some(node) => Arc::new(view.seen_by(node.to_string())),
+            None => view,
+        }
     }
 
     fn note_map_shown(&self, view: &RedisClusterView) {
@@ -319,15 +328,19 @@ impl Host for NodeHost {
     }
 
     fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {
-        self.shared.interests.subscribers(reach, topic, name)
+        self.shared
+            .interests
+            .subscribers((reach, self.shown_node), topic, name)
     }
 
     fn topics(&self, reach: ClientReach, topic: Topic, pattern: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        self.shared.interests.topics(reach, topic, pattern)
+        self.shared
+            .interests
+            .topics((reach, self.shown_node), topic, pattern)
     }
 
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64 {
-        self.shared.interests.count(reach, topic)
+        self.shared.interests.count((reach, self.shown_node), topic)
     }
 
     fn sentinel_master(&self, is_tls: bool) -> Option<FollowedServer> {

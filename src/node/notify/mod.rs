@@ -103,6 +103,14 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         PubsubAction::Announce(topic, name, subscribers) => {
             broadcast(links, &NotifyRecord::Interest(topic, &name, subscribers));
         }
+        PubsubAction::AnnounceAtReplicaPort(topic, name, subscribers) => {
+            if links.cx.has(Capability::REPLICA_PORT_INTERESTS) {
+                broadcast(
+                    links,
+                    &NotifyRecord::AtReplicaPort(topic, &name, subscribers),
+                );
+            }
+        }
         PubsubAction::Barrier(node, id) => send(&mut links, node, &NotifyRecord::Barrier(id)),
         PubsubAction::ToNode(node, published) => pass_on(worker, Receiver::Node(node), published),
         PubsubAction::ToWorker(to, published) => pass_on(worker, Receiver::Worker(to), published),
@@ -353,7 +361,12 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
         );
     }
     let setting = notifier.event_setting.record(&cx.shared.settings);
-    peers.resync_subscriptions(node, setting.into_iter().chain(notifier.pubsub.interests()));
+    let parts =
+        (notifier.interests).at_replica_port(pubsub::interests::SubscribedWorker::here(cx.number));
+    let parts = (parts.iter()).filter(|_| cx.has(Capability::REPLICA_PORT_INTERESTS));
+    let parts = parts.map(|(topic, name, count)| NotifyRecord::AtReplicaPort(*topic, name, *count));
+    let interests = notifier.pubsub.interests().chain(parts);
+    peers.resync_subscriptions(node, setting.into_iter().chain(interests));
     if !notifier.caches.is_empty() {
         peers.push_notification(node, &NotifyRecord::Tracks(true));
         // The node reports no changes until it has seen this, so the ack invalidates everything.
@@ -437,6 +450,9 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             }
             Some(NotifyRecord::Interest(topic, name, count)) => {
                 interests.set(source, topic, &name.into(), count);
+            }
+            Some(NotifyRecord::AtReplicaPort(topic, name, count)) => {
+                interests.change_at_replica_port(source, (topic, &name.into()), |_| count);
             }
             Some(NotifyRecord::Message(topic, channel, message)) => {
                 if !pubsub.heard_from.contains(&from) {

@@ -95,6 +95,8 @@ impl Published {
 pub(super) enum PubsubAction {
     /// Tell all other nodes how many subscribers a name now has on this worker.
     Announce(Topic, Arc<[u8]>, u32),
+    /// Likewise, how many of these came by the replica port.
+    AnnounceAtReplicaPort(Topic, Arc<[u8]>, u32),
     Barrier(NodeId, u64),
     /// Send a message to another node or worker, or drop it if that is too far behind.
     ToNode(NodeId, Arc<Published>),
@@ -181,7 +183,7 @@ impl PubSub {
         }
         let is_new = self.announce(topic, subscribers.subscribe(session.id, topic, name));
         if is_new && session.is_on_replica_port {
-            self.interests.add_at_replica_port(topic, name, 1);
+            self.announce_at_replica_port(topic, name, 1);
         }
         self.has_new_subscriber
             .set(self.has_new_subscriber.get() || is_new);
@@ -193,7 +195,7 @@ impl PubSub {
         let reach = subscribers.reach_of(client);
         let had = self.announce(topic, subscribers.unsubscribe(client, topic, name));
         if had && reach == Some(ClientReach::ReplicaPort) {
-            self.interests.add_at_replica_port(topic, name, -1);
+            self.announce_at_replica_port(topic, name, -1);
         }
         had
     }
@@ -215,6 +217,14 @@ impl PubSub {
         self.interests.set(here, topic, &name, count);
         self.act(PubsubAction::Announce(topic, name, count));
         true
+    }
+
+    /// The same for its part at the replica port, which a script on another node may ask about.
+    fn announce_at_replica_port(&self, topic: Topic, name: &[u8], change: i32) {
+        let (here, name) = (SubscribedWorker::here(self.worker), Arc::from(name));
+        let add = |count: u32| count.saturating_add_signed(change);
+        let count = (self.interests).change_at_replica_port(here, (topic, &name), add);
+        self.act(PubsubAction::AnnounceAtReplicaPort(topic, name, count));
     }
 
     pub fn subscriptions(&self, client: u64, topic: Topic) -> Vec<Arc<[u8]>> {

@@ -3,6 +3,7 @@
 //! ```text
 //! resync       1 u8                        forget this worker's state; all of it follows
 //! interest     2 u8 | topic u8 | subscribers u32 | length u32 | name
+//! replica port 16 u8 | as an interest      the part of these subscribers at the replica port
 //! message      3 u8 | topic u8 | length u32 | channel | length u32 | message
 //! barrier      4 u8 | id u64               acknowledge once everything before is processed
 //! barrier ack  5 u8 | id u64
@@ -27,6 +28,7 @@ use crate::forward::wire::{GapMarker, Notification};
 
 const RESYNC: u8 = GapMarker::Resync as u8;
 const INTEREST: u8 = 2;
+const AT_REPLICA_PORT: u8 = 16;
 const MESSAGE: u8 = 3;
 const BARRIER: u8 = 4;
 const BARRIER_ACK: u8 = 5;
@@ -45,6 +47,8 @@ pub enum NotifyRecord<'a> {
     Resync,
     /// A channel or pattern, and the number of its subscribers on the sending worker.
     Interest(Topic, &'a [u8], u32),
+    /// How many of those came by the replica port.
+    AtReplicaPort(Topic, &'a [u8], u32),
     /// A channel and a message.
     Message(Topic, &'a [u8], &'a [u8]),
     Barrier(u64),
@@ -77,6 +81,7 @@ impl Notification for NotifyRecord<'_> {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::Interest(_, text, _)
+            | Self::AtReplicaPort(_, text, _)
             | Self::Missed(_, text)
             | Self::Read { key: text, .. }
             | Self::Changed { key: text, .. } => text.len(),
@@ -86,7 +91,10 @@ impl Notification for NotifyRecord<'_> {
     }
 
     fn is_skipped_before_resync(&self) -> bool {
-        matches!(self, Self::Interest(..) | Self::Barrier(_))
+        matches!(
+            self,
+            Self::Interest(..) | Self::AtReplicaPort(..) | Self::Barrier(_)
+        )
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -96,8 +104,13 @@ impl Notification for NotifyRecord<'_> {
         };
         match *self {
             Self::Resync => out.push(RESYNC),
-            Self::Interest(topic, name, subscribers) => {
-                out.extend([INTEREST, topic as u8]);
+            Self::Interest(topic, name, subscribers)
+            | Self::AtReplicaPort(topic, name, subscribers) => {
+                let is_whole = matches!(self, Self::Interest(..));
+                out.extend([
+                    if is_whole { INTEREST } else { AT_REPLICA_PORT },
+                    topic as u8,
+                ]);
                 out.extend(subscribers.to_le_bytes());
                 put_sized(out, name);
             }
@@ -152,6 +165,10 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
             let (topic, count) = (take_topic(bytes)?, u32::from_le_bytes(take_array(bytes)?));
             NotifyRecord::Interest(topic, take_sized(bytes)?, count)
         }
+        AT_REPLICA_PORT => {
+            let (topic, count) = (take_topic(bytes)?, u32::from_le_bytes(take_array(bytes)?));
+            NotifyRecord::AtReplicaPort(topic, take_sized(bytes)?, count)
+        }
         MESSAGE => {
             NotifyRecord::Message(take_topic(bytes)?, take_sized(bytes)?, take_sized(bytes)?)
         }
@@ -203,6 +220,7 @@ mod tests {
         },
         NotifyRecord::Resync,
         NotifyRecord::Interest(Topic::Pattern, b"news.*", 70_000),
+        NotifyRecord::AtReplicaPort(Topic::Channel, b"news", 2),
         NotifyRecord::Message(Topic::ShardChannel, b"", b"hello"),
         NotifyRecord::Barrier(7 << 48 | 1),
         NotifyRecord::BarrierAck(u64::MAX),

@@ -4,7 +4,7 @@
 use ringfort_cluster::{GroupId, SlotSet};
 use ringfort_commands::cluster::SlotList;
 use ringfort_commands::scripting::{
-    self, Functions, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
+    self, ClusterPort, Functions, PreparedEval, ScriptCaller, ScriptClient, Terms, WhenFull,
 };
 use ringfort_commands::tally::ScriptReader;
 use ringfort_commands::transactions::packed::Packing;
@@ -101,10 +101,13 @@ pub(crate) fn declares_no_keys(call: &Invocation) -> bool {
     call.args.get(2) == Some(b"0")
 }
 
-/// Whether a script may use undeclared keys of other groups. On the cluster port, one that declares a key stays in its group.
+/// Whether a script may use undeclared keys of other groups. On the cluster port, one that declares a key stays in its group,
+/// so that it can be pipelined, unless it names a command on all keys.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
     !script.names_its_keys
-        && (!invocation.caller.is_cluster || declares_no_keys(invocation))
+        && (!invocation.caller.is_cluster
+            || declares_no_keys(invocation)
+            || script.mentions.all_keys)
         && host.cx().reader.fine_map.sole().is_none()
 }
 
@@ -123,8 +126,7 @@ fn reads_locally(
             Plan::Group(group) => cx.shared.leadership.leads(group),
             plan => plan == Plan::NoKeys,
         };
-    let is_eligible =
-        !script.is_write && !script.asks_for_use && !has_shortcut && !caller.is_cluster;
+    let is_eligible = !script.is_write && !has_shortcut && !caller.is_cluster;
     let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
     let invocation = call.invocation.with_args(args);
     is_eligible
@@ -180,7 +182,7 @@ pub(crate) fn pack(
 ) {
     match prepare(host, session, invocation, functions, Defer::Never) {
         Ok(script) => {
-            if finds_keys(host, invocation, &script) && !session.is_cluster {
+            if finds_keys(host, invocation, &script) {
                 packing.may_find_keys();
             }
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
@@ -281,6 +283,7 @@ fn prepare(
     let terms = Terms {
         instructions_max: cx.live.script_instructions_max as i64,
         slots: slots.as_deref(),
+        port: port_of(cx, session, &script),
         is_on_replica,
         is_full,
         full_databases: full_databases.as_deref(),
@@ -339,6 +342,16 @@ fn full_terms(cx: &Context, full: &Fullness, database: u16) -> (bool, Option<Vec
     }
 }
 
+/// [`Terms::port`]. Other scripts do without it, so that most need no terms.
+fn port_of(cx: &Context, session: &Session, script: &PreparedEval) -> Option<ClusterPort> {
+    let may_ask = session.is_cluster && (script.mentions.node || !script.names_its_keys);
+    (may_ask && cx.has(Capability::SLOT_LISTS)).then(|| ClusterPort {
+        node: cx.shared.node_id().0,
+        is_replica_port: session.is_on_replica_port,
+        is_tls: session.is_tls,
+    })
+}
+
 /// The session as the reader of a script, if it tracks the keys of its current command.
 fn reader_of(cx: &Context, session: &Session) -> Option<ScriptReader> {
     let since = session.tracking.as_ref()?.scripts_since?;
@@ -360,6 +373,8 @@ fn limit_to_master(
         return Ok((None, false));
     }
     let (view, is_supported) = (cx.shared.view.current(), cx.has(Capability::SLOT_LISTS));
+    // Without its slots, a command on all keys would cover those of every master.
+    script.mentions.all_keys &= is_supported;
     let is_on_replica = is_keyless && (session.is_on_replica_port || view.own_master().is_some());
     if is_on_replica {
         script.forbid_writes(invocation.command, &invocation.args)?;

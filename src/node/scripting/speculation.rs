@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS, UNKILLABLE};
-use ringfort_commands::scripting::supervised::answers::{audience, set_audience};
+use ringfort_commands::scripting::supervised::answers::{answering_node, set_answering_node};
 use ringfort_commands::scripting::{
     as_a_whole, try_out, Borrower, Loan, ScriptTask, SpeculationData, SpeculationOutcome,
     SpeculativeRun, Terms,
@@ -58,12 +58,12 @@ fn spawn(
     if busy::offloaded() > THREADS_MAX {
         return Err(CommandError::new(SCRIPT_RUNS));
     }
-    let (scripts, audience) = (cx.shared.busy_scripts.clone(), audience());
+    let (scripts, node) = (cx.shared.busy_scripts.clone(), answering_node());
     let logged_from_ns = cx.io.slow.logged_from_ns();
     let thread = std::thread::Builder::new().name("script".into());
     let spawned = thread.stack_size(STACK_BYTES).spawn(move || {
         scripts.join(None);
-        set_audience(audience);
+        set_answering_node(node);
         tally::keep_slower_than(logged_from_ns);
         #[cfg(feature = "testing")]
         crate::testing::observe(|it| it.computing());

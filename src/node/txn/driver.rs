@@ -8,7 +8,7 @@ use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::exclusive::listed_database;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
-use ringfort_commands::scripting::supervised::answers::{audience, set_audience};
+use ringfort_commands::scripting::supervised::answers::{answering_node, set_answering_node};
 use ringfort_commands::scripting::KeyPredictor;
 use ringfort_commands::transactions::confined::{NO_ROOM, UNDONE};
 use ringfort_commands::transactions::on_copies::Pages;
@@ -659,9 +659,9 @@ fn start<H: TxnHost>(host: &mut H, number: u32, work: Box<Work>) -> Option<Worke
     }
     let (shared, worker) = (host.cx().shared.clone(), host.cx().number);
     let logged_from_ns = host.cx().io.slow.logged_from_ns();
-    let audience = audience();
+    let node = answering_node();
     host.transactions().pool().submit(Box::new(move || {
-        set_audience(audience);
+        set_answering_node(node);
         tally::keep_slower_than(logged_from_ns);
         let worked = work.run(None);
         shared.task_as(worker, move |host: &mut H| on_worked(host, number, worked));

@@ -48,7 +48,6 @@ use std::sync::Arc;
 
 use crate::context::Dispatcher;
 use ringfort_cluster::GroupMap;
-use ringfort_commands::scripting::supervised::answers::set_audience;
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;
@@ -137,7 +136,7 @@ impl Worker {
     fn new(parts: WorkerParts) -> Self {
         let host = NodeHost::new(parts.shared.clone(), parts.number);
         parts.shared.busy_scripts.join(Some(parts.number));
-        set_audience(parts.shared.interests.clone());
+        crate::host::answer_scripts(&parts.shared);
         let first = parts.groups.first();
         let key_load = KeyLoadSampler::new(parts.shared.hot_keys.clone());
         let hash_seed = first.map_or_else(HashSeed::default, |group| group.databases.seed());
@@ -198,7 +197,7 @@ impl Worker {
     pub fn begin_thread(&self) {
         begin_worker_memory(self.cx.number);
         self.cx.shared.busy_scripts.join(Some(self.cx.number));
-        set_audience(self.shared.interests.clone());
+        crate::host::answer_scripts(&self.shared);
         self.cx.io.configure_thread();
     }
 

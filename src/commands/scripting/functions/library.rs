@@ -4,7 +4,7 @@ use crate::CommandError;
 use ringfort_protocol::split_words;
 
 use super::super::lua::{self, is_name, Function};
-use super::super::own_keys::{asks_for_use, names_its_keys};
+use super::super::own_keys::{names_its_keys, Mentions};
 use super::super::shebang::ScriptFlags;
 
 /// A library and the functions that its code registered.
@@ -18,8 +18,7 @@ pub struct Library {
     pub functions: Vec<Function>,
     /// Whether its functions use only the keys passed to them.
     pub names_its_keys: bool,
-    /// See [`asks_for_use`].
-    pub asks_for_use: bool,
+    pub mentions: Mentions,
 }
 
 /// The library name from the shebang line.
@@ -94,7 +93,7 @@ impl Library {
             digest: lua::sha1_hex(code),
             functions,
             names_its_keys: names_its_keys(code),
-            asks_for_use: asks_for_use(code),
+            mentions: Mentions::of(code),
         })
     }
 
@@ -134,7 +133,7 @@ impl Library {
             digest: lua::sha1_hex(bytes),
             functions,
             names_its_keys: names_its_keys(bytes),
-            asks_for_use: asks_for_use(bytes),
+            mentions: Mentions::of(bytes),
         })
     }
 }

@@ -19,6 +19,7 @@ use super::running::RunningScript;
 pub fn is_inspection(command: &Registered, call: &Call) -> bool {
     command.is_subcommand
         && call.semantics >= ANSWERS_SINCE
+        && command.runs_on_groups
         && (command.full_name.starts_with("object|") || command.full_name == "memory|usage")
 }
 
@@ -41,10 +42,7 @@ pub fn inspect(
         )));
     }
     let is_answered = answers::ask(running.is_short(), reply, |_, reply| {
-        if let Err(error) = run(keyspace, call, reply) {
-            reply.rewind(0);
-            error.write(reply);
-        }
+        run(keyspace, call, reply)
     });
     match is_answered {
         true => Ok(()),

@@ -34,6 +34,16 @@ pub fn check(slots: SlotList, command: &Registered, call: &Call) -> CommandResul
     }
 }
 
+/// The slots whose keys the script may use.
+pub fn of(running: &RunningScript) -> SlotSet {
+    (running.slots.as_ref()).map_or_else(SlotSet::all, |it| SlotList(it).decode())
+}
+
+/// The slots to which a count of its data must be limited.
+pub fn counted(running: &RunningScript) -> Option<SlotSet> {
+    (running.slots.is_some() && running.data.databases().holds_all_keys()).then(|| of(running))
+}
+
 /// Whether [`run`] answers this command for the script.
 pub fn covers(running: &RunningScript, command: &Registered) -> bool {
     const ON_ALL_KEYS: [&str; 6] = ["KEYS", "SCAN", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"];

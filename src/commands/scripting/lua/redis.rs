@@ -553,11 +553,7 @@ fn check_keys(
         };
     }
     if is_scattered {
-        return Err(CommandError::new(format!(
-            "ERR '{}' works on the keys of all {}s, of which a script sees one: call it outside of the script",
-            command.full_name,
-            group_in_errors(call)
-        )));
+        return Err(sees_one_group(command, call));
     }
     if databases.holds_all_keys() {
         return Ok(());
@@ -596,6 +592,14 @@ fn check_keys(
             group_in_errors(call)
         ))),
     }
+}
+
+pub fn sees_one_group(command: &Registered, call: &Call) -> CommandError {
+    CommandError::new(format!(
+        "ERR '{}' works on the keys of all {}s, of which a script sees one: call it outside of the script",
+        command.full_name,
+        group_in_errors(call)
+    ))
 }
 
 /// A script can store an error's text, so that depends on the semantics version.

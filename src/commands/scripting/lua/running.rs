@@ -12,7 +12,7 @@ use ringfort_store::{Databases, Rng};
 
 use super::super::busy;
 use super::super::finding;
-use super::super::terms::{Terms, FOUND_KEYS_MAX};
+use super::super::terms::{ClusterPort, Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
 use super::json::JsonOptions;
 use super::library::Loading;
@@ -110,6 +110,8 @@ pub struct RunningScript<'a> {
     pub is_read_only: bool,
     /// See [`Terms::slots`].
     pub slots: Option<Rc<[u8]>>,
+    /// See [`Terms::port`].
+    pub port: Option<ClusterPort>,
     /// See [`Terms::is_on_replica`].
     pub is_on_replica: bool,
     /// Whether memory was full when it was submitted.
@@ -181,6 +183,7 @@ impl<'a> RunningScript<'a> {
             proto: Proto::Resp2,
             is_read_only: false,
             slots: terms.slots.map(Rc::from),
+            port: terms.port,
             is_on_replica: terms.is_on_replica,
             is_out_of_memory: terms.is_full,
             full_databases: (terms.full_databases).map_or_else(Vec::new, Terms::databases_in),

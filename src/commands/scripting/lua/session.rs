@@ -1,14 +1,19 @@
-//! The few keyless commands that scripts may call: PING, ECHO, PUBLISH, PUBSUB, and script-local versions of TIME, SELECT and WAIT.
+//! The commands of a script that use no keys. PING, ECHO, TIME and SELECT are its own, and its node answers the others.
 
-use crate::framework::registry::subcommand_syntax;
+use crate::cluster::{key_query, KeyQuery};
 use crate::generic::OUT_OF_RANGE;
-use crate::wait;
-use crate::{Call, CommandError, Registered, Topic};
+use crate::report::DatabaseSize;
+use crate::{info_sections, Call, CommandError, CommandResult, Registered, Topic};
+use ringfort_protocol::replies::strings;
 use ringfort_protocol::Reply;
 
-use super::super::supervised::answers::{self, Audience, ANSWERS_SINCE};
-use super::redis::{not_allowed, read_only};
+use super::super::supervised::answers::{self, ANSWERS_SINCE};
+use super::own_slots;
+use super::redis::{not_allowed, read_only, sees_one_group};
 use super::running::{RunningScript, Said};
+
+/// What a command about the node counts for. INFO takes about as long.
+const QUESTION_INSTRUCTIONS: i64 = 10_000;
 
 /// Runs `command` for the script.
 pub fn run(
@@ -42,61 +47,65 @@ pub fn run(
         "publish" => publish(running, Topic::Channel, call, reply)?,
         "spublish" => publish(running, Topic::ShardChannel, call, reply)?,
         _ if call.semantics < ANSWERS_SINCE => return Err(not_allowed()),
-        "pubsub|channels" => list_names(running, Topic::Channel, call, reply)?,
-        "pubsub|shardchannels" => list_names(running, Topic::ShardChannel, call, reply)?,
-        "pubsub|numsub" => count_subscribers(running, Topic::Channel, call, reply)?,
-        "pubsub|shardnumsub" => count_subscribers(running, Topic::ShardChannel, call, reply)?,
-        "pubsub|numpat" => ask(running, reply, |audience, reply| {
-            reply.int(audience.names(Topic::Pattern, None).len() as i64);
-        })?,
-        "wait" => wait::wait_in_script(call, reply)?,
-        "waitaof" => wait::waitaof_in_script(call, reply)?,
-        _ => return Err(not_allowed()),
+        "migrate" => {
+            return Err(CommandError::new(
+                "ERR MIGRATE is not allowed from scripts, because it cannot be undone or repeated",
+            ))
+        }
+        _ => match running.port.and_then(|_| key_query(command, call)) {
+            Some(query) => answer_from_names(running, query?, call, reply)?,
+            None => ask_node(running, command, call, reply)?,
+        },
     }
     Ok(())
 }
 
-/// Answers a question from what this node knows, or ends the run if only a verdict can.
-fn ask(
+/// Runs a command on this node, or ends the run if only a verdict can answer it.
+fn ask_node(
     running: &mut RunningScript,
+    command: &Registered,
+    call: &Call,
     reply: &mut Reply,
-    question: impl FnOnce(&dyn Audience, &mut Reply),
-) -> Result<(), CommandError> {
-    match answers::ask(running.is_short(), reply, question) {
+) -> CommandResult {
+    let counts_keys =
+        command.full_name == "info" && info_sections(&call.args).contains(&"keyspace");
+    let databases = running.data.databases();
+    if counts_keys && !databases.holds_all_keys() && !databases.has_key_totals() {
+        return Err(match running.found_keys {
+            Some(_) => running.want_all_groups(),
+            None => sees_one_group(command, call),
+        });
+    }
+    let is_answered = answers::ask(running.is_short(), reply, |node, reply| {
+        let sizes = match counts_keys {
+            true => {
+                DatabaseSize::at_once(databases, own_slots::counted(running).as_ref(), call.now)
+            }
+            false => Vec::new(),
+        };
+        node.run(running.port, (command, call), sizes, reply)
+    });
+    running.budget.left -= QUESTION_INSTRUCTIONS;
+    match is_answered {
         true => Ok(()),
         false => Err(running.await_verdict()),
     }
 }
 
-fn list_names(
+/// The subcommands of CLUSTER that count or list keys must see the script's writes.
+fn answer_from_names(
     running: &mut RunningScript,
-    topic: Topic,
+    query: KeyQuery,
     call: &Call,
     reply: &mut Reply,
-) -> Result<(), CommandError> {
-    if call.len() > 3 {
-        return Err(CommandError::new(subcommand_syntax(&call.args)));
-    }
-    ask(running, reply, |audience, reply| {
-        let names = audience.names(topic, call.args.get(2));
-        reply.array(names.len());
-        names.iter().for_each(|name| reply.bulk(name));
-    })
-}
-
-fn count_subscribers(
-    running: &mut RunningScript,
-    topic: Topic,
-    call: &Call,
-    reply: &mut Reply,
-) -> Result<(), CommandError> {
-    ask(running, reply, |audience, reply| {
-        reply.array(2 * (call.len() - 2));
-        for name in call.args.from(2) {
-            reply.bulk(name);
-            reply.int(audience.subscribers_of(topic, name) as i64);
-        }
-    })
+) -> CommandResult {
+    let listing = own_slots::list_all(running, call)?;
+    query.answer(
+        &own_slots::of(running),
+        &strings(&listing).unwrap_or_default(),
+        reply,
+    );
+    Ok(())
 }
 
 /// The message is sent after the script ends, by the node that answers the client.
@@ -120,9 +129,13 @@ fn publish(
     }
     // Most scripts drop the number of receivers, and so need no verdict.
     if running.uses_reply && call.semantics >= ANSWERS_SINCE {
-        ask(running, reply, |audience, reply| {
-            reply.int(audience.receivers(topic, call.arg(1)) as i64);
-        })?;
+        let is_answered = answers::ask(running.is_short(), reply, |node, reply| {
+            reply.int(node.receivers(running.port, topic, call.arg(1)) as i64);
+            Ok(())
+        });
+        if !is_answered {
+            return Err(running.await_verdict());
+        }
     } else {
         reply.int(0);
     }

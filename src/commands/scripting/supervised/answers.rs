@@ -1,4 +1,4 @@
-//! What a script learns that differs between nodes: about subscribers, and about how keys are stored and used. The leader that
+//! What a script learns that differs between nodes: about subscribers, the node itself, and how keys are stored and used. The leader that
 //! has proposed the script answers, and logs its answers in a [verdict](super::Verdict). Other replicas wait for that.
 //!
 //! The answers of a command are the replies to its scripts' questions, concatenated.
@@ -11,8 +11,9 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
 use super::{Runner, CURRENT};
-use crate::scripting::with_script;
-use crate::{registry, run_on, Call, CommandError, CommandResult, Topic};
+use crate::report::DatabaseSize;
+use crate::scripting::{with_script, ClusterPort};
+use crate::{registry, run_on, Call, CommandError, CommandResult, Registered, Topic};
 
 /// The first semantics version in which scripts get answers. Before, PUBLISH returns 0, and other questions get a substitute or an error.
 pub const ANSWERS_SINCE: u16 = 12;
@@ -20,50 +21,59 @@ pub(in crate::scripting) const ANSWERED: &str = "RF.ANSWERED";
 
 /// The size of the answers that one verdict may have.
 const BYTES_MAX: usize = 16 << 20;
-const TOO_MANY: &[u8] =
-    b"-ERR a script may get 16 MB of replies from PUBLISH, PUBSUB, OBJECT and MEMORY at most\r\n";
+const TOO_MANY: &[u8] = b"-ERR a script may get 16 MB of replies about its node at most\r\n";
 
-/// The subscriptions of the whole cluster, as one node knows them.
-pub trait Audience: Send + Sync {
-    /// How many clients a message would reach.
-    fn receivers(&self, topic: Topic, channel: &[u8]) -> u64;
-    /// The number of subscribers of one name.
-    fn subscribers_of(&self, topic: Topic, name: &[u8]) -> u64;
-    /// The names that have subscribers, optionally filtered by a pattern.
-    fn names(&self, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>>;
+/// The node that runs a script. It answers as the port by which the script has come: with `None`, the plain port.
+pub trait AnsweringNode: Send + Sync {
+    /// What PUBLISH or SPUBLISH would return.
+    fn receivers(&self, port: Option<ClusterPort>, topic: Topic, channel: &[u8]) -> u64;
+
+    /// Runs a command that uses no keys. `databases` are those that INFO shows.
+    ///
+    /// # Errors
+    /// Those of the command.
+    fn run(
+        &self,
+        port: Option<ClusterPort>,
+        command: (&Registered, &Call),
+        databases: Vec<DatabaseSize>,
+        reply: &mut Reply,
+    ) -> CommandResult;
 }
 
-/// The audience of a thread that belongs to no node.
+/// Stands in on a thread that belongs to no node.
 struct Nobody;
 
-impl Audience for Nobody {
-    fn receivers(&self, _: Topic, _: &[u8]) -> u64 {
+impl AnsweringNode for Nobody {
+    fn receivers(&self, _: Option<ClusterPort>, _: Topic, _: &[u8]) -> u64 {
         0
     }
 
-    fn subscribers_of(&self, _: Topic, _: &[u8]) -> u64 {
-        0
-    }
-
-    fn names(&self, _: Topic, _: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        Vec::new()
+    fn run(
+        &self,
+        _: Option<ClusterPort>,
+        _: (&Registered, &Call),
+        _: Vec<DatabaseSize>,
+        _: &mut Reply,
+    ) -> CommandResult {
+        Err(CommandError::new("ERR the script runs outside of a node"))
     }
 }
 
 thread_local! {
-    static AUDIENCE: RefCell<Arc<dyn Audience>> = RefCell::new(Arc::new(Nobody));
+    static NODE: RefCell<Arc<dyn AnsweringNode>> = RefCell::new(Arc::new(Nobody));
     /// The answers of a verdict, and how many of their bytes have been used.
     static LOGGED: RefCell<Option<(Vec<u8>, usize)>> = const { RefCell::new(None) };
 }
 
 /// Sets whom this thread's scripts ask.
-pub fn set_audience(audience: Arc<dyn Audience>) {
-    AUDIENCE.set(audience);
+pub fn set_answering_node(node: Arc<dyn AnsweringNode>) {
+    NODE.set(node);
 }
 
-/// This thread's audience, for a thread that runs scripts on its behalf.
-pub fn audience() -> Arc<dyn Audience> {
-    AUDIENCE.with_borrow(Arc::clone)
+/// Whom this thread's scripts ask, for a thread that runs scripts on its behalf.
+pub fn answering_node() -> Arc<dyn AnsweringNode> {
+    NODE.with_borrow(Arc::clone)
 }
 
 /// Runs a command whose scripts get the `answers` that its leader has got.
@@ -79,12 +89,17 @@ pub fn with_answers<T>(answers: &[u8], command: impl FnOnce() -> T) -> T {
 pub(in crate::scripting) fn ask(
     is_early: bool,
     reply: &mut Reply,
-    question: impl FnOnce(&dyn Audience, &mut Reply),
+    question: impl FnOnce(&dyn AnsweringNode, &mut Reply) -> CommandResult,
 ) -> bool {
     if take_logged(reply) {
         return true;
     }
-    let answer = |reply: &mut Reply| AUDIENCE.with_borrow(|it| question(&**it, reply));
+    let answer = |reply: &mut Reply| {
+        if let Err(error) = NODE.with_borrow(|it| question(&**it, reply)) {
+            reply.rewind(0);
+            error.write(reply);
+        }
+    };
     CURRENT.with_borrow_mut(|current| {
         let Some(it) = (current.as_mut()).filter(|it| it.runner != Runner::Coordinator) else {
             answer(reply);

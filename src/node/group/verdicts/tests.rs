@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::Term;
-use ringfort_commands::scripting::supervised::answers::{set_audience, Audience};
+use ringfort_commands::report::DatabaseSize;
+use ringfort_commands::scripting::supervised::answers::{set_answering_node, AnsweringNode};
+use ringfort_commands::scripting::ClusterPort;
+use ringfort_commands::CommandResult;
 use ringfort_commands::Topic;
 use ringfort_store::rdb::put_record;
 use ringfort_store::{Copied, Digest, Limits, Rng, Timestamp, WriteId};
@@ -328,26 +331,31 @@ fn undoing_and_redoing_any_writes_is_exact() {
     }
 }
 
-/// An audience that grows with every question.
+/// A node whose subscribers grow with every question.
 struct Growing(std::sync::atomic::AtomicU64);
 
-impl Audience for Growing {
-    fn receivers(&self, _: Topic, _: &[u8]) -> u64 {
+impl AnsweringNode for Growing {
+    fn receivers(&self, _: Option<ClusterPort>, _: Topic, _: &[u8]) -> u64 {
         self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
     }
 
-    fn subscribers_of(&self, topic: Topic, name: &[u8]) -> u64 {
-        self.receivers(topic, name)
-    }
-
-    fn names(&self, _: Topic, _: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        Vec::new()
+    fn run(
+        &self,
+        port: Option<ClusterPort>,
+        _: (&Registered, &Call),
+        _: Vec<DatabaseSize>,
+        reply: &mut Reply,
+    ) -> CommandResult {
+        reply.array(2);
+        reply.bulk(b"c");
+        reply.int(self.receivers(port, Topic::Channel, b"c") as i64);
+        Ok(())
     }
 }
 
 #[test]
 fn replicas_and_backups_get_the_numbers_of_receivers_that_the_leader_has_seen() {
-    set_audience(Arc::new(Growing(5.into())));
+    set_answering_node(Arc::new(Growing(5.into())));
     let script = "local n = redis.pcall('publish', 'c', 'm') redis.call('publish', 'c', 'm') \
         return redis.call('incrby', 'k', n + redis.call('pubsub', 'numsub', 'c')[2])";
     let (mut leader, call) = (replica(), ["EVAL", script, "0"]);

@@ -7,7 +7,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use ringfort_cluster::NodeId;
 use ringfort_commands::report::PubSubReport;
-use ringfort_commands::scripting::supervised::answers::Audience;
 use ringfort_commands::tally::show_scripts;
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::glob::matches;
@@ -76,19 +75,15 @@ struct Names {
     sources: HashMap<Arc<[u8]>, Vec<(SubscribedWorker, u32)>>,
     /// How many of the names have subscribers on this node.
     here: u64,
-    /// How many of this node's subscribers came by its replica port.
-    at_replica_port: HashMap<Arc<[u8]>, u64>,
 }
 
+/// Whose subscribers are counted: a reach, and the node that it is of. `None` is this node.
+pub type Scope = (ClientReach, Option<NodeId>);
+
 impl Names {
-    fn subscribers(&self, reach: ClientReach, name: &[u8]) -> u64 {
-        let to = Destinations::of(self.sources_of(name));
-        let at_replica_port = self.at_replica_port.get(name).copied().unwrap_or(0);
-        match reach {
-            ClientReach::Cluster => to.here + to.elsewhere,
-            ClientReach::Node => to.here.saturating_sub(at_replica_port),
-            ClientReach::ReplicaPort => at_replica_port,
-        }
+    fn subscribers_at(&self, node: Option<NodeId>, name: &[u8]) -> u64 {
+        let sources = self.sources_of(name).filter(|it| it.0.node == node);
+        sources.map(|it| u64::from(it.1)).sum()
     }
 
     fn set(&mut self, source: SubscribedWorker, name: &Arc<[u8]>, count: u32) {
@@ -118,10 +113,44 @@ fn is_here(sources: &[(SubscribedWorker, u32)]) -> bool {
 struct Table {
     /// By [`Topic`].
     names: [Names; 4],
+    /// The part of these that came by a replica port.
+    at_replica_port: [Names; 4],
     /// The names of [`Topic::Pattern`].
     patterns: Patterns,
     /// Remote workers that have sent a resync on their current link.
     synced: Vec<SubscribedWorker>,
+}
+
+impl Table {
+    fn subscribers(&self, (reach, node): Scope, topic: Topic, name: &[u8]) -> u64 {
+        let names = &self.names[topic as usize];
+        let at_replica_port = || self.at_replica_port[topic as usize].subscribers_at(node, name);
+        match reach {
+            ClientReach::Cluster => names.sources_of(name).map(|it| u64::from(it.1)).sum(),
+            ClientReach::Node => {
+                (names.subscribers_at(node, name)).saturating_sub(at_replica_port())
+            }
+            ClientReach::ReplicaPort => at_replica_port(),
+        }
+    }
+
+    /// The subscriptions that match a channel. Patterns do not match shard channels.
+    #[inline]
+    fn receivers<'a>(
+        &'a self,
+        topic: Topic,
+        channel: &'a [u8],
+    ) -> impl Iterator<Item = (SubscribedWorker, u32)> + 'a {
+        let matching = (topic == Topic::Channel)
+            .then(|| self.patterns.matching(channel))
+            .into_iter()
+            .flatten();
+        let by_pattern =
+            matching.flat_map(|pattern| self.names[Topic::Pattern as usize].sources_of(pattern));
+        self.names[topic as usize]
+            .sources_of(channel)
+            .chain(by_pattern)
+    }
 }
 
 #[derive(Default)]
@@ -198,6 +227,10 @@ impl Interests {
                     }
                     !sources.is_empty()
                 });
+                (table.at_replica_port[topic as usize].sources).retain(|_, sources| {
+                    sources.retain(|known| known.0 != source);
+                    !sources.is_empty()
+                });
             }
         });
     }
@@ -214,61 +247,79 @@ impl Interests {
         synced.count() >= workers.max(1).into()
     }
 
-    /// Where a message for a channel has to go. Patterns do not match shard channels.
+    /// Where a message for a channel has to go.
     pub fn destinations(&self, topic: Topic, channel: &[u8]) -> Destinations {
-        let Table {
-            names, patterns, ..
-        } = &*self.read();
-        let matching = (topic == Topic::Channel)
-            .then(|| patterns.matching(channel))
-            .into_iter()
-            .flatten();
-        let by_pattern =
-            matching.flat_map(|pattern| names[Topic::Pattern as usize].sources_of(pattern));
-        Destinations::of(names[topic as usize].sources_of(channel).chain(by_pattern))
+        Destinations::of(self.read().receivers(topic, channel))
+    }
+
+    /// How many clients it would reach: in the whole cluster, or on one node.
+    pub fn receivers(&self, node: Option<Option<NodeId>>, topic: Topic, channel: &[u8]) -> u64 {
+        let table = self.read();
+        let all = table.receivers(topic, channel);
+        let counted = all.filter(|it| node.is_none_or(|node| it.0.node == node));
+        counted.map(|it| u64::from(it.1)).sum()
     }
 
     /// The number of subscribers of one name.
-    pub fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {
-        self.read().names[topic as usize].subscribers(reach, name)
+    pub fn subscribers(&self, scope: Scope, topic: Topic, name: &[u8]) -> u64 {
+        self.read().subscribers(scope, topic, name)
     }
 
-    /// Counts a subscription at the replica port that has begun or ended.
-    pub fn add_at_replica_port(&self, topic: Topic, name: &[u8], change: i64) {
+    /// Changes how many of a worker's subscribers of a name came by the replica port. Returns the new number.
+    pub fn change_at_replica_port(
+        &self,
+        source: SubscribedWorker,
+        (topic, name): (Topic, &Arc<[u8]>),
+        change: impl FnOnce(u32) -> u32,
+    ) -> u32 {
+        let mut count = 0;
         self.update(|table| {
-            let counts = &mut table.names[topic as usize].at_replica_port;
-            match counts
-                .remove(name)
-                .unwrap_or(0)
-                .saturating_add_signed(change)
-            {
-                0 => {}
-                count => _ = counts.insert(name.into(), count),
+            if source.node.is_none() || table.synced.contains(&source) {
+                let names = &mut table.at_replica_port[topic as usize];
+                let known = names.sources_of(name).find(|it| it.0 == source);
+                count = change(known.map_or(0, |it| it.1));
+                names.set(source, name, count);
             }
         });
+        count
+    }
+
+    /// All these numbers of a worker, for a resync.
+    pub fn at_replica_port(&self, source: SubscribedWorker) -> Vec<(Topic, Arc<[u8]>, u32)> {
+        let (table, mut all) = (self.read(), Vec::new());
+        for topic in Topic::ALL {
+            for (name, sources) in &table.at_replica_port[topic as usize].sources {
+                let own = sources.iter().find(|it| it.0 == source);
+                all.extend(own.map(|it| (topic, name.clone(), it.1)));
+            }
+        }
+        all
     }
 
     /// The names that have subscribers, optionally filtered by a pattern.
-    pub fn topics(&self, reach: ClientReach, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        let names = &self.read().names[topic as usize];
-        let all = names.sources.keys();
-        all.filter(|name| reach == ClientReach::Cluster || names.subscribers(reach, name) > 0)
-            .filter(|name| glob.is_none_or(|glob| matches(glob, name)))
-            .cloned()
-            .collect()
+    pub fn topics(&self, scope: Scope, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
+        let table = self.read();
+        let all = table.names[topic as usize].sources.keys();
+        all.filter(|name| {
+            scope.0 == ClientReach::Cluster || table.subscribers(scope, topic, name) > 0
+        })
+        .filter(|name| glob.is_none_or(|glob| matches(glob, name)))
+        .cloned()
+        .collect()
     }
 
     /// The number of names that have subscribers.
-    pub fn count(&self, reach: ClientReach, topic: Topic) -> u64 {
-        let names = &self.read().names[topic as usize];
-        match reach {
-            ClientReach::Cluster => names.sources.len() as u64,
-            ClientReach::Node => {
-                let shared = names.at_replica_port.keys();
-                let others = shared.filter(|it| names.subscribers(reach, it) == 0);
-                names.here.saturating_sub(others.count() as u64)
+    pub fn count(&self, scope: Scope, topic: Topic) -> u64 {
+        let table = self.read();
+        let (names, at) = (&table.names[topic as usize], topic as usize);
+        match scope {
+            (ClientReach::Cluster, _) => names.sources.len() as u64,
+            (ClientReach::Node, None) if table.at_replica_port[at].here == 0 => names.here,
+            _ => {
+                let all = names.sources.keys();
+                all.filter(|name| table.subscribers(scope, topic, name) > 0)
+                    .count() as u64
             }
-            ClientReach::ReplicaPort => names.at_replica_port.len() as u64,
         }
     }
 
@@ -280,22 +331,6 @@ impl Interests {
             patterns: names[Topic::Pattern as usize].here,
             shard_channels: names[Topic::ShardChannel as usize].here,
         }
-    }
-}
-
-/// A script may run on any node, so it sees the whole cluster on every port.
-impl Audience for Interests {
-    fn receivers(&self, topic: Topic, channel: &[u8]) -> u64 {
-        let to = self.destinations(topic, channel);
-        to.here + to.elsewhere
-    }
-
-    fn subscribers_of(&self, topic: Topic, name: &[u8]) -> u64 {
-        self.subscribers(ClientReach::Cluster, topic, name)
-    }
-
-    fn names(&self, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        self.topics(ClientReach::Cluster, topic, glob)
     }
 }
 
@@ -359,17 +394,24 @@ mod tests {
     #[test]
     fn counts_cover_the_node_or_the_cluster() {
         let interests = some();
-        let count = |reach| interests.subscribers(reach, Topic::Channel, b"news");
+        let count = |reach| interests.subscribers((reach, None), Topic::Channel, b"news");
         assert_eq!(
             (count(ClientReach::Node), count(ClientReach::Cluster)),
             (3, 8)
         );
-        let names = |reach| interests.topics(reach, Topic::Channel, Some(b"*e*")).len();
+        let names = |reach| {
+            interests
+                .topics((reach, None), Topic::Channel, Some(b"*e*"))
+                .len()
+        };
         assert_eq!(
             (names(ClientReach::Node), names(ClientReach::Cluster)),
             (1, 2)
         );
-        assert_eq!(interests.count(ClientReach::Cluster, Topic::Pattern), 1);
+        assert_eq!(
+            interests.count((ClientReach::Cluster, None), Topic::Pattern),
+            1
+        );
         let report = interests.report();
         assert_eq!((report.channels, report.patterns), (1, 0));
         interests.set(HERE, Topic::Channel, &name("news"), 0);
@@ -384,7 +426,7 @@ mod tests {
         let interests = some();
         interests.begin(there(2, 0));
         assert_eq!(
-            interests.subscribers(ClientReach::Cluster, Topic::Channel, b"news"),
+            interests.subscribers((ClientReach::Cluster, None), Topic::Channel, b"news"),
             3
         );
         assert_eq!(interests.nodes(), [NodeId(2), NodeId(3)]);
@@ -393,6 +435,9 @@ mod tests {
         interests.forget(there(2, 1));
         interests.set(there(2, 1), Topic::Pattern, &name("late"), 1);
         assert_eq!(interests.nodes(), [NodeId(3)]);
-        assert_eq!(interests.count(ClientReach::Cluster, Topic::Pattern), 0);
+        assert_eq!(
+            interests.count((ClientReach::Cluster, None), Topic::Pattern),
+            0
+        );
     }
 }
