@@ -88,6 +88,8 @@ impl Capability {
     pub const WATCH_ACROSS_JOINS: Self = Self::since(guards::BRANCHES_SINCE);
     /// RF.TOMBSTONE.
     pub const TOMBSTONES: Self = Self::since(guards::TOMBSTONES_SINCE);
+    /// A transaction's copies can come with their access history, instead of counting as uses.
+    pub const UNTOUCHED_COPIES: Self = Self::since(12);
     /// A coordinator renews its locks.
     pub const LOCK_RENEWALS: Self = Self::since(11);
     /// The groups can list a part of their keys for a transaction, for SCAN and RANDOMKEY.
@@ -111,6 +113,8 @@ impl Capability {
     pub const NO_ROOM_REPLIES: Self = Self::since(12);
     /// A long script takes effect only after a verdict.
     pub const VERDICTS: Self = Self::since(supervised::VERDICTS_SINCE);
+    /// Scripts can call commands about the node.
+    pub const SCRIPT_ANSWERS: Self = Self::since(supervised::answers::ANSWERS_SINCE);
     /// The node that runs a script reports its reads to a caller that tracks them.
     pub const SCRIPT_READS: Self = Self::since(ScriptReader::SEMANTICS);
 

@@ -78,6 +78,12 @@ impl AccessHistory {
         self.tick().wrapping_sub(other.tick()) as i32 > 0
     }
 
+    /// The same history on a clock that shows `new` when the present one shows `old`.
+    pub fn on_other_clock(self, old: Timestamp, new: Timestamp) -> Self {
+        let shift = tick_of(new).wrapping_sub(tick_of(old));
+        Self::of_tick(self.tick().wrapping_add(shift), self.count())
+    }
+
     /// Seconds since the last use (OBJECT IDLETIME).
     pub fn idle_seconds(self, now: Timestamp) -> u64 {
         self.idle_ms(now) / 1000
@@ -155,6 +161,23 @@ impl Clone for AccessClock {
 }
 
 impl AccessClock {
+    /// A clock with the same rules that reports nothing. Its random numbers differ from those of the previous one.
+    pub(super) fn for_copies(&self) -> Self {
+        let mut rng = Rng::new(self.random.load(Relaxed));
+        let random = rng.next_u64();
+        if self.is_lfu() {
+            self.random.store(rng.next_u64(), Relaxed);
+        }
+        Self {
+            rules: AccessRules {
+                reports_reads: false,
+                ..self.rules
+            },
+            random: AtomicU64::new(random),
+            ..Self::default()
+        }
+    }
+
     /// While set, reads and changes in place leave the history as it is.
     pub fn set_untouched(&mut self, untouched: bool) {
         self.is_untouched = untouched;

@@ -41,8 +41,7 @@ pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
 pub use newer::{decode_template_hash, template_id};
 pub use older::{for_older_redis, for_older_replica};
-pub(crate) use record::put_access;
-pub use record::{put_record, short_string, KeyRecord, KeyRecords, StreamedRecords};
+pub use record::{put_access, put_record, short_string, KeyRecord, KeyRecords, StreamedRecords};
 pub use timed_hash::expiry_of_valkey;
 pub use wire::{put_len, BadFormat};
 

@@ -1,6 +1,7 @@
 //! Tests that tell one story each, on three simulated nodes with default settings. They read like
 //! the end-to-end tests, but waiting takes no real time and every run is the same.
 
+mod access_history;
 mod accidents;
 mod admin_changes;
 mod batched_reads;

@@ -197,6 +197,7 @@ fn decode(step: &Args) -> Done {
         database,
         key,
         held,
+        access: None,
     };
     Done::Decoded(values_in(step).into_iter().map(gathered).collect())
 }

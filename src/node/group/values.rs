@@ -11,10 +11,10 @@ use ringfort_commands::transactions::guards::Guard;
 use ringfort_commands::Call;
 use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::Reply;
-use ringfort_store::rdb::{put_record, KeyRecords};
+use ringfort_store::rdb::{put_access, put_record, KeyRecords};
 use ringfort_store::{
-    Databases, DetachedValue, Hash, KeyMarks, StrRef, Stream, StreamLog, StringForm, Timestamp,
-    Value, ValueRef,
+    AccessHistory, Databases, DetachedValue, Hash, KeyMarks, StrRef, Stream, StreamLog, StringForm,
+    Timestamp, Value, ValueRef,
 };
 
 /// The index of the first key of an RF.LOCK.
@@ -181,6 +181,8 @@ struct Found<'a> {
     database: u16,
     key: &'a [u8],
     needs_value: bool,
+    /// See [`Gathered::access`].
+    access: Option<AccessHistory>,
 }
 
 /// The database argument of an RF.LOCK, which may ask for parts of values.
@@ -223,18 +225,23 @@ fn for_each_found<'a>(
                     database,
                     key,
                     needs_value,
+                    access: None,
                 });
             }
         }
     }
 }
 
-/// The keys of an RF.LOCK that exist. Those whose values are read count as accessed.
+/// The keys of an RF.LOCK that exist. Those whose values are read count as accessed, unless it asks for their history instead.
 fn found<'a>(data: &Databases, call: &Call<'a>) -> Vec<Found<'a>> {
-    let mut found = Vec::new();
-    for_each_found(data, call, KEYS_AT..call.len(), |it| {
-        if it.needs_value {
-            data.keyspace(it.database).mark_used(it.key, call.now);
+    let (mut found, is_untouched) = (Vec::new(), Bounds::split(call.arg(3)).0.is_untouched);
+    for_each_found(data, call, KEYS_AT..call.len(), |mut it| {
+        let keyspace = data.keyspace(it.database);
+        if it.needs_value && is_untouched {
+            let access = keyspace.access_of(it.key, call.now);
+            it.access = access.map(|it| it.on_other_clock(call.now, data.wall_at(call.now)));
+        } else if it.needs_value {
+            keyspace.mark_used(it.key, call.now);
         }
         found.push(it);
     });
@@ -273,6 +280,7 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
         database,
         key,
         needs_value,
+        access,
     } in found
     {
         let keyspace = data.keyspace(database);
@@ -302,6 +310,7 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
             version: 0,
             ..marks
         };
+        put_access(access, &mut out);
         let Some((end, counts)) = bare else {
             put_record(database, key, marks, value, &mut out);
             continue;
@@ -333,6 +342,7 @@ pub fn hand_over(data: &mut Databases, call: &Call, into: &mut Vec<Gathered>) ->
         database,
         key,
         needs_value,
+        access,
     } in found(data, call)
     {
         let keyspace = data.keyspace_mut(database);
@@ -365,6 +375,7 @@ pub fn hand_over(data: &mut Databases, call: &Call, into: &mut Vec<Gathered>) ->
                 database,
                 key: key.to_vec(),
                 held,
+                access,
             });
         }
     }
@@ -395,6 +406,7 @@ pub fn read(values: &[u8]) -> Option<(Timestamp, Vec<Gathered>)> {
         gathered.push(Gathered {
             database: record.database,
             key: record.key,
+            access: record.access,
             held: DetachedValue {
                 value: record.value,
                 form: match form {

@@ -5,6 +5,7 @@
 //! ~0                  whole values, but large streams without their entries; ~* for all databases
 //! ?7,900,0,~0         the same, but no values for the last 7 keys, at most 900 bytes for the others, and
 //!                     stamps of database 0 only; * for those of all databases
+//! !~0                 the copies do not count as uses of the keys, and come with their access history
 //! ```
 //!
 //! An older node does not understand these and returns no values. Its reply lacks [`MARK`], so the
@@ -18,6 +19,9 @@ pub const MARK: u8 = b'p';
 
 /// Precedes the database in a request for bare streams.
 const BARE: &[u8] = b"~";
+
+/// Precedes a request with [`Bounds::is_untouched`].
+const UNTOUCHED: &[u8] = b"!";
 
 pub struct WantedParts<'a> {
     pub database: u16,
@@ -34,11 +38,19 @@ pub struct Bounds {
     pub bytes_max: usize,
     /// The database that the stamps of the keys cover. `None` stands for all.
     pub stamped: Option<u16>,
+    /// The keys are not marked as used. The coordinator reports those that the command reads.
+    pub is_untouched: bool,
 }
 
 impl Bounds {
     pub fn encode(self, rest: &[u8]) -> Vec<u8> {
-        if self == Self::default() {
+        if self.is_untouched {
+            let others = Self {
+                is_untouched: false,
+                ..self
+            };
+            return [UNTOUCHED, &others.encode(rest)].concat();
+        } else if self == Self::default() {
             return rest.to_vec();
         }
         let stamped = self.stamped.map_or("*".into(), |it| it.to_string());
@@ -48,6 +60,8 @@ impl Bounds {
 
     /// The bounds of a request, and the rest of it.
     pub fn split(word: &[u8]) -> (Self, &[u8]) {
+        let rest = word.strip_prefix(UNTOUCHED);
+        let (is_untouched, word) = (rest.is_some(), rest.unwrap_or(word));
         let read = || {
             let mut fields = word.strip_prefix(b"?")?.splitn(4, |byte| *byte == b',');
             let (without_values, bytes_max) = (number(fields.next()?)?, number(fields.next()?)?);
@@ -56,11 +70,18 @@ impl Bounds {
                     without_values,
                     bytes_max,
                     stamped: number(fields.next()?),
+                    is_untouched,
                 },
                 fields.next()?,
             ))
         };
-        read().unwrap_or((Self::default(), word))
+        read().unwrap_or((
+            Self {
+                is_untouched,
+                ..Self::default()
+            },
+            word,
+        ))
     }
 }
 
@@ -198,6 +219,7 @@ mod tests {
                 without_values,
                 bytes_max,
                 stamped,
+                is_untouched: bytes_max == 0 && without_values == 0,
             };
             assert_eq!(Bounds::split(&bounds.encode(b"~*")), (bounds, &b"~*"[..]));
         }

@@ -4,9 +4,7 @@ use std::sync::{Arc, Weak};
 
 use ringfort_cluster::NodeId;
 use ringfort_commands::report::{DatabaseSize, GatheredInfo};
-use ringfort_commands::scripting::supervised::answers::{
-    set_answering_node, AnsweringNode, ANSWERS_SINCE,
-};
+use ringfort_commands::scripting::supervised::answers::{set_answering_node, AnsweringNode};
 use ringfort_commands::scripting::ClusterPort;
 use ringfort_commands::{
     Acknowledged, Call, CommandError, CommandResult, Host, Pending, Registered, Run, Session, Topic,
@@ -37,6 +35,19 @@ impl AnsweringNode for ForScripts {
         shared.interests.receivers(node, topic, channel)
     }
 
+    fn require_upgrade(&self, command: &Registered) -> CommandResult {
+        match self.0.upgrade().map_or(0, |it| it.topology.semantics()) {
+            // With 0, no group has started yet.
+            known @ 1.. if !Capability::SCRIPT_ANSWERS.is_in(known) => {
+                Err(CommandError::new(format!(
+                    "ERR scripts cannot call '{}' until all nodes are upgraded",
+                    command.full_name
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn run(
         &self,
         port: Option<ClusterPort>,
@@ -44,16 +55,11 @@ impl AnsweringNode for ForScripts {
         databases: Vec<DatabaseSize>,
         reply: &mut Reply,
     ) -> CommandResult {
+        // Until then, the terms of a script lack its port.
+        self.require_upgrade(command)?;
         let shared = self.0.upgrade();
         let shared = shared.ok_or(CommandError::new("ERR the node is shutting down"))?;
         let mut host = NodeHost::new(shared.clone(), 0);
-        // The terms of a script on copies may lack its port.
-        if !Capability::since(ANSWERS_SINCE).is_in(host.semantics()) {
-            return Err(CommandError::new(format!(
-                "ERR scripts cannot call '{}' until all nodes are upgraded",
-                command.full_name
-            )));
-        }
         host.shown_node = port.and_then(|it| other_node(&shared, it));
         host.gathered_info.set(GatheredInfo {
             databases: Some(databases),

@@ -43,6 +43,9 @@ pub(crate) fn run(
     if command.command.is_scripting() || command.command.keys_within.is_some() {
         copies.set_scope(Some(scope_of(invocation)));
     }
+    if invocation.caller.untouched {
+        copies.set_untouched(None, true);
+    }
     let run = |call: &Call| {
         run_on(
             copies,

@@ -84,7 +84,7 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
     }
     let (cx, predictor) = host.cx_and_key_predictor();
     let only = only_database(invocation);
-    let (found, now) = fetch(cx, only, &keys, &lookups, target.untouched);
+    let (found, now) = fetch(cx, only, &keys, &lookups);
     let table = scratch::load(cx, only, found, now);
     let outcome = scratch::execute(cx, predictor, invocation, table, now);
     let (command, args) = (invocation.command, &invocation.args);
@@ -113,6 +113,7 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
             cx.io.note_events(outcome.notifications.events);
             cx.flush_wanted = true;
             host.publish_script_messages(outcome.notifications.messages);
+            host.record_reads(outcome.notifications.reads, false);
         }
     }
 }
@@ -170,7 +171,6 @@ fn fetch(
     only: Option<u16>,
     keys: &Keys,
     lookups: &Lookups,
-    untouched: bool,
 ) -> (Vec<Gathered>, Timestamp) {
     let (mut found, mut wall) = (Vec::new(), None);
     for (key, lookup) in keys.iter().zip(lookups) {
@@ -182,12 +182,8 @@ fn fetch(
             if keyspace.is_empty() {
                 continue;
             }
-            let held = keyspace.expect(key, lookup.begun, |keyspace| {
-                let held = keyspace.lend(key, now);
-                if held.is_some() && !untouched {
-                    keyspace.mark_used(key, now);
-                }
-                held
+            let (held, access) = keyspace.expect(key, lookup.begun, |keyspace| {
+                (keyspace.lend(key, now), keyspace.access_of(key, now))
             });
             if let Some(mut held) = held {
                 held.deadline = held.deadline.map(|at| databases.wall_at(at));
@@ -195,6 +191,7 @@ fn fetch(
                     database,
                     key: key.clone(),
                     held,
+                    access: access.map(|it| it.on_other_clock(now, databases.wall_at(now))),
                 });
             }
         }

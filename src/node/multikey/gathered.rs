@@ -20,6 +20,7 @@ use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, Value
 use super::copy_run::EndedRun;
 use crate::capability::Capability;
 use crate::group::image::{put_held, WORDS_BYTES};
+use crate::memory::eviction::driver::ReadOfCopy;
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
 use crate::request::invocation::Invocation;
@@ -101,6 +102,8 @@ pub struct Notifications {
     pub events: Vec<KeyedEvent>,
     /// The messages that its scripts published.
     pub messages: Vec<Said>,
+    /// See [`Gathered::access`].
+    pub reads: Vec<ReadOfCopy>,
 }
 
 impl Notifications {
@@ -115,6 +118,8 @@ pub struct ScratchDatabases {
     large: Vec<Gathered>,
     /// The keys that came with an expiry time, or with fields that have one.
     expiring: BTreeSet<(u16, Vec<u8>)>,
+    /// See [`Gathered::access`].
+    reports_reads: bool,
 }
 
 impl ScratchDatabases {
@@ -125,6 +130,7 @@ impl ScratchDatabases {
             databases,
             large,
             expiring,
+            reports_reads: false,
         };
         table.put(found, now);
         table
@@ -148,6 +154,10 @@ impl ScratchDatabases {
             }
             let keyspace = self.databases.keyspace_mut(value.database);
             keyspace.set_held(&value.key, value.held, now);
+            if let Some(access) = value.access {
+                keyspace.set_access_of(&value.key, access, now);
+                self.reports_reads = true;
+            }
         }
     }
 
@@ -185,6 +195,7 @@ impl ScratchDatabases {
         let (recorded, mut outcome) = (run.writes, GatheredOutcome::without_effects(run.reply));
         outcome.views = run.views;
         outcome.notifications = Notifications {
+            reads: self.reads(now, &group_of),
             events: self.databases.take_key_events(None).events,
             messages: run.messages,
         };
@@ -245,10 +256,26 @@ impl ScratchDatabases {
                 database,
                 key: key.to_vec(),
                 held,
+                access: None,
             });
             outcome.values.extend(value.map(|it| (group_of(key), it)));
         }
         outcome
+    }
+
+    /// The uses that the groups have to record. They see those of changed keys in the effects.
+    fn reads(&self, now: Timestamp, group_of: impl Fn(&[u8]) -> GroupId) -> Vec<ReadOfCopy> {
+        let mut reads = Vec::new();
+        let numbers = self.reports_reads.then(|| self.databases.numbers());
+        for (database, copies) in numbers.into_iter().flatten().zip(self.databases.iter()) {
+            reads.extend(copies.reads_of_copies(now).map(|(key, count)| ReadOfCopy {
+                group: group_of(key),
+                database,
+                hash: copies.hash(key),
+                count,
+            }));
+        }
+        reads
     }
 
     /// Moves what is known about the original values to where a flush or a swap puts them.

@@ -28,6 +28,7 @@ use ringfort_commands::scripting::{KeyPredictor, Said};
 use ringfort_protocol::OwnedArgs;
 
 use crate::context::Context;
+use crate::memory::eviction::driver::ReadOfCopy;
 use crate::offload::OffloadHost;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -61,6 +62,9 @@ pub trait MultiKeyHost: OffloadHost {
     fn offload_keyless_script(&mut self, invocation: &Invocation, target: ReplyTo);
 
     fn publish_script_messages(&mut self, messages: Vec<Said>);
+
+    /// See [`record_reads`](crate::memory::eviction::driver::record_reads).
+    fn record_reads(&mut self, reads: Vec<ReadOfCopy>, tells_leaders: bool);
 
     fn cx_and_key_predictor(&mut self) -> (&mut Context, &mut KeyPredictor);
 }

@@ -31,12 +31,14 @@ pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
     let limits = group.map_or_else(Limits::default, |group| *group.databases.limits());
     let count = cx.databases();
     // The cursors of SCAN in a script are hashes.
-    Databases::subset(
+    let mut empty = Databases::subset(
         database_range(only, count),
         count,
         cx.reader.hash_seed,
         limits,
-    )
+    );
+    group.inspect(|it| empty.record_accesses_like(&it.databases));
+    empty
 }
 
 /// Loads `found` into [`empty_databases`].

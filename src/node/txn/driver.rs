@@ -302,6 +302,7 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                         host.cx().io.stats.transactions.add(count);
                     }
                     timing::count_blind_write(&host.cx().io, &request);
+                    host.record_reads(notifications.reads, true);
                     respond(host, request, &reply);
                     host.cx_mut().io.note_events(notifications.events);
                     host.publish_script_messages(notifications.messages);

@@ -16,7 +16,7 @@ use ringfort_commands::scripting::{was_put_off, WantedKeys};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
 use ringfort_commands::transactions::on_copies::{with_pages, Pages};
 use ringfort_commands::{Call, CommandError, CommandFamily};
-use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp, Value};
 
 use super::coordinator::{Participant, STAGE_BYTES_MAX};
@@ -26,6 +26,7 @@ use crate::multikey::copy_run::{self, CopyRun};
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
 use crate::reply::io::Gathered;
+use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 
@@ -176,12 +177,12 @@ pub struct Work {
 struct SharedCall {
     line: CommandLine<Arc<OwnedArgs>>,
     database: u16,
-    proto: Proto,
+    caller: Caller,
 }
 
 impl SharedCall {
     fn invocation(&self) -> Invocation<'_> {
-        Invocation::new(self.line.borrowed(), self.database, self.proto.into())
+        Invocation::new(self.line.borrowed(), self.database, self.caller)
     }
 }
 
@@ -219,7 +220,7 @@ impl Work {
             call: SharedCall {
                 line: request.line.clone(),
                 database: request.database,
-                proto: request.target.proto,
+                caller: request.target.caller(),
             },
             now,
             seed: 0,

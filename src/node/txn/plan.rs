@@ -33,6 +33,8 @@ pub(super) struct Cluster {
     pub has_versions: bool,
     /// All nodes know [`wanted::Bounds`].
     pub has_bounds: bool,
+    /// All nodes know [`wanted::Bounds::is_untouched`].
+    pub has_untouched: bool,
     /// All nodes can report their sizes in full.
     pub has_sizes: bool,
 }
@@ -42,6 +44,7 @@ impl Cluster {
         Self {
             map: cx.reader.map.clone(),
             has_bounds: cx.has(Capability::KEY_NAMES),
+            has_untouched: cx.has(Capability::UNTOUCHED_COPIES),
             has_sizes: cx.has(Capability::KEYSPACE_SIZES),
             has_versions: cx.has(Capability::KEY_VERSIONS) && !crate::os::forces_two_phase_commit(),
         }
@@ -286,10 +289,12 @@ fn locks<'a>(
         true => FOUND_BYTES_MAX / by_group.len().max(1),
         false => 0,
     };
+    let is_untouched = cluster.has_untouched && request.may_leave_keys_unused();
     let participants = by_group
         .into_iter()
         .map(|(group, (mut participant, guards))| {
             participant.bounds.bytes_max = bytes_max;
+            participant.bounds.is_untouched = is_untouched;
             participant.bounds.stamped = request.only_database.filter(|_| cluster.has_bounds);
             // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
             if cluster.has_versions || !guards.is_empty() {

@@ -350,6 +350,31 @@ impl TransactionRequest {
         is_small && self.command.is_write && !self.needs_locks
     }
 
+    /// Whether some of its keys may not count as used. Otherwise the groups mark them as they are fetched, which saves a message.
+    pub(super) fn may_leave_keys_unused(&self) -> bool {
+        const ONLY_LOOK: [&str; 9] = [
+            "DEBUG",
+            "EXISTS",
+            "EXPIRETIME",
+            "MEMORY",
+            "OBJECT",
+            "PEXPIRETIME",
+            "PTTL",
+            "TTL",
+            "TYPE",
+        ];
+        let only_looks = |args: Args| {
+            (ONLY_LOOK.iter()).any(|it| args.at(0).eq_ignore_ascii_case(it.as_bytes()))
+        };
+        let (command, args) = (self.command.command, self.args.as_args());
+        let is_looking = |item| matches!(item, Item::Command { args, .. } if only_looks(args));
+        self.runs_scripts
+            || self.target.untouched
+            || only_looks(args)
+            || has_guards(command, &args)
+            || command.keys_within.is_some() && Items::new(args).any(is_looking)
+    }
+
     /// Whether it commonly writes only some of its keys.
     pub(super) fn names_unwritten_keys(&self) -> bool {
         match self.members.is_empty() {

@@ -7,6 +7,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::Worker;
 use crate::context::Context;
+use crate::memory::eviction::driver::{record_reads, ReadOfCopy};
 use crate::multikey::{BatchedCommands, MultiKeyHost};
 use crate::offload::large_applies;
 use crate::request::invocation::Invocation;
@@ -63,6 +64,10 @@ impl MultiKeyHost for Worker {
         if !messages.is_empty() {
             crate::notify::run_actions(self);
         }
+    }
+
+    fn record_reads(&mut self, reads: Vec<ReadOfCopy>, tells_leaders: bool) {
+        record_reads(self, reads, tells_leaders);
     }
 
     fn cx_and_key_predictor(&mut self) -> (&mut Context, &mut KeyPredictor) {

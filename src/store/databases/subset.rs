@@ -36,6 +36,15 @@ impl Databases {
         databases
     }
 
+    /// Makes empty databases record accesses as those of a group do.
+    pub fn record_accesses_like(&mut self, group: &Databases) {
+        for (number, copy) in self.numbers().into_iter().zip(&mut self.keyspaces) {
+            if let Some(original) = group.unobserved(number) {
+                copy.access = original.access.for_copies();
+            }
+        }
+    }
+
     /// Whether any database is left out.
     pub fn is_subset(&self) -> bool {
         self.subset.is_some()

@@ -141,6 +141,27 @@ impl Keyspace {
         std::mem::take(&mut reports.unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// For copies, whose versions are 0: the keys that a command has used at `now` without changing them, with their counts.
+    pub fn reads_of_copies(&self, now: Timestamp) -> impl Iterator<Item = (&[u8], u8)> {
+        let entries = self.table.segments().flat_map(|segment| segment.entries());
+        let used = entries.filter(move |it| it.access().idle_ms(now) == 0 && it.version() == 0);
+        let read = used.filter(|it| !it.value().is_placeholder());
+        read.map(|it| (it.key(), it.access().count()))
+    }
+
+    /// Records the read of a copy as one of this replica.
+    pub fn note_read_of_copy(&self, report: AccessReport, now: Timestamp) {
+        if let Some((_, entry)) = self
+            .table
+            .find_hash(report.hash, |key| hash_key(self.seed, key))
+        {
+            self.set_read_access(
+                entry,
+                self.access.merged(entry.access(), report.access, now),
+            );
+        }
+    }
+
     /// The history of about `keys` keys, from hash `from` on, and the hash at which to continue (0 at the end).
     pub fn access_reports_from(&self, mut from: u64, keys: usize) -> (Vec<AccessReport>, u64) {
         let mut reports = Vec::new();

@@ -41,7 +41,7 @@ const ACCESS_PREFIX: u8 = 0xFF;
 
 /// Appends the access history of the key whose record follows.
 #[inline]
-pub(crate) fn put_access(access: Option<AccessHistory>, out: &mut Vec<u8>) {
+pub fn put_access(access: Option<AccessHistory>, out: &mut Vec<u8>) {
     if let Some(access) = access {
         out.push(ACCESS_PREFIX);
         out.extend_from_slice(&access.to_bytes());

@@ -34,14 +34,12 @@ pub fn inspect(
         unreachable!("{} only reads", command.full_name)
     };
     let keyspace = databases.keyspace(call.database);
-    let asks_for_use = ["object|freq", "object|idletime"].contains(&command.full_name.as_str());
-    if asks_for_use && running.works_on_copies() && keyspace.contains(call.arg(2), call.now) {
-        return Err(CommandError::new(format!(
-            "ERR '{}' is unknown for the copies on which this script runs: call it outside of the script, or declare keys of one hash tag",
-            command.full_name
-        )));
-    }
-    let is_answered = answers::ask(running.is_short(), reply, |_, reply| {
+    let needs_history = ["object|freq", "object|idletime"].contains(&command.full_name.as_str());
+    let is_answered = answers::ask(running.is_short(), reply, |node, reply| {
+        // Older nodes send their copies without it.
+        if needs_history && running.works_on_copies() {
+            node.require_upgrade(command)?;
+        }
         run(keyspace, call, reply)
     });
     match is_answered {

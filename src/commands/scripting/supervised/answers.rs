@@ -28,6 +28,14 @@ pub trait AnsweringNode: Send + Sync {
     /// What PUBLISH or SPUBLISH would return.
     fn receivers(&self, port: Option<ClusterPort>, topic: Topic, channel: &[u8]) -> u64;
 
+    /// Refuses a command while there are older nodes. The semantics version of a call on copies does not show that.
+    ///
+    /// # Errors
+    /// The refusal.
+    fn require_upgrade(&self, _command: &Registered) -> CommandResult {
+        Ok(())
+    }
+
     /// Runs a command that uses no keys. `databases` are those that INFO shows.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ringfort_cluster::{GroupId, Index, NodeId};
 use ringfort_protocol::OwnedArgs;
+use ringfort_store::{AccessHistory, AccessReport};
 
 use super::{Body, EvictionHost, EvictionMessage, Evictor};
 use crate::capability::Capability;
@@ -143,6 +144,73 @@ fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, gr
             host.propose_eviction(args, database, group);
         }
     });
+}
+
+/// A read of a copy of a key, which its group has yet to record.
+pub struct ReadOfCopy {
+    pub group: GroupId,
+    pub database: u16,
+    pub hash: u64,
+    /// The count of its access history afterwards.
+    pub count: u8,
+}
+
+/// Records such reads at this node's replicas. With `tells_leaders` the leaders get them too, as if they had served them.
+pub(crate) fn record_reads<H: MemoryHost>(
+    host: &mut H,
+    mut reads: Vec<ReadOfCopy>,
+    tells_leaders: bool,
+) {
+    reads.sort_by_key(|it| (it.group, it.database));
+    while let Some(last) = reads.last().map(|it| (it.group, it.database)) {
+        let some = match reads.partition_point(|it| (it.group, it.database) < last) {
+            0 => std::mem::take(&mut reads),
+            first => reads.split_off(first),
+        };
+        match host.cx().worker_of_group(last.0) {
+            Some(worker) if worker == host.cx().number => {
+                record_in_group(host, &some, tells_leaders)
+            }
+            Some(worker) => host.task(worker, move |host| {
+                record_in_group(host, &some, tells_leaders)
+            }),
+            None => {}
+        }
+    }
+}
+
+/// `reads` are of one group and database, and there is at least one.
+fn record_in_group(host: &mut impl MemoryHost, reads: &[ReadOfCopy], tells_leader: bool) {
+    /// So many fit into any message.
+    const SENT_TOGETHER: usize = 4096;
+    let ((_, cx, peers), database) = (host.eviction_parts(), reads[0].database);
+    let Some(group) = cx.place_of_group(reads[0].group).map(|it| &cx.groups[it]) else {
+        return;
+    };
+    let now = group.read_clock(cx.now());
+    let report = |it: &ReadOfCopy| AccessReport {
+        hash: it.hash,
+        access: AccessHistory::new(now, it.count),
+    };
+    let keyspace = group.databases.keyspace(database);
+    (reads.iter()).for_each(|it| keyspace.note_read_of_copy(report(it), now));
+    let Some(peers) = peers.filter(|_| tells_leader && !group.leads()) else {
+        return;
+    };
+    let hinted = || (cx.shared.leaders.current()).leader(&cx.shared.topology.current(), group.id);
+    let Some(leader) = group.leader_node().or_else(hinted) else {
+        return;
+    };
+    for some in reads.chunks(SENT_TOGETHER) {
+        let body = Body::Reads(some.iter().map(report).collect());
+        if leader != cx.shared.node_id() && peers.has_room(leader) {
+            peers.push_eviction(
+                leader,
+                &EvictionMessage::new(group, database, body).encode(),
+            );
+        }
+    }
+    cx.flush_wanted = true;
 }
 
 /// Passes a message from another node to the worker of its group. False if it is malformed.

@@ -31,6 +31,7 @@ fn gather(group: &mut TestGroup, words: &[&str], gives: bool) -> (String, Vec<Ke
     let found = named_keys(&invocation).into_iter().filter_map(|key| {
         let held = keyspace.lend(&key, now)?;
         Some(Gathered {
+            access: None,
             database: 0,
             key,
             held,
@@ -153,6 +154,7 @@ fn a_small_change_has_small_effects() {
         let found = keys.filter_map(|key| {
             let held = group.databases.keyspace(0).held(&key, group.now)?;
             Some(Gathered {
+                access: None,
                 database: 0,
                 key,
                 held,
@@ -251,6 +253,7 @@ fn consumer_groups_of_an_expiring_stream_change_without_a_new_version_or_a_reviv
         let (args, now) = (OwnedArgs::new(line.split(' ')), group.now);
         let invocation = Invocation::internal(args.as_args(), 0);
         let found = Gathered {
+            access: None,
             database: 0,
             key: b"s".to_vec(),
             held: group.databases.keyspace_mut(0).lend(b"s", now).unwrap(),

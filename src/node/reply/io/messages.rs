@@ -8,7 +8,7 @@ use ringfort_cluster::replica::wire::Packet;
 use ringfort_cluster::{GroupId, NodeId};
 use ringfort_commands::Topic;
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::DetachedValue;
+use ringfort_store::{AccessHistory, DetachedValue};
 
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::pieces::WaitingReply;
@@ -100,6 +100,8 @@ pub struct Gathered {
     pub database: u16,
     pub key: Vec<u8>,
     pub held: DetachedValue,
+    /// Its history by the wall clock, if the group has not counted this copy as a use. The reads of the copy are then reported.
+    pub access: Option<AccessHistory>,
 }
 
 /// A published message.
