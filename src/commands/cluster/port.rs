@@ -1,6 +1,7 @@
 //! Restrictions on the cluster port, other than key routing, which the node checks. Redis Cluster has one database,
-//! unless `cluster-databases` says otherwise, and a command may read only the keys that it names.
+//! unless `cluster-databases` says otherwise, and a command may use only the keys of one slot.
 
+use ringfort_cluster::{slot_of, Slot};
 use ringfort_protocol::Args;
 use ringfort_store::canonical_int;
 
@@ -38,26 +39,37 @@ fn copied_to(args: &Args) -> Option<i64> {
         .and_then(|at| canonical_int(args.at(at + 1)))
 }
 
-/// The error for the first option that derives keys from elements. A syntax error before it is left to the handler.
+/// The error for the first option whose keys may be in another slot. A syntax error before it is left to the handler.
 fn sort_refusal(args: &Args) -> Option<&'static str> {
-    let mut at = 2;
+    let (mut at, slot) = (2, Some(slot_of(args.at(1))));
     while at < args.len() {
         let is = |word: &[u8]| args.at(at).eq_ignore_ascii_case(word);
         let more = args.len() - at - 1;
+        let is_elsewhere = || slot_of_pattern(args.at(at + 1)) != slot;
         at += match () {
-            () if is(b"BY") && more >= 1 && args.at(at + 1).contains(&b'*') => {
-                return Some("ERR BY option of SORT denied in Cluster mode.");
+            () if is(b"BY") && more >= 1 && args.at(at + 1).contains(&b'*') && is_elsewhere() => {
+                return Some("ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.");
             }
-            () if is(b"GET") && more >= 1 => {
-                return Some("ERR GET option of SORT denied in Cluster mode.");
+            () if is(b"GET") && more >= 1 && args.at(at + 1) != b"#" && is_elsewhere() => {
+                return Some("ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.");
             }
-            () if is(b"BY") || is(b"STORE") => 2,
+            () if is(b"BY") || is(b"GET") || is(b"STORE") => 2,
             () if is(b"LIMIT") => 3,
             () if is(b"ASC") || is(b"DESC") || is(b"ALPHA") => 1,
             () => return None,
         };
     }
     None
+}
+
+/// The slot of all keys that match a pattern, if its hash tag ends before the first wildcard, or it has no wildcard.
+fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+    let Some(wildcard) = pattern.iter().position(|it| b"*?[\\".contains(it)) else {
+        return Some(slot_of(pattern));
+    };
+    let fixed = &pattern[..wildcard];
+    let tag = &fixed[memchr::memchr(b'{', fixed)? + 1..];
+    (memchr::memchr(b'}', tag)? > 0).then(|| slot_of(fixed))
 }
 
 #[cfg(test)]
@@ -107,13 +119,16 @@ mod tests {
     }
 
     #[test]
-    fn sort_makes_no_keys_of_elements() {
-        let by = Some("ERR BY option of SORT denied in Cluster mode.");
-        let get = Some("ERR GET option of SORT denied in Cluster mode.");
+    fn sort_makes_no_keys_in_other_slots() {
+        let by = Some("ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.");
+        let get = Some("ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.");
         for (line, expected) in [
             ("SORT l BY w_*", by),
             ("SORT_RO l DESC by w_* GET #", by),
-            ("SORT l LIMIT 0 1 ALPHA GET #", get),
+            ("SORT l LIMIT 0 1 ALPHA GET # GET {l}*->f BY w{l}*", None),
+            ("SORT l GET # GET {m}*", get),
+            ("SORT l BY *{l}", by),
+            ("SORT l BY {}{l}*", by),
             ("SORT l BY nosort GET x", get),
             ("SORT l BY nosort STORE d", None),
             ("SORT l LIMIT BY GET", None),
