@@ -2,10 +2,13 @@
 //!
 //! Every script starts from the same observable state on every replica; `globals`, `limits` and `determinism.h` ensure that.
 
+mod admission;
 mod base;
 mod bits;
+mod calls;
 mod globals;
 mod json;
+mod key_checks;
 mod library;
 mod limits;
 mod loan;

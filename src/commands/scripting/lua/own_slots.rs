@@ -6,7 +6,7 @@ use ringfort_cluster::SlotSet;
 use ringfort_protocol::replies::{strings, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Reply};
 
-use super::redis::{run_allowed, run_on_behalf};
+use super::calls::{run_allowed, run_on_behalf};
 use super::running::RunningScript;
 use crate::audit::flush_of;
 use crate::cluster::{port, SlotList};

@@ -14,12 +14,12 @@ use super::super::busy;
 use super::super::finding;
 use super::super::terms::{ClusterPort, Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
+use super::admission::not_allowed;
 use super::json::JsonOptions;
 use super::library::Loading;
 use super::limits::{Budget, Excess, ScriptMemory};
 use super::loan::Borrower;
 use super::reads::ReadKeys;
-use super::redis::not_allowed;
 use super::watch::Watch;
 
 /// The databases that a script runs on.

@@ -8,8 +8,9 @@ use ringfort_protocol::replies::strings;
 use ringfort_protocol::Reply;
 
 use super::super::supervised::answers::{self, ANSWERS_SINCE};
+use super::admission::{not_allowed, read_only};
+use super::key_checks::sees_one_group;
 use super::own_slots;
-use super::redis::{not_allowed, read_only, sees_one_group};
 use super::running::{RunningScript, Said};
 
 /// What a command about the node counts for. INFO takes about as long.
