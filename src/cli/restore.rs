@@ -250,7 +250,7 @@ fn to_cluster(
     let config = ConfigRestore::plan(saved, config_flags, connect)?;
     let import =
         Import::begin(connect()?, options.clone(), None).map_err(|error| refused(&error))?;
-    let bytes = point_in_time.bytes();
+    let (bytes, mut has_expired) = (point_in_time.bytes(), false);
     let code = import::send(import, bytes, order.accepts_loss, |import, progress| {
         let mut restored = RestoredKeys::new(import);
         functions
@@ -278,8 +278,14 @@ fn to_cluster(
         if order.key.is_none() {
             import.count_evictions()?;
         }
+        has_expired = import.tally().expired > 0;
         shown.map_err(|error| ImportError::Refused(error.to_string()))
     })?;
+    if order.key.is_some() && has_expired {
+        return Err(refused(&format!(
+            "the value of {at} has expired since, and was not restored"
+        )));
+    }
     // Last, because the restored users and limits may refuse this client.
     config.apply(code == EXIT_DONE, connect)?;
     Ok(code)

@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::source::{ByteSource, SourceError};
 
 /// The maximum number of arguments that a server accepts.
-const ARGUMENTS_MAX: u64 = 1 << 20;
+const ARGUMENTS_MAX: u64 = i32::MAX as u64;
 const ARGUMENT_BYTES_MAX: u64 = 1 << 30;
 /// The maximum length of a count or length line (with its type byte and CRLF), or of an annotation.
 const LINE_BYTES_MAX: usize = 4096;

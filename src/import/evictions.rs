@@ -12,7 +12,7 @@ pub struct EvictionWatch {
 }
 
 impl EvictionWatch {
-    /// Returns the number of keys evicted since the last call; 0 for the first call, or if the user may not run INFO.
+    /// Returns the number of keys evicted since the last call; 0 for the first call.
     ///
     /// # Errors
     /// The connection is lost.

@@ -225,7 +225,6 @@ impl Following<'_> {
         let answer = ask(link);
         if answer.is_err() {
             self.link = None;
-            self.evictions = EvictionWatch::default();
         }
         answer.map_err(|error| error.to_string())
     }
@@ -533,10 +532,8 @@ impl Following<'_> {
 
     fn count_evictions(&mut self) {
         let mut watch = std::mem::take(&mut self.evictions);
-        if let Ok(count) = self.ask(|link| watch.poll(link)) {
-            self.tally.evicted += count;
-            self.evictions = watch;
-        }
+        self.tally.evicted += self.ask(|link| watch.poll(link)).unwrap_or(0);
+        self.evictions = watch;
     }
 
     /// Records the losses and the reason for the exit in the cluster, for a later run and for a waiting cut-over.

@@ -13,6 +13,7 @@ mod groups;
 mod indexes;
 mod link;
 mod newer_redis;
+mod one_database;
 mod overwritten;
 mod parts;
 mod pipelined_sender;

@@ -17,9 +17,10 @@ use crate::field_deadlines::{put_off_command, put_off_value};
 use crate::follow::is_import_key;
 use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
 use crate::link::{
-    put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
+    key_of, put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
 };
 use crate::newer_redis::{in_our_words, Wording};
+use crate::one_database::{self, Filtered};
 use crate::overwritten;
 use crate::parts::StagedKey;
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
@@ -341,12 +342,10 @@ impl Import {
                 }
                 Ok(())
             }),
-            RdbItem::SlotsComing(first, last) => {
-                self.sender.tally().remark(format!(
-                    "slots from {first} to {last} were migrating to the server when it wrote the file; some of their keys may be missing"
-                ));
-                Ok(())
-            }
+            RdbItem::SlotsComing(first, last) => self.refuse(
+                &format!("slots from {first} to {last} were migrating to the server when it wrote the file, so it has only a part of their data"),
+                b"",
+            ),
         }
     }
 
@@ -535,11 +534,25 @@ impl Import {
                 None => Ok(()),
             };
         }
-        if !self.is_wanted(self.database.unwrap_or(0)) {
-            self.sender.tally().left_out += 1;
-            return Ok(());
-        }
         let database = self.database.unwrap_or(0);
+        let filtered = self
+            .options
+            .database
+            .map(|wanted| one_database::filter(wanted, database, command));
+        match filtered.unwrap_or(Filtered::Passes) {
+            Filtered::Passes => {}
+            Filtered::Skipped => {
+                self.sender.tally().left_out += 1;
+                return Ok(());
+            }
+            Filtered::Deletes(key) => {
+                return (self.sender).send(SentAs::Command, |out| put_command(out, &[b"DEL", key]))
+            }
+            Filtered::NeedsOthers => {
+                let reason = "the command brings data from a database that --db excludes";
+                return self.refuse(reason, key_of(command.bytes()));
+            }
+        }
         if command.arguments().next().is_some_and(is_search_command) {
             return self.take_index(&IndexChange::new(database, command.arguments()));
         }

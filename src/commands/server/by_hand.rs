@@ -58,7 +58,8 @@ pub static COMMANDS: &[Command] = &[
         summary: "Returns how many keys each node has evicted, for an import.",
         arity: Arity::Exact(1),
         flags: (Flags::NOSCRIPT.and(Flags::NO_MULTI)).and(Flags::INTERNAL.and(Flags::RESTORES)),
-        stands_for: Some("INFO"),
+        // Whoever may import must learn whether the keys have stayed.
+        stands_for: Some("SET"),
         run: Run::Session(evicted),
         ..BY_OPERATORS
     },

@@ -30,7 +30,7 @@ use crate::overwritten::named_keys;
 use crate::rdb::{RdbItem, RdbReader};
 use crate::send::Import;
 use crate::source::ByteSource;
-use crate::walk::selected;
+use crate::walk::{selected, sweeping};
 
 /// The limits of one batch. Each shard applies its part of the batch in one transaction.
 const BATCH_COMMANDS: usize = 16_000;
@@ -54,15 +54,17 @@ enum Handling {
     Message,
     /// A change of a search index, which is applied on its own.
     Search,
-    /// Applied on its own, because it touches more than the keys that it names.
+    /// Gets a transaction of its own, because it uses keys that it does not name.
+    Barrier,
+    /// Applied on its own, because it changes no keys. It may be applied twice.
     Alone,
     /// Applied on its own, because it affects all keys of one or all databases.
     Flush,
-    /// Applied on its own, and must not be applied twice.
+    /// SWAPDB of database 0, which moves the positions away. Applied on its own, and must not be applied twice.
     SwapDatabases,
 }
 
-fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
+fn handling_of<'a>(name: &[u8], mut arguments: impl Iterator<Item = &'a [u8]>) -> Handling {
     if is_search_command(name) {
         return Handling::Search;
     }
@@ -75,7 +77,10 @@ fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
     lower.make_ascii_lowercase();
     match &*lower {
         b"ping" | b"cluster" => Handling::Nothing,
-        b"replconf" => match word.is_some_and(|word| word.eq_ignore_ascii_case(b"getack")) {
+        b"replconf" => match arguments
+            .next()
+            .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))
+        {
             true => Handling::AnswerWanted,
             false => Handling::Nothing,
         },
@@ -83,9 +88,10 @@ fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
         b"multi" => Handling::Multi,
         b"exec" => Handling::Exec,
         b"publish" | b"spublish" => Handling::Message,
-        b"function" | b"script" | b"sort" => Handling::Alone,
+        b"function" | b"script" => Handling::Alone,
         b"flushall" | b"flushdb" => Handling::Flush,
-        b"swapdb" => Handling::SwapDatabases,
+        b"swapdb" if arguments.any(|it| it == b"0") => Handling::SwapDatabases,
+        b"sort" | b"swapdb" => Handling::Barrier,
         _ => Handling::Together,
     }
 }
@@ -312,8 +318,8 @@ impl Applier {
     ) -> Result<(), FollowError> {
         let mut words = command.arguments();
         let name = words.next().unwrap_or_default();
+        let handling = handling_of(name, words.clone());
         let first = words.next();
-        let handling = handling_of(name, first);
         self.make_room(waiting, command, offset);
         match handling {
             // The source is a ringfort cluster with an import of its own.
@@ -361,7 +367,7 @@ impl Applier {
             }
             Handling::Exec => waiting.begun = None,
             Handling::Message => waiting.messages.push(command.bytes()),
-            Handling::Flush | Handling::SwapDatabases if self.own.is_some() => {
+            _ if self.own.is_some() && sweeping(command).is_some() => {
                 return Err(FollowError::NeedsFullSync(format!(
                     "{} on the old server must not affect the cluster's own keys",
                     String::from_utf8_lossy(name)
@@ -372,6 +378,14 @@ impl Applier {
                     "a master of the old cluster was emptied by {}. Applying that here would delete the keys of all its masters. Empty this cluster with FLUSHALL and start again",
                     String::from_utf8_lossy(name)
                 )))
+            }
+            Handling::Barrier => {
+                waiting.begun = None;
+                self.carry_out(waiting)?;
+                let shards = waiting.commands.shards_of(command.arguments());
+                self.take_together(waiting, &shards, offset, || command.bytes().into());
+                (waiting.reached.offset, waiting.reached_in_spool) = (offset, command.taken());
+                self.carry_out(waiting)?;
             }
             Handling::Search | Handling::Alone | Handling::Flush | Handling::SwapDatabases => {
                 // Apply the preceding commands first, even if they are part of the same transaction.
@@ -608,8 +622,9 @@ mod tests {
             ("FLUSHALL", None, Handling::Flush),
             ("SPUBLISH", Some("c"), Handling::Message),
             ("SWAPDB", Some("0"), Handling::SwapDatabases),
+            ("SWAPDB", Some("1"), Handling::Barrier),
         ] {
-            let found = handling_of(name.as_bytes(), word.map(str::as_bytes));
+            let found = handling_of(name.as_bytes(), word.map(str::as_bytes).into_iter());
             assert_eq!(found, handling, "{name}");
         }
     }

@@ -86,6 +86,26 @@ fn what_was_backed_up_comes_back_as_a_whole_or_one_key_of_it() {
     assert_eq!(ask(&mut client, &["DBSIZE"]), ":101");
 }
 
+/// It left the current value, and exited with 0.
+#[test]
+fn undo_fails_for_a_value_that_has_expired_since() {
+    let dir = tempfile::tempdir().unwrap();
+    let (place, http_port) = (dir.path().to_str().unwrap(), free_port().to_string());
+    let node = NodeProcess::start(&["--http-port", &http_port]);
+    let mut client = node.connect();
+    ask(&mut client, &["SET", "session", "old", "PX", "4000"]);
+    done(&["backup", place, "--http", &format!("127.0.0.1:{http_port}")]);
+    crate::support::dialog::until(&mut client, "EXISTS session", ":0");
+    let port = node.port.to_string();
+    let undone = run(&["undo", "session", place, "--at", "latest", "--port", &port]);
+    assert_eq!(undone.status.code(), Some(1), "{}", said(&undone));
+    assert!(
+        said(&undone).contains("has expired since"),
+        "{}",
+        said(&undone)
+    );
+}
+
 /// Regression: snapshots store internal state under the last three numbers.
 #[test]
 fn the_last_of_65536_databases_survive_a_backup_and_a_restart() {

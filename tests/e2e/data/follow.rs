@@ -83,6 +83,25 @@ fn what_a_server_writes_arrives_once_through_broken_connections() {
     );
 }
 
+/// They were applied apart from the import's position, and again after a restart.
+#[test]
+fn commands_on_unnamed_keys_keep_their_place_among_the_others() {
+    let (old, node) = (PlayedRedis::start(), NodeProcess::start(&[]));
+    let mut client = node.connect();
+    let mut follower = follow(&old, &node, &[]);
+    until(&mut client, "GET a", "1");
+    old.write(&["SELECT 1", "RPUSH l x y z", "MSET wx 3 wy 2 wz 1"]);
+    old.write(&["SORT l BY w* LIMIT 1 9 STORE l", "SET wx 0", "SWAPDB 1 2"]);
+    assert_eq!(ask(&mut client, "SELECT 2"), "+OK");
+    until(&mut client, "LINDEX l 0", "y");
+    follower.kill().expect("it ran");
+    follower.wait().expect("it ends");
+    let follower = follow(&old, &node, &[]);
+    cut_over(&node, follower);
+    assert_eq!(ask(&mut client, "LLEN l"), ":2");
+    assert_eq!(ask(&mut client, "GET wx"), "0");
+}
+
 /// A session that was prolonged at the last moment ended here, when the word of it came a little later.
 #[test]
 fn no_key_ends_before_the_old_server_says_so() {

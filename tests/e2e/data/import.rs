@@ -280,6 +280,9 @@ fn an_import_whose_keys_are_evicted_fails() {
         ("--maxmemory-policy", "allkeys-lru"),
     ];
     let cluster = TestCluster::start_with(&flags);
+    // So did those of a user without INFO.
+    let user = ["ACL", "SETUSER", "default", "-info"];
+    until("it has a leader", || cluster.ask(0, &user) == "+OK");
     for (at, member) in cluster.members.iter().enumerate() {
         until("it is empty", || cluster.ask(at, &["FLUSHALL"]) == "+OK");
         let (code, text) = outcome(&import(&path, member.port, &[]));
@@ -414,4 +417,31 @@ fn commands_leave_the_ttls_of_other_keys_alone() {
     for key in ["own", "imported"] {
         assert_eq!(ask(&mut client, &["PEXPIRETIME", key]), ":32503680000000");
     }
+}
+
+/// Commands were skipped by the database that was selected, whichever they changed.
+#[test]
+fn one_database_of_an_append_only_file_is_as_on_the_source_or_fails() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |lines: &str| {
+        let commands = lines
+            .split(", ")
+            .map(|line| command_bytes(&Vec::from_iter(line.split(' '))));
+        write(
+            dir.path(),
+            "appendonly.aof",
+            &Vec::from_iter(commands).concat(),
+        )
+    };
+    let node = NodeProcess::start(&[]);
+    let mut client = node.connect();
+    let path = file("SET flushed x, SELECT 1, FLUSHALL, SELECT 0, SET moved x, MOVE moved 1, MULTI, SET kept x, SELECT 1, SET other x, EXEC");
+    assert_eq!(outcome(&import(&path, node.port, &["--db", "0"])).0, 0);
+    assert_eq!(ask(&mut client, &["EXISTS", "kept"]), ":1");
+    assert_eq!(ask(&mut client, &["DBSIZE"]), ":1");
+    assert_eq!(ask(&mut client, &["SELECT", "1"]), "+OK");
+    assert_eq!(ask(&mut client, &["DBSIZE"]), ":0");
+    let path = file("SELECT 1, SET comes x, MOVE comes 0");
+    let (code, said) = outcome(&import(&path, node.port, &["--db", "0", "--replace"]));
+    assert!(code == 1 && said.contains("(such as comes)"), "{said}");
 }
