@@ -4,6 +4,7 @@
 mod applier;
 mod batch;
 mod catch_up;
+mod cluster_link;
 mod cluster_side;
 mod cut_over;
 mod ending;

@@ -247,6 +247,7 @@ impl Applier {
     fn unlist(&mut self, members: &mut Vec<Vec<u8>>) -> Result<(), FollowError> {
         if !members.is_empty() {
             self.cluster
+                .link
                 .insist_in(0, &own_data::change("SREM", members))?;
             members.clear();
         }
@@ -355,7 +356,7 @@ impl Applier {
             Handling::AnswerWanted => waiting.is_answer_wanted = true,
             Handling::Select => {
                 let database = selected(command).unwrap_or(0);
-                self.cluster.try_database(database)?;
+                self.cluster.link.try_database(database)?;
                 waiting.reached.database = database;
             }
             Handling::Multi => {
@@ -501,7 +502,8 @@ impl Applier {
         let Some(own) = self.own.as_ref().filter(|_| is_flush || restore_flushes) else {
             return Ok(true);
         };
-        (self.cluster)
+        self.cluster
+            .link
             .insist_on(|link| own.remove_imported_libraries(link).map(|()| Answer::Done))?;
         if restore_flushes {
             words[3] = b"REPLACE";
@@ -513,7 +515,10 @@ impl Applier {
         if lock(&self.missing_indexes).absorbs(change) {
             return Ok(());
         }
-        let answer = self.cluster.insist_in(change.database, &change.words())?;
+        let answer = self
+            .cluster
+            .link
+            .insist_in(change.database, &change.words())?;
         lock(&self.missing_indexes).note(change, &answer, &mut self.state.tally());
         Ok(())
     }
@@ -574,7 +579,7 @@ impl Applier {
             self.state.tally().commands += waiting.commands.len() as u64;
             waiting.commands.clear();
             if !waiting.messages.is_empty() {
-                self.cluster.mention(&waiting.messages);
+                self.cluster.link.mention(&waiting.messages);
                 waiting.messages.clear();
             }
             if waiting.noted.elapsed() > WHOLE_NOTED_EVERY {

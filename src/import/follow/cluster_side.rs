@@ -5,39 +5,16 @@
 //! The key for all shards records which map is in use.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
-use std::thread::sleep;
-use std::time::Duration;
 
 use ringfort_cluster::ShardMap;
 
 use super::batch::CommandBatch;
+use super::cluster_link::{is_passing, ClusterLink, Transacted, UNKNOWN};
 use super::note::{position_keys, NOTE_KEY};
 use super::position::StreamPosition;
 use super::state::{ConnectTo, FollowError, StreamState};
-use crate::link::{key_of, put_command, Answer, LinkError, ServerLink};
-
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// Transient errors: the command was not executed, and can succeed once the cluster has free memory or a leader again.
-const PASSING: [&str; 8] = [
-    "TRYAGAIN",
-    "CLUSTERDOWN",
-    "BUSY ",
-    "LOADING",
-    "MASTERDOWN",
-    "OOM ",
-    "MISCONF",
-    "EXECABORT Transaction discarded because of: OOM",
-];
-
-/// The error for a command that may or may not have been executed.
-const UNKNOWN: &str = "UNKNOWN";
-
-fn is_passing(error: &str) -> bool {
-    PASSING.iter().any(|begin| error.starts_with(begin))
-}
+use crate::link::{key_of, Answer};
 
 /// A transaction that was sent, and whose replies [`ClusterSide::finish`] has yet to read.
 pub struct BegunTransaction {
@@ -46,20 +23,6 @@ pub struct BegunTransaction {
     commands: usize,
     position: StreamPosition,
     next: usize,
-}
-
-/// The outcome of a transaction.
-enum Transacted {
-    /// It was executed. Holds the errors of individual commands.
-    Done(Vec<(usize, String)>),
-    /// It was aborted, because the position had changed.
-    Overtaken,
-    /// Nothing was executed, and these commands can never succeed.
-    Unfit(Vec<(usize, String)>),
-    /// Nothing was executed, because of a transient error.
-    NotNow(String),
-    /// It may have been executed, or may still be.
-    Unknown(String),
 }
 
 /// The maximum number of lanes (connections to the cluster) per source server.
@@ -75,9 +38,7 @@ struct PositionKey {
 
 /// A connection to the cluster, and the positions stored there.
 pub struct ClusterSide {
-    connect: ConnectTo,
-    link: Option<ServerLink>,
-    state: Arc<StreamState>,
+    pub link: ClusterLink,
     /// The index of the source server.
     number: usize,
     map: ShardMap,
@@ -87,10 +48,6 @@ pub struct ClusterSide {
     turn: u64,
     /// The increment from one `turn` to the next.
     turns: u64,
-    /// The highest database that the cluster is known to have.
-    highest_database: u64,
-    /// The watched key and the value read from it. The next transaction executes only if it is unchanged.
-    guarded: Option<(usize, Option<StreamPosition>)>,
 }
 
 impl ClusterSide {
@@ -107,17 +64,13 @@ impl ClusterSide {
             position: None,
         });
         Self {
-            connect,
-            link: None,
-            state,
+            link: ClusterLink::new(connect, state),
             number,
             map,
             keys: keys.collect(),
             writer,
             turn: 0,
             turns: LANES_MAX as u64 + 1,
-            highest_database: 0,
-            guarded: None,
         }
     }
 
@@ -126,9 +79,7 @@ impl ClusterSide {
     pub fn lanes(&self) -> Vec<Self> {
         let count = (self.keys.len() - 1).min(LANES_MAX);
         let lane = |number: usize| Self {
-            connect: self.connect.clone(),
-            link: None,
-            state: self.state.clone(),
+            link: self.link.another(),
             number: self.number,
             map: self.map.clone(),
             keys: self.keys.clone(),
@@ -136,8 +87,6 @@ impl ClusterSide {
             // Offset the turns, so that no two lanes write the same one.
             turn: self.turn + number as u64 + 1,
             turns: self.turns,
-            highest_database: self.highest_database,
-            guarded: None,
         };
         (0..count).map(lane).collect()
     }
@@ -184,7 +133,8 @@ impl ClusterSide {
             position: known.remove(name.as_bytes()).flatten(),
             name: name.into_bytes(),
         }));
-        (self.map, self.guarded) = (map, None);
+        self.map = map;
+        self.link.forget_watched();
     }
 
     /// Records the position that another lane has written for a shard.
@@ -206,69 +156,6 @@ impl ClusterSide {
     pub fn has(&self, shard: usize, offset: u64) -> bool {
         let position = self.keys[shard].position.as_ref();
         position.is_some_and(|position| offset <= position.offset)
-    }
-
-    /// The connection, opened on demand.
-    fn link(&mut self) -> Result<&mut ServerLink, String> {
-        match &mut self.link {
-            Some(link) => Ok(link),
-            none => {
-                self.guarded = None;
-                Ok(none.insert(ServerLink::new((self.connect)()?)))
-            }
-        }
-    }
-
-    /// Sends a command, and retries until the reply is not a transient error.
-    fn insist(&mut self, words: &[&[u8]]) -> Result<Answer, FollowError> {
-        self.insist_in(0, words)
-    }
-
-    /// Like [`insist`](Self::insist), in any database that the cluster has.
-    ///
-    /// # Errors
-    /// If the import is stopped.
-    pub fn insist_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Answer, FollowError> {
-        // One attempt covers all three commands, because a new connection starts in database 0.
-        self.insist_on(|link| {
-            if database == 0 {
-                return link.ask(words);
-            }
-            if let error @ Answer::Error(_) =
-                link.ask(&[b"SELECT", database.to_string().as_bytes()])?
-            {
-                return Ok(error);
-            }
-            let answer = link.ask(words)?;
-            link.ask(&[b"SELECT", b"0"]).map(|_| answer)
-        })
-    }
-
-    /// Like [`insist`](Self::insist), for any exchange.
-    ///
-    /// # Errors
-    /// If the import is stopped.
-    pub fn insist_on(
-        &mut self,
-        ask: impl Fn(&mut ServerLink) -> Result<Answer, LinkError>,
-    ) -> Result<Answer, FollowError> {
-        loop {
-            self.go_on()?;
-            let asked = self.link().map_err(LinkTrouble::Connect);
-            match asked.and_then(|link| Ok(ask(link)?)) {
-                Ok(Answer::Error(error)) if is_passing(&error) || error.starts_with(UNKNOWN) => {
-                    self.wait(error);
-                }
-                Ok(answer) => {
-                    self.state.cluster_trouble(None);
-                    return Ok(answer);
-                }
-                Err(trouble) => {
-                    self.link = None;
-                    self.wait(trouble.to_string());
-                }
-            }
-        }
     }
 
     /// Takes over the position of the previous import, if there was one. If that import is still running, it notices
@@ -324,13 +211,15 @@ impl ClusterSide {
             let names: Vec<Vec<u8>> = self.keys.iter().map(|key| key.name.clone()).collect();
             let mut words: Vec<&[u8]> = vec![b"DEL"];
             words.extend(names.iter().map(Vec::as_slice));
-            self.insist(&words)?;
+            self.link.insist(&words)?;
             self.keys.iter_mut().for_each(|key| key.position = None);
         }
         let whole = self.whole();
         let next = self.next_position(at);
         let name = self.keys[whole].name.clone();
-        let answer = self.insist(&[b"SET", &name, next.to_string().as_bytes()])?;
+        let answer = self
+            .link
+            .insist(&[b"SET", &name, next.to_string().as_bytes()])?;
         if let Answer::Error(error) = answer {
             return Err(FollowError::Refused(format!(
                 "the cluster replied: {error}"
@@ -364,9 +253,9 @@ impl ClusterSide {
         reached: &StreamPosition,
         next: usize,
     ) -> Result<BegunTransaction, FollowError> {
-        self.go_on()?;
+        self.link.go_on()?;
         let first = shards[0];
-        if self.guarded.as_ref().is_none_or(|(key, _)| *key != first) {
+        if !self.link.is_watching(&self.keys[first].name) {
             self.watch_position(first)?;
         }
         let position = self.next_position(reached);
@@ -425,12 +314,12 @@ impl ClusterSide {
                     false
                 }
                 Transacted::NotNow(error) => {
-                    self.wait(error);
+                    self.link.wait(error);
                     false
                 }
                 Transacted::Overtaken => self.guard(first, Some(&position), false)?,
                 Transacted::Unknown(error) => {
-                    self.wait(error);
+                    self.link.wait(error);
                     self.guard(first, Some(&position), false)?
                 }
             };
@@ -438,7 +327,7 @@ impl ClusterSide {
                 for shard in shards {
                     self.hear(*shard, &position);
                 }
-                self.state.cluster_trouble(None);
+                self.link.state.cluster_trouble(None);
                 return Ok(position);
             }
             let commands = rest.as_ref().unwrap_or(batch);
@@ -466,13 +355,13 @@ impl ClusterSide {
         batch.push(command);
         batch.select(0);
         loop {
-            self.go_on()?;
+            self.link.go_on()?;
             let unknown = match self.transact(whole, &batch, whole) {
                 Transacted::Done(errors) | Transacted::Unfit(errors) => match errors.first() {
                     None => return Ok(()),
                     Some((_, error)) if error.starts_with(UNKNOWN) => error.clone(),
                     Some((_, error)) if is_passing(error) => {
-                        self.wait(error.clone());
+                        self.link.wait(error.clone());
                         continue;
                     }
                     Some(_) => {
@@ -481,7 +370,7 @@ impl ClusterSide {
                     }
                 },
                 Transacted::NotNow(error) => {
-                    self.wait(error);
+                    self.link.wait(error);
                     continue;
                 }
                 Transacted::Overtaken => {
@@ -495,7 +384,7 @@ impl ClusterSide {
                     "the outcome of a command that cannot safely be retried is unknown: {unknown}"
                 )));
             }
-            self.wait(unknown);
+            self.link.wait(unknown);
             self.guard(whole, None, true)?;
         }
     }
@@ -508,41 +397,7 @@ impl ClusterSide {
         let names: Vec<Vec<u8>> = self.keys.iter().map(|key| key.name.clone()).collect();
         let mut words: Vec<&[u8]> = vec![b"DEL", NOTE_KEY.as_bytes()];
         words.extend(names.iter().map(Vec::as_slice));
-        self.insist_in(database, &words).map(drop)
-    }
-
-    /// Sends commands on a best-effort basis.
-    pub fn mention(&mut self, commands: &CommandBatch) {
-        let sent = self.link().map_err(LinkTrouble::Connect).and_then(|link| {
-            link.post(&commands.bytes)?;
-            for _ in 0..commands.len() {
-                link.answer()?;
-            }
-            Ok(())
-        });
-        if sent.is_err() {
-            self.link = None;
-        }
-    }
-
-    /// Checks that the cluster has this database, so that its commands do not end up in another one.
-    ///
-    /// # Errors
-    /// If the cluster lacks the database.
-    pub fn try_database(&mut self, database: u64) -> Result<(), FollowError> {
-        if database <= self.highest_database {
-            return Ok(());
-        }
-        let answer = self.insist(&[b"SELECT", database.to_string().as_bytes()])?;
-        if let Answer::Error(error) = answer {
-            return Err(FollowError::Refused(format!(
-                "the old server uses the database {database}, and the cluster replied: {error}. Start its nodes with --databases {}",
-                database + 1
-            )));
-        }
-        self.highest_database = database;
-        // A new connection starts in database 0, so a reconnect in between does no harm.
-        self.insist(&[b"SELECT", b"0"]).map(|_| ())
+        self.link.insist_in(database, &words).map(drop)
     }
 
     fn next_position(&mut self, reached: &StreamPosition) -> StreamPosition {
@@ -558,19 +413,7 @@ impl ClusterSide {
     fn refuse(&self, commands: &CommandBatch, errors: &[(usize, String)]) {
         for (at, error) in errors {
             let command = commands.get(*at);
-            self.state.tally().refuse(error, key_of(command), 1);
-        }
-    }
-
-    fn wait(&self, why: String) {
-        self.state.cluster_trouble(Some(why));
-        sleep(PAUSE);
-    }
-
-    fn go_on(&self) -> Result<(), FollowError> {
-        match self.state.is_stopped.load(Relaxed) {
-            true => Err(FollowError::Stopped),
-            false => Ok(()),
+            self.link.state.tally().refuse(error, key_of(command), 1);
         }
     }
 
@@ -609,42 +452,6 @@ impl ClusterSide {
         }
     }
 
-    /// Reads a position and watches its key, so that the next transaction depends on it.
-    fn watch_position(&mut self, at: usize) -> Result<Option<StreamPosition>, FollowError> {
-        let mut request = Vec::new();
-        self.put_watch_position(&mut request, at);
-        loop {
-            self.go_on()?;
-            let asked = self.link().map_err(LinkTrouble::Connect).and_then(|link| {
-                link.post(&request)?;
-                Ok(read_watched_position(link)?)
-            });
-            match asked {
-                Ok(Ok(found)) => {
-                    self.guarded = Some((at, found.clone()));
-                    return Ok(found);
-                }
-                Ok(Err(error)) if is_passing(&error) || error.starts_with(UNKNOWN) => {
-                    self.wait(error);
-                }
-                Ok(Err(error)) => {
-                    return Err(FollowError::Refused(format!(
-                        "the cluster replied: {error}"
-                    )))
-                }
-                Err(trouble) => {
-                    self.link = None;
-                    self.wait(trouble.to_string());
-                }
-            }
-        }
-    }
-
-    fn put_watch_position(&self, out: &mut Vec<u8>, at: usize) {
-        put_command(out, &[b"WATCH", &self.keys[at].name]);
-        put_command(out, &[b"GET", &self.keys[at].name]);
-    }
-
     /// Writes a position. Returns true only if it was definitely stored.
     fn write_position(&mut self, at: usize, position: &StreamPosition) -> bool {
         let mut batch = CommandBatch::default();
@@ -653,7 +460,7 @@ impl ClusterSide {
         let error = match self.transact(at, &batch, at) {
             Transacted::Done(errors) if errors.is_empty() => {
                 self.keys[at].position = Some(position.clone());
-                self.state.cluster_trouble(None);
+                self.link.state.cluster_trouble(None);
                 return true;
             }
             Transacted::Done(errors) | Transacted::Unfit(errors) => {
@@ -663,7 +470,7 @@ impl ClusterSide {
             Transacted::Overtaken => None,
         };
         if let Some(error) = error {
-            self.wait(error);
+            self.link.wait(error);
         }
         false
     }
@@ -675,87 +482,23 @@ impl ClusterSide {
         }
     }
 
+    fn watch_position(&mut self, at: usize) -> Result<Option<StreamPosition>, FollowError> {
+        self.link.watch_position(&self.keys[at].name)
+    }
+
     /// Sends a transaction. `at` is the key that it depends on, and `next` is the key to watch for the following one.
     fn send(&mut self, at: usize, batch: &CommandBatch, next: usize) -> Result<(), Transacted> {
-        let found = self.guarded.take();
-        let is_known =
-            found.is_some_and(|(key, found)| key == at && found == self.keys[at].position);
-        let mut bytes = Vec::with_capacity(batch.bytes.len() + 200);
-        put_command(&mut bytes, &[b"MULTI"]);
-        bytes.extend_from_slice(&batch.bytes);
-        put_command(&mut bytes, &[b"EXEC"]);
-        self.put_watch_position(&mut bytes, next);
-        match &mut self.link {
-            Some(link) if is_known => link.post(&bytes).map_err(|error| {
-                self.link = None;
-                Transacted::Unknown(error.to_string())
-            }),
-            _ => Err(Transacted::Overtaken),
-        }
+        let key = &self.keys[at];
+        self.link.send(
+            (&key.name, key.position.as_ref()),
+            batch,
+            &self.keys[next].name,
+        )
     }
 
     fn receive(&mut self, commands: usize, next: usize) -> Transacted {
-        self.read(commands, next).unwrap_or_else(|error| {
-            self.link = None;
-            self.guarded = None;
-            Transacted::Unknown(error.to_string())
-        })
+        self.link.receive(commands, &self.keys[next].name)
     }
-
-    fn read(&mut self, commands: usize, next: usize) -> Result<Transacted, LinkError> {
-        let Some(link) = &mut self.link else {
-            return Err(LinkError::Closed);
-        };
-        let begun = link.answer()?;
-        let mut unfit = Vec::new();
-        for at in 0..commands {
-            if let Answer::Error(error) = link.answer()? {
-                unfit.push((at, error));
-            }
-        }
-        let (answer, parts) = link.simple()?;
-        let mut errors = Vec::new();
-        for at in 0..usize::try_from(parts).unwrap_or(usize::MAX) {
-            if let Answer::Error(error) = link.answer()? {
-                errors.push((at, error));
-            }
-        }
-        self.guarded = read_watched_position(link)?.ok().map(|found| (next, found));
-        if let Answer::Error(error) = begun {
-            return Ok(Transacted::NotNow(error));
-        }
-        Ok(match answer {
-            Answer::Null => Transacted::Overtaken,
-            Answer::Several => Transacted::Done(errors),
-            Answer::Error(error) if error.starts_with(UNKNOWN) => Transacted::Unknown(error),
-            Answer::Error(error) => match unfit.iter().find(|(_, error)| is_passing(error)) {
-                Some((_, error)) => Transacted::NotNow(error.clone()),
-                None if unfit.is_empty() => Transacted::NotNow(error),
-                None => Transacted::Unfit(unfit),
-            },
-            _ => return Err(LinkError::Protocol),
-        })
-    }
-}
-
-/// Reads the replies to [`ClusterSide::put_watch_position`]: the position, or an error from the cluster.
-fn read_watched_position(
-    link: &mut ServerLink,
-) -> Result<Result<Option<StreamPosition>, String>, LinkError> {
-    let watched = link.answer()?;
-    Ok(match (watched, link.answer()?) {
-        (Answer::Error(error), _) | (_, Answer::Error(error)) => Err(error),
-        (_, Answer::Text(text)) => Ok(StreamPosition::read(&text)),
-        _ => Ok(None),
-    })
-}
-
-#[derive(Debug, thiserror::Error)]
-enum LinkTrouble {
-    #[error("{0}")]
-    Connect(String),
-    #[error(transparent)]
-    Link(#[from] LinkError),
 }
 
 #[cfg(test)]
