@@ -16,9 +16,9 @@ pub const MODULE: &str = "ft_index0";
 const ITEMS_BYTES_MAX: usize = 64 << 20;
 
 /// The first encoding version with the option INDEXALL.
-const INDEX_ALL_SINCE: u64 = 24;
+const VERSION_WITH_INDEX_ALL: u64 = 24;
 /// The first one whose vector fields have EPSILON instead of capacities.
-const EPSILON_SINCE: u64 = 25;
+const VERSION_WITH_EPSILON: u64 = 25;
 
 /// The bits of an index's flags.
 mod index_flag {
@@ -206,7 +206,7 @@ impl<'a> Parser<'a> {
         let (score, language) = (self.real()?, self.one_of(LANGUAGES)?);
         self.put_option("SCORE", score);
         self.put_option("LANGUAGE", language);
-        if self.version >= INDEX_ALL_SINCE {
+        if self.version >= VERSION_WITH_INDEX_ALL {
             // It changes only the speed of Redis.
             self.number()?;
         }
@@ -282,7 +282,7 @@ impl<'a> Parser<'a> {
         self.put_option("TYPE", component);
         self.put_option("DIM", dimension);
         self.put_option("DISTANCE_METRIC", metric);
-        let has_capacity = self.version < EPSILON_SINCE;
+        let has_capacity = self.version < VERSION_WITH_EPSILON;
         let (name, skipped, options): (_, u8, &[&str]) = match algorithm {
             0 => ("FLAT", 2 * u8::from(has_capacity), &[]),
             1 => (
