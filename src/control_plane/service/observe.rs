@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ const COALESCE_WINDOW: Duration = Duration::from_millis(50);
 impl ControlPlane {
     pub(super) async fn observe_loop(self: Rc<Self>) {
         let (mut persisted, mut is_removed) = (Epoch::ZERO, false);
+        let is_unsaved = Arc::new(AtomicBool::new(false));
         let mut meter = TrafficMeter::default();
         loop {
             let (mut account, mut busy) = (ReplicaReports::default(), BusyTimes::new());
@@ -55,8 +57,8 @@ impl ControlPlane {
             self.update_readiness();
             is_removed = is_removed || self.check_removed();
             let epoch = self.shared.topology.epoch();
-            if std::mem::replace(&mut persisted, epoch) != epoch {
-                self.persist_topology();
+            if std::mem::replace(&mut persisted, epoch) != epoch || is_unsaved.load(Relaxed) {
+                self.persist_topology(is_unsaved.clone());
             }
             self.report_now.notify_one();
             self.control_now.notify_one();
@@ -77,12 +79,14 @@ impl ControlPlane {
         }
     }
 
-    /// At start-up, the stored topology decides which replicas other nodes can rebuild.
-    fn persist_topology(&self) {
+    /// At start-up, the stored topology decides which replicas other nodes can rebuild. A diskless node has no other record of its
+    /// users, functions and settings, so a write that fails is repeated.
+    fn persist_topology(&self, is_unsaved: Arc<AtomicBool>) {
         let shared = self.shared.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = shared.topology.keep_newest() {
-                tracing::warn!(%error, "cannot persist the cluster topology");
+            let result = shared.topology.keep_newest();
+            if let (false, Err(error)) = (is_unsaved.swap(result.is_err(), Relaxed), result) {
+                tracing::warn!(%error, "cannot persist the cluster topology; will retry");
             }
         });
     }

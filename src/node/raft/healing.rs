@@ -97,7 +97,7 @@ impl Healing {
             Ok(()) => self.persisted = Some(next),
             Err(error) => tracing::error!(
                 error,
-                "cannot persist the topology; a full cluster restart may lose this change"
+                "cannot persist the topology; until a retry succeeds, a full cluster restart may lose this change"
             ),
         }
     }

@@ -141,6 +141,27 @@ fn a_cache_node_restarts_on_a_full_disk_and_the_last_one_reports_the_others_as_d
     });
 }
 
+/// The write was not repeated, so the user was missing after the next restart, however much later.
+#[test]
+fn a_cache_stores_a_change_once_its_disks_have_room() {
+    both_ways(|| {
+        let flags = [("--profile", "cache")];
+        let cluster = whole(TestCluster::start_with(&flags));
+        sleep(5 * SECOND);
+        (0..3).for_each(fill_disk);
+        // More than the space that a node holds in reserve.
+        let keys = "~".to_string() + &"k".repeat(200_000);
+        assert_eq!(cluster.ask(0, &["ACL", "SETUSER", "user", &keys]), "+OK");
+        sleep(SECOND);
+        assert!(cluster.log(0).contains("cannot persist the topology"));
+        (0..3).for_each(|at| with(|it| it.nodes[at].disk.set_capacity(u64::MAX)));
+        sleep(3 * SECOND);
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..3).for_each(|at| cluster.start_node_with(at, &flags));
+        assert_eq!(whole(cluster).ask(0, &["ACL", "DELUSER", "user"]), ":1");
+    });
+}
+
 #[test]
 fn only_the_subscribers_of_dropped_messages_are_disconnected() {
     both_ways(|| {
