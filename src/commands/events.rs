@@ -57,7 +57,8 @@ pub fn kind_and_name(event: KeyspaceEvent) -> (u32, &'static str) {
         KeyspaceEvent::New => (NEW, "new"),
         KeyspaceEvent::Expired => (EXPIRED, "expired"),
         KeyspaceEvent::Evicted => (EVICTED, "evicted"),
-        KeyspaceEvent::Emptied => (GENERIC, "del"),
+        KeyspaceEvent::FieldsExpired => (HASH, "hexpired"),
+        KeyspaceEvent::Emptied | KeyspaceEvent::EmptiedByExpiry => (GENERIC, "del"),
         KeyspaceEvent::Missed => (MISSED, "keymiss"),
         KeyspaceEvent::Named { kind, name } => (kind, name),
     }

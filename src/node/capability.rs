@@ -68,6 +68,8 @@ impl Capability {
     pub const BATCHED_READS: Self = Self::since(10);
     /// A leader remembers the timeout of a blocking command until it takes effect.
     pub const TIMEOUT_IF_EMPTY: Self = Self::since(11);
+    /// A hash expires with its last field.
+    pub const HASHES_EXPIRE: Self = Self::since(12);
     /// RF.XAFTER and RF.HASGROUP.
     pub const CHECKED_STREAM_READS: Self =
         Self::since(ringfort_commands::streams::CHECKED_READS_SINCE);

@@ -74,6 +74,7 @@ pub struct Databases {
     /// See [`super::wall`] and [`super::limits`].
     pub(super) wall: Box<Keyspace>,
     pub(super) wall_ahead_ms: i64,
+    shows_emptied_hashes: bool,
     /// See [`super::uploads`].
     pub(super) uploads: Option<Box<Keyspace>>,
     scope: Option<KeyScope>,
@@ -110,6 +111,7 @@ impl Databases {
             codes: Keyspace::for_records(seed, limits),
             wall: Keyspace::for_records(seed, limits),
             wall_ahead_ms: 0,
+            shows_emptied_hashes: false,
             uploads: None,
             scope: None,
             has_key_totals: false,
@@ -162,6 +164,16 @@ impl Databases {
         keyspace.versions.current = self.version;
         self.touched.note(number, keyspace);
         keyspace
+    }
+
+    /// A hash whose fields have all expired counts as an expired key. For the log entries of older releases, it stays until they are removed.
+    #[inline(always)]
+    pub fn show_emptied_hashes(&mut self, is_shown: bool) {
+        if std::mem::replace(&mut self.shows_emptied_hashes, is_shown) != is_shown {
+            for keyspace in &mut self.keyspaces {
+                keyspace.shows_emptied_hashes = is_shown;
+            }
+        }
     }
 
     /// The leading databases, up to the last one that may have data. Usually that is only the first.

@@ -40,7 +40,7 @@ use super::freeing::free_table;
 use super::sip::{hash_key, HashSeed};
 use super::table::{KeyCounts, KeyTable, Side, SlotOf, TablePosition};
 use super::value::{StrRef, Value, ValueRef};
-use super::{Limits, Timestamp, WrongType};
+use super::{Hash, Limits, Timestamp, WrongType};
 use crate::deferral::has_passed;
 use crate::shared_lookups::{known_hash, KnownHash};
 
@@ -122,6 +122,8 @@ pub struct Keyspace {
     limits: Limits,
     /// See [`super::wall`].
     pub(super) wall_ahead_ms: i64,
+    /// See [`Databases::show_emptied_hashes`](crate::Databases::show_emptied_hashes).
+    pub(super) shows_emptied_hashes: bool,
     /// Values passed in memory to the next command; see [`Keyspace::give`].
     pub(super) given: BTreeMap<Vec<u8>, DetachedValue>,
     /// In a copy of some keys of a database: what is known of its other keys.
@@ -162,6 +164,7 @@ impl Keyspace {
             expired: 0,
             watched: None,
             wall_ahead_ms: 0,
+            shows_emptied_hashes: false,
             given: BTreeMap::new(),
             uncopied: None,
             fields: fields::FieldDeadlines::default(),
@@ -477,7 +480,7 @@ impl Keyspace {
     #[inline]
     fn find_live(&self, key: &[u8], now: Timestamp) -> Option<&KeyEntry> {
         let (_, entry) = self.table.find(self.hash(key), key)?;
-        Some(entry).filter(|entry| !is_due(entry, now))
+        Some(entry).filter(|entry| !self.has_expired(entry, now))
     }
 
     /// Prepares a change of `key`: a running snapshot or undo log copies it first, and an expired key is removed.
@@ -485,7 +488,12 @@ impl Keyspace {
     fn prepare(&mut self, hash: u64, key: &[u8], now: Timestamp) -> Option<TablePosition> {
         self.copy_key(hash, key);
         let (place, entry) = self.table.find(hash, key)?;
-        self.begin_change(hash, key, place, is_due(entry, now))
+        self.begin_change(
+            hash,
+            key,
+            place,
+            self.has_expired(entry, now).then_some(now),
+        )
     }
 
     #[inline(always)]
@@ -494,16 +502,34 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
         place: TablePosition,
-        is_due: bool,
+        expired_by: Option<Timestamp>,
     ) -> Option<TablePosition> {
         self.note_change(key);
-        if is_due {
-            self.remove_at(hash, place);
-            self.expired += 1;
-            self.note_event(key, KeyspaceEvent::Expired);
+        if let Some(now) = expired_by {
+            self.remove_expired(hash, key, place, now);
             return None;
         }
         Some(place)
+    }
+
+    #[cold]
+    fn remove_expired(&mut self, hash: u64, key: &[u8], place: TablePosition, now: Timestamp) {
+        let entry = self.table.entry(place);
+        let fields = container_in::<Hash>(entry).ok().map(Hash::len);
+        let fields = fields.filter(|_| !is_due(entry, now));
+        self.remove_at(hash, place);
+        if let Some(fields) = fields {
+            self.count_expired_fields(fields);
+            self.note_event(key, KeyspaceEvent::FieldsExpired);
+            return self.note_event(key, KeyspaceEvent::EmptiedByExpiry);
+        }
+        self.expired += 1;
+        self.note_event(key, KeyspaceEvent::Expired);
+    }
+
+    #[inline(always)]
+    fn has_expired(&self, entry: &KeyEntry, now: Timestamp) -> bool {
+        is_due(entry, now) || self.field_clock().has_emptied(entry, now)
     }
 
     /// Must precede every change of a key by a command.

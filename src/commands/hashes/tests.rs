@@ -194,3 +194,39 @@ fn the_same_stamp_draws_the_same_fields() {
         assert_eq!(one.run(command), other.run(command));
     }
 }
+
+/// Regression: HGET found no field, but the key still existed, and had a type, until the next sweep.
+#[test]
+fn a_hash_expires_with_its_last_field() {
+    let emptied = || {
+        let mut group = filled(2);
+        group.run("EXPIRE h 100");
+        group.run("HPEXPIRE h 5 FIELDS 1 f0");
+        group.run("HPEXPIRE h 10 FIELDS 1 f1");
+        group.advance(10);
+        assert_eq!(group.run("EXISTS h"), ":1");
+        group.advance(1);
+        group
+    };
+    for (line, reply) in [
+        ("EXISTS h", ":0"),
+        ("TYPE h", "+none"),
+        ("TTL h", ":-2"),
+        ("KEYS *", "*0"),
+        ("RENAME h g", "-ERR no such key"),
+        ("SET h 1 NX", "+OK"),
+        ("APPEND h x", ":1"),
+        ("LPUSH h x", ":1"),
+        ("DEL h", ":0"),
+    ] {
+        assert_eq!(emptied().run(line), reply, "{line}");
+    }
+    let mut group = emptied();
+    assert_eq!(group.run("HSET h other 1"), ":1");
+    assert_eq!(group.run("TTL h"), ":-1");
+    assert_eq!(group.databases.keyspace_mut(0).take_expired_fields(), 2);
+
+    let mut older = emptied();
+    older.databases.show_emptied_hashes(true);
+    assert_eq!(older.run("SET h 1 NX"), "$-1");
+}

@@ -239,6 +239,8 @@ impl GroupReplica {
                 }),
                 semantics: applying.semantics,
             };
+            let is_older = !Capability::HASHES_EXPIRE.is_in(applying.semantics);
+            self.databases.show_emptied_hashes(is_older);
             // Keys that the write changes get a version that is never 0.
             let has_versions = Capability::KEY_VERSIONS.is_in(applying.semantics);
             (self.databases).use_version(if has_versions {

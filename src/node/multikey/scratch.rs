@@ -11,6 +11,7 @@ use super::gathered::{
     database_range, only_database, AssumedRun, GatheredOutcome, RunCounts, ScratchDatabases,
 };
 use super::MultiKeyHost;
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -38,6 +39,7 @@ pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
         limits,
     );
     group.inspect(|it| empty.record_accesses_like(&it.databases));
+    empty.show_emptied_hashes(!cx.has(Capability::HASHES_EXPIRE));
     empty
 }
 

@@ -96,6 +96,7 @@ impl Databases {
         // The child's segments carry the marks of this group's captures.
         child.generation = self.generation;
         child.wall_ahead_ms = self.wall_ahead_ms;
+        child.show_emptied_hashes(self.shows_emptied_hashes);
         copy_keys(&self.codes, &mut child.codes);
         copy_keys(&self.wall, &mut child.wall);
         child.wall.remove(SLOTS, ANY_TIME);

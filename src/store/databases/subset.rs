@@ -89,6 +89,7 @@ impl Databases {
             copy.access.rules.reports_reads = false;
         }
         copies.wall_ahead_ms = self.wall_ahead_ms;
+        copies.show_emptied_hashes(self.shows_emptied_hashes);
         keys.for_each(|(database, key)| self.copy_into(&mut copies, database, key, now));
         copies
     }

@@ -1,6 +1,6 @@
 //! Strings that a command edits: SETRANGE, SETBIT, PFADD and others.
 
-use super::{is_due, Deadline, Keyspace, WriteMetadata};
+use super::{Deadline, Keyspace, WriteMetadata};
 use crate::edited_str::EditedStr;
 use crate::entry::{KeyEntryContent, INLINE_MAX};
 use crate::table::TablePosition;
@@ -33,11 +33,12 @@ impl Keyspace {
         let hash = self.hash(key);
         self.copy_key(hash, key);
         let found = self.table.find(hash, key);
-        if let Some((_, entry)) = found.filter(|(_, entry)| !is_due(entry, now)) {
+        if let Some((_, entry)) = found.filter(|(_, entry)| !self.has_expired(entry, now)) {
             check(entry.string().ok_or(WrongType)?)?;
         }
-        let found = found.map(|(place, entry)| (place, is_due(entry, now)));
-        let place = found.and_then(|(place, is_due)| self.begin_change(hash, key, place, is_due));
+        let found =
+            found.map(|(place, entry)| (place, self.has_expired(entry, now).then_some(now)));
+        let place = found.and_then(|(place, expired)| self.begin_change(hash, key, place, expired));
         let Some(place) = place else {
             let mut edited = EditedStr::copy_of(b"");
             let result = edit(&mut edited);

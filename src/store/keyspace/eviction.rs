@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use smallvec::SmallVec;
 
-use super::{hash_key, is_due, Keyspace, KeyspaceEvent};
+use super::{hash_key, Keyspace, KeyspaceEvent};
 use crate::access::{AccessCounting, AccessHistory, AccessRules};
 use crate::entry::KeyEntry;
 use crate::ghost::{Ghost, GhostCounts};
@@ -279,9 +279,10 @@ impl Keyspace {
         let Some((place, entry)) = found.filter(|_| !self.versions.is_pinned(hash)) else {
             return false;
         };
-        let (is_due, from_main) = (is_due(entry, now), entry.access().count() > 0);
+        let expired_by = self.has_expired(entry, now).then_some(now);
+        let from_main = entry.access().count() > 0;
         self.copy_key(hash, key);
-        if self.begin_change(hash, key, place, is_due).is_none() {
+        if self.begin_change(hash, key, place, expired_by).is_none() {
             return false;
         }
         if self.access.rules.counting == AccessCounting::S3Fifo {

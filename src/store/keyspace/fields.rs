@@ -2,10 +2,11 @@
 //! order, so a count of fields is enough for all to remove the same ones.
 
 use super::Keyspace;
+use crate::deferral::has_passed;
 use crate::entry::KeyEntry;
 use crate::pieced_map::PiecedMap;
 use crate::table::{Side, TablePosition};
-use crate::{Container, Hash, Timestamp};
+use crate::{Container, Hash, Timestamp, Value};
 
 /// The keyspace's index of hashes with expiring fields.
 #[derive(Default)]
@@ -89,6 +90,29 @@ pub(super) fn deadline_bound(entry: &KeyEntry) -> Option<Timestamp> {
     entry.boxed().and_then(Hash::of)?.deadline_bound()
 }
 
+/// Tells whether all fields of a hash have expired.
+#[derive(Clone, Copy)]
+pub(super) struct FieldClock {
+    wall_ahead_ms: i64,
+    is_off: bool,
+}
+
+impl FieldClock {
+    #[inline(always)]
+    pub fn has_emptied(self, entry: &KeyEntry, now: Timestamp) -> bool {
+        entry
+            .boxed()
+            .is_some_and(|it| !self.is_off && self.is_empty(it, now))
+    }
+
+    fn is_empty(self, value: &Value, now: Timestamp) -> bool {
+        let wall = Timestamp(now.0.saturating_add_signed(self.wall_ahead_ms));
+        let has_due = |hash: &&Hash| hash.deadline_bound().is_some_and(|at| has_passed(at, wall));
+        let hash = Hash::of(value).filter(has_due);
+        hash.is_some_and(|hash| hash.len_live(wall) == 0)
+    }
+}
+
 impl Keyspace {
     /// Records the fields of an entry that is being added.
     #[inline]
@@ -120,6 +144,14 @@ impl Keyspace {
         let change = i32::from(new.is_some()) - i32::from(old.is_some());
         if change != 0 {
             self.table.count_change_at(place, [0, 0, change]);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn field_clock(&self) -> FieldClock {
+        FieldClock {
+            wall_ahead_ms: self.wall_ahead_ms,
+            is_off: self.shows_emptied_hashes || self.fields.len() == 0,
         }
     }
 
@@ -201,6 +233,8 @@ impl Keyspace {
         told: impl Fn(&mut Self, &[u8]),
     ) -> usize {
         let (wall, mut removed, mut hashes) = (self.wall_now(now), 0, 0);
+        // The limits hold for the last fields of a hash too.
+        let was_shown = std::mem::replace(&mut self.shows_emptied_hashes, true);
         while hashes < hashes_max && removed < fields_max {
             let Some((at, hash)) = self.fields.earliest().filter(|(at, _)| *at < wall) else {
                 break;
@@ -233,6 +267,7 @@ impl Keyspace {
             // Expiry does not count as an access.
             self.set_access_of(&key, access, now);
         }
+        self.shows_emptied_hashes = was_shown;
         self.count_expired_fields(removed);
         removed
     }

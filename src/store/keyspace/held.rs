@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{is_due, Deadline, Keyspace};
+use super::{Deadline, Keyspace};
 use crate::entry::{KeyEntry, KeyMarks};
 use crate::value::canonical_int;
 use crate::{StrRef, Timestamp, Value, ValueRef};
@@ -93,7 +93,7 @@ impl Keyspace {
             return None;
         }
         let found = self.table.find(self.hash(key), key);
-        let (place, _) = found.filter(|(_, entry)| !is_due(entry, now))?;
+        let (place, _) = found.filter(|(_, entry)| !self.has_expired(entry, now))?;
         self.table.entry_mut(place).boxed_mut().map(share_large);
         self.held(key, now)
     }
@@ -103,6 +103,7 @@ impl Keyspace {
         let mut keyspace = Keyspace::new((0, 0), self.limits);
         (keyspace.wall_ahead_ms, keyspace.access) = (self.wall_ahead_ms, self.access.clone());
         keyspace.access.rules.reports_reads = false;
+        keyspace.shows_emptied_hashes = self.shows_emptied_hashes;
         keyspace
     }
 

@@ -27,6 +27,9 @@ pub enum KeyspaceEvent {
     New,
     /// It was removed because it had expired.
     Expired,
+    /// Its last fields have expired. `EmptiedByExpiry` follows.
+    FieldsExpired,
+    EmptiedByExpiry,
     /// It was evicted.
     Evicted,
     /// It was removed with its last element.
@@ -34,7 +37,10 @@ pub enum KeyspaceEvent {
     /// It was read, but does not exist.
     Missed,
     /// An event that a command reports, with its name and its class. The class is opaque to the store.
-    Named { kind: u32, name: &'static str },
+    Named {
+        kind: u32,
+        name: &'static str,
+    },
 }
 
 /// The recorded changes and events.
@@ -187,7 +193,10 @@ impl Keyspace {
         if let Some(watched) = &mut self.watched {
             let events = &mut watched.heard.events;
             let late = events.split_off(behind.min(events.len())).into_iter();
-            events.extend(late.filter(|(_, event)| *event == KeyspaceEvent::Expired));
+            use KeyspaceEvent::{EmptiedByExpiry, Expired, FieldsExpired};
+            events.extend(
+                late.filter(|it| matches!(it.1, Expired | FieldsExpired | EmptiedByExpiry)),
+            );
         }
     }
 

@@ -91,7 +91,10 @@ impl Keyspace {
             segment.expect_entries();
             // Segments may have been merged since, or be wider on one side of the table.
             let is_covered = range.covers(segment);
-            for entry in segment.entries().filter(|entry| !is_due(entry, names.now)) {
+            for entry in segment
+                .entries()
+                .filter(|entry| !self.has_expired(entry, names.now))
+            {
                 let is_in_range = is_covered || range.contains(hash_key(self.seed, entry.key()));
                 if is_in_range && !names.touched.contains_key(entry.key()) {
                     visit(entry.key());
@@ -103,6 +106,7 @@ impl Keyspace {
 
     /// Called before `key` is created, changed or removed.
     pub(super) fn note_named(&mut self, key: &[u8]) {
+        let clock = self.field_clock();
         let Some(watched) = &mut self.watched else {
             return;
         };
@@ -112,7 +116,9 @@ impl Keyspace {
         for names in &mut watched.names {
             let is_ahead = names.next.is_some_and(|next| hash >= next);
             if is_ahead && !names.touched.contains_key(key) {
-                let was_there = found.is_some_and(|entry| !is_due(entry, names.now));
+                let was_there = found.is_some_and(|entry| {
+                    !is_due(entry, names.now) && !clock.has_emptied(entry, names.now)
+                });
                 names.touched.insert(key.into(), was_there);
             }
         }

@@ -63,7 +63,9 @@ impl PropagationState {
 
     pub fn happened(&mut self, key: &[u8], event: KeyspaceEvent) {
         match event {
-            KeyspaceEvent::Expired => self.touched.due.push(key.into()),
+            KeyspaceEvent::Expired | KeyspaceEvent::EmptiedByExpiry => {
+                self.touched.due.push(key.into())
+            }
             KeyspaceEvent::Emptied => self.emptied = Some(key.into()),
             KeyspaceEvent::New if self.emptied.as_deref() == Some(key) => {
                 self.touched.recreated.extend(self.emptied.take());

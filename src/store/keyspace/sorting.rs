@@ -57,6 +57,7 @@ impl Keyspace {
         child.compressed = self.compressed.split_off();
         child.fields = self.fields.split_off();
         (child.wall_ahead_ms, child.access) = (self.wall_ahead_ms, self.access.clone());
+        child.shows_emptied_hashes = self.shows_emptied_hashes;
         child.versions.current = self.versions.current;
         child.versions.history = self.versions.history.clone();
         child.indexed = self.indexed.clone();

@@ -14,7 +14,7 @@ use std::hash::Hasher;
 use siphasher::sip::SipHasher13;
 
 use super::history::{HistoryPosition, KeyHistory};
-use super::{is_due, Keyspace};
+use super::Keyspace;
 use crate::entry::KeyEntry;
 use crate::table::TablePosition;
 use crate::{Timestamp, Value, ValueRef};
@@ -170,7 +170,7 @@ impl Keyspace {
         let _scope = self.limits.read_as_source();
         let (hash, history) = (self.hash(key), &self.versions.history);
         match self.table.find(hash, key) {
-            Some((_, entry)) if !is_due(entry, now) => false,
+            Some((_, entry)) if !self.has_expired(entry, now) => false,
             found => !history.may_have_existed(hash as u32, since, found.is_some()),
         }
     }
@@ -187,7 +187,8 @@ impl Keyspace {
     pub fn note_arrivals(&mut self, now: Timestamp) {
         let mut hashes = Vec::from_iter(self.versions.history.tombstones.hashes());
         hashes.retain(|&hash| {
-            (self.table.candidates(hash)).any(|it| self.hash(it.key()) == hash && !is_due(it, now))
+            (self.table.candidates(hash))
+                .any(|it| self.hash(it.key()) == hash && !self.has_expired(it, now))
         });
         hashes.sort_unstable();
         (hashes.into_iter()).for_each(|hash| self.versions.note_creation(hash));

@@ -1,6 +1,6 @@
 //! Iterates over the keys of a database, and picks random keys.
 
-use super::{is_due, Keyspace};
+use super::Keyspace;
 use crate::entry::{KeyEntry, KeyMarks};
 use crate::table::TableSegment;
 use crate::{Rng, Timestamp, ValueRef};
@@ -22,7 +22,7 @@ impl Keyspace {
             range.segments().for_each(TableSegment::expect_entries);
             let mut entries: Vec<(u64, &KeyEntry)> = (range.segments())
                 .flat_map(TableSegment::entries)
-                .filter(|entry| !is_due(entry, now))
+                .filter(|entry| !self.has_expired(entry, now))
                 .map(|entry| (self.hash(entry.key()), entry))
                 .filter(|&(hash, _)| range.contains(hash))
                 .collect();
@@ -56,7 +56,10 @@ impl Keyspace {
     ) {
         for segment in self.table.segments() {
             segment.expect_entries();
-            for entry in segment.entries().filter(|entry| !is_due(entry, now)) {
+            for entry in segment
+                .entries()
+                .filter(|entry| !self.has_expired(entry, now))
+            {
                 visit(entry.key(), entry.value(), entry.marks());
             }
         }
@@ -69,11 +72,14 @@ impl Keyspace {
         if self.is_empty() {
             return None;
         }
-        let drawn =
-            (0..DRAWS_MAX).find_map(|_| self.table.draw(rng).filter(|entry| !is_due(entry, now)));
+        let drawn = (0..DRAWS_MAX).find_map(|_| {
+            self.table
+                .draw(rng)
+                .filter(|entry| !self.has_expired(entry, now))
+        });
         let all = || self.table.segments().flat_map(|segment| segment.entries());
         drawn
-            .or_else(|| all().find(|entry| !is_due(entry, now)))
+            .or_else(|| all().find(|entry| !self.has_expired(entry, now)))
             .map(|entry| entry.key())
     }
 }
