@@ -2,6 +2,7 @@
 
 pub mod exclusive;
 pub mod propagation;
+pub mod put_back;
 pub mod recording;
 pub mod sessions;
 pub mod sizes;

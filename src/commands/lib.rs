@@ -115,6 +115,7 @@ static FAMILIES: &[&[Command]] = &[
     streams::ENTRIES,
     streams::GROUPS,
     streams::WAITING,
+    internal::put_back::COMMANDS,
     strings::COMMANDS,
     strings::COMPARING,
     strings::INCREX,

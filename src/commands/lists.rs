@@ -23,7 +23,7 @@ use crate::internal::split::PerGroupPlan;
 use ringfort_store::list::Side;
 
 /// The keyspace event for a push at this end.
-fn pushed(side: Side) -> &'static str {
+pub(crate) fn pushed(side: Side) -> &'static str {
     match side {
         Side::Head => "lpush",
         Side::Tail => "rpush",
@@ -492,7 +492,7 @@ pub static COMMANDS: &[Command] = &[
 ];
 
 /// Argument `index` as an end of a list: LEFT or RIGHT.
-fn side(call: &Call, index: usize) -> Result<Side, CommandError> {
+pub(crate) fn side(call: &Call, index: usize) -> Result<Side, CommandError> {
     if call.is_word(index, "LEFT") {
         Ok(Side::Head)
     } else if call.is_word(index, "RIGHT") {

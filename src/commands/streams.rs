@@ -32,6 +32,8 @@ pub use waiting::{
 };
 
 pub(super) use add::{runs_on_bare, with_id};
+pub(super) use fetch::unread;
+pub(super) use waiting::consumer_of_new_entries;
 
 /// The first semantics version whose log entries may contain these commands.
 pub(super) const SINCE_SEMANTICS: u16 = 3;

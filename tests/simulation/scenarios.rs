@@ -15,6 +15,7 @@ mod contention;
 mod delayed_flush;
 mod every_command;
 mod forgotten_groups;
+mod gone_clients;
 mod idle_groups;
 mod joins;
 mod json;

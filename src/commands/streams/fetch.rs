@@ -350,6 +350,37 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     Ok(())
 }
 
+/// `RF.UNREAD key group consumer id ...`: takes back the delivery of new entries. It does nothing if the group has read on,
+/// or another consumer has claimed one.
+pub(crate) fn unread(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (name, consumer) = (call.arg(2), call.arg(3));
+    let ids = call.args.from(4).map(|text| ids::id(text, 0));
+    let ids = ids.collect::<Result<Vec<_>, _>>()?;
+    reply.ok();
+    let Ok(Some(mut stream)) = edit_metadata(keyspace, call.arg(1), call) else {
+        return Ok(());
+    };
+    let bound = ids[0].previous().unwrap_or(StreamId::MIN);
+    let before = stream.entries_back_from(bound).next().map(|entry| entry.id);
+    let deleted = Some(stream.max_deleted_id).filter(|id| *id <= bound);
+    let Some(group) = stream.group_mut(name) else {
+        return Ok(());
+    };
+    let is_claimed = |id| (group.pending_entry(id)).is_some_and(|it| group.owner(it) != consumer);
+    if ids.last() != Some(&group.last_id) || ids.iter().copied().any(is_claimed) {
+        return Ok(());
+    }
+    for &id in &ids {
+        group.acknowledge(id);
+    }
+    group.last_id = before.max(deleted).unwrap_or(StreamId::MIN);
+    let read = group.entries_read;
+    group.entries_read = read.and_then(|read| read.checked_sub(ids.len() as u64));
+    drop(stream);
+    keyspace.notify(STREAM, "xgroup-setid", call.arg(1));
+    Ok(())
+}
+
 /// A consumer that reads from an existing group.
 struct GroupReader<'a> {
     request: &'a StreamsRequest<'a>,

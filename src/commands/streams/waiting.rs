@@ -78,6 +78,7 @@ struct Words<'a> {
     /// The command name and its options, except BLOCK.
     head: Vec<&'a [u8]>,
     group: Option<&'a [u8]>,
+    consumer: Option<&'a [u8]>,
     /// The argument index of BLOCK's timeout.
     block_at: Option<usize>,
     claim_idle_ms: Option<u64>,
@@ -91,6 +92,7 @@ impl<'a> Words<'a> {
         let mut words = Words {
             head: vec![args.at(0)],
             group: None,
+            consumer: None,
             block_at: None,
             claim_idle_ms: None,
             total_max: None,
@@ -116,7 +118,7 @@ impl<'a> Words<'a> {
                 false => words.head.extend(args.from(at).take(len)),
             }
             if is(b"GROUP") {
-                words.group = args.get(at + 1);
+                (words.group, words.consumer) = (args.get(at + 1), args.get(at + 2));
             } else if is(b"CLAIM") {
                 words.claim_idle_ms = args.get(at + 1).and_then(parse_i64).map(|ms| ms as u64);
             } else if is(b"MAXCOUNT") {
@@ -138,6 +140,13 @@ pub fn block_at(args: &Args) -> Option<usize> {
     let mut words = args.from(1);
     let is_there = words.any(|word| word.eq_ignore_ascii_case(b"BLOCK"));
     is_there.then(|| Words::of(args).block_at).flatten()
+}
+
+/// The group and the consumer of an XREADGROUP that asks only for new entries.
+pub(crate) fn consumer_of_new_entries<'a>(args: &Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    let words = Words::of(args);
+    let is_new = words.ids.iter().all(|id| *id == b">");
+    words.group.zip(words.consumer).filter(|_| is_new)
 }
 
 /// Splits a call into one non-blocking call per stream. Also returns MAXCOUNT, to which their joined replies must be cut.

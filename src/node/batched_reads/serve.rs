@@ -91,6 +91,7 @@ pub(super) fn may_read(host: &impl Dispatcher, place: usize, key: KeyToRead) -> 
     let group = &host.cx().groups[place];
     host.may_read_key(place, key)
         || host.local_read(place, group.id) == LocalRead::UnlessLocked
+            && group.standing.put_backs == 0
             && !group.is_claimed(key.name)
 }
 

@@ -1,40 +1,56 @@
-//! Blocked commands whose clients are gone. A leader learns that a little later than the client's node, and may pop an element for
-//! the command meanwhile. The reply is intercepted, and the element is put back where it was.
+//! Blocked commands whose clients are gone. A leader learns that a little later than the client's node, and may take data for the
+//! command meanwhile. Whichever of the two first has both the reply and the news puts the data back.
+//!
+//! Normally that is the leader: if the client left before a push was sent, the news needs half a round trip and the commit a whole one.
+//! The data is then back for every command that follows the push's reply.
 
 use std::collections::BTreeMap;
 
-use ringfort_protocol::replies::{Frame, ReplyReader};
+use ringfort_cluster::GroupId;
+use ringfort_commands::internal::put_back::put_backs;
+use ringfort_commands::Registered;
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::BlockingHost;
+use crate::capability::Capability;
+use crate::context::Context;
+use crate::forward::handover::Handover;
 use crate::forward::unblock::answer_blocked;
+use crate::multikey::planner;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 
 /// Distinguishes the numbers of these commands from those of others that run again.
 const ABANDONED_BIT: u64 = 1 << 62;
 
-/// The abandoned commands of one worker's connections.
+/// The abandoned commands of one worker's connections, and what the worker has to put back.
 #[derive(Default)]
 pub(super) struct Abandoned {
-    unanswered: BTreeMap<u64, Forwarded>,
+    /// Each with whether its connection had no other command in flight.
+    unanswered: BTreeMap<u64, (Forwarded, bool)>,
     last_number: u64,
-    /// The commands that put elements back, with their databases, in the order in which the elements were taken.
-    refunds: Vec<(u16, OwnedArgs)>,
+    /// The commands that put data back, with their databases, in the order in which it was taken.
+    pub put_backs: Vec<(u16, OwnedArgs)>,
+    /// Those that wait for the other replies, but at most until the next cycle.
+    held: Vec<(u16, OwnedArgs)>,
 }
 
 impl Abandoned {
     /// Returns the number under which the command's reply has to arrive.
-    pub fn add(&mut self, call: Forwarded) -> u64 {
+    pub fn add(&mut self, call: Forwarded, is_alone: bool) -> u64 {
         self.last_number += 1;
         let number = self.last_number | ABANDONED_BIT;
-        self.unanswered.insert(number, call);
+        self.unanswered.insert(number, (call, is_alone));
         number
+    }
+
+    pub fn release_held(&mut self) {
+        self.put_backs.append(&mut self.held);
     }
 
     #[cfg(feature = "testing")]
     pub fn is_empty(&self) -> bool {
-        self.unanswered.is_empty() && self.refunds.is_empty()
+        self.unanswered.is_empty() && self.put_backs.is_empty() && self.held.is_empty()
     }
 }
 
@@ -42,101 +58,67 @@ pub(super) fn is_abandoned(number: u64) -> bool {
     number & ABANDONED_BIT != 0
 }
 
-pub(super) fn on_reply(worker: &mut impl BlockingHost, number: u64, reply: &[u8]) {
-    let abandoned = &mut worker.blocking().0.abandoned;
-    let Some(call) = abandoned.unanswered.remove(&number) else {
-        return;
-    };
-    let refund = refund(call.command.command.name, &call.args.as_args(), reply);
-    abandoned
-        .refunds
-        .extend(refund.map(|it| (call.database, it)));
-    // Clients often leave together, and their elements keep their order only if they return together.
-    if abandoned.unanswered.is_empty() {
-        put_back(worker);
-    }
-    answer_blocked(worker, call.target, b"");
+/// Whether a client's node and its leader can differ about a disconnect, and all nodes can repair that.
+pub(super) fn can_put_back(cx: &Context) -> bool {
+    cx.turn.is_distributed && cx.has(Capability::PUT_BACKS)
 }
 
-/// Returns the elements that were taken so far, the last one first.
-pub(super) fn put_back(worker: &mut impl BlockingHost) {
-    while let Some((database, args)) = worker.blocking().0.abandoned.refunds.pop() {
+/// The commands that undo one whose client is gone. Empty if it was not blocked: its client may have closed only its sending side, as
+/// in `echo BLPOP ... | nc`, and gets the reply.
+pub(super) fn undo(
+    (command, args): (&Registered, &Args),
+    (reply, handover): (&[u8], &Handover),
+    is_alone: bool,
+) -> Vec<OwnedArgs> {
+    match handover.waited.was_blocked(is_alone) {
+        true => put_backs(command.command.name, args, reply, |it| {
+            handover.expiry_of(it)
+        }),
+        false => Vec::new(),
+    }
+}
+
+/// Handles a reply on the client's node.
+pub(super) fn on_reply(worker: &mut impl BlockingHost, number: u64, reply: &[u8]) {
+    let abandoned = &mut worker.blocking().0.abandoned;
+    let Some((call, is_alone)) = abandoned.unanswered.remove(&number) else {
+        return;
+    };
+    let (reply, handover) = Handover::split(reply);
+    let line = (call.command, &call.args.as_args());
+    let undo = undo(line, (reply, &handover), is_alone);
+    let reply = if undo.is_empty() { reply } else { b"" };
+    (abandoned.held).extend(undo.into_iter().map(|it| (call.database, it)));
+    // Clients often leave together, and their elements keep their order only if they return together.
+    if abandoned.unanswered.is_empty() {
+        abandoned.release_held();
+    }
+    answer_blocked(worker, call.target, reply);
+}
+
+/// Returns the data that was taken so far, the last first.
+pub(super) fn put_back<W: BlockingHost>(worker: &mut W) {
+    while let Some((database, args)) = worker.blocking().0.abandoned.put_backs.pop() {
         let cx = worker.cx_mut();
         let group = cx.group_of(args.as_args().at(1));
-        let target = cx.io.call_back(Box::new(|reply| {
+        count_in_flight(cx, group, 1);
+        cx.flush_wanted = true;
+        let target = worker.call_back_later(move |worker: &mut W, reply| {
+            count_in_flight(worker.cx_mut(), group, -1);
             if let Some(error) = reply.strip_prefix(b"-") {
                 let error = String::from_utf8_lossy(error.trim_ascii_end());
                 tracing::warn!(%error, "cannot put back an element that was popped for a disconnected client; it may be lost");
             }
-        }));
-        cx.flush_wanted = true;
-        worker.send(
-            &Invocation::internal(args.as_args(), database),
-            group,
-            target,
-        );
+        });
+        let invocation = Invocation::internal(args.as_args(), database);
+        let plan = planner::by_keys(worker.cx(), &invocation);
+        planner::send(worker, &invocation, plan, target);
     }
 }
 
-/// The command that undoes a pop, if its reply has elements. What BLMOVE and XREADGROUP take stays in the keyspace.
-fn refund(name: &str, args: &Args, reply: &[u8]) -> Option<OwnedArgs> {
-    let mut reader = ReplyReader::new(reply);
-    let texts = std::iter::from_fn(|| reader.frame().ok()).filter_map(|frame| match frame {
-        Frame::Bulk(text) | Frame::Double(text) => Some(text),
-        _ => None,
-    });
-    let texts: Vec<&[u8]> = texts.collect();
-    let (key, taken) = texts.split_first()?;
-    let is_from_left = || {
-        let keys = ringfort_protocol::parse_i64(args.at(2))?;
-        Some(args.get(3 + keys as usize)?.eq_ignore_ascii_case(b"LEFT"))
-    };
-    let push: &[u8] = match name {
-        "BLPOP" => b"LPUSH",
-        "BLMPOP" if is_from_left()? => b"LPUSH",
-        "BRPOP" | "BLMPOP" => b"RPUSH",
-        "BZPOPMIN" | "BZPOPMAX" | "BZMPOP" => b"ZADD",
-        _ => return None,
-    };
-    // A member that was added again keeps its new score. Reversed, each score precedes its member.
-    let option = (push == b"ZADD").then_some(&b"NX"[..]);
-    let head = [push, key].into_iter().chain(option);
-    Some(OwnedArgs::new(head.chain(taken.iter().rev().copied())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pop_is_undone_at_the_end_where_it_took() {
-        for (line, reply, undo) in [
-            ("BLPOP a b 0", "*2 $1 b $1 x ", "LPUSH b x"),
-            ("BRPOP a 0", "*2 $1 a $1 x ", "RPUSH a x"),
-            ("BLMPOP 0 2 LEFT a right", "*2 $1 a *1 $1 x ", "RPUSH a x"),
-            (
-                "BLMPOP 0 1 a LEFT COUNT 2",
-                "*2 $1 a *2 $1 x $1 y ",
-                "LPUSH a y x",
-            ),
-            ("BZPOPMIN a 0", "*3 $1 a $1 x ,1.5 ", "ZADD a NX 1.5 x"),
-            (
-                "BZMPOP 0 1 a MAX",
-                "*2 $1 a *2 *2 $1 x $1 2 *2 $1 y $1 1 ",
-                "ZADD a NX 1 y 2 x",
-            ),
-            ("BLMOVE a b LEFT LEFT 0", "$1 x ", ""),
-            ("BLPOP a 0", "*-1 ", ""),
-            ("BLPOP a 0", "-UNKNOWN ", ""),
-        ] {
-            let (args, reply) = (OwnedArgs::new(line.split(' ')), reply.replace(' ', "\r\n"));
-            let name = line.split(' ').next().unwrap();
-            let expected = (!undo.is_empty()).then(|| OwnedArgs::new(undo.split(' ')));
-            assert_eq!(
-                refund(name, &args.as_args(), reply.as_bytes()),
-                expected,
-                "{line}"
-            );
-        }
+fn count_in_flight(cx: &mut Context, group: GroupId, change: isize) {
+    if let Some(place) = cx.place_here(group) {
+        let count = &mut cx.groups[place].standing.put_backs;
+        *count = count.saturating_add_signed(change);
     }
 }

@@ -1,13 +1,14 @@
 //! The connection's side of a blocking command: starts it, remembers where it waits, and unblocks
 //! it there on a timeout, a disconnect or CLIENT UNBLOCK.
 
-use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_cluster::GroupId;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::streams::{check, last_ids_query, with_last_ids};
 use ringfort_commands::{CommandError, Merge, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
+use super::abandoned::can_put_back;
 use super::{blocking_keys, run_multi_group_actions, with_multi_group};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
@@ -20,14 +21,12 @@ use crate::request::line::CommandLine;
 use crate::request::plan::Plan;
 use crate::request::target::{ConnKey, ReplyTo};
 
-/// A client that closes its sending side this soon after its command may still read the reply, as in `echo BLPOP ... | nc`.
-const HALF_CLOSE_US: u64 = 50_000;
-
 /// A connection whose command is blocked.
 pub(super) struct BlockedClient {
     conn: ConnKey,
     location: Location,
-    since: Monotonic,
+    /// The connection had no other command in flight.
+    is_alone: bool,
     /// Its reply goes to [`super::abandoned`].
     is_abandoned: bool,
     /// Why it is to be unblocked. The request can miss a command that is moving to another group.
@@ -101,20 +100,21 @@ impl Blocking {
         waits.timeout_ms(&call)
     }
 
-    /// Has whatever a command still takes put back. A worker that is on its own ends the wait at once.
+    /// Intercepts the reply to a command whose client is gone.
     fn abandon(&mut self, cx: &mut Context, conn: ConnKey) {
         let client = self.clients.get_mut(&conn.place);
         let Some(client) = client.filter(|it| it.conn == conn && !it.is_abandoned) else {
             return;
         };
         let (call, waiter) = (&client.call, client.call.target.waiter);
-        if cx.turn.is_distributed
+        if can_put_back(cx)
             && !matches!(client.location, Location::Resolving)
             && cx.io.awaits(waiter)
         {
             client.is_abandoned = true;
             let call = Forwarded::new(&call.invocation(), GroupId(0), call.target);
-            cx.io.redirect(waiter, self.abandoned.add(call));
+            cx.io
+                .redirect(waiter, self.abandoned.add(call, client.is_alone));
         }
     }
 
@@ -144,7 +144,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
     let client = BlockedClient {
         conn: call.conn.key(),
         location: Location::Resolving,
-        since: cx.monotonic(),
+        is_alone: !cx.io.is_waiting(call.conn.key()),
         is_abandoned: false,
         unblocked: None,
         has_timed_out: false,
@@ -281,12 +281,15 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
 /// Unblocks a connection's command. The reply takes the usual path and may still contain data.
 pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: UnblockReason) {
     let (blocking, cx) = worker.blocking();
-    let has_waited = |it: &mut BlockedClient| cx.monotonic() >= it.since.plus_us(HALF_CLOSE_US);
-    if reason == UnblockReason::Gone && blocking.client(conn).is_some_and(has_waited) {
+    if reason == UnblockReason::Gone {
         blocking.abandon(cx, conn);
     }
     let Some(client) = blocking.client(conn) else {
         return;
+    };
+    let reason = match reason {
+        UnblockReason::Gone if client.is_abandoned && client.is_alone => UnblockReason::GoneAlone,
+        reason => reason,
     };
     client.unblocked = client.unblocked.or(reason.unconditional());
     client.has_timed_out |= reason.unconditional().is_none();
@@ -302,9 +305,7 @@ pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: Unb
 
 /// Cancels the blocked command of a connection that is closed, or about to be.
 pub fn on_disconnect(worker: &mut impl BlockingHost, conn: ConnKey) {
-    let (blocking, cx) = worker.blocking();
-    if blocking.client(conn).is_some() {
-        blocking.abandon(cx, conn);
+    if worker.blocking().0.client(conn).is_some() {
         unblock_client(worker, conn, UnblockReason::Gone);
         worker.blocking().0.clients.remove(&conn.place);
     }

@@ -33,6 +33,7 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
 
 use crate::context::Context;
+use crate::forward::handover::Handover;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::forward::{self, ForwardHost};
 use crate::multikey::{planner, MultiKeyHost};
@@ -202,8 +203,12 @@ fn serve_all(worker: &mut impl BlockingHost) {
             false => with_waiters(worker, |waiters, cx| waiters.on_reply(number, reply, cx)),
         }
     }
-    for (number, group) in std::mem::take(&mut worker.cx_mut().io.queues.wakeups) {
-        with_multi_group(worker, |waits| waits.on_probe_reply(number, group));
+    abandoned::put_back(worker);
+    for (number, group, reply) in std::mem::take(&mut worker.cx_mut().io.queues.wakeups) {
+        with_multi_group(worker, |waits| {
+            waits.note_expiries(number, group, Handover::split(&reply).1);
+            waits.on_probe_reply(number, group);
+        });
     }
     let (lost_groups, ready_keys) = worker.blocking().0.waiters.take_work();
     for group in lost_groups {
@@ -220,6 +225,7 @@ fn serve_all(worker: &mut impl BlockingHost) {
 pub fn on_cycle(worker: &mut impl BlockingHost, now: Monotonic) {
     worker.blocking().0.waiters.on_cycle(now);
     with_multi_group(worker, MultiGroupWaits::retry_timed_out);
+    worker.blocking().0.abandoned.release_held();
     abandoned::put_back(worker);
 }
 
@@ -265,6 +271,10 @@ fn run_wait_actions(worker: &mut impl BlockingHost) {
         match action {
             WaitAction::Run(number) => run_again(worker, number),
             WaitAction::Answer(target, reply) => answer_blocked(worker, target, &reply),
+            WaitAction::PutBack(database, args) => {
+                let abandoned = &mut worker.blocking().0.abandoned;
+                abandoned.put_backs.push((database, args));
+            }
             WaitAction::Forward(blocked) => forward_blocked(worker, &blocked),
         }
     }
@@ -361,6 +371,10 @@ fn run_multi_group_actions(worker: &mut impl BlockingHost) {
                 worker.send(&invocation, group, target);
             }
             MultiGroupAction::Answer(target, reply) => answer_blocked(worker, target, &reply),
+            MultiGroupAction::AnswerGone(target, mut reply, handover) => {
+                handover.append_to(&mut reply);
+                answer_blocked(worker, target, &reply);
+            }
             MultiGroupAction::Unblocked(call, reason) => {
                 worker.cx().io.stats.called_often(call.command.id, 1, 0);
                 answer_blocked(worker, call.target, &reason.reply(call.target.proto));

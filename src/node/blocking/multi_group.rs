@@ -18,6 +18,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::wait_queues::BlockedCommand;
 use super::{blocking_keys, is_nothing, is_retryable};
+use crate::forward::handover::{Handover, Waited};
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
@@ -56,6 +57,8 @@ struct Part {
     keys: Vec<Box<[u8]>>,
     /// Its probe was sent and has not replied.
     is_probing: bool,
+    /// What its last probe has seen.
+    seen: Handover,
 }
 
 /// What the worker has to do, in order. The `u64`s are command numbers.
@@ -71,6 +74,8 @@ pub(super) enum MultiGroupAction {
     /// Send a probe and call [`MultiGroupWaits::on_probe_reply`] when it replies.
     Probe(u64, Probe),
     Answer(ReplyTo, Vec<u8>),
+    /// Like `Answer`, for a client that has left while it was blocked.
+    AnswerGone(ReplyTo, Vec<u8>, Handover),
     /// The command ended without data.
     Unblocked(Arc<Forwarded>, UnblockReason),
 }
@@ -255,6 +260,14 @@ impl MultiGroupWaits {
         }
     }
 
+    /// Remembers the TTLs that a probe has seen.
+    pub fn note_expiries(&mut self, number: u64, group: GroupId, seen: Handover) {
+        let wait = self.waits.get_mut(&number);
+        if let Some(part) = wait.and_then(|it| it.parts.iter_mut().find(|it| it.group == group)) {
+            part.seen = seen;
+        }
+    }
+
     /// A probe has found data or has failed.
     pub fn on_probe_reply(&mut self, number: u64, group: GroupId) {
         let wait = self.waits.get_mut(&number).filter(|it| it.uses_probes);
@@ -266,10 +279,12 @@ impl MultiGroupWaits {
     }
 
     /// Handles the reply of the whole command.
-    pub fn on_reply(&mut self, number: u64, reply: Vec<u8>) {
+    pub fn on_reply(&mut self, number: u64, mut reply: Vec<u8>) {
         let Some(wait) = self.waits.get_mut(&number) else {
             return;
         };
+        // A revoked command has waited in one group.
+        reply.truncate(Handover::split(&reply).0.len());
         wait.is_running = false;
         wait.has_found_nothing |= is_nothing(&reply);
         // Until its timeout, a blocked command also waits out a leader election, but a removed node never gets a leader.
@@ -330,9 +345,12 @@ impl MultiGroupWaits {
     }
 
     fn answer(&mut self, number: u64, reply: Vec<u8>) {
+        let handover = self.waits.get(&number).and_then(MultiGroupWait::handover);
         if let Some(call) = self.remove(number) {
-            let answer = MultiGroupAction::Answer(call.target, reply);
-            self.actions.push_back(answer);
+            self.actions.push_back(match handover {
+                Some(handover) => MultiGroupAction::AnswerGone(call.target, reply, handover),
+                None => MultiGroupAction::Answer(call.target, reply),
+            });
         }
     }
 
@@ -368,6 +386,16 @@ impl MultiGroupWaits {
 }
 
 impl MultiGroupWait {
+    /// How to undo it, if its client has left while it was blocked.
+    fn handover(&self) -> Option<Handover> {
+        let is_gone = self.pending_unblock.is_some_and(UnblockReason::is_gone);
+        let expiries = self.parts.iter().flat_map(|part| &part.seen.expiries);
+        (is_gone && self.has_found_nothing).then(|| Handover {
+            waited: Waited::Yes,
+            expiries: expiries.cloned().collect(),
+        })
+    }
+
     /// The groups in whose wait queues it has a part that is not a probe.
     fn queued_groups(&self) -> Vec<GroupId> {
         let parts = self.parts.iter().filter(|_| !self.uses_probes);
@@ -385,6 +413,7 @@ fn parts_of(map: &GroupMap, invocation: &Invocation) -> Vec<Part> {
                 group,
                 keys: vec![key],
                 is_probing: false,
+                seen: Handover::default(),
             }),
         }
     }

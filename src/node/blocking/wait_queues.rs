@@ -10,6 +10,7 @@ use ringfort_commands::{Flags, Registered};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::StreamId;
 
+use crate::forward::handover::Waited;
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -52,6 +53,7 @@ pub(super) struct BlockedCommand {
     pub pending_unblock: Option<UnblockReason>,
     /// It ends as soon as its keys are empty.
     pub has_timed_out: bool,
+    pub waited: Waited,
 }
 
 impl BlockedCommand {
@@ -83,6 +85,7 @@ impl BlockedCommand {
             guessed_key: None,
             pending_unblock: None,
             has_timed_out: false,
+            waited: Waited::No,
         }
     }
 
@@ -220,6 +223,11 @@ impl WaitQueues {
         self.queues.contains_key(key)
     }
 
+    /// The number of commands that are queued for a key.
+    pub fn len_of(&self, key: &BlockingKey) -> usize {
+        self.queues.get(key).map_or(0, |queue| queue.len)
+    }
+
     /// The commands to run when a key has `count` elements: the earliest ones, each of which takes
     /// at least one. None while a command of this queue is running, or it could be overtaken.
     pub fn next_takers(&self, key: &BlockingKey, kind: BlockingType, count: usize) -> Vec<u64> {
@@ -324,6 +332,7 @@ mod tests {
             guessed_key: None,
             pending_unblock: None,
             has_timed_out: false,
+            waited: Waited::No,
         }
     }
 

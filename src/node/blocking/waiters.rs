@@ -7,11 +7,15 @@ use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::blocking::{BlockingKeyState, BlockingType};
 use ringfort_commands::for_each_key;
 use ringfort_commands::streams::AwaitedStreams;
+use ringfort_protocol::OwnedArgs;
+use ringfort_store::Timestamp;
 
+use super::abandoned::{can_put_back, undo};
 use super::reservations::Reservations;
 use super::wait_queues::{BlockedCommand, BlockingKey, WaitQueues};
 use super::{is_nothing, is_retryable};
 use crate::context::Context;
+use crate::forward::handover::{Handover, Waited};
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::group::LEADER_LOST;
 use crate::request::identity::IN_DOUBT;
@@ -22,6 +26,8 @@ pub(super) enum WaitAction {
     /// Run this command again and pass its reply to [`Waiters::on_reply`].
     Run(u64),
     Answer(ReplyTo, Vec<u8>),
+    /// Run this command in this database, to undo one whose client is gone.
+    PutBack(u16, OwnedArgs),
     /// This node lost the group's leadership. The command took nothing and moves to the new leader.
     Forward(Box<BlockedCommand>),
 }
@@ -98,12 +104,13 @@ impl Waiters {
     }
 
     /// Queues a new command. Its keys are watched before its first run, so no push is missed.
-    pub(super) fn begin(&mut self, command: BlockedCommand, group: GroupId, cx: &mut Context) {
+    pub(super) fn begin(&mut self, mut command: BlockedCommand, group: GroupId, cx: &mut Context) {
         let kind = command.kind;
         let mut states = command.keys.iter().map(|key| key_state(key, cx));
         let found = states.find(|state| *state != BlockingKeyState::Nothing);
         let group = &cx.groups[cx.place(group)];
         let is_all_applied = group.is_idle() && group.is_drained();
+        command.waited = self.waited_on_arrival(&command, is_all_applied, cx);
         let number = self.enqueue(command, cx);
         match found {
             // As in Redis, a stream read always runs once before it blocks: it may fail, return
@@ -112,7 +119,7 @@ impl Waiters {
             None if is_all_applied => {}
             // A push may be in flight, even from this connection. Earlier commands have priority.
             None if self.queues.is_next(number) => self.run(number, None),
-            None => {}
+            None => self.set_waited(number),
             // Run it now if possible, or a later command in this turn could take the data.
             Some(BlockingKeyState::Elements(of, _)) if of == kind => match self.is_next(number) {
                 true => self.run(number, None),
@@ -120,6 +127,32 @@ impl Waiters {
             },
             // The command itself reports the wrong type.
             Some(_) => self.run(number, None),
+        }
+    }
+
+    /// Whether a new command would block, if the writes in flight came after it.
+    fn waited_on_arrival(
+        &self,
+        new: &BlockedCommand,
+        is_all_applied: bool,
+        cx: &Context,
+    ) -> Waited {
+        let has_data = |key: &BlockingKey| match (&new.streams, key_state(key, cx)) {
+            _ if is_being_committed(key, cx) => true,
+            (Some(streams), _) => has_new_entries(key, streams, cx),
+            (None, BlockingKeyState::Elements(_, count)) => count > self.queues.len_of(key),
+            (None, _) => false,
+        };
+        match (new.keys.iter().any(has_data), is_all_applied) {
+            (true, _) => Waited::No,
+            (false, false) => Waited::ForUnacknowledged,
+            (false, true) => Waited::Yes,
+        }
+    }
+
+    fn set_waited(&mut self, number: u64) {
+        if let Some(command) = self.queues.get_mut(number) {
+            command.waited = Waited::Yes;
         }
     }
 
@@ -233,6 +266,8 @@ impl Waiters {
             self.finish(number, reply, cx);
         } else if let Some(reason) = command.pending_unblock {
             self.unblock_when_idle(number, reason, cx);
+        } else if !is_retryable {
+            command.waited = Waited::Yes;
         }
         match is_retryable && keys.iter().any(|key| leads(key.group, cx)) {
             true => self.deferred.extend(keys),
@@ -241,7 +276,13 @@ impl Waiters {
         }
     }
 
-    fn finish(&mut self, number: u64, reply: Vec<u8>, cx: &mut Context) {
+    fn finish(&mut self, number: u64, mut reply: Vec<u8>, cx: &mut Context) {
+        let needs_handover = can_put_back(cx) && !reply.starts_with(b"-");
+        let command = self.queues.get(number).filter(|_| needs_handover);
+        let handover = command.map(|command| Handover {
+            waited: command.waited,
+            expiries: expiries(command, cx),
+        });
         let Some(command) = self.remove(number, cx) else {
             return;
         };
@@ -255,8 +296,27 @@ impl Waiters {
                 _ => {}
             }
         }
+        if let Some(handover) = handover {
+            self.hand_over(&command, &handover, &mut reply);
+        }
         let answer = WaitAction::Answer(command.target, reply);
         self.actions.push_back(answer);
+    }
+
+    /// Puts back what a command has taken if its client is gone. Otherwise the reply enables the client's node to do so.
+    fn hand_over(&mut self, command: &BlockedCommand, handover: &Handover, reply: &mut Vec<u8>) {
+        let gone = command.pending_unblock.filter(|it| it.is_gone());
+        let undo = gone.map_or(Vec::new(), |reason| {
+            let line = (command.command, &command.args.as_args());
+            let is_alone = reason == UnblockReason::GoneAlone;
+            undo(line, (reply, handover), is_alone)
+        });
+        match undo.is_empty() {
+            true => handover.append_to(reply),
+            false => reply.clear(),
+        }
+        let put_back = |args| WaitAction::PutBack(command.keys[0].database, args);
+        self.actions.extend(undo.into_iter().map(put_back));
     }
 
     /// Unblocks a command. Returns false if it is not queued here.
@@ -366,8 +426,24 @@ fn has_nothing_for(command: &BlockedCommand, key: &BlockingKey, cx: &Context) ->
     let group = &cx.groups[cx.place(key.group)];
     let has_elements = command.kind != BlockingType::Stream
         && matches!(key_state(key, cx), BlockingKeyState::Elements(kind, 1..) if kind == command.kind);
-    let may_get_some = (group.locks.as_ref()).is_some_and(|it| it.is_being_committed(&key.key));
-    group.leads() && !has_elements && !may_get_some
+    group.leads() && !has_elements && !is_being_committed(key, cx)
+}
+
+fn is_being_committed(key: &BlockingKey, cx: &Context) -> bool {
+    let locks = cx.groups[cx.place(key.group)].locks.as_ref();
+    locks.is_some_and(|it| it.is_being_committed(&key.key))
+}
+
+/// The keys of a pop that have a TTL, or had one when it emptied them.
+fn expiries(command: &BlockedCommand, cx: &Context) -> Vec<(Box<[u8]>, Timestamp)> {
+    let keys = command.keys.iter().filter(|_| command.streams.is_none());
+    let expiries = keys.filter_map(|key| {
+        let group = &cx.groups[cx.place(key.group)];
+        let keyspace = group.databases.keyspace(key.database);
+        let at = keyspace.last_deadline(&key.key)?;
+        Some((key.key.clone(), at))
+    });
+    expiries.collect()
 }
 
 fn has_new_entries(key: &BlockingKey, streams: &AwaitedStreams, cx: &Context) -> bool {

@@ -12,7 +12,7 @@ use ringfort_store::BegunLookup;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalRead {
     Now,
-    /// A transaction has locked keys of the group. Reads of these keys must wait.
+    /// A transaction has locked keys of the group, or elements are being put back. Reads of these keys must wait.
     UnlessLocked,
     /// The read must be forwarded, or held until this node can prove that it is the leader.
     No,

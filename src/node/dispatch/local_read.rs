@@ -122,7 +122,7 @@ pub(crate) fn local_read(
     // The read must not overtake commands that are still on their way to an earlier leader.
     if !is_current || forwarding.has_waiting(id) {
         LocalRead::No
-    } else if group.is_locked() {
+    } else if group.is_locked() || group.standing.put_backs > 0 {
         LocalRead::UnlessLocked
     } else {
         LocalRead::Now

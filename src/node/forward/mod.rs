@@ -7,6 +7,7 @@
 pub(crate) mod anchors;
 pub(crate) mod codec;
 pub(crate) mod frames;
+pub(crate) mod handover;
 pub(crate) mod inbound;
 mod large_appends;
 pub(crate) mod misrouted;

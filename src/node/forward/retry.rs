@@ -794,6 +794,9 @@ impl Forwarding {
             if let WriteOutcome::Applied(reply) = outcome {
                 self.held_bytes -= sent.held.cost();
                 self.note_answered(&sent, reply);
+                // The leader may have put back what it took for a client that is gone.
+                let is_gone = sent.held.unblocked.is_some_and(UnblockReason::is_gone);
+                let reply = if is_gone { &[] } else { reply };
                 (self.actions).push_back(ForwardAction::Answer(sent.held.command, reply.to_vec()));
                 continue;
             }

@@ -3,6 +3,7 @@
 use ringfort_cluster::GroupId;
 use ringfort_protocol::{Proto, Reply};
 
+use super::handover::Handover;
 use crate::context::Dispatcher;
 use crate::reply::io::UNBLOCKED;
 use crate::request::identity::IN_DOUBT;
@@ -24,6 +25,8 @@ pub enum UnblockReason {
     Returned = 4,
     /// Its timeout has expired. The command takes that with it wherever it goes, and ends when its keys are seen to be empty.
     TimeoutIfEmpty = 5,
+    /// Like `Gone`, and the connection had no other command in flight.
+    GoneAlone = 6,
 }
 
 const LEAVING: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
@@ -34,6 +37,10 @@ impl UnblockReason {
         (self != Self::TimeoutIfEmpty).then_some(self)
     }
 
+    pub(crate) fn is_gone(self) -> bool {
+        matches!(self, Self::Gone | Self::GoneAlone)
+    }
+
     /// The client's reply, which is empty if it has disconnected.
     pub(crate) fn reply(self, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
@@ -42,7 +49,7 @@ impl UnblockReason {
             Self::Unblocked => out.extend_from_slice(UNBLOCKED),
             Self::Leaving => out.extend_from_slice(LEAVING),
             Self::Returned => out.extend_from_slice(IN_DOUBT),
-            Self::Gone => {}
+            Self::Gone | Self::GoneAlone => {}
         }
         out
     }
@@ -102,7 +109,7 @@ impl WaiterId {
 }
 
 /// Answers a blocked command. An empty reply means that the client has disconnected or half-closed:
-/// its connection is closed after the earlier replies.
+/// its connection is closed after the earlier replies. Any other may end with a [`Handover`].
 pub fn answer_blocked(worker: &mut impl Dispatcher, target: ReplyTo, reply: &[u8]) {
     match target.waiter {
         Waiter::Client { conn, uses, .. } if reply.is_empty() => {
@@ -113,7 +120,25 @@ pub fn answer_blocked(worker: &mut impl Dispatcher, target: ReplyTo, reply: &[u8
                 cx.flush_wanted = true;
             });
         }
-        _ => worker.cx_mut().io.complete(target, reply),
+        // Only its own worker knows whether the client is gone.
+        Waiter::Client { .. } if target.worker != worker.cx().number && !reply.ends_with(b"\n") => {
+            let reply = reply.to_vec();
+            worker.task(target.worker, move |there| deliver(there, target, &reply));
+        }
+        _ => deliver(worker, target, reply),
     }
     worker.cx_mut().flush_wanted = true;
+}
+
+fn deliver(worker: &mut impl Dispatcher, target: ReplyTo, reply: &[u8]) {
+    let cx = worker.cx_mut();
+    let keeps_handover = matches!(
+        target.waiter,
+        Waiter::Remote { .. } | Waiter::Awaited { .. }
+    ) || cx.io.is_redirected(target.waiter);
+    match keeps_handover {
+        true => cx.io.complete(target, reply),
+        false => cx.io.complete(target, Handover::split(reply).0),
+    }
+    cx.flush_wanted = true;
 }

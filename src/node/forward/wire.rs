@@ -353,6 +353,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
                 [2] => UnblockReason::Gone,
                 [3] => UnblockReason::Leaving,
                 [5] => UnblockReason::TimeoutIfEmpty,
+                [6] => UnblockReason::GoneAlone,
                 _ => return None,
             },
         }),

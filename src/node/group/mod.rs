@@ -142,6 +142,8 @@ pub struct GroupReplica {
     pub membership: Membership,
     /// The state of the meta group, if this is its replica.
     pub meta: Option<Box<Topology>>,
+    /// The index of a snapshot that replaced the data in this round.
+    pub(crate) taken_in: Option<Index>,
     in_flight: VecDeque<InFlight>,
     /// The last term in which it has led and no longer does, since the node started.
     pub(crate) former_term: Option<Term>,
@@ -192,6 +194,7 @@ impl GroupReplica {
             semantics: SEMANTICS_FIRST,
             databases,
             standing: GroupStanding::default(),
+            taken_in: None,
             membership: replica.membership(),
             meta: None,
             replica,

@@ -21,8 +21,6 @@ pub struct GroupStanding {
     pub(crate) splitting: Option<Box<Splitting>>,
     /// Its part in a comparison of the replicas.
     pub(crate) awaited: Awaited,
-    /// The index of a snapshot that replaced the data in this round.
-    pub(crate) taken_in: Option<Index>,
     /// The nodes of the other replicas.
     pub nodes: Vec<(ReplicaId, NodeId)>,
     /// It is in the turn's list of ready replicas.
@@ -33,6 +31,8 @@ pub struct GroupStanding {
     pub(crate) is_leaving: bool,
     /// It leads, and sends nothing for the rest of its term, so that it is replaced.
     pub(crate) has_abdicated: bool,
+    /// The commands in flight that put back what was taken for a client that is gone. Reads run after them.
+    pub(crate) put_backs: usize,
     /// Its slots are not those by which its worker routes commands, so it serves nothing.
     pub(crate) is_misaligned: bool,
     /// This node has a replica of the group.

@@ -351,7 +351,7 @@ fn writes_of_a_turn_have_independent_seeds() {
 #[test]
 fn fields_that_a_read_needs_share_a_cache_line() {
     use std::mem::{offset_of, size_of};
-    let flags = offset_of!(GroupReplica, standing) + offset_of!(GroupStanding, leads);
+    let flags = offset_of!(GroupReplica, standing) + offset_of!(GroupStanding, put_backs);
     let keyspaces = offset_of!(GroupReplica, databases) + size_of::<Vec<Keyspace>>() - 1;
     assert_eq!(flags / 64, keyspaces / 64, "{flags} to {keyspaces}");
     let writes = offset_of!(GroupReplica, turn) + offset_of!(Turn, began_at) + size_of::<u64>();

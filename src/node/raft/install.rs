@@ -73,7 +73,7 @@ pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &In
     local.abandon(LEADER_LOST, &mut cx.io);
     local.refuse(NOT_PROPOSED, &mut cx.io);
     loaded.replace_data_of(local);
-    local.standing.taken_in = Some(snapshot.index);
+    local.taken_in = Some(snapshot.index);
     local.replica.snapshot_is_durable(SnapshotPlace {
         index: snapshot.index,
         term: snapshot.term,

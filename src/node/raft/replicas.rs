@@ -110,7 +110,7 @@ fn end_replica(
     local.vacate(empty, placeholder(group));
     local.standing.is_held = false;
     local.standing.decides_alone = false;
-    local.standing.taken_in = None;
+    local.taken_in = None;
     cx.active.wake(place);
     leadership::refresh(host, place);
     host.on_group_cleared(place);

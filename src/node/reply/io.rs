@@ -108,8 +108,8 @@ pub struct Queues {
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
     /// Reads that may have seen half a transaction.
     pub(crate) refused_reads: Vec<SnapshotRead>,
-    /// Blocked commands, each with a group that may have data for it.
-    pub(crate) wakeups: Vec<(u64, GroupId)>,
+    /// Blocked commands, each with a group that may have data for it, and the reply of its probe.
+    pub(crate) wakeups: Vec<(u64, GroupId, Vec<u8>)>,
     /// Replies to retries of blocked commands.
     pub(crate) retry_replies: Vec<(u64, Vec<u8>)>,
     /// Replies to [`Waiter::Settlement`].
@@ -438,11 +438,14 @@ impl ReplyRouter {
         (self.redirected).extend(waiter.client().map(|(conn, seq)| ((conn, seq.0), number)));
     }
 
+    pub(crate) fn is_redirected(&self, waiter: Waiter) -> bool {
+        (waiter.client()).is_some_and(|(conn, seq)| self.redirected.contains_key(&(conn, seq.0)))
+    }
+
     /// Whether an open connection still lacks this reply, and will get it.
     pub(crate) fn awaits(&self, waiter: Waiter) -> bool {
         waiter.client().is_some_and(|(conn, seq)| {
-            self.outbox_of(conn).is_some_and(|it| it.awaits(seq))
-                && !self.redirected.contains_key(&(conn, seq.0))
+            self.outbox_of(conn).is_some_and(|it| it.awaits(seq)) && !self.is_redirected(waiter)
         })
     }
 
@@ -549,7 +552,9 @@ impl ReplyRouter {
                 reply: reply.to_vec(),
                 values: std::mem::take(&mut self.locked_values),
             }),
-            Waiter::Awaited { number, group } => self.queues.wakeups.push((number, group)),
+            Waiter::Awaited { number, group } => {
+                self.queues.wakeups.push((number, group, reply.to_vec()));
+            }
             Waiter::Blocked(number) => self.queues.retry_replies.push((number, reply.to_vec())),
             Waiter::Settlement(request) => self.queues.settlements.push((request, reply.to_vec())),
             Waiter::Anchor(token) => self.anchored.on_reply(token, reply),

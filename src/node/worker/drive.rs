@@ -210,7 +210,7 @@ impl Worker {
         let (trackers, propagation) = (&self.shared.trackers, self.feeds.propagation.is_on());
         let now = self.cx.monotonic();
         let group = &mut self.cx.groups[place];
-        let mut last = group.standing.taken_in.take();
+        let mut last = group.taken_in.take();
         let mut is_delayed = false;
         for entry in &self.cx.turn.outputs.committed {
             if group.delays(entry) {

@@ -45,7 +45,7 @@ pub(crate) fn run_deferred(worker: &mut Worker) {
 
 impl Worker {
     /// CLIENT KILL. Its reply has to wait for what the connection has sent to other nodes, and only an open one learns the end of that.
-    fn kill(&mut self, conn: ConnKey) {
+    pub(super) fn kill(&mut self, conn: ConnKey) {
         blocking::on_disconnect(self, conn);
         let wait_us = match self.shared.settings.has_others() {
             true => KILL_WAIT_US,

@@ -1,5 +1,7 @@
 //! Applies changes of the users to idle and blocked connections, which do not check by themselves.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringfort_commands::Host;
 
 use super::Worker;
@@ -30,6 +32,11 @@ pub(super) fn recheck_connections(worker: &mut Worker) {
                 crate::blocking::unblock_client(worker, conn, UnblockReason::Leaving)
             }
             (false, true) => crate::blocking::recheck_permissions(worker, conn),
+            // It is not seen to be gone before its leader knows.
+            (false, false) if client.is_blocked() => {
+                worker.shared.clients.being_killed.fetch_add(1, Relaxed);
+                worker.kill(conn);
+            }
             (false, false) => {
                 crate::blocking::on_disconnect(worker, conn);
                 worker.cx.io.hang_up(conn);

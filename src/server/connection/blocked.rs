@@ -167,7 +167,7 @@ impl Connection {
 
     /// Whether the client has closed or reset the connection, even behind unread requests. These
     /// keep the socket readable, so the caller has to poll.
-    fn is_read_closed(&self) -> bool {
+    pub(super) fn is_read_closed(&self) -> bool {
         let stream: &TcpStream = self.read.as_ref();
         let state = pin!(stream.ready(Interest::READABLE));
         match state.poll(&mut Context::from_waker(Waker::noop())) {

@@ -186,6 +186,11 @@ impl Connection {
                     Next::Paused => {
                         self.handle.client.set_paused(true);
                         tokio::time::sleep(PAUSE_POLL).await;
+                        // As in Redis, the commands of a client that leaves during a pause never run.
+                        if self.local.shared.pause.is_set() && self.is_read_closed() {
+                            self.input.clear();
+                            self.close_after_replies();
+                        }
                     }
                     Next::Behind => self.wait_for_log().await,
                     Next::Crowded => {

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::{slot_of, NodeId};
 
 use ringfort_node::{blocking, Worker};
@@ -124,6 +125,12 @@ fn the_end_of_a_wait_reaches_the_node_where_it_waits() {
 #[test]
 fn what_is_popped_for_clients_that_are_gone_is_put_back_in_order() {
     let (nodes, key) = with_key();
+    // These nodes have no topology from which they could learn it.
+    for node in &nodes {
+        everywhere(node, |worker| {
+            (worker.cx.groups.iter_mut()).for_each(|it| it.use_semantics(SEMANTICS_VERSION));
+        });
+    }
     let node = nodes[1..].iter().position(|it| it.shared().workers() == 1);
     let at = 1 + node.expect("two nodes have one worker");
     let mut producer = nodes[0].client();

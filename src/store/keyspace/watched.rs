@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use super::key_events::NotedEvents;
 use super::names::KeyNamesWalk;
-use super::Keyspace;
+use super::{hash_key, Keyspace};
+use crate::Timestamp;
 
 /// The watched keys of one database, and its other change tracking.
 #[derive(Default)]
 pub(crate) struct AwaitedKeys {
-    /// The number of watchers of each key.
-    keys: BTreeMap<Box<[u8]>, usize>,
+    keys: BTreeMap<Box<[u8]>, AwaitedKey>,
     /// The keys changed since the last `take_changed`, each with the sequence number of its first change.
     changed: BTreeMap<Box<[u8]>, u64>,
     /// The number of changes recorded so far.
@@ -19,6 +19,13 @@ pub(crate) struct AwaitedKeys {
     pub(super) heard: NotedEvents,
     /// The walks over key names that are in progress.
     pub(super) names: Vec<KeyNamesWalk>,
+}
+
+#[derive(Default)]
+struct AwaitedKey {
+    watchers: usize,
+    /// Its expiry time before its last change.
+    deadline: Option<Timestamp>,
 }
 
 impl AwaitedKeys {
@@ -35,8 +42,8 @@ impl Keyspace {
     pub fn watch(&mut self, key: &[u8]) {
         let watched = self.watched.get_or_insert_default();
         match watched.keys.get_mut(key) {
-            Some(count) => *count += 1,
-            None => drop(watched.keys.insert(key.into(), 1)),
+            Some(awaited) => awaited.watchers += 1,
+            None => watched.keys.entry(key.into()).or_default().watchers = 1,
         }
     }
 
@@ -45,14 +52,22 @@ impl Keyspace {
         let Some(watched) = &mut self.watched else {
             return;
         };
-        if let Some(count) = watched.keys.get_mut(key) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(awaited) = watched.keys.get_mut(key) {
+            awaited.watchers -= 1;
+            if awaited.watchers == 0 {
                 watched.keys.remove(key);
                 watched.changed.remove(key);
             }
         }
         self.drop_idle_watch();
+    }
+
+    /// The expiry time of a watched key, or the one that it had when it was removed.
+    pub fn last_deadline(&self, key: &[u8]) -> Option<Timestamp> {
+        match self.table.find(self.hash(key), key) {
+            Some((_, entry)) => entry.deadline(),
+            None => self.watched.as_ref()?.keys.get(key)?.deadline,
+        }
     }
 
     /// Whether any key is watched.
@@ -96,7 +111,12 @@ impl Keyspace {
     #[cold]
     fn note_watched(&mut self, key: &[u8]) {
         if let Some(watched) = &mut self.watched {
-            watched.note(key);
+            if let Some(awaited) = watched.keys.get_mut(key) {
+                if let Some((_, entry)) = self.table.find(hash_key(self.seed, key), key) {
+                    awaited.deadline = entry.deadline();
+                }
+                watched.note(key);
+            }
             watched.heard.touch(key);
             if !watched.names.is_empty() {
                 self.note_named(key);

@@ -26,6 +26,7 @@ fn done(waits: &mut MultiGroupWaits) -> String {
         MultiGroupAction::ChangePart(group, PartChange::CancelProbe(_)) => format!("end {group}"),
         MultiGroupAction::Probe(_, probe) => format!("probe {}", probe.group),
         MultiGroupAction::Answer(_, reply) => String::from_utf8(reply).unwrap(),
+        MultiGroupAction::AnswerGone(..) => "gone".into(),
         MultiGroupAction::Unblocked(_, end) => format!("{end:?}"),
     });
     words.collect::<Vec<_>>().join(", ")
