@@ -29,7 +29,11 @@ pub(crate) fn empty_databases(cx: &Context, only: Option<u16>) -> Databases {
         .iter()
         .find_map(|it| cx.held_place(*it));
     let group = cx.groups.get(held.unwrap_or(0));
-    let limits = group.map_or_else(Limits::default, |group| *group.databases.limits());
+    let mut limits = group.map_or_else(Limits::default, |group| *group.databases.limits());
+    if held.is_none() {
+        let topology = cx.shared.topology.current();
+        limits.defers_expiry = crate::membership::live_import::is_on(&topology).into();
+    }
     let count = cx.databases();
     // The cursors of SCAN in a script are hashes.
     let mut empty = Databases::subset(
