@@ -279,6 +279,7 @@ impl Work {
         else {
             return Worked::Unreadable;
         };
+        keep_covered(&mut values, self.slots.as_ref());
         self.now = self.now.max(now);
         // Starting over would release the locks, and a set that keeps growing would never be caught up with.
         let kept = match self.may_run_again {
@@ -358,6 +359,13 @@ impl Work {
             tally: tally::take().map(Box::new),
             slow: tally::take_slow(),
         })
+    }
+}
+
+/// Drops the predicted keys of other masters, which commands on whole databases must not see.
+pub(super) fn keep_covered(values: &mut Vec<Gathered>, slots: Option<&SlotSet>) {
+    if let Some(slots) = slots {
+        values.retain(|it| slots.contains_key(&it.key));
     }
 }
 

@@ -16,7 +16,7 @@ use ringfort_commands::scripting::{
 use ringfort_commands::transactions::confined::confined;
 use ringfort_commands::transactions::on_copies::may_read_more;
 use ringfort_commands::transactions::packed::{
-    has_guards, holds_scripts, needs_one_database, needs_own_copies, scripts_within,
+    has_guards, holds_scripts, may_find_keys, needs_one_database, needs_own_copies, scripts_within,
     with_found_keys, Item, Items, Packing,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
@@ -47,7 +47,7 @@ const SCRIPT_WEIGHT: usize = 16;
 const WEIGHT_BYTES: usize = 256;
 const WEIGHT_ARGS: usize = 4;
 
-const NOT_UPGRADED: &[u8] = b"-ERR a script cannot flush or swap databases until all nodes are upgraded. No changes were made\r\n";
+const NOT_UPGRADED: &[u8] = b"-ERR a script cannot use whole databases here until all nodes are upgraded. No changes were made\r\n";
 
 /// Whether a command writes without reading (MSET): its part for each group is its effect there. A
 /// call that lacks a value only fails, so it does not count.
@@ -90,7 +90,7 @@ pub struct TransactionRequest {
     pub(super) runs_scripts: bool,
     /// It uses whole databases, so it locks all groups.
     pub(super) is_exclusive: bool,
-    /// For a flush or an exclusive EXEC at a master on the cluster port: the slots whose keys it sees.
+    /// For a flush, or an EXEC that may become exclusive, at a master on the cluster port: the slots whose keys it sees.
     pub(super) own_slots: Option<SlotSet>,
     /// It may run in one transaction with other requests.
     pub(crate) is_batchable: bool,
@@ -413,7 +413,10 @@ impl TransactionRequest {
     /// Adds a script's undeclared keys; with none it wants whole values. Returns what
     /// to do if the transaction has to start over.
     pub(super) fn add_wanted_keys(&mut self, cx: &Context, keys: &WantedKeys) -> CoordinatorAction {
-        if keys.all_groups && self.is_packed_batch() {
+        let uses_all_keys = || keys.all_groups || keys.iter().any(scripting::is_stand_in);
+        if self.own_slots.is_some() && !cx.has(Capability::SLOT_LISTS) && uses_all_keys() {
+            return CoordinatorAction::Failed(NOT_UPGRADED.to_vec());
+        } else if keys.all_groups && self.is_packed_batch() {
             return CoordinatorAction::OneByOne;
         } else if keys.all_groups && cx.has(Capability::EXCLUSIVE_TRANSACTIONS) {
             (self.is_exclusive, self.only_database) = (true, None);
@@ -471,14 +474,12 @@ impl TransactionRequest {
         }
     }
 
-    /// The slots that its commands on whole databases cover, unless those are all.
+    /// The slots that its commands on whole databases cover, unless those are all. They include every key that it may use.
     pub(super) fn covered_slots(&self) -> Option<SlotSet> {
-        let of_script = |call| Some(SlotList(Terms::of_call(&call)?.slots?).decode());
-        let of_scripts = || self.scripts().find_map(of_script);
-        let slots = self
-            .is_exclusive
-            .then(|| self.own_slots.clone().or_else(of_scripts));
-        slots.flatten()
+        let scripts = self.is_exclusive.then(|| self.scripts())?;
+        let of_scripts =
+            scripts.filter_map(|it| Some(SlotList(Terms::of_call(&it)?.slots?).decode()));
+        (of_scripts.chain(self.own_slots.clone())).reduce(|all, it| all.union(&it))
     }
 
     /// Whether its scripts wait for the result of KEYS or SCAN.
@@ -586,7 +587,8 @@ impl TransactionRequest {
 
 /// See [`TransactionRequest::own_slots`].
 pub(super) fn slots_of_call(cx: &Context, call: &Invocation) -> Option<SlotSet> {
-    let is_limited = call.caller.is_cluster && is_exclusive(call.command.command, &call.args);
+    let is_limited = call.caller.is_cluster
+        && (is_exclusive(call.command.command, &call.args) || may_find_keys(&call.args));
     let (own, mut slot) = (is_limited.then(|| own_slots(cx, call.caller))??, None);
     // Its keys are in one slot, which the node may serve before it shows it as its own.
     for_each_key(call.command.command, &call.args, |at, _| {

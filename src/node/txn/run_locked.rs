@@ -16,7 +16,7 @@ use ringfort_store::{Timestamp, ValueRef};
 
 use super::coordinator::{CoordinatorAction, Protocol, Step};
 use super::driver::{RunningTransaction, Transactions, UNREADABLE};
-use super::offload::{effects_by_group, Inputs};
+use super::offload::{effects_by_group, keep_covered, Inputs};
 use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
@@ -40,6 +40,7 @@ pub(super) fn execute_locked(
     let Some((mut values, mut now)) = inputs.decode(|it| databases.contains(&it)) else {
         return Some(running.fail(UNREADABLE.to_vec()));
     };
+    keep_covered(&mut values, request.covered_slots().as_ref());
     if now == Timestamp(0) {
         now = cx.wall();
     }

@@ -264,6 +264,27 @@ fn a_flush_at_a_master_is_part_of_its_transaction_or_script() {
     });
 }
 
+/// A script's transaction also has placeholders for its listings, and the keys of its earlier calls, in any group.
+#[test]
+fn a_script_that_lists_and_counts_sees_no_key_that_it_has_used_on_the_plain_port() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        let mut masters = masters(&cluster);
+        masters.iter_mut().for_each(Master::write_keys);
+        for at in 0..3 {
+            let foreign = masters[(at + 1) % 3].keys().pop_first().unwrap();
+            let script = format!(
+                "if ARGV[1] == 'get' then return redis.call('GET', '{foreign}') end \
+                return {{#redis.call('KEYS', '*'), #redis.call('KEYS', 'key*'), redis.call('DBSIZE')}}"
+            );
+            (0..5).for_each(|_| assert_eq!(cluster.ask(at, &["EVAL", &script, "0", "get"]), "v"));
+            let own = masters[at].keys().len();
+            let counts = whole(&mut masters[at].client, &["EVAL", &script, "0", "count"]);
+            assert_eq!(counts, format!("*3 :{own} :{own} :{own}"));
+        }
+    });
+}
+
 /// It was an estimate until the node had counted its keys by slot in the background.
 #[test]
 fn info_counts_the_keys_of_a_master_exactly_from_the_first_call() {

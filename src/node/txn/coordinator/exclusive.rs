@@ -53,18 +53,18 @@ impl Coordinator {
     /// Makes every group a participant, or those with its slots. To be called before [`Coordinator::begin`].
     pub(crate) fn make_exclusive(&mut self, map: &GroupMap, needs: Exclusion) {
         self.listings.wanted = needs.listings;
+        let locks_others = needs.locks_others || needs.slots == Some(SlotSet::EMPTY);
         for &group in map.serving() {
-            let mut sized = b":*".to_vec();
-            if let Some((own, slots)) = needs.slots.as_ref().zip(map.slots(group)) {
-                if !needs.locks_others && !own.is_empty() && !own.overlaps(slots) {
-                    continue;
-                } else if !own.includes(slots) {
-                    let shared = slots.without(&slots.without(own));
-                    sized = [&b":"[..], &SlotList::of(&shared)].concat();
-                }
-            }
+            let slots = needs.slots.as_ref().zip(map.slots(group));
+            let shared = slots.filter(|(own, all)| !own.includes(all));
+            let shared = shared.map(|(own, all)| all.without(&all.without(own)));
             if needs.needs_sizes {
-                self.listings.sized_slots.insert(group, sized);
+                let list = shared.as_ref().map_or(b"*".to_vec(), SlotList::of);
+                (self.listings.sized_slots).insert(group, [&b":"[..], &list].concat());
+            }
+            // It may still take part for a key that was predicted.
+            if !locks_others && shared.is_some_and(|it| it.is_empty()) {
+                continue;
             }
             if let Err(at) = self
                 .participants
