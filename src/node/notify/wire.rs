@@ -212,7 +212,7 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 11] = [
+    const ITEMS: [NotifyRecord; 12] = [
         NotifyRecord::Read {
             client: 5,
             since: 3,

@@ -35,6 +35,9 @@ fn done(pubsub: &mut PubSub) -> Vec<String> {
             PubsubAction::Confirm((_, reply)) => String::from_utf8(reply).unwrap(),
             PubsubAction::PassAck(to, _) => format!("ack to {to}"),
             PubsubAction::Disconnect(client, _) => format!("disconnect {client}"),
+            PubsubAction::AnnounceAtReplicaPort(_, _, count) => {
+                format!("{count} at the replica port")
+            }
             PubsubAction::InvalidateAll => "invalidate all".into(),
         });
     }
