@@ -87,6 +87,8 @@ pub struct Context {
     pub is_off: Vec<bool>,
     /// With [`Plan::has_single_failures`], the latest one.
     pub failed: Option<Failed>,
+    /// A bit mask of the machines of all such failures.
+    pub failed_machines: u32,
     /// The end of a long pause of all nodes. No other fault begins before it.
     pub frozen_until: Micros,
     /// Clients go on until then.
@@ -118,6 +120,7 @@ impl Context {
             mishaps: Mishaps::new(plan.seed),
             is_off: vec![false; plan.machines()],
             failed: None,
+            failed_machines: 0,
             frozen_until: 0,
             frozen_from: 0,
             calm_since: None,

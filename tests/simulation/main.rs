@@ -127,6 +127,7 @@ const MUST_HAPPEN: &[&str] = &[
     "MGETs batched",
     "batched reads withdrawn",
     "keys listed by slot map",
+    "keys spared by a master's flush",
     "histories checked",
     "seeds of three nodes in one group",
     "EVALSHA answered",

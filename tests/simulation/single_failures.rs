@@ -100,6 +100,7 @@ impl Simulation {
             node: self.nodes[machine].id(),
             at,
         });
+        context.failed_machines |= (1 << machine) | (1 << other);
         context.count("single failures", 1);
         context.log(|| format!("fault: {:?}", context.failed));
         let (node, links) = (&mut self.nodes[machine], &mut context.network.links);
@@ -133,6 +134,11 @@ pub fn has_lagging_voter(shard: &GroupReplica) -> bool {
 }
 
 impl Context {
+    /// False in a run with other faults, which may strike any machine.
+    pub fn has_stayed_healthy(&self, machine: usize) -> bool {
+        self.plan.has_single_failures && self.failed_machines & (1 << machine) == 0
+    }
+
     /// Fails the run if `machine` is not the one that has failed.
     pub fn check_has_failed(&mut self, machine: usize, symptom: impl FnOnce() -> String) {
         let Some(it) = self.failed.filter(|it| !it.machines.contains(&machine)) else {

@@ -1,10 +1,10 @@
 //! Pub/Sub. Each publisher's connection numbers its messages. A subscriber must get them in order
-//! and without a gap, for as long as it stays connected.
+//! and without a gap, from the confirmation of its subscription for as long as it stays connected.
 //!
 //! Each subscription has its own channel. On a shared one, it could get a message that was sent for
 //! an earlier subscriber, before the publisher's node has learned of the new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::clients::{encode, Reply};
 use crate::cluster::PLAIN_PORT;
@@ -28,8 +28,13 @@ struct Connection {
     number: u64,
     input: Vec<u8>,
     sent: u64,
-    /// The last message from each publisher's connection.
-    received: BTreeMap<String, u64>,
+    is_confirmed: bool,
+    /// The first and the last message from each publisher's connection.
+    received: BTreeMap<String, (u64, u64)>,
+    /// The first that each has published to the confirmed subscription.
+    due: BTreeMap<String, u64>,
+    /// A publisher's unanswered messages, each with its channel if that subscription was confirmed.
+    unanswered: VecDeque<(u64, Option<u64>)>,
 }
 
 impl Subscribers {
@@ -43,7 +48,7 @@ impl Subscribers {
     /// The client connects if necessary, and subscribes or publishes.
     pub fn act(&mut self, client: usize, context: &mut Context) {
         let subscribed = self.connections[..SUBSCRIPTIONS.len()].iter().flatten();
-        let channels = Vec::from_iter(subscribed.map(|it| it.number.to_string()));
+        let channels = Vec::from_iter(subscribed.map(|it| (it.number, it.is_confirmed)));
         let connection = self.connections[client].get_or_insert_with(|| {
             let machine = context.rng.index(context.plan.machines());
             self.opened += 1;
@@ -52,7 +57,10 @@ impl Subscribers {
                 number: self.opened,
                 input: Vec::new(),
                 sent: 0,
+                is_confirmed: false,
                 received: BTreeMap::new(),
+                due: BTreeMap::new(),
+                unanswered: VecDeque::new(),
             }
         });
         let (message, mut bytes) = (
@@ -64,9 +72,14 @@ impl Subscribers {
                 encode(&[*name, &connection.number.to_string()], &mut bytes)
             }
             Some(_) => {}
-            None => channels
-                .iter()
-                .for_each(|it| encode(&["PUBLISH", it, &message], &mut bytes)),
+            None => {
+                for (channel, is_confirmed) in channels {
+                    encode(&["PUBLISH", &channel.to_string(), &message], &mut bytes);
+                    connection
+                        .unanswered
+                        .push_back((connection.sent, is_confirmed.then_some(channel)));
+                }
+            }
         }
         connection.sent += 1;
         if !bytes.is_empty() {
@@ -88,7 +101,9 @@ impl Subscribers {
         while let Some(reply) = Reply::take_from(&mut connection.input) {
             match reply {
                 Reply::Error(_) => return context.close(connection.socket),
+                Reply::Int(_) => context.check(self.note_published(&mut connection)),
                 Reply::Array(parts) => {
+                    connection.is_confirmed = true;
                     if let Some(Reply::Text(message)) = parts.last() {
                         context.count("messages in order", 1);
                         context.check(connection.record(message));
@@ -99,6 +114,20 @@ impl Subscribers {
         }
         self.connections[client] = Some(connection);
     }
+
+    fn note_published(&mut self, publisher: &mut Connection) -> Result<(), String> {
+        let (number, channel) = publisher
+            .unanswered
+            .pop_front()
+            .ok_or("PUBLISH has two replies")?;
+        let mut all = self.connections.iter_mut().flatten();
+        let Some(subscriber) = all.find(|it| Some(it.number) == channel) else {
+            return Ok(());
+        };
+        let publisher = publisher.number.to_string();
+        subscriber.due.entry(publisher.clone()).or_insert(number);
+        subscriber.check_start(&publisher)
+    }
 }
 
 impl Connection {
@@ -107,9 +136,19 @@ impl Connection {
             .split_once(' ')
             .and_then(|it| Some((it.0, it.1.parse().ok()?)));
         let (publisher, number) = parsed.ok_or(format!("nobody has published {message:?}"))?;
-        match self.received.insert(publisher.into(), number) {
-            Some(last) if last + 1 != number => Err(format!(
+        let first = self.received.get(publisher).map_or(number, |it| it.0);
+        match self.received.insert(publisher.into(), (first, number)) {
+            Some((_, last)) if last + 1 != number => Err(format!(
                 "a subscriber gets message {number} of publisher {publisher} after message {last}"
+            )),
+            _ => self.check_start(publisher),
+        }
+    }
+
+    fn check_start(&self, publisher: &str) -> Result<(), String> {
+        match (self.due.get(publisher), self.received.get(publisher)) {
+            (Some(due), Some((first, _))) if due < first => Err(format!(
+                "a confirmed subscriber misses message {due} of publisher {publisher}"
             )),
             _ => Ok(()),
         }

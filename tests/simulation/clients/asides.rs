@@ -40,7 +40,10 @@ const CLUSTER_WIDE: [&str; 7] = [
     "CLIENT KILL",
 ];
 
-/// The reason, and the commands that are not added for it.
+/// These run before the commit if they stand before its commands.
+const CONFIGURING: [&str; 3] = ["CONFIG SET", "CLIENT NO-TOUCH", "FT.DROPINDEX"];
+
+/// The reason, and the commands that are not added for it. `every_command.rs` draws those that are queued.
 const NOT_ADDED: [(&str, &str); 5] = [
     ("it is not queued", "multi exec discard quit reset"),
     (
@@ -86,7 +89,7 @@ impl Asides {
         for command in commands {
             let is_last = command[0] == "EXEC";
             if let Some((queued, rng)) = queued.as_mut().zip(rng.as_deref_mut()) {
-                for added in draw(rng, is_last, may_need_all) {
+                for added in draw(rng, may_need_all) {
                     self.expected.push_back(Expected::Queued);
                     queued.push(Some(added.clone()));
                     sent.push(added);
@@ -135,6 +138,9 @@ impl Asides {
             };
             context.count("commands without keys in MULTI", 1);
             match (&*added.join(" "), reply) {
+                (line, reply @ Reply::Error(_)) if succeeds(line) && reply.answered().is_some() => {
+                    return Err(format!("{line} returns {reply:?}"));
+                }
                 (_, Reply::Error(_)) => {}
                 ("CLIENT GETNAME", Reply::Text(name)) if self.name.as_ref() == Some(&name) => {}
                 ("CLIENT GETNAME", Reply::Text(_)) => {
@@ -157,8 +163,13 @@ impl Asides {
         // A change of the settings or indexes may run first. If the commit then fails, each of its commands has the error.
         let has_failed =
             |it: &&Reply| it.answered().is_none() && own.iter().all(|other| other == *it);
-        let is_mixed = own.len() < places.len();
-        let failure = own.first().filter(has_failed).filter(|_| is_mixed).cloned();
+        let mut leading = places.iter().map_while(Option::as_ref);
+        let has_begun = leading.any(|it| starts_with_any(&it.join(" "), &CONFIGURING));
+        let failure = own
+            .first()
+            .filter(has_failed)
+            .filter(|_| has_begun)
+            .cloned();
         Ok(failure.unwrap_or(Reply::Array(own)))
     }
 }
@@ -182,7 +193,7 @@ fn check_listings(replies: &[Reply]) -> Result<(), String> {
 }
 
 /// The commands to add before a queued command, or before EXEC.
-fn draw(rng: &mut SimRng, is_last: bool, may_need_all: bool) -> Vec<Vec<String>> {
+fn draw(rng: &mut SimRng, may_need_all: bool) -> Vec<Vec<String>> {
     let lines = match rng.below(60) {
         0 if may_need_all => LISTINGS.map(String::from).into(),
         1..=3 => vec![format!("CLIENT SETNAME n{}", rng.next_u64())],
@@ -190,18 +201,26 @@ fn draw(rng: &mut SimRng, is_last: bool, may_need_all: bool) -> Vec<Vec<String>>
         7..=12 => vec![CALLS[rng.index(CALLS.len())].into()],
         13..=16 => {
             let all = registry().by_id.iter().filter(|it| is_added(it));
-            let all = all.filter(|it| may_need_all || !it.full_name.starts_with("ft."));
-            let all: Vec<_> = all.filter(|it| is_last || !may_read_data(it)).collect();
+            let all: Vec<_> = all
+                .filter(|it| may_need_all || !it.full_name.starts_with("ft."))
+                .collect();
             vec![meaningless_call(all[rng.index(all.len())])]
         }
         _ => Vec::new(),
     };
-    let needs_all = |line: &str| {
-        let starts = |it: &&str| line.to_uppercase().starts_with(*it);
-        CLUSTER_WIDE.iter().any(starts)
-    };
-    let lines = lines.iter().filter(|it| may_need_all || !needs_all(it));
+    let lines = lines
+        .iter()
+        .filter(|it| may_need_all || !starts_with_any(it, &CLUSTER_WIDE));
     lines.map(|it| words(it)).collect()
+}
+
+fn starts_with_any(line: &str, names: &[&str]) -> bool {
+    names.iter().any(|it| line.to_uppercase().starts_with(it))
+}
+
+/// Whether only a fault can make a call fail.
+fn succeeds(line: &str) -> bool {
+    CALLS.contains(&line) || LISTINGS.contains(&line) || line.starts_with("CLIENT SETNAME")
 }
 
 fn is_added(command: &Registered) -> bool {
@@ -214,11 +233,6 @@ fn is_added(command: &Registered) -> bool {
         // Full memory would refuse the whole transaction for its sake.
         && !command.takes_memory
         && !NOT_ADDED.iter().any(is_listed)
-}
-
-/// A transaction with such a command between two writes is refused.
-fn may_read_data(command: &Registered) -> bool {
-    command.full_name.starts_with("cluster|") || command.runs_on_groups
 }
 
 pub fn meaningless_call(command: &Registered) -> String {

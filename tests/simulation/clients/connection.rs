@@ -26,6 +26,8 @@ pub(super) struct Connection {
     /// How many of those a mishap has kept from being sent, once the connection is closed.
     pub unsent_bytes: usize,
     pub has_had_mishap: bool,
+    /// The client has closed it without waiting for its replies.
+    pub is_abandoned: bool,
     /// Since when it waits for its next reply, unless its commands block.
     pub waits_since: Option<Micros>,
     /// The highest value of the counter that an increment has returned on this connection.
@@ -35,6 +37,11 @@ pub(super) struct Connection {
 impl Connection {
     pub fn written_bytes(&self) -> usize {
         self.request_ends.last().copied().unwrap_or(0)
+    }
+
+    /// The machine that the client has left, if it has abandoned the connection.
+    pub fn left_machine(&self) -> Option<usize> {
+        self.is_abandoned.then_some(self.machine)
     }
 
     /// Whether the first unanswered request is incomplete without the last `unsent_bytes`.

@@ -134,11 +134,10 @@ impl OwnDatabases {
         let are_answered = replies.iter().skip(1).all(|it| it.answered().is_some());
         let reply = replies.get(commands - 1).filter(|_| are_answered);
         let Some(reply) = reply.filter(|_| is_current && call.pair < PAIRS) else {
-            // A refused command has changed nothing in any group.
-            let is_refused = commands == 2
-                && replies
-                    .get(1)
-                    .is_some_and(|it| matches!(it.clone().into(), Outcome::Refused));
+            // A refused command or transaction has changed nothing in any group.
+            let is_refused = replies
+                .get(commands - 1)
+                .is_some_and(|it| matches!(it.clone().into(), Outcome::Refused));
             self.next_pair.take_if(|_| is_current && is_refused);
             return Ok(None);
         };

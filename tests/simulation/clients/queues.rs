@@ -1,5 +1,6 @@
 //! Producers push unique elements to lists, and consumers wait for them with BLPOP. No element may
-//! be delivered twice, and each pop with an unknown outcome excuses the loss of at most one.
+//! be delivered twice, and each pop with an unknown outcome excuses the loss of at most one. A consumer
+//! that has left a healthy node excuses none that was pushed after the node knew that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +9,19 @@ use ringfort_cluster::sim::{Micros, SimRng};
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{tag_in_shard, words, Call, Request};
 use crate::context::Context;
-use crate::plan::Plan;
+use crate::plan::{Plan, MILLISECOND};
+
+/// A healthy node has seen the end of a connection within this time.
+const NOTICED_WITHIN_US: Micros = 50 * MILLISECOND;
 
 type Element = i64;
+
+/// A pop without a reply.
+struct UnknownPop {
+    queues: Vec<usize>,
+    /// If its client has left: the machine, and the time.
+    left: Option<(usize, Micros)>,
+}
 
 pub enum QueueCall {
     Push {
@@ -34,7 +45,8 @@ pub struct Queues {
     acknowledged: BTreeMap<Element, (usize, Micros)>,
     refused: BTreeSet<Element>,
     consumed: BTreeSet<Element>,
-    unknown_pops: usize,
+    unknown_pops: Vec<UnknownPop>,
+    sent: BTreeMap<Element, Micros>,
     /// By queue: when the final read was sent, and what it has found.
     left: BTreeMap<usize, (Micros, Vec<Element>)>,
 }
@@ -58,9 +70,10 @@ impl Queues {
     }
 
     /// A plain push wakes consumers in its own log entry; one inside MULTI does when it is applied.
-    pub fn push(&mut self, queue: usize, rng: &mut SimRng) -> Request {
+    pub fn push(&mut self, queue: usize, now: Micros, rng: &mut SimRng) -> Request {
         self.last_element += 1;
         let element = self.last_element;
+        self.sent.insert(element, now);
         let line = format!("RPUSH {} {element}", self.keys[queue]);
         let mut request = Request::new(&line, Call::Queue(QueueCall::Push { queue, element }));
         if rng.one_in(3) {
@@ -89,6 +102,7 @@ impl Queues {
         &mut self,
         call: &QueueCall,
         outcome: &Outcome,
+        left_machine: Option<usize>,
         context: &mut Context,
     ) -> Result<(), String> {
         match (call, outcome) {
@@ -106,7 +120,10 @@ impl Queues {
                 }
                 context.count("elements consumed", 1);
             }
-            (QueueCall::Pop(_), Outcome::Unknown) => self.unknown_pops += 1,
+            (QueueCall::Pop(queues), Outcome::Unknown) => self.unknown_pops.push(UnknownPop {
+                queues: queues.clone(),
+                left: left_machine.map(|it| (it, context.now())),
+            }),
             (QueueCall::FinalRead { queue, sent }, Outcome::Answered(Reply::Array(left))) => {
                 let left: Option<_> = left.iter().map(Reply::number).collect();
                 self.left.insert(*queue, (*sent, left.ok_or(UNEXPECTED)?));
@@ -116,7 +133,7 @@ impl Queues {
         Ok(())
     }
 
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self, context: &Context) -> Result<(), String> {
         let mut seen = self.consumed.clone();
         for element in self.left.values().flat_map(|(_, left)| left) {
             if !seen.insert(*element) {
@@ -136,12 +153,20 @@ impl Queues {
             .map(|it| *it.0)
             .filter(|it| !seen.contains(it))
             .collect();
-        match lost.len() > self.unknown_pops {
+        let is_excuse = |pop: &&UnknownPop| lost.iter().any(|it| self.may_take(pop, *it, context));
+        let excuses = self.unknown_pops.iter().filter(is_excuse).count();
+        match lost.len() > excuses {
             true => Err(format!(
-                "elements {lost:?} are lost, but only {} pops have an unknown outcome",
-                self.unknown_pops
+                "elements {lost:?} are lost, but only {excuses} pops could have taken one"
             )),
             false => Ok(()),
         }
+    }
+
+    fn may_take(&self, pop: &UnknownPop, element: Element, context: &Context) -> bool {
+        let is_noticed = |(machine, at)| {
+            context.has_stayed_healthy(machine) && self.sent[&element] > at + NOTICED_WITHIN_US
+        };
+        pop.queues.contains(&self.acknowledged[&element].0) && !pop.left.is_some_and(is_noticed)
     }
 }

@@ -1,18 +1,21 @@
 //! A cluster client that rarely asks for the slot map. A command on all keys must fail, or cover every slot that its node
-//! had in the map that the client has seen.
+//! had in the map that the client has seen. A flush must spare the other slots, unless the node has gained some.
 //!
 //! A flush without an answer may take effect at any later time, so the client then changes to the next database.
 
 use std::collections::BTreeSet;
 
-use ringfort_cluster::sim::SimRng;
+use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::SlotSet;
 
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
+use crate::plan::MILLISECOND;
 
 const DATABASES: std::ops::Range<u16> = 2..16;
+/// A node serves new slots a little before it shows them.
+const SHOWN_WITHIN_US: Micros = 200 * MILLISECOND;
 
 pub enum SlotMapCall {
     Map,
@@ -29,13 +32,19 @@ pub struct SlotMapClient {
     spent: u16,
     /// A socket, and the slots that its node has named.
     known: Option<(usize, SlotSet)>,
+    /// That node's epoch, which changes when it gains slots.
+    epoch: String,
+    /// When that node has flushed, and the keys outside the known slots. They must remain if its epoch has.
+    spared: Option<(Micros, BTreeSet<String>)>,
     present: BTreeSet<String>,
     flushed: BTreeSet<String>,
     is_flushing: bool,
+    /// It has asked for the map in order to flush. The epoch of an old map has usually changed.
+    flushes_next: bool,
 }
 
 impl SlotMapClient {
-    pub(super) fn next(&mut self, unique: u64, rng: &mut SimRng) -> Request {
+    pub(super) fn next(&mut self, unique: u64, now: Micros, rng: &mut SimRng) -> Request {
         if self.is_flushing {
             *self = Self {
                 spent: self.spent + 1,
@@ -47,8 +56,15 @@ impl SlotMapClient {
             format!("key{unique}"),
             self.present.iter().nth(rng.index(self.present.len() + 1)),
         );
-        let (line, call) = match (rng.below(24), old) {
-            _ if self.known.is_none() || !DATABASES.contains(&database) => {
+        let is_shown = (self.spared.as_ref()).is_some_and(|it| now >= it.0 + SHOWN_WITHIN_US);
+        let draw = if self.flushes_next { 0 } else { rng.below(24) };
+        self.flushes_next = draw == 11;
+        let (line, call) = match (draw, old) {
+            _ if self.known.is_none()
+                || is_shown
+                || self.flushes_next
+                || !DATABASES.contains(&database) =>
+            {
                 ("CLUSTER NODES".into(), SlotMapCall::Map)
             }
             (0, _) => ("FLUSHDB".into(), SlotMapCall::Flush),
@@ -89,14 +105,21 @@ impl SlotMapClient {
         };
         let covered: BTreeSet<String> = self.present.iter().filter(is_covered).cloned().collect();
         match (call, reply) {
-            (SlotMapCall::Map, Reply::Text(nodes)) => self.known = Some((socket, own_slots(nodes))),
+            (SlotMapCall::Map, Reply::Text(nodes)) => {
+                let epoch = std::mem::replace(&mut self.epoch, own_epoch(nodes));
+                let known = self.known.replace((socket, own_slots(nodes)));
+                let is_unchanged = known == self.known && epoch == self.epoch;
+                if let Some((_, keys)) = self.spared.take().filter(|_| is_unchanged) {
+                    context.count("keys spared by a master's flush", keys.len() as u64);
+                    self.present.extend(keys);
+                }
+            }
             (SlotMapCall::Set(key), _) => _ = self.present.insert(key.clone()),
             (SlotMapCall::Get(key), Reply::Nil) => return Err(format!("{key} is missing")),
             (SlotMapCall::Get(_), Reply::Text(_)) => {}
             (SlotMapCall::Count, Reply::Int(count)) if *count >= covered.len() as i64 => {}
             (SlotMapCall::Flush, _) => {
-                // The node may have more slots than the client knows.
-                self.present.clear();
+                self.spared = Some((context.now(), &std::mem::take(&mut self.present) - &covered));
                 self.flushed.extend(covered);
             }
             (SlotMapCall::List, Reply::Array(reply)) => {
@@ -118,6 +141,11 @@ impl SlotMapClient {
         }
         Ok(())
     }
+}
+
+fn own_epoch(nodes: &str) -> String {
+    let line = nodes.lines().filter(|it| it.contains("myself"));
+    line.filter_map(|it| it.split(' ').nth(6)).collect()
 }
 
 /// The slots in the `myself` line of CLUSTER NODES.

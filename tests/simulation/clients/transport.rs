@@ -40,6 +40,7 @@ impl Clients {
             request_ends: Vec::new(),
             unsent_bytes: 0,
             has_had_mishap: false,
+            is_abandoned: false,
             waits_since: None,
             counter: 0,
         });
@@ -119,6 +120,7 @@ impl Clients {
         // Otherwise the socket stays open, and must still get its replies.
         if is_consumer || self.rng.one_in(2) {
             context.close(self.connections[socket].id);
+            self.connections[socket].is_abandoned = true;
             self.end_pending(socket, &Outcome::Unknown, context);
         }
     }

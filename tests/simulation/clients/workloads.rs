@@ -146,7 +146,7 @@ impl Workloads {
                 Request::new(line, Call::Counter { is_increment })
             }
             (Role::OnceWriter(_), _) => once::next(tags, unique, rng),
-            (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
+            (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), now, rng),
             (Role::Consumer, _) => self.queues.pop(rng),
             (Role::ExpiryReader, _) => self.short_lived.next(unique, context, rng),
             (Role::Cache, _) => unchecked::on_cache(&context.plan, rng),
@@ -158,7 +158,7 @@ impl Workloads {
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::MonotonicReader, _) => monotonic::next(tags, rng),
-            (Role::ClusterClient, _) => self.slot_maps.next(unique, rng),
+            (Role::ClusterClient, _) => self.slot_maps.next(unique, now, rng),
             (Role::Databases, _) => self.databases.next(context.plan.flushes_all, unique, rng),
             // A change of the functions or the definitions fails while the meta group has no leader.
             (Role::Swarm(client), _) => {
@@ -174,7 +174,7 @@ impl Workloads {
                     .next(tags, !context.plan.has_single_failures, rng)
             }
             (Role::Rude, _) => unreachable!("it has its own connections"),
-            (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
+            (Role::FinalPush(queue), _) => self.queues.push(queue, now, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),
             (Role::FinalLedger(part), ledger) => ledger
                 .as_mut()
@@ -211,7 +211,10 @@ impl Workloads {
                 let ledger = self.ledger.as_mut().expect("it has made the request");
                 ledger.record(*call, outcome, context)
             }
-            Call::Queue(call) => self.queues.record(call, outcome, context),
+            Call::Queue(call) => {
+                self.queues
+                    .record(call, outcome, connection.left_machine(), context)
+            }
             Call::Twins(call) => twins::record(*call, outcome, context),
             Call::Watch(call) => {
                 let next = watches::record(call, replies, outcome, rng, context);
@@ -255,7 +258,7 @@ impl Workloads {
     /// Checks the histories.
     pub fn check(&self, context: &mut Context) -> Result<(), String> {
         self.registers.check(context)?;
-        self.queues.check()?;
+        self.queues.check(context)?;
         self.ledger.as_ref().map_or(Ok(()), Ledger::check)
     }
 }
