@@ -20,7 +20,7 @@ use link::Stop;
 use round::Round;
 use transaction::{Choice, Ending, Transaction};
 
-/// The last two of the 16 databases are for the indexes of `effects.txt`.
+/// The last two of the 16 databases are for `effects.txt`.
 const PAIRS: u16 = 6;
 /// The rounds after the end of a run.
 const SETTLED_ROUNDS: usize = 6;
@@ -130,6 +130,7 @@ impl EveryCommand {
         is_settled: bool,
     ) -> Result<(), Stop> {
         self.rounds += 1;
+        simulation.migration_target.listen();
         let transaction = Transaction::draw(choice, &self.data, self.rounds, &mut self.rng);
         let serving = simulation.processes().filter(|it| it.is_serving());
         let addresses = Vec::from_iter(serving.map(|it| (it.machine, (self.port_of)(it.machine))));

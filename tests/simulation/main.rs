@@ -17,6 +17,7 @@ mod kernel;
 mod leftovers;
 mod long_commands;
 mod losses;
+mod migration_target;
 mod mishaps;
 mod network;
 mod node;

@@ -13,6 +13,7 @@ use crate::context::{Context, Event};
 use crate::every_command::EveryCommand;
 use crate::faults::Ambush;
 use crate::kernel::{self, Exit, Output, Pid, SocketId, Wakeup};
+use crate::migration_target::MigrationTarget;
 use crate::network::{Owner, Received};
 use crate::node::SimNode;
 use crate::plan::{Plan, MILLISECOND, SECOND, TICK_US};
@@ -32,6 +33,7 @@ pub struct Simulation {
     pub clients: Clients,
     pub users: Users,
     subscribers: Subscribers,
+    pub migration_target: MigrationTarget,
     /// Nodes that were told to leave.
     pub leaving: BTreeSet<NodeId>,
     /// The machine that a rolling restart has reached, and the number of the process that it has stopped.
@@ -66,6 +68,7 @@ impl Simulation {
             clients: Clients::new(&mut context),
             users: Users::new(&mut context),
             subscribers: Subscribers::new(&mut context),
+            migration_target: MigrationTarget::default(),
             leaving: BTreeSet::new(),
             rolling: None,
             ambush: None,
@@ -242,6 +245,7 @@ impl Simulation {
     fn deliver(&mut self, from: SocketId) {
         self.context.deliver(from);
         let socket = from.peer();
+        self.migration_target.serve(socket, &mut self.context);
         while let Some(owner) = self.context.owner_of(socket) {
             let Some(received) = self.context.read(socket) else {
                 return;

@@ -49,9 +49,8 @@ fn every_command_that_multi_accepts_is_drawn_or_has_a_reason_not_to_be() {
     use ringfort::protocol::OwnedArgs;
 
     /// The reason, and the commands to which it applies.
-    const NOT_DRAWN: [(&str, &str); 3] = [
+    const NOT_DRAWN: [(&str, &str); 2] = [
         ("it ends the process", "debug|panic"),
-        ("it needs another server", "migrate"),
         ("EXEC refuses it beside commands on keys", "debug|digest"),
     ];
     let effects = effects::all().iter().flat_map(|it| it.lines(Verb::Queue));

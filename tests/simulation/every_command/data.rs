@@ -13,6 +13,14 @@ pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 pub const DRAWN: &str =
     "eval select hello ping flushdb flushall swapdb move dbsize keys scan randomkey";
 
+/// The commands that [`Data::draw`] draws only on request.
+#[derive(Clone, Copy)]
+pub struct Allowed {
+    pub flush_of_all: bool,
+    /// HELLO with AUTH and SETNAME.
+    pub login: bool,
+}
+
 #[derive(Clone)]
 pub struct Data {
     /// The number of the first database.
@@ -84,12 +92,7 @@ impl Data {
     }
 
     /// Applies any command.
-    pub fn draw(
-        &mut self,
-        may_flush_all: bool,
-        unique: u64,
-        rng: &mut SimRng,
-    ) -> (String, Expected) {
+    pub fn draw(&mut self, allowed: Allowed, unique: u64, rng: &mut SimRng) -> (String, Expected) {
         let (side, ok) = (self.side, vec!["OK".to_string()]);
         let keys = Vec::from_iter(self.values[side].keys().map(|it| it.to_string()));
         let mode = ["", " ASYNC", " SYNC"][rng.index(3)];
@@ -102,7 +105,7 @@ impl Data {
                 self.values[side].clear();
                 (format!("FLUSHDB{mode}"), ok)
             }
-            4 if may_flush_all => {
+            4 if allowed.flush_of_all => {
                 self.values = Default::default();
                 (format!("FLUSHALL{mode}"), ok)
             }
@@ -125,14 +128,7 @@ impl Data {
             }
             11 if keys.is_empty() => ("RANDOMKEY".into(), vec![self.in_protocol("nil".into())]),
             11 => ("RANDOMKEY".into(), keys),
-            12 => {
-                self.is_resp3 = !self.is_resp3;
-                let version = 2 + u8::from(self.is_resp3);
-                return (
-                    format!("HELLO {version}"),
-                    Expected::Matches(format!("* proto {version} *")),
-                );
-            }
+            12 | 14 => return self.change_protocol(allowed.login, rng),
             13 => {
                 let reply = if self.is_subscribed && !self.is_resp3 {
                     "pong "
@@ -144,6 +140,25 @@ impl Data {
             _ => return self.draw_on_keys(unique, rng),
         };
         (line, Expected::Committed(replies))
+    }
+
+    fn change_protocol(&mut self, may_log_in: bool, rng: &mut SimRng) -> (String, Expected) {
+        let version = 3 - u8::from(self.is_resp3);
+        let (options, succeeds) = match rng.below(3) {
+            0 => (" AUTH nobody wrong", false),
+            1 if may_log_in => (" AUTH default any SETNAME hello", true),
+            _ => ("", true),
+        };
+        self.is_resp3 ^= succeeds;
+        let reply = if succeeds {
+            format!("* proto {version} *")
+        } else {
+            "-WRONGPASS *".into()
+        };
+        (
+            format!("HELLO {version}{options}"),
+            Expected::Matches(reply),
+        )
     }
 
     fn move_key(&mut self, key: &'static str) -> (String, Vec<String>) {

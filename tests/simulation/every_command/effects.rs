@@ -5,6 +5,8 @@ use std::sync::OnceLock;
 use ringfort::commands::scripting::sha1_hex;
 use ringfort::store::rdb::dump_functions;
 
+use crate::migration_target::ADDRESS;
+
 /// The first word of a line. The file explains them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
@@ -15,6 +17,7 @@ pub enum Verb {
     Other,
     Timed,
     Heard,
+    Target,
     Own,
     Node,
     Undo,
@@ -69,6 +72,12 @@ impl Effect {
         self.lines(Verb::Helper).next().is_some()
     }
 
+    /// Whether it has keys or indexes in other databases than the model's.
+    pub fn selects(&self) -> bool {
+        self.lines(Verb::Queue)
+            .any(|it| it.command.starts_with("SELECT"))
+    }
+
     /// The words of a command or a pattern, with the values that its variables have in a round.
     pub fn fill_in(&self, text: &str, round: u64, id: &str) -> Vec<Vec<u8>> {
         let name = format!("round{round}x{}_", self.number);
@@ -78,6 +87,9 @@ impl Effect {
         );
         let fill_in = |word| match word {
             "$ID" => id.into(),
+            "$FIELD" => b"@n".into(),
+            "$HOST" => ADDRESS.ip().to_string().into(),
+            "$PORT" => ADDRESS.port().to_string().into(),
             "$SCRIPT" => script.as_bytes().into(),
             "$SHA" => sha1_hex(script.as_bytes()).into(),
             "$LIBRARY" => library.as_bytes().into(),
@@ -113,6 +125,7 @@ impl Line {
             "other" => Verb::Other,
             "timed" => Verb::Timed,
             "heard" => Verb::Heard,
+            "target" => Verb::Target,
             "own" => Verb::Own,
             "node" => Verb::Node,
             "undo" => Verb::Undo,

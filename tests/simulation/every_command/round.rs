@@ -20,6 +20,9 @@ const HELD_US: Micros = 400 * MILLISECOND;
 /// The reads of another client while EXEC is under way.
 const READS: usize = 3;
 
+/// Parts of the errors of commands that could not reach all nodes, or a target.
+const FAILURES: [&str; 2] = [" ran on ", "IOERR"];
+
 /// The transaction's connection, and one to any node. Those of the helpers follow.
 const OWN: usize = 0;
 const OTHER: usize = 1;
@@ -346,6 +349,10 @@ impl<'a> Round<'a> {
                     has_committed,
                 )
             })?;
+            let restored = std::mem::take(&mut self.simulation.migration_target.restored).join(" ");
+            self.for_each(Verb::Target, |round, effect, line| {
+                round.compare(effect, line, &restored, has_committed)
+            })?;
             self.for_each(Verb::Other, |round, effect, line| {
                 round.probe(OTHER, effect, line, has_committed)
             })?;
@@ -471,7 +478,8 @@ impl<'a> Round<'a> {
 
 /// Whether a reply says that a node or a group could not be reached.
 fn is_failure(reply: &Reply) -> bool {
-    reply.answered().is_none() || matches!(reply, Reply::Error(text) if text.contains(" ran on "))
+    let has_mark = |text: &str| FAILURES.iter().any(|it| text.contains(it));
+    reply.answered().is_none() || matches!(reply, Reply::Error(text) if has_mark(text))
 }
 
 /// Each read must find the state before the transaction or after it, and none the first once one has found the second.

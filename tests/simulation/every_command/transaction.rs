@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use ringfort_cluster::sim::SimRng;
 
 use super::calls;
-use super::data::{Data, KEYS};
+use super::data::{Allowed, Data, KEYS};
 use super::effects::{self, Effect, Line, Verb};
 
 const DATA_COMMANDS_MAX: u64 = 6;
@@ -117,20 +117,25 @@ impl Transaction {
         {
             parts.insert(rng.index(parts.len() + 1), part);
         }
-        // It would remove what these effects have set up.
-        let may_flush_all =
-            choice.is_alone && transaction.effects.iter().all(|it| it.topic != "indexes");
+        // These would undo what an effect has set up or changed.
+        let effects = &transaction.effects;
+        let allowed = Allowed {
+            flush_of_all: choice.is_alone && !effects.iter().any(|it| it.selects()),
+            login: !effects
+                .iter()
+                .any(|it| ["login", "name"].contains(&it.topic)),
+        };
         for part in parts {
-            transaction.add(part, may_flush_all, rng);
+            transaction.add(part, allowed, rng);
         }
         transaction
     }
 
-    fn add(&mut self, part: Part, may_flush_all: bool, rng: &mut SimRng) {
+    fn add(&mut self, part: Part, allowed: Allowed, rng: &mut SimRng) {
         let unique = self.number * 1000 + self.queued.len() as u64 * 10;
         let command = match part {
             Part::OnKeys => self.after.draw_on_keys(unique, rng),
-            Part::OnData => self.after.draw(may_flush_all, unique, rng),
+            Part::OnData => self.after.draw(allowed, unique, rng),
             Part::Call(line) => (line.into(), Expected::AsOutside),
             Part::Effect(effect) => return self.add_effect(effect),
         };
@@ -139,14 +144,12 @@ impl Transaction {
     }
 
     fn add_effect(&mut self, effect: &'static Effect) {
-        let mut has_selected = false;
         for line in effect.lines(Verb::Queue) {
             self.queued
                 .push((line.command.into(), Expected::OfEffect(effect, line)));
-            has_selected |= line.command.starts_with("SELECT");
             self.after.is_subscribed |= effect.topic == "subscriptions";
         }
-        if has_selected {
+        if effect.selects() {
             self.queued
                 .push((self.after.select(), Expected::Matches("OK".into())));
         }

@@ -123,16 +123,16 @@ impl Kernel {
         self.sockets.all[id.0].address
     }
 
-    pub(super) fn bind(&mut self, id: SocketId, port: u16) {
+    pub fn bind(&mut self, id: SocketId, port: u16) {
         self.socket(id).address.set_port(port);
     }
 
-    pub(super) fn listen(&mut self, id: SocketId) {
+    pub fn listen(&mut self, id: SocketId) {
         self.socket(id).state = State::Listening;
         self.sockets.listeners.insert(self.address_of(id), id);
     }
 
-    pub(super) fn accept(&mut self, id: SocketId) -> Result<SocketId, Errno> {
+    pub fn accept(&mut self, id: SocketId) -> Result<SocketId, Errno> {
         self.socket(id).backlog.pop_front().ok_or(EAGAIN)
     }
 

@@ -140,14 +140,13 @@ const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "it is a way to send the drawn commands, or another workload checks it",
         "multi exec discard watch eval evalsha fcall eval_ro evalsha_ro fcall_ro \
-         select auth move swapdb flushdb flushall scan dbsize ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
+         select auth move migrate swapdb flushdb flushall scan dbsize ft.create ft.dropindex ft.search ft.aggregate ft.cursor \
          ft.info ft._list ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.hybrid ft.tagvals",
     ),
     (
         "it is added to the transactions of all workloads",
         "keys randomkey unwatch script function wait waitaof",
     ),
-    ("it needs another server", "migrate"),
     ("it is for diagnosis only", "debug pfselftest"),
 ];
 
