@@ -29,9 +29,6 @@ use crate::request::invocation::ClientCall;
 /// Commands that run while the transaction is packed, because no other client can affect them.
 const RUN_AHEAD: [&str; 4] = ["echo", "ping", "select", "unwatch"];
 
-/// Commands that can change the result of a later login.
-const CHANGE_USERS: [&str; 4] = ["acl|setuser", "acl|deluser", "acl|load", "config|set"];
-
 /// Stands for an aside in the reply of the commit.
 const PLACEHOLDER: &[u8] = b"+\r\n";
 
@@ -276,7 +273,7 @@ impl<'a> Planner<'a> {
             return true;
         };
         let users = cx.shared.users_now();
-        let changes_users = |it: &PlacedAside| CHANGE_USERS.contains(&it.name);
+        let changes_users = |it: &PlacedAside| may_change_user(cx, it, name);
         if !login.users.has_same_login(&users, name) || self.asides.iter().any(changes_users) {
             self.unknown_login.get_or_insert(place);
         }
@@ -358,6 +355,18 @@ impl Contents {
             Use::Reads => !self.writes.any_before(it.aside.place),
             _ => !self.has_guards && !self.commands.any_before(it.aside.place),
         }
+    }
+}
+
+/// Whether an aside can change the result of a later login as `user`.
+fn may_change_user(cx: &Context, aside: &PlacedAside, user: &[u8]) -> bool {
+    let args = aside.aside.args.as_args();
+    match aside.name {
+        "acl|setuser" | "acl|deluser" => args.from(2).any(|it| it == user),
+        "config|set" => args
+            .from(2)
+            .any(|it| it.eq_ignore_ascii_case(b"requirepass")),
+        name => name == "acl|load" && !cx.shared.settings.startup().acl_file.is_empty(),
     }
 }
 
