@@ -128,6 +128,7 @@ const MUST_HAPPEN: &[&str] = &[
     "MGETs batched",
     "batched reads withdrawn",
     "keys listed by slot map",
+    "flushes of a master in MULTI",
     "keys spared by a master's flush",
     "histories checked",
     "seeds of three nodes in one group",

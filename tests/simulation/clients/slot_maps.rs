@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::SlotSet;
 
+use super::commands::multi;
 use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
@@ -24,6 +25,8 @@ pub enum SlotMapCall {
     List,
     Count,
     Flush,
+    /// Sets a key, flushes and counts.
+    FlushInMulti,
 }
 
 #[derive(Default)]
@@ -58,7 +61,14 @@ impl SlotMapClient {
         );
         let is_shown = (self.spared.as_ref()).is_some_and(|it| now >= it.0 + SHOWN_WITHIN_US);
         let draw = if self.flushes_next { 0 } else { rng.below(24) };
-        self.flushes_next = draw == 11;
+        let has_keys_elsewhere = (self.known.as_ref()).is_some_and(|(_, slots)| {
+            !slots.is_empty()
+                && self
+                    .present
+                    .iter()
+                    .any(|it| !slots.contains_key(it.as_bytes()))
+        });
+        self.flushes_next = has_keys_elsewhere && (11..=14).contains(&draw);
         let (line, call) = match (draw, old) {
             _ if self.known.is_none()
                 || is_shown
@@ -75,11 +85,28 @@ impl SlotMapClient {
             _ => (format!("SET {new} 1"), SlotMapCall::Set(new)),
         };
         self.is_flushing = matches!(call, SlotMapCall::Flush);
+        let own_key = self
+            .own_key(unique)
+            .filter(|_| self.is_flushing && rng.one_in(2));
+        let (commands, call) = match own_key {
+            Some(key) => (
+                multi(&[format!("SET {key} 1"), line, "DBSIZE".into()]),
+                SlotMapCall::FlushInMulti,
+            ),
+            None => (vec![words(&line)], call),
+        };
         let select = format!("SELECT {}", database.min(DATABASES.end - 1));
         Request {
-            commands: vec![words(&select), words(&line)],
+            commands: [vec![words(&select)], commands].concat(),
             call: Call::SlotMap(call),
         }
+    }
+
+    /// A new key in the known slots.
+    fn own_key(&self, unique: u64) -> Option<String> {
+        let (_, slots) = self.known.as_ref()?;
+        let mut keys = (0..8).map(|it| format!("key{unique}-{it}"));
+        keys.find(|it| slots.contains_key(it.as_bytes()))
     }
 
     /// Only for a request that the client has not given up on.
@@ -118,8 +145,20 @@ impl SlotMapClient {
             (SlotMapCall::Get(key), Reply::Nil) => return Err(format!("{key} is missing")),
             (SlotMapCall::Get(_), Reply::Text(_)) => {}
             (SlotMapCall::Count, Reply::Int(count)) if *count >= covered.len() as i64 => {}
-            (SlotMapCall::Flush, _) => {
-                self.spared = Some((context.now(), &std::mem::take(&mut self.present) - &covered));
+            (SlotMapCall::FlushInMulti, Reply::Array(all))
+                if all.last() != Some(&Reply::Int(0)) =>
+            {
+                return Err("a transaction finds keys after its flush".into());
+            }
+            (SlotMapCall::Flush, Reply::Status(_))
+            | (SlotMapCall::FlushInMulti, Reply::Array(_)) => {
+                context.count(
+                    "flushes of a master in MULTI",
+                    matches!(reply, Reply::Array(_)).into(),
+                );
+                let mut spared = &std::mem::take(&mut self.present) - &covered;
+                spared.extend(self.spared.take().into_iter().flat_map(|it| it.1));
+                self.spared = Some((context.now(), spared));
                 self.flushed.extend(covered);
             }
             (SlotMapCall::List, Reply::Array(reply)) => {

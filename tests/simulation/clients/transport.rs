@@ -51,6 +51,8 @@ impl Clients {
     pub(super) fn send(&mut self, socket: usize, requests: Vec<Request>, context: &mut Context) {
         let (connection, mut bytes) = (&mut self.connections[socket], Vec::new());
         let blocks = self.clients[connection.client].role.blocks();
+        // Most added commands would be redirected or refused at the cluster port.
+        let has_asides = !blocks && self.clients[connection.client].role != Role::ClusterClient;
         let written = connection.written_bytes();
         if connection.pending.is_empty() {
             connection.waits_since = (!blocks).then(|| context.now());
@@ -65,7 +67,7 @@ impl Clients {
             let rng = self
                 .asides_rng
                 .as_mut()
-                .filter(|_| !blocks && !self.is_finishing);
+                .filter(|_| has_asides && !self.is_finishing);
             for words in &connection.asides.mix(&request.commands, rng, may_need_all) {
                 match connection.is_memcached {
                     true => memcached::encode(words, &mut self.rng, &mut bytes),

@@ -17,7 +17,7 @@ const VALID: &str = "ACL CAT; ACL CAT list; ACL DRYRUN default GET k; ACL GENPAS
     MEMORY DOCTOR; MEMORY MALLOC-STATS; MEMORY PURGE; MEMORY STATS; MODULE LIST; PUBSUB CHANNELS; PUBSUB NUMPAT; PUBSUB NUMSUB nothing; \
     PUBSUB SHARDCHANNELS; PUBSUB SHARDNUMSUB nothing; REPLCONF; REPLICAOF NO ONE; PFSELFTEST; ROLE; SCRIPT DEBUG NO; SCRIPT EXISTS nothing; \
     SLAVEOF NO ONE; SLOWLOG GET 1; SLOWLOG LEN; SLOWLOG RESET; SORT_RO nothing BY weight:*; SUNSUBSCRIBE nothing; TIME; UNWATCH; \
-    WAIT 0 0; WAITAOF 0 0 0";
+    WAIT 0 0; WAITAOF 0 0 0; EVAL return(redis.call('INFO')) 0; EVAL return(redis.call('PUBSUB','NUMPAT')) 0";
 
 /// These are called with arguments that mean nothing. Most fail on a simulated node's plain port, whatever their arguments.
 const INVALID: &str = "acl|load acl|save asking client|import-source cluster config|rewrite debug|shortcut failover ft.hybrid \

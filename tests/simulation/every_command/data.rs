@@ -9,6 +9,13 @@ use super::transaction::Expected;
 /// They are in different slots, so in several groups.
 pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
+/// Each is followed by a key. The last needs an answer on which all replicas agree.
+const INCREMENTS: [&str; 3] = [
+    "INCR",
+    "EVAL return(redis.call('INCR',KEYS[1])) 1",
+    "EVAL return(#redis.call('INFO','server')>0)and(redis.call('INCR',KEYS[1])) 1",
+];
+
 /// The commands that [`Data::draw`] draws, apart from those on named keys.
 pub const DRAWN: &str =
     "eval select hello ping flushdb flushall swapdb move dbsize keys scan randomkey";
@@ -64,22 +71,21 @@ impl Data {
     /// Applies a command on one key or two.
     pub fn draw_on_keys(&mut self, unique: u64, rng: &mut SimRng) -> (String, Expected) {
         let [key, other] = [0; 2].map(|_| KEYS[rng.index(KEYS.len())]);
-        let (line, reply) = match rng.below(8) {
+        let (line, reply) = match rng.below(9) {
             0 | 1 => (self.set(key, unique), "OK".into()),
             2 => {
                 self.values[self.side].extend([(key, unique), (other, unique)]);
                 (format!("MSET {key} {unique} {other} {unique}"), "OK".into())
             }
-            number @ (3 | 4) => {
+            3..=5 => {
                 let value = self.values[self.side].entry(key).or_default();
                 *value += 1;
-                let runner = ["INCR", "EVAL return(redis.call('INCR',KEYS[1])) 1"];
                 (
-                    format!("{} {key}", runner[number as usize - 3]),
+                    format!("{} {key}", INCREMENTS[rng.index(INCREMENTS.len())]),
                     value.to_string(),
                 )
             }
-            5 => {
+            6 => {
                 let count = u8::from(self.values[self.side].remove(key).is_some());
                 (format!("DEL {key}"), count.to_string())
             }
