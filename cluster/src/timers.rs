@@ -153,6 +153,22 @@ const _: () = assert!(2 * us(CHECK_IN) < us(NODE_UP));
 // Invariant 16: a reset is the last resort.
 const _: () = assert!(2 * (us(CAMPAIGN_WAIT) + us(CAMPAIGN_JITTER)) < us(LAST_ELECTION));
 
+// Metadata leases.
+
+/// How long a node may act on its users and functions, from the sending of the request that has confirmed them.
+pub const METADATA_LEASE: Duration = millis(3200);
+/// When that lease has certainly expired on the clock of the node that has granted it.
+pub const METADATA_LEASE_OVER: Duration = millis(3520);
+/// A node asks all others once its lease is this old. Its reports to the meta leader normally renew it sooner.
+pub const METADATA_LEASE_RENEWAL: Duration = millis(1400);
+/// How long it waits for their answers.
+pub const METADATA_LEASE_REQUEST: Duration = millis(700);
+
+const _: () = assert!(with_drift(METADATA_LEASE) <= us(METADATA_LEASE_OVER));
+// The lease outlasts a lost round.
+const _: () =
+    assert!(us(METADATA_LEASE_RENEWAL) + 2 * us(METADATA_LEASE_REQUEST) < us(METADATA_LEASE));
+
 // Forwarded commands and reads.
 
 /// A group drops a session that has not been used for this long.

@@ -13,6 +13,7 @@ mod receipts;
 mod shard_parts;
 mod sharing;
 mod survival;
+mod witnesses;
 
 pub use check::TopologyError;
 pub(crate) use check::{metadata_fits, takes_reserve};
@@ -29,6 +30,7 @@ pub use receipts::{ChangeId, ChangeState, Receipt, Receipts, RECEIPTS_SINCE};
 pub use shard_parts::ShardPart;
 pub use sharing::{PendingRegroup, Sharing, FORGETTING_SINCE, SHARING_SINCE};
 pub use survival::Survival;
+pub use witnesses::METADATA_LEASES_SINCE;
 
 use crate::codec::{self, CodecError};
 use crate::group_map::MapBase;

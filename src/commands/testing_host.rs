@@ -43,7 +43,6 @@ pub struct FakeHost {
     pub functions: Functions,
     /// The users that were changed. The others come from the settings.
     pub users: BTreeMap<String, Vec<u8>>,
-    pub hears_cluster: bool,
     pub clients: RefCell<Vec<ClientReport>>,
     /// A description of each call received.
     pub orders: RefCell<Vec<String>>,
@@ -67,7 +66,6 @@ impl FakeHost {
             scripts: Scripts::default(),
             functions: Functions::default(),
             users: BTreeMap::new(),
-            hears_cluster: true,
             clients: RefCell::default(),
             orders: RefCell::default(),
             snapshot_running: Cell::new(false),
@@ -129,10 +127,6 @@ impl Host for FakeHost {
                 || find_slow(known, password).is_some()
         });
         Some(is_right.then_some(()).ok_or(LoginRefusal::Wrong))
-    }
-
-    fn hears_cluster(&self) -> bool {
-        self.hears_cluster
     }
 
     fn users(&self) -> Arc<Users> {

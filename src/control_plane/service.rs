@@ -12,6 +12,7 @@ mod dismissal;
 mod handlers;
 mod join_check;
 mod leader;
+mod leases;
 mod observe;
 mod quorum_loss;
 mod report;
@@ -152,6 +153,7 @@ struct ControlPlane {
     /// The meta leader according to other nodes.
     leader_hint: Cell<Option<NodeId>>,
     leadership: RefCell<Option<leader::Leadership>>,
+    grants: RefCell<leases::Grants>,
     /// Groups with suspect replicas on other nodes, and when those nodes last asked about them.
     queried_groups: RefCell<BTreeMap<GroupId, Instant>>,
     /// Allows one `verify` at a time.
@@ -184,6 +186,7 @@ impl ControlPlane {
             reported_at: Cell::new(Instant::now()),
             leader_hint: Cell::default(),
             leadership: RefCell::default(),
+            grants: RefCell::new(leases::Grants::new()),
             queried_groups: RefCell::default(),
             verifying: Semaphore::new(1),
             recovering: Semaphore::new(1),
@@ -195,6 +198,7 @@ impl ControlPlane {
         spawn_local(plane.clone().serve_requests(parts.requests));
         spawn_local(plane.clone().observe_loop());
         spawn_local(plane.clone().report_loop());
+        spawn_local(plane.clone().lease_loop());
         spawn_local(plane.clone().control_loop());
         spawn_local(plane.clone().auto_split_loop());
         spawn_local(plane.clone().clock_loop());

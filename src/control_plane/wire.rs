@@ -48,6 +48,7 @@ const SHORT_REPORT: u8 = 20;
 const SEARCH: u8 = 25;
 const CURSOR: u8 = 26;
 const CHANGE: u8 = 30;
+const LEASE: u8 = 40;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -94,6 +95,8 @@ pub enum ControlRequest {
     Search(ReplicaRequest),
     /// For a search cursor that the receiver has. Requires semantics version 10.
     Cursor(Box<CursorRequest>),
+    /// About metadata leases. Requires semantics version 12.
+    Lease(LeaseRequest),
 }
 
 /// The response to the request of the same name.
@@ -121,8 +124,29 @@ pub enum Response {
     Reserve,
     Search(Vec<u8>),
     Cursor(Box<CursorAnswer>),
+    Lease(LeaseAnswer),
     /// The receiver cannot serve the request.
     Refused(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub enum LeaseRequest {
+    /// The sender has this epoch.
+    Renew(Epoch),
+    /// An encoded topology with changed users or functions, which the receiver has to store.
+    Fence(Vec<u8>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub enum LeaseAnswer {
+    /// The receiver knows no epoch after `epoch`. `newer` is its encoded topology, if the sender lacks that.
+    Granted {
+        by_leader: bool,
+        epoch: Epoch,
+        newer: Option<Vec<u8>>,
+    },
+    /// For how many microseconds each node may still use the receiver's earlier grants.
+    Fenced(Vec<(NodeId, u64)>),
 }
 
 /// One attempt to make a client's change.
@@ -236,6 +260,7 @@ impl ControlRequest {
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::Lease(request) => tagged(LEASE, &codec::encode(request)?),
             Self::Cursor(request) => tagged(CURSOR, &codec::encode(request)?),
             Self::Search(request) => tagged(SEARCH, &codec::encode(request)?),
             Self::Fitness => tagged(FITNESS, &[]),
@@ -281,6 +306,7 @@ impl ControlRequest {
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealRequest::decode(rest)?),
             FITNESS if rest.is_empty() => Self::Fitness,
+            LEASE => Self::Lease(codec::decode(rest)?),
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(codec::decode(rest)?),
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
@@ -312,6 +338,7 @@ impl Response {
         Ok(match self {
             Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
             Self::Report(answer) => tagged(REPORT, &answer.encode()?),
+            Self::Lease(answer) => tagged(LEASE, &codec::encode(answer)?),
             Self::Cursor(answer) => tagged(CURSOR, &codec::encode(answer)?),
             Self::Search(reply) => tagged(SEARCH, reply),
             Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
@@ -365,6 +392,7 @@ impl Response {
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
+            LEASE => Self::Lease(codec::decode(rest)?),
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(rest.to_vec()),
             FITNESS => Self::Fitness(codec::decode(rest)?),

@@ -108,6 +108,9 @@ pub fn serve(
     let known = directory.topology()?;
     let stored = known.as_ref().map(StoredUsers::of).unwrap_or_default();
     let early = StartingNode::new(settings.clone(), identity.clone(), stored.or(&configured));
+    if let Some(known) = &known {
+        early.provisional().topology.lease.follow(known);
+    }
     let http = ports.http.take().map(Listener::into_sockets);
     let https = ports.tls.http.take().map(Listener::into_sockets);
     let admin = match http.is_some() || https.is_some() {
@@ -229,7 +232,7 @@ pub fn serve(
             (is_newest, ()) = async { tokio::join!(sync_with_leader(&shared), await_links(&shared)) } => if is_newest {
                 report_lost_replicas(&shared).await;
             } else {
-                tracing::warn!("no cluster leader reachable; serving with cached users, settings and functions");
+                tracing::warn!("no cluster leader reachable; commands on data are refused until it or a majority of the nodes confirms the stored users and functions");
                 log_kubernetes_hint();
             },
             () = signals.caught() => shared.lifecycle.shut_down(Shutdown::default()),

@@ -194,6 +194,8 @@ impl Capability {
     pub const RECEIPTS: Self = Self::since(topology::RECEIPTS_SINCE as u16);
     /// Nodes refuse the writes of other clients during a live import.
     pub const READ_ONLY_IMPORTS: Self = Self::since(12);
+    /// A node acts on users and functions only under a lease.
+    pub const METADATA_LEASES: Self = Self::since(topology::METADATA_LEASES_SINCE);
     /// A delayed flush has a number, by which groups apply it once.
     pub const NUMBERED_FLUSHES: Self = Self::since(ringfort_commands::items::FLUSH_ONCE_SINCE);
     /// Nodes confirm the log positions of their groups.

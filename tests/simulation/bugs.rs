@@ -38,6 +38,8 @@ bugs! {
     RightsNotReloaded,
     /// A change of users is answered before the other nodes have it.
     RightsAnsweredEarly,
+    /// A node acts on its users without a metadata lease.
+    LeaseIgnored,
 
     // Local reads.
     /// A leader serves reads without a lease.

@@ -22,6 +22,7 @@ mod json;
 mod large_values;
 mod leader_placement;
 mod long_commands;
+mod metadata_leases;
 mod one_server;
 mod one_shard;
 mod restarted_publisher;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::sim::{Micros, SimRng};
+use ringfort_node::membership::lease::NO_LEASE;
 
 use crate::clients::{encode, Outcome, Reply};
 use crate::cluster::{machine_of, PLAIN_PORT};
@@ -18,11 +19,9 @@ use crate::simulation::Simulation;
 const USERS: usize = 2;
 const CLIENTS: usize = 4;
 /// After this long the operator takes the outcome of a change for unknown.
-const GIVE_UP_US: Micros = 4 * SECOND;
-/// A node that has been in contact with the cluster for this long has every change.
+const GIVE_UP_US: Micros = 6 * SECOND;
+/// A node that has been in contact with the cluster for this long has its metadata lease.
 const IN_CONTACT_US: Micros = 40 * TICK_US;
-/// A node that has had no contact for this long refuses logins (`docs/security.md`).
-const OUT_OF_CONTACT_US: Micros = 10 * SECOND;
 
 pub enum UsersEvent {
     OperatorActs,
@@ -52,8 +51,6 @@ struct UserCommand {
     user: usize,
     change: usize,
     sent: Micros,
-    /// Its connection has logged in for it.
-    follows_login: bool,
 }
 
 /// What a node has made of a command.
@@ -62,6 +59,8 @@ enum Admission {
     Passed,
     Denied,
     LoginRefused,
+    /// The node lacks its metadata lease.
+    Unconfirmed,
 }
 
 struct Change {
@@ -76,15 +75,6 @@ struct UserHistory {
     changes: Vec<Change>,
 }
 
-/// When a node was last out of contact.
-#[derive(Clone, Copy, Default)]
-struct Contact {
-    /// It was down, paused, or cut off from most voters or from the leader of the meta group.
-    isolated_at: Micros,
-    /// The same, or the meta group had no leader.
-    leaderless_at: Micros,
-}
-
 pub struct Users {
     rng: SimRng,
     histories: Vec<UserHistory>,
@@ -96,8 +86,8 @@ pub struct Users {
     homes: [usize; CLIENTS],
     sockets: [Option<SocketId>; CLIENTS],
     connections: BTreeMap<SocketId, Connection>,
-    /// By machine.
-    contacts: Vec<Contact>,
+    /// By machine: when it was last down, paused or cut off, or the meta group had no leader.
+    isolated_at: Vec<Micros>,
 }
 
 /// Such a node runs no command on data for any user. A serving node's CLUSTERDOWN is about a command that it has admitted.
@@ -124,7 +114,7 @@ impl Users {
             connections: BTreeMap::new(),
             changes: 0,
             homes: [0; CLIENTS],
-            contacts: vec![Contact::default(); context.plan.machines()],
+            isolated_at: vec![0; context.plan.machines()],
         };
         (0..USERS).for_each(|slot| users.begin_user(slot));
         users
@@ -153,7 +143,7 @@ impl Users {
             Some(key) => format!("ACL SETUSER {name} on nopass resetkeys ~granted{key} +get"),
             None => format!("ACL DELUSER {name}"),
         };
-        let machine = self.rng.index(self.contacts.len());
+        let machine = self.rng.index(self.isolated_at.len());
         let socket = self.connect(machine, user, context);
         self.send(socket, &[line], Awaited::Change, context);
         context
@@ -189,17 +179,12 @@ impl Users {
         let newest = granted.len().checked_sub(1)?;
         let change = granted[newest - self.rng.index(newest.min(2) + 1)];
         if self.rng.one_in(6) {
-            self.homes[client] = self.rng.index(self.contacts.len());
+            self.homes[client] = self.rng.index(self.isolated_at.len());
         }
-        Some(UserCommand {
-            user,
-            change,
-            sent,
-            follows_login: false,
-        })
+        Some(UserCommand { user, change, sent })
     }
 
-    fn send_command(&mut self, client: usize, mut command: UserCommand, context: &mut Context) {
+    fn send_command(&mut self, client: usize, command: UserCommand, context: &mut Context) {
         let (machine, user) = (self.homes[client], command.user);
         let UserHistory { name, changes } = &self.histories[user];
         let key = changes[command.change].key.expect("it was granted");
@@ -213,7 +198,7 @@ impl Users {
             self.disconnect(socket, context);
         }
         let socket = self.connect(machine, user, context);
-        (self.sockets[client], command.follows_login) = (Some(socket), true);
+        self.sockets[client] = Some(socket);
         self.send(socket, &lines, Awaited::Login(command), context);
     }
 
@@ -304,6 +289,12 @@ impl Users {
                     connection.awaited = Some(Awaited::Command(command));
                     continue;
                 }
+                (Awaited::Login(command) | Awaited::Command(command), Reply::Error(text))
+                    if text == NO_LEASE =>
+                {
+                    self.disconnect(socket, context);
+                    (command, Admission::Unconfirmed)
+                }
                 // A new node cannot judge a login before it has found its cluster.
                 (Awaited::Login(_), Reply::Error(text)) if text.starts_with("CLUSTERDOWN") => {
                     self.disconnect(socket, context);
@@ -333,37 +324,23 @@ impl Users {
         command: UserCommand,
         admission: Admission,
     ) -> Result<(), String> {
-        let UserCommand {
-            user,
-            change,
-            sent,
-            follows_login,
-        } = command;
-        let (UserHistory { name, changes }, contact) =
-            (&self.histories[user], self.contacts[machine]);
+        let UserCommand { user, change, sent } = command;
+        let UserHistory { name, changes } = &self.histories[user];
         let later = &changes[change + 1..];
         let answered_before = |it: &Change| it.answered.filter(|at| *at < sent);
         let revoked_at = later.iter().find_map(answered_before);
         let holds = later.is_empty() && answered_before(&changes[change]).is_some();
         let has_passed = admission == Admission::Passed;
-        let is_served = sent >= contact.leaderless_at + IN_CONTACT_US;
+        let is_served = sent >= self.isolated_at[machine] + IN_CONTACT_US;
         let key = changes[change].key.expect("it was granted");
         let what = format!("GET granted{key} of {name} on machine {machine}");
         if let Some(revoked_at) = revoked_at.filter(|_| has_passed) {
             let since_ms = (sent - revoked_at) / MILLISECOND;
-            if is_served || revoked_at >= contact.isolated_at + IN_CONTACT_US {
-                return Err(format!(
-                    "{what} passed {since_ms} ms after its right was revoked"
-                ));
-            }
-            // Whatever the node can hear, and however its clock drifts.
-            if follows_login && sent > revoked_at + OUT_OF_CONTACT_US * 11 / 10 + IN_CONTACT_US {
-                return Err(format!(
-                    "{what} logged in {since_ms} ms after it was revoked"
-                ));
-            }
+            return Err(format!(
+                "{what} passed {since_ms} ms after its right was revoked"
+            ));
         }
-        match !has_passed && holds && is_served {
+        match !has_passed && holds && (is_served || admission == Admission::Denied) {
             true => Err(format!(
                 "{what} was refused ({admission:?}) although it was granted"
             )),
@@ -397,13 +374,8 @@ impl Simulation {
             || context.network.settings.delay_us != context.plan.network.delay_us
             || leader.is_some_and(|leader| !self.reaches(machine, leader))
             || !self.reaches(machine, machine);
-        let now = context.now();
-        let contact = &mut self.users.contacts[machine];
-        if is_isolated {
-            contact.isolated_at = now;
-        }
         if is_isolated || leader.is_none() {
-            contact.leaderless_at = now;
+            self.users.isolated_at[machine] = context.now();
         }
     }
 

@@ -149,6 +149,7 @@ impl Topology {
             return Err(MetaError::TooManyNodes);
         }
         self.check_node(node)?;
+        self.note_join();
         self.nodes.insert(node.id, as_new(node));
         self.suspect_others_at(node);
         Ok(true)

@@ -191,11 +191,6 @@ impl Users {
         })
     }
 
-    /// Whether the cluster may have revoked a user's permissions without this node knowing.
-    pub fn may_be_revoked(&self, name: &[u8]) -> bool {
-        name != DEFAULT_USER || self.keeps_default
-    }
-
     /// Whether a login that was checked against these users holds for `newer` ones. A change of this node's own
     /// `requirepass` ends no login.
     pub fn has_same_login(&self, newer: &Users, name: &[u8]) -> bool {

@@ -17,8 +17,6 @@ pub enum LoginRefusal {
     Wrong,
     /// Too many logins are pending, so the credentials were not checked.
     TooMany,
-    /// The node has lost contact with the cluster, so the user may have been removed.
-    OutOfTouch,
 }
 
 impl LoginRefusal {
@@ -27,12 +25,13 @@ impl LoginRefusal {
         match self {
             Self::Wrong => "WRONGPASS invalid username-password pair or user is disabled.",
             Self::TooMany => "ERR too many pending logins; try again later",
-            Self::OutOfTouch => {
-                "CLUSTERDOWN this node has lost contact with the cluster's leader and cannot verify credentials; try another node"
-            }
         }
     }
 }
+
+const UNCONFIRMED: &str =
+    "CLUSTERDOWN invalid username-password pair, unless it is newer than this node's last contact \
+    with the cluster; try another node";
 
 const NO_PASSWORD: &str =
     "ERR AUTH <password> called without any password configured for the default user. \
@@ -77,12 +76,7 @@ fn log_in(
     };
     let users = host.users();
     let user = users.find(name).ok_or(LoginRefusal::Wrong);
-    let may_come = !users.may_be_revoked(name) || host.hears_cluster();
-    let decided = decided.and(user).and_then(|user| match may_come {
-        true => Ok(user),
-        false => Err(LoginRefusal::OutOfTouch),
-    });
-    match decided {
+    match decided.and(user) {
         Ok(user) => {
             session.authenticated = true;
             session.speak_as(user);
@@ -94,7 +88,12 @@ fn log_in(
                 let queue = session.queue.is_some();
                 gate::note_denied(session, host, ("auth", queue), (b"AUTH", name));
             }
-            Err(CommandError::new(refusal.text()))
+            let may_be_right = refusal == LoginRefusal::Wrong && session.unconfirmed.is_some();
+            Err(CommandError::new(if may_be_right {
+                UNCONFIRMED
+            } else {
+                refusal.text()
+            }))
         }
     }
 }

@@ -58,9 +58,6 @@ pub trait Host {
         password: &[u8],
     ) -> Option<Result<(), LoginRefusal>>;
 
-    /// Whether this node's view of the cluster is at most a few seconds out of date.
-    fn hears_cluster(&self) -> bool;
-
     /// The users of the cluster, as this node knows them.
     fn users(&self) -> Arc<Users>;
 
@@ -272,8 +269,6 @@ pub enum Pending {
     Importing(bool),
     /// FLUSHALL in such a cluster: abandons the import, if that has stopped.
     AbandonImport(OwnedArgs),
-    /// FCALL of a function that this node does not know: fetches the latest functions, then runs the command.
-    UnknownFunction(OwnedArgs),
     /// EVALSHA of a script that this node does not have: requests it from the other nodes, then runs the command.
     UnknownScript(OwnedArgs),
     /// An FT.* command, with its database.

@@ -38,6 +38,8 @@ pub struct Session {
     pub login: Option<Result<(), LoginRefusal>>,
     /// The version of the user table when the session's user was last looked up.
     pub users_version: u64,
+    /// The users by which it was let in while its node could not confirm that they are current.
+    pub unconfirmed: Option<Arc<Users>>,
     pub name: Vec<u8>,
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
@@ -226,6 +228,7 @@ impl Session {
             is_by_http: false,
             login: None,
             users_version: 0,
+            unconfirmed: None,
             name: Vec::new(),
             lib_name: Vec::new(),
             lib_version: Vec::new(),
@@ -283,6 +286,12 @@ impl Session {
             // The client already has the reply to the original login.
             self.wants_pending = false;
         }
+    }
+
+    /// Notes that it may be let in by users that are outdated. The node checks it again before each command.
+    pub fn distrust_login(&mut self, users: Arc<Users>) {
+        self.unconfirmed.get_or_insert(users);
+        self.users_version = 0;
     }
 
     /// The name of its user.
@@ -351,6 +360,7 @@ impl Session {
             slot_map: self.slot_map,
             is_tls: self.is_tls,
             users_version: self.users_version,
+            unconfirmed: self.unconfirmed.take(),
             is_importer: self.is_importer,
             refuses_writes: self.refuses_writes,
             ..Session::new(self.id, address, local_address, default.is_open())

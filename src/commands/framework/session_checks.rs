@@ -118,6 +118,7 @@ impl Session {
             is_importer: _,
             login: _,
             users_version: _,
+            unconfirmed: _,
             is_items: _,
             id: _,
             name: _,

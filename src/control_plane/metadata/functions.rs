@@ -88,15 +88,8 @@ pub async fn sync_with_leader(shared: &Shared) -> bool {
     let request = OperatorRequest::Functions { command };
     let answer = timeout(SYNC_TIMEOUT, shared.admin_queue.ask(request)).await;
     match answer {
-        Ok(OperatorAnswer::Changed(newest)) => {
-            let is_newest = await_epoch(shared, Epoch(newest.epoch)).await;
-            shared.users.confirm();
-            is_newest
-        }
-        _ => {
-            shared.users.set_leader_lost(true);
-            false
-        }
+        Ok(OperatorAnswer::Changed(newest)) => await_epoch(shared, Epoch(newest.epoch)).await,
+        _ => false,
     }
 }
 

@@ -148,6 +148,7 @@ impl ControlPlane {
                 }
                 Err(_) => Response::Refused(replica_search::OVERLOADED.into()),
             },
+            Request::Lease(request) => self.handle_lease(from, request).await,
             Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }
@@ -209,14 +210,17 @@ impl ControlPlane {
         traffic: Option<Traffic>,
         usage: Option<NodeUsage>,
     ) -> Response {
-        let topology = self.topology();
         let (is_leader, leader) = (self.is_leader(), self.leader());
+        let (taken, topology) = (is_leader && self.has_meta_lease(), self.topology());
+        if taken {
+            self.note_grant(report.node.id);
+        }
         let newer = (report.epoch < topology.epoch).then(|| topology.encode().ok());
         if is_leader {
             self.accept_report(report, traffic, usage);
         }
         Response::Report(Box::new(ReportAnswer {
-            taken: is_leader && self.has_meta_lease(),
+            taken,
             leader: leader.and_then(|id| Some((id, self.address_of(id)?))),
             topology: newer.flatten(),
             leaders: self.leaders.borrow().known().collect(),

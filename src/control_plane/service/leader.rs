@@ -113,6 +113,7 @@ impl ControlPlane {
         let (term, now) = (term?, monotonic_clock());
         let state = leadership.get_or_insert_with(|| {
             tracing::info!(%term, "this node is now the leader of the meta group");
+            self.grants.borrow_mut().unknown_until = now;
             let step_us_max = if planted!(PauseCountsAsSilence) {
                 u64::MAX
             } else {

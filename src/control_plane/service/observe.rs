@@ -119,12 +119,13 @@ impl ControlPlane {
         let led = account.leaders.iter();
         let led: BTreeMap<GroupId, _> = led.map(|(group_id, _, node)| (*group_id, *node)).collect();
         let is_fenced = self.local.worker.lock().raft.healing.is_fenced();
+        let has_lease = self.shared.topology.lease.is_held();
         let is_served = |group_id: &GroupId| {
             let leader = match hosted.contains(group_id) {
                 true => led.get(group_id).copied(),
                 false => leaders.leader(&topology, *group_id),
             };
-            leader.is_some_and(|node| {
+            leader.filter(|_| has_lease).is_some_and(|node| {
                 (node == self.me() && !is_fenced)
                     || self.has_raft_link(node) && !self.shared.impairments.is_silent(node)
             })

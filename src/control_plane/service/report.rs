@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_controller::{NodeReport, ReportLists};
 use ringfort_node::capability::Capability;
+use ringfort_node::monotonic_clock;
 
 use super::rpc::{encode, CallError};
 use super::ControlPlane;
@@ -65,14 +66,14 @@ impl ControlPlane {
     }
 
     async fn send_report(&self, reporter: &mut Reporter) {
-        let report = self.own_report();
+        let (report, sent_at) = (self.own_report(), monotonic_clock());
         let semantics = self.topology().semantics;
         let traffic = (Capability::TRAFFIC_REPORTS.is_in(semantics)).then(|| self.traffic.get());
         let usage =
             (Capability::USAGE_REPORTS.is_in(semantics)).then(|| self.usage.borrow().clone());
         if self.is_leader() {
             if self.has_meta_lease() {
-                self.note_accepted();
+                self.note_accepted(sent_at);
             }
             return self.accept_report(report, traffic, usage);
         }
@@ -85,9 +86,8 @@ impl ControlPlane {
             };
             match self.report_to(node, &address, &request, reporter).await {
                 Ok(Response::Report(answer)) => {
-                    self.apply_report_answer(&answer);
-                    if answer.taken {
-                        return self.note_accepted();
+                    if self.apply_report_answer(&answer) && answer.taken {
+                        return self.note_accepted(sent_at);
                     }
                     // Follow the redirect.
                     candidates.extend(answer.leader.filter(|(node, _)| *node != self.me()));
@@ -105,8 +105,8 @@ impl ControlPlane {
         }
     }
 
-    fn note_accepted(&self) {
-        self.shared.users.confirm();
+    fn note_accepted(&self, sent_at: Monotonic) {
+        self.shared.topology.lease.extend(sent_at);
         self.reported_at.set(tokio::time::Instant::now());
     }
 
@@ -171,10 +171,14 @@ impl ControlPlane {
         all
     }
 
-    fn apply_report_answer(&self, answer: &ReportAnswer) {
+    /// Returns false if its topology is unreadable.
+    fn apply_report_answer(&self, answer: &ReportAnswer) -> bool {
         match answer.topology.as_deref().map(Topology::decode) {
             Some(Ok(topology)) => drop(self.shared.topology.offer(Arc::new(topology))),
-            Some(Err(error)) => tracing::warn!(%error, "ignoring an invalid topology from a peer"),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "ignoring an invalid topology from a peer");
+                return false;
+            }
             None => {}
         }
         if let Some((node, _)) = &answer.leader {
@@ -185,5 +189,6 @@ impl ControlPlane {
             *self.down.borrow_mut() = answer.down.iter().copied().collect();
         }
         self.publish_view();
+        true
     }
 }

@@ -57,7 +57,9 @@ impl ControlPlane {
         let address = self.address_of(node).ok_or(CallError::NotAMember)?;
         let bytes = encode(request)?;
         match request {
-            ControlRequest::Heal(HealRequest::CheckIn(_)) | ControlRequest::Fitness => {
+            ControlRequest::Heal(HealRequest::CheckIn(_))
+            | ControlRequest::Fitness
+            | ControlRequest::Lease(_) => {
                 self.call_periodically(node, &address, &bytes, limit).await
             }
             _ => self.call_at(node, &address, &bytes, limit).await,

@@ -3,6 +3,7 @@
 //! are allowed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::header::{HeaderValue, AUTHORIZATION, CACHE_CONTROL, HOST};
@@ -14,6 +15,8 @@ use axum::response::{IntoResponse, Response};
 use ringfort_node::api::{OperatorError, Refusal};
 use ringfort_node::auth::http_login::{HttpRight, User, DEFAULT_USER};
 use ringfort_node::auth::logins::{LoginAttempt, LoginRefusal};
+use ringfort_node::membership::lease::{Need, NO_LEASE};
+use ringfort_node::membership::Passage;
 use ringfort_node::os::loopback::is_loopback;
 
 use super::super::guard::{AcceptedLogin, HttpCaller};
@@ -26,6 +29,10 @@ use super::{caller, Node};
 const KEYS: &str = "/v1/keys";
 /// Prefix of the backup routes, which read all data.
 const BACKUP: &str = "/v1/backup";
+/// The way out when no lease can be had any more.
+const RECOVER: &str = "/v1/recover";
+
+const LEASE_POLL: Duration = Duration::from_millis(5);
 
 /// Middleware that authenticates and authorizes a request.
 pub(super) async fn guard(State(node): State<Node>, request: Request, next: Next) -> Response {
@@ -63,6 +70,8 @@ pub(super) async fn guard_commands(
 pub(super) async fn let_in(node: &Node, request: Request) -> Result<Request, Response> {
     let (mut parts, body) = request.into_parts();
     let given = credentials(&parts, true);
+    let is_confirmed = await_lease(node, Need::Lease).await;
+    is_confirmed.map_err(HttpRefusal::in_upstash_form)?;
     let user = identify(node, &parts, &given).await;
     let user = user.map_err(HttpRefusal::in_upstash_form)?;
     let is_meant = is_meant(node, &parts, &given);
@@ -99,8 +108,19 @@ pub(crate) async fn guard_metrics(node: State<Node>, request: Request, next: Nex
 }
 
 pub(super) async fn admit(node: &Node, parts: &Parts) -> Result<Arc<User>, HttpRefusal> {
+    let (path, is_status) = (
+        parts.uri.path(),
+        right_for(parts) == Some(HttpRight::Status),
+    );
+    let need = match is_status && !path.starts_with(BACKUP) || path == RECOVER {
+        true => Need::Attempt,
+        false => Need::Lease,
+    };
+    let has_lease = await_lease(node, need).await?;
     let user = identify(node, parts, &credentials(parts, false)).await?;
-    if parts.uri.path().starts_with(BACKUP) {
+    if path == RECOVER && !has_lease && user.name() != DEFAULT_USER {
+        return Err(no_lease());
+    } else if path.starts_with(BACKUP) {
         return match user.may_back_up() {
             true => Ok(user),
             false => Err(refused(
@@ -121,6 +141,22 @@ pub(super) async fn admit(node: &Node, parts: &Parts) -> Result<Arc<User>, HttpR
         HttpRight::Browse => "read keys",
     };
     Err(forbidden(&user, what, right.name()))
+}
+
+/// Returns whether the node has its metadata lease, once the request may go on. Read the users afterwards.
+async fn await_lease(node: &Node, need: Need) -> Result<bool, HttpRefusal> {
+    while let Some(lease) = node.lease().filter(|it| !it.is_held()) {
+        match lease.passage(need, node.settings().live().unavailable_wait_ms) {
+            Passage::Open => return Ok(false),
+            Passage::Wait => tokio::time::sleep(LEASE_POLL).await,
+            Passage::Refused => return Err(no_lease()),
+        }
+    }
+    Ok(true)
+}
+
+fn no_lease() -> HttpRefusal {
+    OperatorError::new(Refusal::Unavailable, NO_LEASE).into()
 }
 
 /// The 403 error for the action `what`, which `category` would allow.
@@ -182,8 +218,8 @@ async fn identify(
         return check(node, login.clone(), &caller).await;
     }
     if !credentials.is_given {
-        if let Some(user) = node.certified(caller.certified()).map_err(not_let_in)? {
-            return Ok(user);
+        if let Some(user) = users.named_first(caller.certified()) {
+            return Ok(user.clone());
         }
     }
     match default.is_open() {
@@ -209,10 +245,7 @@ async fn check(node: &Node, login: Login, caller: &HttpCaller) -> Result<Arc<Use
             && accepted.name == name
             && accepted.password == password
     });
-    let user = match users
-        .find(&name)
-        .filter(|_| is_repeated && node.hears_cluster())
-    {
+    let user = match users.find(&name).filter(|_| is_repeated) {
         Some(user) => user.clone(),
         None => {
             let attempt = LoginAttempt {
@@ -244,11 +277,6 @@ fn not_let_in(refusal: LoginRefusal) -> HttpRefusal {
         LoginRefusal::TooMany => OperatorError::new(
             Refusal::Unavailable,
             "too many logins are pending; retry later",
-        )
-        .into(),
-        LoginRefusal::OutOfTouch => OperatorError::new(
-            Refusal::Unavailable,
-            "this node has lost contact with the cluster leader and cannot verify that its users are current; use another node",
         )
         .into(),
     }

@@ -3,15 +3,13 @@
 
 use std::cell::RefCell;
 use std::sync::atomic::{
-    AtomicBool, AtomicU64,
-    Ordering::{Acquire, Relaxed, Release},
+    AtomicU64,
+    Ordering::{Acquire, Release},
 };
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{MetadataMap, Topology};
-use ringfort_cluster::{Epoch, NodeId};
 
 pub use ringfort_commands::acl::file;
 use ringfort_commands::acl::kept_name;
@@ -21,19 +19,13 @@ use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::{Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_settings::Settings;
-use ringfort_store::Timestamp;
 
 use super::cluster_password::password_hash;
 use super::logins::Logins;
 use crate::membership::live_import;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
-use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
-
-/// A node that has not heard from the meta leader for this long refuses logins of users that may
-/// have been removed meanwhile.
-const OUT_OF_TOUCH_MS: u64 = 10_000;
 
 /// The users in the form in which the cluster stores them.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -101,10 +93,6 @@ pub struct NodeUsers {
     assumed_version: AtomicU64,
     pub logins: Arc<Logins>,
     pub acl_log: Mutex<AclLog>,
-    /// When the meta leader last confirmed the topology, on the steady clock.
-    confirmed_ms: AtomicU64,
-    /// Asking the meta leader has failed since then, and no link has come up since.
-    is_leader_lost: AtomicBool,
 }
 
 impl NodeUsers {
@@ -154,31 +142,6 @@ impl NodeUsers {
 
     pub fn current(&self, topology: &TopologyCell, settings: &Settings) -> Arc<Users> {
         self.newest(topology, settings).users.clone()
-    }
-
-    /// Records that the meta leader has confirmed this node's topology, or is this node.
-    pub fn confirm(&self) {
-        self.confirmed_ms.store(steady_clock().0, Relaxed);
-        self.set_leader_lost(false);
-    }
-
-    pub fn set_leader_lost(&self, is_lost: bool) {
-        self.is_leader_lost.store(is_lost, Relaxed);
-    }
-
-    /// Whether the topology was confirmed longer ago than `age`, and asking the meta leader is worth a try.
-    #[inline]
-    pub(crate) fn needs_confirmation(&self, age: Duration, now: Timestamp) -> bool {
-        now.0.saturating_sub(self.confirmed_ms.load(Relaxed)) > age.as_millis() as u64
-            && !self.is_leader_lost.load(Relaxed)
-    }
-
-    /// Whether the users were confirmed recently, or there is no other node.
-    pub fn are_fresh(&self, topology: &TopologyCell) -> bool {
-        let age_ms = steady_clock()
-            .0
-            .saturating_sub(self.confirmed_ms.load(Relaxed));
-        age_ms < OUT_OF_TOUCH_MS || topology.current().nodes.len() <= 1
     }
 }
 
@@ -245,19 +208,6 @@ pub fn change(
     }
 }
 
-/// Whether every live node has reached `epoch`, so that the change may be acknowledged. `known` is
-/// the epoch that a node reported; `is_there` is true if it was seen recently or is connected.
-pub fn is_spread(
-    topology: &Topology,
-    epoch: Epoch,
-    known: impl Fn(NodeId) -> Option<Epoch>,
-    is_there: impl Fn(NodeId) -> bool,
-) -> bool {
-    let mut nodes = topology.nodes.keys().copied();
-    nodes.all(|node| known(node).is_some_and(|known| known >= epoch) || !is_there(node))
-        || planted!(RightsAnsweredEarly)
-}
-
 /// Gives a session its user's current permissions. False if the user is gone: close the connection.
 pub fn apply_permissions(session: &mut Session, users: &Users) -> bool {
     let user = users.find(session.user_name());
@@ -267,6 +217,14 @@ pub fn apply_permissions(session: &mut Session, users: &Users) -> bool {
         session.authenticated |= user.is_open();
     }
     user.is_some()
+}
+
+/// Checks a login that was made without the metadata lease against `users`, which the lease confirms. False if the user has
+/// changed: close the connection.
+pub fn confirm_login(session: &mut Session, users: &Users) -> bool {
+    let (before, name) = (session.unconfirmed.take(), session.user_name());
+    let is_same = before.is_none_or(|it| it.has_same_login(users, name));
+    is_same || !session.authenticated || users.find(name).is_some_and(|it| it.is_open())
 }
 
 /// Whether the session's user may run a command. A denial is not logged.

@@ -341,6 +341,7 @@ impl ReadingThread {
             && !session.is_items
             && !session.is_changed
             && !requester.client.is_closing()
+            && shared.topology.lease.is_held_at(self.clock.bound())
             && session.users_version == self.users.version(shared.user_sources())
             && !shared.interests.is_monitored()
             && !shared.may_hold_commands();

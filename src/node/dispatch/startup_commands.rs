@@ -15,10 +15,12 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 pub use ringfort_commands::scripting::busy::{set_hook as set_script_hook, SCRIPT_RUNS};
 
 use crate::host::NodeHost;
+use crate::membership::lease::Need;
 use crate::metrics::report::ServingState;
 use crate::os::clock::wall_clock;
 use crate::os::process;
 use crate::shared::Shared;
+use ringfort_commands::Host;
 
 /// Redis' text. Clients retry on it.
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
@@ -111,6 +113,13 @@ impl EarlyCommands {
         }
     }
 
+    /// Whether the node's users are confirmed, or the command does not need that.
+    fn may_run(&self, command: &Registered, session: &Session) -> bool {
+        let lease = &self.host.shared.topology.lease;
+        let is_open = || self.host.users().default_user().is_open();
+        lease.is_held() || lease.need_of(command, session, is_open()) == Need::Attempt
+    }
+
     fn called(&self, args: Args) -> Option<&'static Registered> {
         let renamed = self
             .names
@@ -178,7 +187,7 @@ impl EarlyCommands {
                 return refuse(session, reply, refusal.text());
             }
         }
-        if is_later {
+        if is_later || !session.is_sentinel && !self.may_run(command, session) {
             return EarlyOutcome::Later;
         }
         let call = Call {

@@ -29,6 +29,8 @@ use ringfort_protocol::OwnedArgs;
 
 use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
+use crate::membership::lease::Need;
+use crate::membership::Passage;
 use crate::metrics::paths::Path;
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::Forwarded;
@@ -252,6 +254,13 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
                 let command = worker.forwarding().0.release(held);
                 worker.reroute(&command.invocation(), group, command.target);
                 continue;
+            }
+            // Its user may have lost the right to pop while this node was stalled.
+            let lease = &worker.cx().shared.topology.lease;
+            let is_unconfirmed = command.command.may_wait && !lease.is_held();
+            if is_unconfirmed && lease.passage(Need::Attempt, 0) == Passage::Wait {
+                worker.forwarding().0.put_back(group, queue);
+                break;
             }
             let runs_here = match held.is_write() {
                 true => worker.cx().groups[place].leads(),

@@ -566,10 +566,14 @@ impl Forwarding {
             self.send(held, to, view);
         } else {
             queue.push_front(held);
-            // Commands that were held in the meantime come after these.
-            queue.extend(self.held.remove(&group).into_iter().flatten());
-            self.held.insert(group, std::mem::take(queue));
+            self.put_back(group, std::mem::take(queue));
         }
+    }
+
+    /// Holds the rest of a queue again. Commands that were held in the meantime come after it.
+    pub(super) fn put_back(&mut self, group: GroupId, mut queue: VecDeque<Held>) {
+        queue.extend(self.held.remove(&group).into_iter().flatten());
+        self.held.insert(group, queue);
     }
 
     fn fail(&mut self, held: &Held, text: &'static str) {

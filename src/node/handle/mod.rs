@@ -11,19 +11,20 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use ringfort_cluster::meta::ResetHistory;
-use ringfort_commands::acl::{User, Users};
+use ringfort_commands::acl::Users;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
 use crate::api::{
     refused, AnswerFuture, BackupStart, CacheView, IndexView, OperatorRequest, Refusal,
 };
-use crate::auth::logins::{log_in_alone, LoginAttempt, LoginFuture, LoginRefusal};
+use crate::auth::logins::{log_in_alone, LoginAttempt, LoginFuture};
 use crate::changefeed::backups::BackupSource;
 use crate::changefeed::feed_rpc::{self, FeedKind};
 use crate::handle::bridge::{HttpClient, HttpPermit};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
+use crate::membership::lease::MetadataLease;
 use crate::metrics::report::{NodeReport, ServingState};
 use crate::shared::Shared;
 use crate::state::reply_memory::ReplyMemory;
@@ -70,23 +71,9 @@ pub trait NodeHandle: Send + Sync + 'static {
 
     fn users(&self) -> Arc<Users>;
 
-    /// Whether the meta leader has recently confirmed this node's users.
-    fn hears_cluster(&self) -> bool {
-        true
-    }
-
-    /// The first name in a client certificate that belongs to an enabled user.
-    ///
-    /// # Errors
-    /// The node is out of touch with its cluster, which may have removed that user.
-    fn certified(&self, names: &[Vec<u8>]) -> Result<Option<Arc<User>>, LoginRefusal> {
-        let users = self.users();
-        match users.named_first(names) {
-            Some(user) if users.may_be_revoked(user.name()) && !self.hears_cluster() => {
-                Err(LoginRefusal::OutOfTouch)
-            }
-            found => Ok(found.cloned()),
-        }
+    /// `None` if the node's users cannot be outdated.
+    fn lease(&self) -> Option<&MetadataLease> {
+        None
     }
 
     fn note_failed_login(&self, _name: &[u8], _from: SocketAddr) {}
@@ -176,8 +163,8 @@ impl NodeHandle for Shared {
         self.users_now()
     }
 
-    fn hears_cluster(&self) -> bool {
-        self.users.are_fresh(&self.topology)
+    fn lease(&self) -> Option<&MetadataLease> {
+        Some(&self.topology.lease)
     }
 
     fn note_failed_login(&self, name: &[u8], from: SocketAddr) {

@@ -20,6 +20,7 @@ use crate::changefeed::backups::BackupSource;
 use crate::handle::bridge::{HttpClient, HttpPermit};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
+use crate::membership::lease::MetadataLease;
 use crate::metrics::report::{Identity, NodeReport, ServingState};
 use crate::shared::Shared;
 use crate::state::reply_memory::ReplyMemory;
@@ -56,6 +57,8 @@ impl StartingNode {
             self.provisional
                 .users
                 .assume(node.users.stored(&node.topology));
+            // It gets no lease of its own, so a member of a cluster runs only diagnostics until its workers take over.
+            (self.provisional.topology.lease).follow(&node.topology.current());
         }
         &self.provisional
     }
@@ -128,10 +131,8 @@ impl NodeHandle for StartingNode {
         self.node.get().unwrap_or(&self.provisional).users_now()
     }
 
-    fn hears_cluster(&self) -> bool {
-        self.node
-            .get()
-            .is_none_or(|node| NodeHandle::hears_cluster(&**node))
+    fn lease(&self) -> Option<&MetadataLease> {
+        self.node.get().unwrap_or(&self.provisional).lease()
     }
 
     fn note_failed_login(&self, name: &[u8], from: SocketAddr) {

@@ -45,7 +45,7 @@ pub enum Deferred {
 
 /// One worker's view of its node, as commands see it.
 pub struct NodeHost {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     worker: u16,
     /// The other node whose slots and subscribers it shows to a script from there.
     shown_node: Option<NodeId>,
@@ -58,6 +58,8 @@ pub struct NodeHost {
     users: UsersReader,
     /// The version of the users that this worker has applied.
     pub(crate) taken_users: u64,
+    /// Whether the node held its metadata lease when those users were taken up.
+    pub(crate) has_lease: bool,
     /// Owned by the host because commands change it.
     pub notifier: Notifier,
 }
@@ -71,6 +73,7 @@ impl NodeHost {
                 event_setting: shared.events.clone(),
                 pubsub: PubSub::new(worker, shared.interests.clone()),
                 gaps: Default::default(),
+                held: Default::default(),
                 caches: Caches::new(worker, shared.trackers.clone(), shared.clients.clone()),
             },
             shared,
@@ -82,6 +85,7 @@ impl NodeHost {
             functions: FunctionsReader::default(),
             users: UsersReader::default(),
             taken_users: 0,
+            has_lease: true,
         }
     }
 
@@ -130,10 +134,6 @@ impl Host for NodeHost {
     ) -> Option<Result<(), LoginRefusal>> {
         let logins = &self.shared.users.logins;
         logins.decide_now(&self.users(), name, password, from)
-    }
-
-    fn hears_cluster(&self) -> bool {
-        self.shared.users.are_fresh(&self.shared.topology)
     }
 
     fn users(&self) -> Arc<Users> {

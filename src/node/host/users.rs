@@ -4,7 +4,7 @@ use ringfort_commands::acl::User;
 use ringfort_commands::{Host, Session, Topic};
 
 use super::NodeHost;
-use crate::auth::users::apply_permissions;
+use crate::auth::users::{apply_permissions, confirm_login};
 use crate::clients::Client;
 
 impl NodeHost {
@@ -15,7 +15,7 @@ impl NodeHost {
         std::mem::replace(&mut self.taken_users, version) != version
     }
 
-    /// Gives a session its user's current permissions. False if the user no longer exists.
+    /// Gives a session its user's current permissions. False if the user no longer exists, or its login was outdated.
     #[inline]
     pub fn knows_user(&self, session: &mut Session) -> bool {
         session.users_version == self.taken_users || self.reload_user(session)
@@ -31,6 +31,11 @@ impl NodeHost {
         session.refuses_writes = self.is_importing() && !session.is_importer;
         if session.refuses_writes && session.queue.as_ref().is_some_and(|queue| queue.writes) {
             session.spoil_queue();
+        }
+        if session.unconfirmed.is_some() && !self.has_lease {
+            session.users_version = 0;
+        } else if !confirm_login(session, &self.users()) {
+            return false;
         }
         apply_permissions(session, &self.users())
     }

@@ -9,7 +9,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_commands::{Flags, Registered, Run, Session};
 use ringfort_settings::Named;
 
-use super::live_import;
+use super::{live_import, Passage};
 use crate::api::FlushStep;
 use crate::os::clock::{steady_clock, wall_clock};
 use crate::os::lock::Lock;
@@ -95,15 +95,7 @@ struct BarrierState {
     held_since_ms: Option<u64>,
 }
 
-/// What the barrier does with a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Passage {
-    Open,
-    Wait,
-    /// The flush takes too long, so the command fails with [`FLUSH_OVERDUE`].
-    Refused,
-}
-
+/// For a command that was [refused](Passage::Refused) because the flush takes too long.
 pub(crate) const FLUSH_OVERDUE: &str =
     "CLUSTERDOWN the delay of a flush_all has expired, but the flush has not reached all groups; the command was not applied";
 

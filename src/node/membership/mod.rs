@@ -7,6 +7,7 @@ pub mod exclusion_requests;
 pub mod group_numbers;
 pub mod impairment;
 pub(crate) mod leadership;
+pub mod lease;
 pub mod live_import;
 pub mod own_address;
 pub mod script_generation;
@@ -18,3 +19,13 @@ pub mod standbys;
 pub mod topology;
 pub mod versioned;
 pub mod view;
+
+/// What becomes of a request that the state of the cluster may hold back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage {
+    Open,
+    /// Ask again soon.
+    Wait,
+    /// It has waited too long.
+    Refused,
+}

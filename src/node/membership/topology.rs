@@ -14,6 +14,7 @@ use ringfort_settings::{Settings, Startup};
 
 use super::delayed_flush::FlushBarrier;
 use super::group_numbers::GroupTable;
+use super::lease::MetadataLease;
 use super::script_generation::generation_in;
 use super::versioned::Versioned;
 use super::view::described;
@@ -70,6 +71,8 @@ pub struct TopologyCell {
     scripts: Arc<Scripts>,
     /// Follows the topology's delayed flush.
     pub flush_barrier: FlushBarrier,
+    /// Confirms the topology's users and functions.
+    pub lease: MetadataLease,
     changed: Notify,
     replaced: Notify,
 }
@@ -136,6 +139,7 @@ impl TopologyCell {
         }
         self.scripts.advance(generation_in(topology));
         self.flush_barrier.follow(topology);
+        self.lease.follow(topology);
         for (group, epoch) in topology.restart_epochs().pairs() {
             (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }

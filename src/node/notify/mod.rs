@@ -6,6 +6,7 @@
 pub(crate) mod event_setting;
 pub(crate) mod events;
 pub(crate) mod gaps;
+mod held;
 pub mod monitor;
 mod prefixes;
 pub(crate) mod pubsub;
@@ -30,6 +31,7 @@ use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver};
+pub(crate) use held::follow_lease;
 use pubsub::{Ack, PubSub, PubsubAction};
 use tracking::{script_reads, Caches, KeyChanges, TrackingAction};
 use wire::NotifyRecord;
@@ -44,6 +46,8 @@ pub struct Notifier {
     pub pubsub: PubSub,
     pub caches: Caches,
     pub gaps: Gaps,
+    /// Set while the node lacks its metadata lease.
+    pub(crate) held: Option<held::HeldMessages>,
     // Shared with the other workers.
     pub interests: Arc<pubsub::interests::Interests>,
     pub trackers: Arc<tracking::Trackers>,
@@ -52,14 +56,17 @@ pub struct Notifier {
 
 impl Notifier {
     /// Writes a message to this worker's subscribers.
-    pub(crate) fn deliver(&self, cx: &mut Context, published: &Published) {
+    pub(crate) fn deliver(&mut self, cx: &mut Context, published: Arc<Published>) {
+        if let Some(held) = &mut self.held {
+            return held.push(published);
+        }
         let mut fan_out = FanOut::default();
         let send = |conn, bytes: &[u8]| match fan_out.share(bytes) {
             Some(shared) => cx.io.push_shared(conn, shared),
             None => cx.io.push(conn, bytes),
         };
         self.pubsub
-            .deliver(published, cx.view.current(&cx.shared.view), send);
+            .deliver(&published, cx.view.current(&cx.shared.view), send);
     }
 }
 
@@ -114,7 +121,7 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         PubsubAction::Barrier(node, id) => send(&mut links, node, &NotifyRecord::Barrier(id)),
         PubsubAction::ToNode(node, published) => pass_on(worker, Receiver::Node(node), published),
         PubsubAction::ToWorker(to, published) => pass_on(worker, Receiver::Worker(to), published),
-        PubsubAction::Deliver(published) => notifier.deliver(links.cx, &published),
+        PubsubAction::Deliver(published) => notifier.deliver(links.cx, published),
         PubsubAction::Confirm((target, reply)) => links.cx.io.complete(target, &reply),
         PubsubAction::PassAck(to, ack) if to < links.cx.reader.workers => {
             worker.task(to, move |there| {

@@ -3,38 +3,17 @@
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{MetadataMap, Topology};
 
 use ringfort_commands::scripting::{Functions, LibraryChange};
-use ringfort_commands::{CommandError, Pending, Session};
+use ringfort_commands::CommandError;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
 use crate::capability::Capability;
-use crate::context::Context;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
-use crate::request::invocation::Invocation;
-
-/// A node calls its functions for this long after the meta leader has confirmed them, which it does every second. A change waits
-/// as long for a node that does not answer.
-pub const FUNCTIONS_LEASE: Duration = Duration::from_millis(1200);
-
-/// Whether a call names a function, and a change may have been acknowledged without this node. The connection then fetches the
-/// newest topology first. A busy node may be the meta leader, which then neither confirms nor changes functions.
-pub(crate) fn may_be_outdated(cx: &Context, session: &mut Session, call: &Invocation) -> bool {
-    let shared = &cx.shared;
-    let is_outdated = call.command.command.name.starts_with("FCALL")
-        && shared.users.needs_confirmation(FUNCTIONS_LEASE, cx.now())
-        && shared.settings.has_others()
-        && !shared.executions.has_others(cx.monotonic());
-    if is_outdated {
-        session.pending = Some(Pending::UnknownFunction(OwnedArgs::copy_of(&call.args)));
-    }
-    is_outdated
-}
 
 /// The functions of a topology.
 #[derive(Default)]

@@ -201,17 +201,14 @@ pub(crate) fn pack(
     }
 }
 
-/// Whether a call names a function or script that this node does not know, but others may. The
-/// connection then fetches the newest topology or the script, and uses [`run_after_fetch`].
+/// Whether a call names a script that this node does not have, but others may. The connection then fetches it, and uses
+/// [`run_after_fetch`].
 pub(crate) fn misses_code(
     host: &impl ScriptHost,
     session: &mut Session,
     call: &Invocation,
 ) -> bool {
-    let is_function = call.command.command.name.starts_with("FCALL");
-    if is_function && host.functions().find(call.args.at(1)).is_none() {
-        session.pending = Some(Pending::UnknownFunction(OwnedArgs::copy_of(&call.args)));
-    } else if script_to_fetch(host.cx(), call.command, &call.args).is_some() {
+    if script_to_fetch(host.cx(), call.command, &call.args).is_some() {
         session.pending = Some(Pending::UnknownScript(OwnedArgs::copy_of(&call.args)));
     }
     session.pending.is_some()

@@ -33,17 +33,11 @@ impl NodeState {
         // Updates the users that `logins` knows.
         self.users_now();
         let logins = self.users.logins.clone();
-        let hears_cluster = self.users.are_fresh(&self.topology);
         Box::pin(async move {
             let name = attempt.name.clone();
             let newest = || logins.users();
             logins.clone().decide(newest, attempt).await?;
-            let users = newest();
-            match users.find(&name) {
-                Some(user) if !users.may_be_revoked(&name) || hears_cluster => Ok(user.clone()),
-                Some(_) => Err(LoginRefusal::OutOfTouch),
-                None => Err(LoginRefusal::Wrong),
-            }
+            newest().find(&name).cloned().ok_or(LoginRefusal::Wrong)
         })
     }
 

@@ -217,6 +217,7 @@ impl Alone {
                 .build(),
         );
         let shared = Shared::new(settings, Identity::default());
+        shared.topology.lease.waive();
         let mut node = LoadedNode::load_alone(shared).unwrap();
         let parts = node.take_parts().remove(0);
         let worker = start(parts);

@@ -277,8 +277,7 @@ impl<'a> Planner<'a> {
         if !login.users.has_same_login(&users, name) || self.asides.iter().any(changes_users) {
             self.unknown_login.get_or_insert(place);
         }
-        let is_refused = args.len() == 2 && users.default_user().has_no_password()
-            || users.may_be_revoked(name) && !cx.shared.users.are_fresh(&cx.shared.topology);
+        let is_refused = args.len() == 2 && users.default_user().has_no_password();
         let user = users.find(name).filter(|_| login.is_valid && !is_refused);
         user.inspect(|it| session.speak_as(it)).is_some()
     }

@@ -198,15 +198,20 @@ impl Worker {
         }
     }
 
-    /// Applies changes of the group map, settings and users. It costs three loads if there are none.
+    /// Applies changes of the group map, settings and users. It costs four loads if there are none.
     #[inline]
     pub fn take_up_changes(&mut self) {
+        // First, because it confirms only the users and functions that are read after it.
+        self.host.has_lease = (self.cx.shared.topology.lease).is_held_at(self.cx.monotonic());
         self.take_up_map();
         if self.cx.live.refresh() {
             self.take_up_settings();
         }
         if self.host.poll_users() {
             super::users::recheck_connections(self);
+        }
+        if self.host.has_lease == self.host.notifier.held.is_some() {
+            notify::follow_lease(self, self.host.has_lease);
         }
     }
 

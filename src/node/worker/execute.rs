@@ -123,10 +123,7 @@ impl Worker {
         if invocation.command.is_write {
             session.wrote = u64::MAX;
         }
-        if plan == Plan::Script
-            && (scripts::misses_code(self, session, invocation)
-                || crate::scripting::functions::may_be_outdated(&self.cx, session, invocation))
-        {
+        if plan == Plan::Script && scripts::misses_code(self, session, invocation) {
             session.wants_pending = call.wanted;
             return;
         }

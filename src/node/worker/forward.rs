@@ -164,7 +164,6 @@ fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {
 
 /// The link to a node is up.
 pub fn on_outgoing_up(worker: &mut Worker, node: NodeId) {
-    worker.shared.users.set_leader_lost(false);
     shutdown::announce_to(worker, node);
     notify::resync(worker, node);
     notify::report_gaps(worker);

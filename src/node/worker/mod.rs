@@ -309,7 +309,7 @@ impl Worker {
                 Message::Published(published) => {
                     self.cx.shared.inboxes[usize::from(self.cx.number)]
                         .message_taken(published.cost());
-                    self.host.notifier.deliver(&mut self.cx, &published);
+                    self.host.notifier.deliver(&mut self.cx, published);
                 }
                 Message::Slow(target, commands) => self.cx.io.route_slow(target, commands),
                 Message::Task(task) => task.run(self),

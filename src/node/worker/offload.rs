@@ -27,7 +27,11 @@ impl Worker {
         part.requests[0].prepared.is_here = true;
         let is_admitted = self.count_admitted(session, part, 0) > 0;
         part.requests[0].prepared = prepared;
-        if !is_admitted || self.shared.may_hold_commands() || self.shared.interests.is_monitored() {
+        if !is_admitted
+            || !self.host.has_lease
+            || self.shared.may_hold_commands()
+            || self.shared.interests.is_monitored()
+        {
             return None;
         }
         let (bytes, spans) = part.args(0);

@@ -1,7 +1,8 @@
 //! The entry point for clients' requests: [`Worker::run_part`] runs one part of a pipeline.
 
+use ringfort_commands::acl::DEFAULT_USER;
 use ringfort_commands::items::FLUSH_ONCE;
-use ringfort_commands::{Flags, Session, SessionChecks};
+use ringfort_commands::{login_in, Flags, Host, Registered, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::UncheckedCall;
@@ -10,7 +11,9 @@ use super::Worker;
 use crate::batched_reads;
 use crate::clients::{Client, OpenConn};
 use crate::dispatch::fast_path::FastPath;
-use crate::membership::delayed_flush::{Passage, FLUSH_OVERDUE};
+use crate::membership::delayed_flush::FLUSH_OVERDUE;
+use crate::membership::lease::{Need, NO_LEASE};
+use crate::membership::Passage;
 use crate::notify::monitor::report_command;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -78,7 +81,9 @@ impl Worker {
                 ..Caller::of(session)
             };
             let (args, prepared, shared) = (part.args(at), &request.prepared, &self.shared);
-            let is_observed = shared.may_hold_commands() || shared.interests.is_monitored();
+            let is_observed = !self.host.has_lease
+                || shared.may_hold_commands()
+                || shared.interests.is_monitored();
             if !is_observed && prepared.command.is_some() {
                 let mut checks = session.checks();
                 if !checks.is_empty() {
@@ -215,7 +220,7 @@ impl Worker {
         path.map_or(0, |path| path.each(session, part, from, |_, _, _| true))
     }
 
-    /// [`Worker::dispatch`] with `rename-command`, CLIENT PAUSE, delayed flushes and MONITOR. False if it has to wait.
+    /// [`Worker::dispatch`] with `rename-command`, CLIENT PAUSE, a missing lease, delayed flushes and MONITOR. False if it has to wait.
     #[cold]
     fn dispatch_observed(
         &mut self,
@@ -241,11 +246,10 @@ impl Worker {
             return false;
         }
         if let Some(command) = prepared.command {
-            let barrier = &self.cx.shared.topology.flush_barrier;
-            match barrier.passage(command, session, self.cx.live.unavailable_wait_ms) {
-                Passage::Open => {}
-                Passage::Wait => return false,
-                Passage::Refused => {
+            match self.passage(command, &args, session) {
+                (Passage::Open, _) => {}
+                (Passage::Wait, _) => return false,
+                (Passage::Refused, error) => {
                     let call = UncheckedCall {
                         session,
                         conn,
@@ -254,7 +258,7 @@ impl Worker {
                         caller,
                         wanted: true,
                     };
-                    call.refuse(&mut self.cx, FLUSH_OVERDUE, command);
+                    call.refuse(&mut self.cx, error, command);
                     return true;
                 }
             }
@@ -266,6 +270,33 @@ impl Worker {
             worker.dispatch(session, conn, args.parts(), prepared, caller);
         });
         true
+    }
+
+    /// Whether the metadata lease or a delayed flush holds a command back, and its error if it is refused.
+    fn passage(
+        &self,
+        command: &Registered,
+        args: &Args,
+        session: &mut Session,
+    ) -> (Passage, &'static str) {
+        let (topology, wait_ms) = (&self.cx.shared.topology, self.cx.live.unavailable_wait_ms);
+        if !self.host.has_lease && !session.is_own {
+            let users = self.host.users();
+            let need = match login_in(args) {
+                // Operators need a way in. Other users would only get errors.
+                Some((name, _)) if name != DEFAULT_USER => Need::Lease,
+                _ => (topology.lease).need_of(command, session, users.default_user().is_open()),
+            };
+            match topology.lease.passage(need, wait_ms) {
+                Passage::Open if command.command.flags.has(Flags::NO_AUTH) => {
+                    session.distrust_login(users);
+                }
+                Passage::Open => {}
+                held => return (held, NO_LEASE),
+            }
+        }
+        let passage = topology.flush_barrier.passage(command, session, wait_ms);
+        (passage, FLUSH_OVERDUE)
     }
 
     /// Why the connection must stop after the last command, and whether that must run again.

@@ -39,6 +39,8 @@ pub(super) fn recheck_connections(worker: &mut Worker) {
             }
             (false, false) => {
                 crate::blocking::on_disconnect(worker, conn);
+                // It must get no later message before it is closed.
+                crate::notify::on_disconnect(worker, client.id);
                 worker.cx.io.hang_up(conn);
                 worker.cx.flush_wanted = true;
             }

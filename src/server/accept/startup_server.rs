@@ -173,16 +173,9 @@ impl StartupServer {
     pub async fn hand_off(self, shared: &Arc<Shared>, workers: &[ArrivalSender]) -> io::Result<()> {
         self.ready.send_replace(true);
         let clients = self.thread.join();
-        let mut clients = clients.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let clients = clients.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         // Exactly here: after the last LOADING reply, and before the first command is served.
         shared.lifecycle.loaded();
-        if !shared.users.are_fresh(&shared.topology) {
-            // Their users may have been revoked while this node was down. A new login says why it is refused.
-            let users = shared.users_now();
-            clients.retain(|it| {
-                it.handoff.login.is_none() || !users.may_be_revoked(it.handoff.session.user_name())
-            });
-        }
         distribute(shared, clients, workers).await;
         Ok(())
     }

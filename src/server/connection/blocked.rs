@@ -91,7 +91,6 @@ impl Connection {
             pending,
             Pending::Steps
                 | Pending::Migrate(_)
-                | Pending::UnknownFunction(_)
                 | Pending::UnknownScript(_)
                 | Pending::FlushWithIndexes(..)
         );
@@ -104,7 +103,6 @@ impl Connection {
             Pending::Steps => self.run_steps().await,
             Pending::Info(args) => self.run_info(&args).await,
             Pending::Migrate(order) => self.migrate(order).await,
-            Pending::UnknownFunction(args) => self.call_function(&args).await,
             Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Login(args) => self.log_in(&args).await,
             Pending::QueuedLogin(args) => self.check_queued_login(&args).await,

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
-use ringfort_node::NodeHandle;
 use ringfort_node::{planted, Client, ConnectionPermit, Session, Shared, Slice};
 use ringfort_protocol::{ParserLimits, RequestParser};
 use rustls::ServerConnection;
@@ -34,23 +33,24 @@ pub(crate) fn log_in_by_certificate(
     let Some(names) = names.filter(|names| !names.is_empty()) else {
         return;
     };
-    match shared.certified(&names) {
-        Ok(Some(user)) => {
+    match shared.users_now().named_first(&names) {
+        Some(user) => {
             session.authenticated = true;
-            session.speak_as(&user);
+            session.speak_as(user);
         }
-        _ => shared.note_unknown_certificate(&names[0], &session.address),
+        None => shared.note_unknown_certificate(&names[0], &session.address),
     }
 }
 
 fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
     let fd = new.stream.as_raw_fd();
-    let (session, requests, replies) = match new.handoff.take() {
+    let has_lease = local.shared.topology.lease.is_held();
+    let users = local.shared.users_now();
+    let (mut session, requests, replies) = match new.handoff.take() {
         Some(handoff) => {
             let mut session = handoff.session;
             if let Some(before) = &handoff.users {
-                // The cluster's users are known now.
-                session.prove_again(before, &local.shared.users_now(), handoff.login);
+                session.prove_again(before, &users, handoff.login);
             }
             (session, handoff.requests, handoff.replies)
         }
@@ -62,6 +62,9 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
             (session, vec![], vec![])
         }
     };
+    if !has_lease {
+        session.distrust_login(users);
+    }
     let requests = if planted!(HandoffLosesRequests) {
         Vec::new()
     } else {

@@ -25,6 +25,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether earlier replies have been sent.
 const SENT_POLL: Duration = Duration::from_millis(1);
+/// How often to check whether the node has its metadata lease again.
+const LEASE_POLL: Duration = Duration::from_millis(20);
 /// The input limit. A replica only sends acknowledgements.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 /// How long a client has to read the end of its snapshot.
@@ -147,6 +149,7 @@ impl Connection {
                 file.read_exact_at(&mut chunk, at).map(|()| chunk)
             });
             let chunk = read.await.map_err(io::Error::other)??;
+            self.confirm_user().await?;
             self.put(&chunk).await?;
             at += chunk.len() as u64;
         }
@@ -160,6 +163,7 @@ impl Connection {
             let changed = stream.changed();
             match stream.take_next(self.session.id) {
                 NextChunk::Bytes(bytes) => {
+                    self.confirm_user().await?;
                     self.put(&bytes).await?;
                     continue;
                 }
@@ -176,6 +180,18 @@ impl Connection {
                     process_acks(&mut received, stream)?;
                 }
             }
+        }
+    }
+
+    /// Waits for the metadata lease, and fails if the client's user was deleted.
+    async fn confirm_user(&self) -> io::Result<()> {
+        let shared = &self.local.shared;
+        while !shared.topology.lease.is_held() {
+            sleep(LEASE_POLL).await;
+        }
+        match shared.users_now().find(self.session.user_name()) {
+            Some(_) => Ok(()),
+            None => Err(io::Error::other("its user was deleted")),
         }
     }
 

@@ -1,12 +1,11 @@
 //! Commands that their connection runs in several steps with one reply: WATCH, stepwise EXEC, INFO,
-//! and FCALL or EVALSHA of code that this node does not have yet. Meanwhile the connection runs and
+//! and EVALSHA of a script that this node does not have yet. Meanwhile the connection runs and
 //! sends nothing else.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
-use ringfort_control_plane::metadata::functions;
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::notify::monitor::report_transaction;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
@@ -45,20 +44,10 @@ impl Connection {
         take_states(&mut self.session, &states)
     }
 
-    /// Fetches the newest functions, and then calls one that was unknown.
-    pub(super) async fn call_function(&mut self, args: &OwnedArgs) -> Vec<u8> {
-        functions::sync_with_leader(&self.local.shared).await;
-        self.call_fetched(args).await
-    }
-
     /// Asks the other nodes for the script of an EVALSHA, and then calls it.
     pub(super) async fn call_script(&mut self, args: &OwnedArgs) -> Vec<u8> {
         let sha = parse_sha(args.as_args().at(1));
         Box::pin(fetch(&self.local.shared, sha.into_iter())).await;
-        self.call_fetched(args).await
-    }
-
-    async fn call_fetched(&mut self, args: &OwnedArgs) -> Vec<u8> {
         let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
             scripts::run_after_fetch(worker, session, conn, &args.as_args());
         };

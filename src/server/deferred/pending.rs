@@ -102,8 +102,7 @@ pub async fn run_deferred(
         | Pending::Steps
         | Pending::Migrate(_)
         | Pending::Psync(_)
-        | Pending::UnknownScript(_)
-        | Pending::UnknownFunction(_) => {
+        | Pending::UnknownScript(_) => {
             unreachable!("the connection itself does it")
         }
         Pending::Shutdown(how) => {

@@ -7,8 +7,9 @@ use ringfort_control_plane::metadata::functions::submit;
 use ringfort_control_plane::service::NO_SUCCESSOR;
 use ringfort_node::api::OperatorRequest;
 use ringfort_node::auth::http_login::may_run;
-use ringfort_node::auth::users::apply_permissions;
+use ringfort_node::auth::users::{apply_permissions, confirm_login};
 use ringfort_node::dispatch::startup_commands::EarlyOutcome;
+use ringfort_node::membership::lease::NO_LEASE;
 use ringfort_node::{login_in, registry, Session};
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -52,6 +53,8 @@ pub(super) struct SentinelClient<'a> {
     /// Set with `sentinel-auth no`, until the client logs in. It may then do all but SENTINEL
     /// FAILOVER.
     is_guest: bool,
+    /// Whether the node held its metadata lease when the requests in the input arrived.
+    has_lease: bool,
     subscriptions: Subscriptions,
     out: Vec<u8>,
 }
@@ -67,6 +70,7 @@ impl<'a> SentinelClient<'a> {
             sentinel,
             session,
             is_guest,
+            has_lease: false,
             subscriptions: Subscriptions::new(sentinel.changes.subscribe()),
             out: Vec::new(),
         }
@@ -84,9 +88,14 @@ impl<'a> SentinelClient<'a> {
                 },
                 () = self.subscriptions.changed(shared, self.session.is_tls) => {}
             }
+            self.has_lease = shared.topology.lease.is_held();
+            let (session, users) = (&mut self.session, shared.users_now());
+            let is_valid = !self.has_lease || confirm_login(session, &users);
             // The user may have been deleted.
-            if !self.is_guest && !apply_permissions(&mut self.session, &shared.users_now()) {
+            if !(self.is_guest || is_valid && apply_permissions(session, &users)) {
                 break;
+            } else if !self.has_lease {
+                session.distrust_login(users);
             }
             // It would miss the next switch, and all other nodes only seem to be down.
             if !self.subscriptions.is_empty() && shared.is_cut_off() {
@@ -256,6 +265,8 @@ impl<'a> SentinelClient<'a> {
         if self.is_guest || user.is_some_and(|user| !may_run(user, &["FAILOVER"])) {
             let text = "NOPERM SENTINEL FAILOVER needs the login of a user who may run FAILOVER";
             return self.reply().error(text);
+        } else if !self.has_lease {
+            return self.reply().error(NO_LEASE);
         }
         let reply = match shared.roster().is_shared() {
             true => submit(shared, OperatorRequest::SwitchMaster, "the roles").await,

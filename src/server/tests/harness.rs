@@ -286,6 +286,7 @@ fn start_three(workers: [u16; 3], more: &[(&'static str, &str)]) -> Vec<TestNode
         TestNode::boot(ports[me as usize - 1], flags, move |settings, _, _| {
             let shared = Shared::new(settings, Identity::default());
             shared.set_node_id(NodeId(me.into()));
+            shared.topology.lease.waive();
             let mut loaded = LoadedNode::load_alone(shared.clone()).unwrap();
             let mut parts = loaded.take_parts();
             place_replicas(&mut parts, me);

@@ -84,9 +84,14 @@ impl Bug {
                 plan.has_sentinel_and_http = true;
                 vec![Wipe]
             }
-            RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {
+            RightsUncheckedOnFastPath | RightsNotReloaded => {
                 plan.has_users = true;
                 vec![Transfer]
+            }
+            // A node must miss a change, and then serve a client.
+            RightsAnsweredEarly | LeaseIgnored => {
+                (plan.has_users, plan.fault_every) = (true, 8 * SECOND);
+                vec![Partition]
             }
             // A read must be sent to a paused leader after its successor has acknowledged a write.
             ReadWithoutLease | FortifiedLeaseNeverEnds => {

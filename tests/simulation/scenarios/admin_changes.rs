@@ -57,8 +57,7 @@ fn a_leader_that_was_paused_does_not_acknowledge_a_change_from_its_old_topology(
     });
 }
 
-/// A node asks the meta leader for the current epoch when it starts, and when a function is unknown.
-/// This one asked itself, and replied that the function was not found.
+/// It took its own topology for the newest, and replied that the function was not found.
 #[test]
 fn a_leader_that_was_paused_does_not_report_its_old_epoch_as_current() {
     both_ways(|| {
@@ -146,10 +145,15 @@ fn expect_prompt_replies(
     }
     let sent_at = with(|it| it.context.now());
     meanwhile();
-    for (client, (command, reply)) in clients.iter_mut().zip(commands) {
+    // These wait until the failed node has lost its metadata lease.
+    let is_leased = |command: &str| command.starts_with("ACL") || command.starts_with("FUNCTION");
+    let mut awaited = Vec::from_iter(clients.iter_mut().zip(commands));
+    awaited.sort_by_key(|it| is_leased(&it.1 .0));
+    for (client, (command, reply)) in awaited {
         assert_eq!(next_reply(client), *reply, "{command}");
         let waited_ms = (with(|it| it.context.now()) - sent_at) / MILLISECOND;
-        assert!(waited_ms < 2000, "{command} took {waited_ms} ms");
+        let limit_ms = if is_leased(command) { 5000 } else { 2000 };
+        assert!(waited_ms < limit_ms, "{command} took {waited_ms} ms");
     }
 }
 
@@ -186,7 +190,7 @@ impl Failure {
 /// A request to a failed leader waited for its timeout, and a leader waited for a failed node until
 /// it counted as down.
 #[test]
-fn changes_take_less_than_two_seconds_when_any_other_node_fails() {
+fn changes_end_promptly_when_any_other_node_fails() {
     simulated(|| {
         let cluster = TestCluster::start_with(CLUSTER_SCOPE);
         until("the cluster is whole", || cluster.is_whole());
@@ -239,14 +243,20 @@ fn a_leader_that_is_cut_off_does_not_take_all_other_nodes_for_failed() {
     simulated(|| {
         let (cluster, learner) = TestCluster::start_four(&[]);
         let leader = find_leader().expect("the cluster is settled");
-        let mut client = cluster.connect(leader);
-        // The leader commits the change, and then waits for this node's acknowledgement.
+        let mut clients = [(); 2].map(|()| cluster.connect(leader));
+        // The leader commits the changes, and then waits for this node's acknowledgement.
         cluster.kill(learner);
-        let sent = client.0.get_mut().write_all(b"ACL SETUSER reader\r\n");
-        sent.unwrap();
+        let commands = ["CONFIG SET hz 25\r\n", "ACL SETUSER reader\r\n"];
+        for (client, command) in clients.iter_mut().zip(commands) {
+            client.0.get_mut().write_all(command.as_bytes()).unwrap();
+        }
         sleep(100 * MILLISECOND);
         Failure::Cut.begin(&cluster, leader);
-        let reply = next_reply(&mut client);
-        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+        let [setting, user] = clients.each_mut().map(next_reply);
+        assert!(setting.starts_with("-UNKNOWN"), "{setting}");
+        // The two other voters have confirmed the user, and the learner has lost its lease.
+        assert_eq!(user, "+OK");
+        let other = (0..4).find(|it| ![leader, learner].contains(it)).unwrap();
+        assert_eq!(cluster.ask(other, &["ACL", "DELUSER", "reader"]), ":1");
     });
 }

@@ -100,14 +100,3 @@ fn a_user_is_made_logs_in_and_is_held_to_its_rights() {
     assert_eq!(connection.run("ACL DELUSER u nobody"), ":1");
     assert_eq!(connection.run("ACL GETUSER u"), "$-1");
 }
-
-#[test]
-fn a_node_that_is_out_of_touch_lets_nobody_in_who_may_have_been_removed() {
-    let mut connection = FakeConnection::with_flags(&[("requirepass", "secret")]);
-    assert_eq!(connection.run("ACL SETUSER u on nopass"), "+OK");
-    connection.host.hears_cluster = false;
-    assert!(connection.run("AUTH u x").starts_with("-CLUSTERDOWN "));
-    assert_eq!(connection.run("AUTH secret"), "+OK");
-    assert_eq!(connection.run("ACL SETUSER default >other"), "+OK");
-    assert!(connection.run("AUTH other").starts_with("-CLUSTERDOWN "));
-}

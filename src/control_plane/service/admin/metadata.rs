@@ -17,7 +17,7 @@ use ringfort_node::membership::attributes::{forget_gone, memcached_liveness};
 use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
-use ringfort_node::os::tasks::{join_all, poll_until};
+use ringfort_node::os::tasks::join_all;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::scripting::functions;
 use ringfort_node::{search, wall_clock};
@@ -39,10 +39,6 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for `ringfort config`. Longer than it takes to detect that a node is down.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(6);
 const PROPAGATION_POLL: Duration = Duration::from_millis(2);
-
-/// A retry finds nothing to change, and is acknowledged once the next leader has propagated it.
-const USERS_NOT_PROPAGATED: &str =
-    "the users were changed, but the cluster leader was lost before all nodes had confirmed it; repeat the command to be sure";
 
 fn changed(epoch: Epoch, reply: Vec<u8>) -> OperatorResult {
     let (epoch, reply) = (epoch.0, Packed(reply));
@@ -81,33 +77,29 @@ impl ControlPlane {
         if command.len() < 2 {
             return changed(self.topology().epoch, Vec::new());
         }
-        let began = Instant::now();
-        let (epoch, reply, _) = self
+        let change = self
             .run_command(command, attempt, functions::change)
             .await?;
-        if !reply.starts_with(b"-") {
-            self.outlast_function_leases(epoch, began).await;
-        }
-        changed(epoch, reply)
+        self.acknowledge_leased(change, "functions").await
     }
 
-    /// Waits until no node calls the functions from before `epoch` any more: it has that epoch, has exited, or must ask first. A new
-    /// leader does not wait, because its clients have waited for the election already.
-    async fn outlast_function_leases(&self, epoch: Epoch, began: Instant) {
-        let is_over = || {
-            let (topology, exited) = (self.topology(), self.shared.links.refusing());
-            let may_call = self.as_leader(|state, now| {
-                topology.nodes.keys().any(|id| {
-                    self.acked_epoch(state, &topology, *id) < Some(epoch)
-                        && !exited.contains(id)
-                        && state.controller.is_up(*id, now)
-                        && !state.is_new(now, &self.limits())
-                })
-            });
-            (may_call != Some(true)).then_some(())
+    /// Success means that no node acts on the earlier users or functions any more.
+    async fn acknowledge_leased(
+        &self,
+        (epoch, reply): (Epoch, Vec<u8>),
+        what: &str,
+    ) -> OperatorResult {
+        let is_confirmed = match Capability::METADATA_LEASES.is_in(self.topology().semantics) {
+            _ if reply.starts_with(b"-") => true,
+            true => self.outlast_leases().await,
+            false => self.await_propagation(epoch).await,
         };
-        let left = functions::FUNCTIONS_LEASE.saturating_sub(began.elapsed());
-        poll_until(left, PROPAGATION_POLL, is_over).await;
+        match is_confirmed {
+            true => changed(epoch, reply),
+            false => Err(OperatorError::new(Refusal::Unknown, format!(
+                "the {what} were changed, but too many nodes have not confirmed it, and may still use the old ones; repeat the command to be sure"
+            ))),
+        }
     }
 
     pub(super) async fn change_indexes(
@@ -115,9 +107,12 @@ impl ControlPlane {
         command: &[Packed],
         attempt: Option<Attempt>,
     ) -> OperatorResult {
-        let (epoch, reply, _) = self
+        let (epoch, reply) = self
             .run_command(command, attempt, search::change_definitions)
             .await?;
+        if !reply.starts_with(b"-") {
+            self.await_propagation(epoch).await;
+        }
         changed(epoch, reply)
     }
 
@@ -163,8 +158,6 @@ impl ControlPlane {
         changed(epoch, reply)
     }
 
-    /// Success means that a revoked permission no longer works on any live node, so the change
-    /// fails with an unknown outcome if that cannot be confirmed.
     pub(super) async fn change_users(
         &self,
         command: &[Packed],
@@ -179,15 +172,16 @@ impl ControlPlane {
         let is_load = (command.get(1)).is_some_and(|word| word.0.eq_ignore_ascii_case(b"load"));
         let is_first = is_load && self.topology().users.is_empty();
         match self.run_command(command, attempt, change).await? {
-            (.., false) if !is_first => {
-                Err(OperatorError::new(Refusal::Unknown, USERS_NOT_PROPAGATED))
+            (epoch, reply) if is_first => {
+                self.await_propagation(epoch).await;
+                changed(epoch, reply)
             }
-            (epoch, reply, _) => changed(epoch, reply),
+            change => self.acknowledge_leased(change, "users").await,
         }
     }
 
     /// Runs a client's command. `change` maps it to a meta command, if any, and the client's reply.
-    /// Returns the epoch, the reply, and the result of [`Self::await_propagation`].
+    /// Returns the epoch and the reply.
     async fn run_command(
         &self,
         command: &[Packed],
@@ -196,7 +190,7 @@ impl ControlPlane {
             + Clone
             + Send
             + 'static,
-    ) -> OperatorResult<(Epoch, Vec<u8>, bool)> {
+    ) -> OperatorResult<(Epoch, Vec<u8>)> {
         let args = Arc::new(OwnedArgs::new(command.iter().map(|word| &word.0)));
         let compute = async |topology: Arc<Topology>| {
             let (args, change) = (args.clone(), change.clone());
@@ -204,9 +198,7 @@ impl ControlPlane {
             let computed = spawn_blocking(move || change(&topology, &args)).await;
             computed.map_err(|error| unknown_outcome(&error.to_string()))
         };
-        let (epoch, reply) = self.commit_with_retry(attempt, compute).await?;
-        let is_propagated = reply.starts_with(b"-") || self.await_propagation(epoch).await;
-        Ok((epoch, reply, is_propagated))
+        self.commit_with_retry(attempt, compute).await
     }
 
     /// Commits the command that `compute` derives from the current topology, unless an earlier
@@ -287,6 +279,14 @@ impl ControlPlane {
         for command in forget_gone(&topology).chain(newly_agreed(&topology)) {
             self.propose_detached(&command);
         }
+        let unaware = self.as_leader(|state, _| {
+            let lacks =
+                |id: &&NodeId| self.acked_epoch(state, &topology, **id) < Some(topology.epoch);
+            topology.nodes.keys().filter(lacks).count()
+        });
+        if let Some(command) = unaware.and_then(|it| topology.confirm_joins(it)) {
+            self.propose_detached(&command);
+        }
         if Capability::MEMCACHED_LIVENESS.is_in(topology.semantics) {
             let down = self.down.borrow().clone();
             let changes = self.as_leader(|state, now| {
@@ -323,15 +323,13 @@ impl ControlPlane {
         while began.elapsed() < PROPAGATION_TIMEOUT {
             let topology = self.topology();
             let spread = self.as_leader(|state, now| {
-                let acked = |id| self.acked_epoch(state, &topology, id);
+                let lacks = |id: &NodeId| self.acked_epoch(state, &topology, *id) < Some(epoch);
+                let behind = || topology.nodes.keys().copied().filter(lacks);
                 // A new leader has not had a report from every live node yet.
                 let is_live = |id| state.controller.is_up(id, now) || self.has_raft_link(id);
                 let is_awaited =
                     |id| is_live(id) && self.shared.may_yet_answer(id, began.elapsed());
-                (
-                    users::is_spread(&topology, epoch, acked, is_live),
-                    users::is_spread(&topology, epoch, acked, is_awaited),
-                )
+                (!behind().any(is_live), !behind().any(is_awaited))
             });
             match spread {
                 Some((true, _)) => return true,
