@@ -26,7 +26,15 @@ pub fn sorted(
 ) -> Result<Vec<Option<Vec<u8>>>, CommandError> {
     let value = keyspace.get(call.arg(1), call.now);
     // Sorting an element costs about as much as looking it up.
-    reply.expect_look_ups(value.map_or(0, |value| value.elements()))?;
+    // Scripts count this work, so it must not change for earlier entries.
+    const PAGES_SINCE: u16 = 12;
+    let all = value.map_or(0, |value| value.elements());
+    let is_page = call.semantics >= PAGES_SINCE && is_in_stored_order(value, options);
+    reply.expect_look_ups(if is_page {
+        options.range(all).len()
+    } else {
+        all
+    })?;
     let chosen = chosen(value, keyspace, call, options)?;
     Ok(match options.gets.is_empty() {
         true => chosen.into_iter().map(Some).collect(),
@@ -41,15 +49,11 @@ pub fn chosen(
     call: &Call,
     options: &SortOptions<'_>,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let keeps_order = matches!(value, Some(ValueRef::List(_) | ValueRef::ZSet(_)));
+    if let Some(value) = value.filter(|_| is_in_stored_order(value, options)) {
+        return Ok(page(value, options));
+    }
     let mut elements = elements(value)?;
     match options.by {
-        Some(SortBy::Nothing) if keeps_order => {
-            if options.descending {
-                elements.reverse();
-            }
-        }
-        // A set's iteration order is not determined by its members, so neither a stored result nor a script may depend on it.
         Some(SortBy::Nothing) if options.store.is_some() || is_sorted_for_script(call) => {
             elements = ordered(elements, options.descending, |_| Ok(Weight::Element))?;
         }
@@ -63,6 +67,31 @@ pub fn chosen(
     elements.truncate(range.end);
     elements.drain(..range.start);
     Ok(elements)
+}
+
+fn is_in_stored_order(value: Option<ValueRef<'_>>, options: &SortOptions<'_>) -> bool {
+    matches!(options.by, Some(SortBy::Nothing))
+        && matches!(value, Some(ValueRef::List(_) | ValueRef::ZSet(_)))
+}
+
+/// The elements of a list or sorted set within LIMIT, without visiting the others.
+fn page(value: ValueRef<'_>, options: &SortOptions<'_>) -> Vec<Vec<u8>> {
+    let (len, mut range) = (value.elements(), options.range(value.elements()));
+    if options.descending {
+        range = len - range.end..len - range.start;
+    }
+    let mut page: Vec<Vec<u8>> = match value {
+        ValueRef::List(list) => {
+            let elements = list.iter_from(range.start).take(range.len());
+            elements.map(|it| it.to_vec()).collect()
+        }
+        ValueRef::ZSet(zset) => zset.pairs(range).map(|it| it.0.to_vec()).collect(),
+        _ => Vec::new(),
+    };
+    if options.descending {
+        page.reverse();
+    }
+    page
 }
 
 fn is_sorted_for_script(call: &Call) -> bool {
