@@ -105,6 +105,7 @@ prepare() {
     cd "$DIR"
     mkdir -p "${PARTS[@]}"
     [ -s password ] || new_secret >password
+    [ -s prometheus/ringfort-password ] || new_secret >prometheus/ringfort-password
     [ -s cluster-secret ] || new_secret >cluster-secret
     [ -s certs/server.crt ] || "$PROGRAM" cert new --dir certs >/dev/null
     for node in 1 2 3; do settings_of "$node" >"node$node/ringfort.toml"; done
@@ -129,6 +130,7 @@ join = "127.0.0.1:$(port_of peer 1),127.0.0.1:$(port_of peer 2),127.0.0.1:$(port
 bootstrap-expect = 3
 dir = "data"
 requirepass-file = "../password"
+user = "monitoring on #$(tr -d '\n' <prometheus/ringfort-password | sha256sum | cut -d ' ' -f 1) +@status"
 cluster-secret-file = "../cluster-secret"
 tls-cert-file = "../certs/server.crt"
 tls-key-file = "../certs/server.key"

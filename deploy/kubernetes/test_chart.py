@@ -382,6 +382,7 @@ def target_labels(rendered):
     (monitor,) = (it["spec"] for it in objects if it["kind"] == "ServiceMonitor")
     (endpoint,) = monitor["endpoints"]
     assert "jobLabel" not in monitor and "relabelings" not in endpoint, "this test does not model relabeling"
+    assert endpoint["authorization"]["credentials"]["key"] == "password", "/metrics needs a login"
     wanted = monitor["selector"]["matchLabels"].items()
     (service,) = (it for it in objects if it["kind"] == "Service" and wanted <= it["metadata"]["labels"].items())
     (port,) = (it["targetPort"] for it in service["spec"]["ports"] if it["name"] == endpoint["port"])

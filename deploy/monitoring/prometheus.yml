@@ -23,10 +23,10 @@ scrape_configs:
           - host1:8379
           - host2:8379
           - host3:8379
-    # Uncomment if the nodes run with `metrics-auth yes`:
-    # basic_auth:
-    #   username: monitoring
-    #   password_file: /etc/prometheus/ringfort-password
+    # A user with +@status. The file lies beside this one. Remove these lines if the nodes have no password.
+    basic_auth:
+      username: monitoring
+      password_file: ringfort-password
 
   # Remove this job if you do not use HAProxy.
   - job_name: haproxy

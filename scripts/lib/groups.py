@@ -12,7 +12,10 @@ MANY_LEADERS = ("--share-groups", "no")
 
 def metrics(member, timeout=5):
     """The figures of a node's /metrics: name (with labels) to value."""
-    with urllib.request.urlopen(f"http://{member.host}:{member.http_port}/metrics", timeout=timeout) as answer:
+    request = urllib.request.Request(f"http://{member.host}:{member.http_port}/metrics")
+    if "--requirepass" in member.arguments:
+        request.add_header("Authorization", "Bearer " + member.arguments[member.arguments.index("--requirepass") + 1])
+    with urllib.request.urlopen(request, timeout=timeout) as answer:
         lines = answer.read().decode().splitlines()
     pairs = (line.rsplit(" ", 1) for line in lines if line and not line.startswith("#"))
     return {name: float(value) for name, value in pairs}

@@ -311,7 +311,7 @@ settings! {
     RenameCommand: "rename-command", SettingKind::Secret, "", Startup, Security, "Renames commands on this node: a list of strings, each a command name and its new name, or \"\" to disable it.";
     ProtectedMode: "protected-mode", SettingKind::Bool, "yes", Live, Security, "Accept only local clients if no password is set.";
     ProxyProtocolFrom: "proxy-protocol-from", SettingKind::Networks, "", Startup, Security, "Load balancers trusted to send a PROXY protocol header on the client and HTTP ports; empty: none.";
-    MetricsAuth: "metrics-auth", SettingKind::Bool, "no", Live, Security, "Require a user with the +@status permission for /metrics, as the REST API does.";
+    MetricsAuth: "metrics-auth", SettingKind::Bool, "no", Live, Security, "Check /metrics like the REST API even if the user default has no password. With one, /metrics always needs a user with +@status.";
     SentinelAuth: "sentinel-auth", SettingKind::Bool, "yes", Startup, Security, "Require the same login on the Sentinel ports as on port. With no, any client can read the nodes' addresses there.";
     TlsCertFile: "tls-cert-file", SettingKind::Text, "", Live, Security, "Server certificate chain (PEM) presented to clients. Reloaded when the file changes.";
     TlsKeyFile: "tls-key-file", SettingKind::Text, "", Live, Security, "Private key (PEM) of that certificate.";

@@ -23,11 +23,15 @@ const EXIT_FAILURE: u8 = 1;
 const EXIT_REJECTED: u8 = 3;
 
 fn main() -> ExitCode {
-    let settings = match cli::parse(
+    let action = cli::parse(
         std::env::args_os(),
         std::env::vars_os(),
         option_env!("BUILD_COMMIT"),
-    ) {
+    );
+    process::hide_arguments(|name| {
+        ["a", "password"].contains(&name) || find(name).is_some_and(|row| row.kind.is_secret())
+    });
+    let settings = match action {
         Ok(CliAction::Serve(settings)) => match check_renamed_commands(&settings) {
             None => settings,
             Some(mistake) => return fail(mistake, CliError::EXIT_CODE as u8),
@@ -44,7 +48,6 @@ fn main() -> ExitCode {
             return ExitCode::from(CliError::EXIT_CODE as u8);
         }
     };
-    process::hide_arguments(|name| find(name).is_some_and(|row| row.kind.is_secret()));
     match serve(daemon::beside_a_store(*settings)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -99,9 +99,9 @@ fn is_meant(node: &Node, parts: &Parts, given: &Credentials) -> bool {
     is_json(&parts.headers) || given.is_token && (is_header() || is_secret())
 }
 
-/// Applies [`guard`] if `metrics-auth` is enabled.
+/// Applies [`guard`] if `default` needs a password, or `metrics-auth` is enabled.
 pub(crate) async fn guard_metrics(node: State<Node>, request: Request, next: Next) -> Response {
-    match node.settings().live().metrics_auth {
+    match node.settings().live().metrics_auth || !node.users().default_user().is_open() {
         true => guard(node, request, next).await,
         false => next.run(request).await,
     }

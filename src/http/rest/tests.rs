@@ -550,16 +550,19 @@ fn a_key_is_shown_with_its_value_or_it_is_said_why_not() {
 }
 
 #[test]
-fn metrics_ask_for_a_user_where_a_setting_says_so_and_probes_never_do() {
+fn metrics_ask_for_a_user_once_there_is_a_password_and_probes_never_do() {
     let served = serve(&[("requirepass", "hush")]);
     let ask = |path: &str, headers: &[&str]| served.request(&format!("GET {path}"), headers, "").0;
-    assert_eq!(ask("/metrics", &[]), 200);
-    let set = served.node.settings.set(&[("metrics-auth", "yes")]);
-    set.unwrap();
     assert_eq!(ask("/metrics", &[]), 401);
     assert_eq!(ask("/metrics", &[&basic("default", "hush")]), 200);
     assert_eq!((ask("/healthz", &[]), ask("/readyz", &[])), (200, 200));
     assert_eq!(served.request("POST /metrics", &[JSON], "{}").0, 405);
+
+    let open = serve(&[]);
+    let by_name = || open.request("GET /metrics", &["host: cache.example"], "").0;
+    assert_eq!(by_name(), 200);
+    open.node.settings.set(&[("metrics-auth", "yes")]).unwrap();
+    assert_eq!(by_name(), 403);
 }
 
 #[test]

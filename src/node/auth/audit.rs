@@ -33,8 +33,8 @@ impl<'a> Actor<'a> {
 }
 
 /// `is_last` means that further failures will be suppressed for a while.
-pub(crate) fn login_failed(name: &[u8], from: &str, is_last: bool) {
-    let user = Actor { user: name, from }.name();
+pub(crate) fn login_failed(name: Option<&[u8]>, from: &str, is_last: bool) {
+    let user = name.map(|user| Actor { user, from }.name());
     let text = match is_last {
         false => "a login failed",
         true => "a login failed; further failures are not logged for up to a minute",

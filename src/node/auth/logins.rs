@@ -163,6 +163,8 @@ impl Logins {
         }
         let line = self.failure_log.note(ip_of(from), steady_clock());
         if let Some(line) = line.filter(|_| !self.is_starting.load(Relaxed)) {
+            // Clients sometimes send the password in its place.
+            let name = Some(name).filter(|it| self.users().find(it).is_some());
             audit::login_failed(name, from, line == FailureLine::Last);
         }
         Err(LoginRefusal::Wrong)

@@ -40,7 +40,7 @@ pub fn adopt_processes() {
     }
 }
 
-/// Hides the values of secret flags from the process list. `is_secret` is called with flag names.
+/// Hides the values of secret flags, and the passwords in URLs, from the process list. `is_secret` is called with flag names.
 pub fn hide_arguments(is_secret: impl Fn(&str) -> bool) {
     let Some((start, end)) = place_of_arguments() else {
         tracing::debug!("the list of processes shows all arguments");
@@ -76,6 +76,15 @@ fn cover_secrets(arguments: &mut [u8], is_secret: impl Fn(&str) -> bool) {
             is_further = true;
             continue;
         }
+        cover_password_in_url(argument);
+        // A short flag has one letter, and its value may follow at once.
+        if let [b'-', letter, value @ ..] = argument {
+            if is_secret(&char::from(*letter).to_string()) {
+                is_first = value.is_empty();
+                value.fill(b'x');
+                continue;
+            }
+        }
         let name_end = argument.iter().position(|byte| *byte == b'=');
         let (name, value) = argument.split_at_mut(name_end.unwrap_or(argument.len()));
         let name = std::str::from_utf8(name).ok();
@@ -84,6 +93,14 @@ fn cover_secrets(arguments: &mut [u8], is_secret: impl Fn(&str) -> bool) {
             is_first = value.is_empty();
             value.iter_mut().skip(1).for_each(|byte| *byte = b'x');
         }
+    }
+}
+
+/// In `scheme://user:password@host`, covers the user too: without a colon, that part is the password.
+fn cover_password_in_url(argument: &mut [u8]) {
+    let start = memchr::memmem::find(argument, b"://").map(|it| it + 3);
+    if let Some((start, end)) = start.zip(memchr::memrchr(b'@', argument)) {
+        argument[start.min(end)..end].fill(b'x');
     }
 }
 
@@ -245,6 +262,14 @@ mod tests {
         assert_eq!(
             shown,
             "node --port 1 --requirepass xxxx xxxx --requirepass=xxx --requirepass xxxxxx x "
+        );
+        let mut arguments =
+            b"import\0redis://user:p@ss@host:1\0-a\0secret\0--tls\0-asecret\0".to_vec();
+        cover_secrets(&mut arguments, |name| name == "a");
+        let shown = String::from_utf8(arguments).unwrap().replace('\0', " ");
+        assert_eq!(
+            shown,
+            "import redis://xxxxxxxxx@host:1 -a xxxxxx --tls -axxxxxx "
         );
         let (start, end) = place_of_arguments().expect("they are somewhere");
         assert!(end - start >= std::env::args_os().next().unwrap().len());

@@ -133,6 +133,22 @@ fn guessing_is_slowed_down_and_a_right_login_from_the_same_address_still_succeed
     assert_eq!(told, 10, "the log is bounded:\n{}", node.log());
 }
 
+/// A client that swapped the two arguments put its password into the log.
+#[test]
+fn the_log_names_only_existing_users() {
+    let node = NodeProcess::start(&["--user", "app on >app-password"]);
+    let mut client = node.connect();
+    for login in [["AUTH", "app-password", "app"], ["AUTH", "app", "wrong"]] {
+        assert!(ask(&mut client, &login).starts_with("-WRONGPASS"));
+    }
+    let log = node.log();
+    assert_eq!(log.matches("audit=\"login\"").count(), 2, "{log}");
+    assert!(
+        log.contains("user=\"app\"") && !log.contains("app-password"),
+        "{log}"
+    );
+}
+
 /// The first line of the response to `request` on a new connection; empty if the node closes it.
 fn exchange(port: u16, request: &str) -> String {
     let mut connection = connect_to(port);

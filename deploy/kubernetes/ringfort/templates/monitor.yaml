@@ -17,5 +17,9 @@ spec:
   endpoints:
     - port: http
       path: /metrics
+      authorization:
+        credentials:
+          name: {{ include "ringfort.secret" . }}
+          key: password
       interval: {{ .Values.monitoring.interval }}
 {{- end }}
