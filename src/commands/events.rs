@@ -113,7 +113,11 @@ fn run_heard(
         propagate_rest(keyspace, call.now, call.semantics);
     }
     let (mark, before) = (reply.mark(), keyspace.events_noted());
-    let result = run(keyspace, call, reply);
+    let result = match keyspace.is_propagating() {
+        // What SPOP has removed, for example, is taken from the reply.
+        true => reply.without_limit(|reply| run(keyspace, call, reply)),
+        false => run(keyspace, call, reply),
+    };
     match (&result, command.event) {
         // A failed command changes nothing.
         (Err(_), _) => keyspace.forget_events(before),

@@ -2,9 +2,12 @@
 //!
 //! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 
+mod limit;
+
 use std::cell::Cell;
 
 use super::format_double;
+pub use limit::ReplyLimit;
 
 /// The protocol version a connection speaks; HELLO changes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -23,8 +26,11 @@ pub struct Reply<'a> {
     proto: Proto,
     elements_max: usize,
     /// A long bulk string that would end past this offset is omitted.
-    end_max: usize,
+    cut_at: usize,
     is_cut: bool,
+    bound: limit::Bound,
+    /// The lower of `cut_at` and the end of `bound`.
+    end_max: usize,
     /// See [`Reply::work`].
     work: Cell<usize>,
 }
@@ -35,8 +41,10 @@ const LARGE_BYTES: usize = 1 << 20;
 const BYTES_LIKE_AN_ELEMENT: usize = 64;
 /// A random lookup or random pick misses the cache, which takes as long as writing this many contiguous elements.
 const ELEMENTS_LIKE_A_LOOK_UP: usize = 8;
-/// A string up to this size counts as an ordinary element, and is never omitted.
+/// A string up to this size counts as an ordinary element for [`Reply::up_to`].
 const SHORT_BYTES: usize = 512;
+/// A string up to this size is written without any check, like a number.
+const TINY_BYTES: usize = 32;
 /// See [`Reply::is_short`].
 const SHORT_ELEMENTS_MAX: usize = 1024;
 
@@ -51,8 +59,10 @@ impl<'a> Reply<'a> {
             out,
             proto,
             elements_max: usize::MAX,
-            end_max: usize::MAX,
+            cut_at: usize::MAX,
             is_cut: false,
+            bound: limit::Bound::NONE,
+            end_max: usize::MAX,
             work: Cell::new(0),
         }
     }
@@ -61,9 +71,11 @@ impl<'a> Reply<'a> {
     #[inline]
     pub fn up_to(self, elements_max: usize) -> Self {
         let bytes_max = elements_max.saturating_mul(BYTES_LIKE_AN_ELEMENT);
+        let cut_at = self.out.len().saturating_add(bytes_max);
         Self {
             elements_max,
-            end_max: self.out.len().saturating_add(bytes_max),
+            cut_at,
+            end_max: self.end_max.min(cut_at),
             ..self
         }
     }
@@ -179,6 +191,7 @@ impl<'a> Reply<'a> {
     #[inline]
     pub fn rewind(&mut self, mark: usize) {
         self.out.truncate(mark);
+        self.bound.rewind(mark);
     }
 
     #[inline]
@@ -223,8 +236,7 @@ impl<'a> Reply<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if bytes.len() > SHORT_BYTES && self.out.len().saturating_add(bytes.len()) > self.end_max {
-            self.is_cut = true;
+        if self.omits(bytes.len()) {
             return;
         }
         self.number_line(b'$', bytes.len() as i64);
@@ -235,8 +247,7 @@ impl<'a> Reply<'a> {
     /// A bulk string of this many bytes, which `write` appends. It is not called if the reply is cut.
     #[inline]
     pub fn bulk_with(&mut self, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        if bytes > SHORT_BYTES && self.out.len().saturating_add(bytes) > self.end_max {
-            self.is_cut = true;
+        if self.omits(bytes) {
             return;
         }
         self.number_line(b'$', bytes as i64);
@@ -340,6 +351,9 @@ impl<'a> Reply<'a> {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
             Proto::Resp3 => {
+                if self.omits(text.len()) {
+                    return;
+                }
                 self.number_line(b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(format.as_bytes());
                 self.out.push(b':');
@@ -352,6 +366,24 @@ impl<'a> Reply<'a> {
     /// Appends an already encoded reply.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
+    }
+
+    /// Whether a string of this size has to be left out.
+    #[inline(always)]
+    fn omits(&mut self, bytes: usize) -> bool {
+        bytes > TINY_BYTES
+            && self.out.len().saturating_add(bytes) > self.end_max
+            && self.omits_near_limit(bytes)
+    }
+
+    #[cold]
+    fn omits_near_limit(&mut self, bytes: usize) -> bool {
+        let end = self.out.len().saturating_add(bytes);
+        if bytes > SHORT_BYTES && end > self.cut_at {
+            self.is_cut = true;
+            return true;
+        }
+        self.overflows(end, bytes)
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {

@@ -83,7 +83,10 @@ pub use list::List;
 pub use murmur::murmur64a;
 pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
-pub use sessions::{Sessions, WriteId, WriteOutcome, WriteRun, SESSIONS_KEY};
+pub use sessions::{
+    Sessions, WriteId, WriteOutcome, WriteRun, REPLY_BYTES_MAX as SESSION_REPLY_BYTES_MAX,
+    SESSIONS_KEY,
+};
 pub use set::{BadSetListpack, Set, SetMembers, SetView};
 pub use shared_lookups::{
     with_counted_lookups, with_shared_lookups, with_uncounted_lookups, LookupCounts,

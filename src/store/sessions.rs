@@ -15,7 +15,7 @@ const SESSIONS_MAX: usize = 4096;
 /// Beyond this, the outcome of further writes is not recorded.
 const RECORDS_MAX: usize = 1 << 20;
 /// Beyond this, writes are recorded without their replies.
-const REPLY_BYTES_MAX: usize = 64 << 20;
+pub const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Larger buffers are freed when they are mostly empty.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 

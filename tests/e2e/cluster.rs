@@ -7,6 +7,7 @@ mod cluster_settings;
 mod console;
 mod failover;
 mod functions;
+mod large_replies;
 mod local_reads;
 mod new_addresses;
 mod new_cluster;

@@ -70,11 +70,12 @@ pub(super) fn run(
     if *proto == call.proto {
         return run_one(copies, command, call, reply);
     }
-    let (mut out, proto) = (Vec::new(), *proto);
+    let (own, proto) = (reply.proto(), *proto);
     let call = Call { proto, ..*call };
-    run_one(copies, command, &call, &mut Reply::new(&mut out, proto))?;
-    reply.raw(&out);
-    Ok(())
+    reply.set_proto(proto);
+    let result = run_one(copies, command, &call, reply);
+    reply.set_proto(own);
+    result
 }
 
 fn run_one(

@@ -516,6 +516,7 @@ pub(crate) fn run_all(
         }
         let error = reply.since(mark).strip_prefix(b"-");
         tally::ended(started, command, &args, error);
+        reply.end_part(mark);
     }
     Ok(())
 }

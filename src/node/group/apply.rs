@@ -8,9 +8,14 @@ use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::internal::uploads;
-use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
-use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
-use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
+use ringfort_commands::{
+    scripting, tally, Call, CommandError, CommandResult, Flags, Registered, Run,
+};
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit};
+use ringfort_store::{
+    reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER,
+    SESSION_REPLY_BYTES_MAX,
+};
 
 use super::large_apply::{Hindrance, Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
@@ -206,6 +211,7 @@ impl GroupReplica {
         replies: &mut impl ReplySink,
     ) -> Option<(usize, Hindrance)> {
         let elements_max = replies.writes_elements_max();
+        self.reply_limits = applying.is_local.then(|| replies.reply_limits());
         let writes_before = applying.progress.writes;
         for at in applying.progress.at..commands.list.len() {
             let advance = |it: &mut PendingCommand, step| it.look_up(&self.databases, step);
@@ -327,14 +333,16 @@ impl GroupReplica {
         applying.progress.writes += 1;
         if let Some(run) = run {
             let (sessions, may_block) = (&mut self.databases.sessions, pending.command.may_wait);
+            let reply = Some(&self.scratch[..]).filter(|_| !self.is_scratch_incomplete);
             once::record(
                 sessions,
                 run.first,
                 may_block,
-                &self.scratch,
+                reply.unwrap_or_default(),
                 self.applied_clock,
             );
         }
+        self.is_scratch_incomplete = false;
         let pending = applying.is_local.then_some(pending);
         if self.databases.is_heard() {
             self.collect_propagated();
@@ -342,6 +350,26 @@ impl GroupReplica {
         }
         if let Some(pending) = pending {
             replies.reply(pending, args, &self.scratch);
+        }
+    }
+
+    /// Only the node that answers builds a reply, unless a session records it. All replicas must record the same, so none stops
+    /// below the size that a session takes.
+    #[inline(always)]
+    pub(super) fn limit_of_write(&self, command: &Registered, call: &Call) -> ReplyLimit {
+        let limit = match &self.reply_limits {
+            // It cannot repeat a value, and most writes are of this kind.
+            Some(_) if call.len() <= 5 && matches!(command.command.run, Run::Write(_)) => {
+                return ReplyLimit::NONE
+            }
+            Some(limits) => {
+                limits.of_command(command, || self.databases.keyspace(call.database).bytes())
+            }
+            None => ReplyLimit::Unread(0),
+        };
+        match self.databases.sessions.run() {
+            Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
+            None => limit,
         }
     }
 
@@ -355,7 +383,9 @@ impl GroupReplica {
         elements_max: usize,
     ) -> bool {
         self.scratch.clear();
+        let limit = self.limit_of_write(pending.command, call);
         let mut reply = Reply::new(&mut self.scratch, call.proto);
+        reply.limit_to(limit);
         let command = pending.command.command;
         let untouched = pending.target.untouched;
         if untouched {
@@ -393,6 +423,12 @@ impl GroupReplica {
                 if is_awaited && staged::wants_replies(&call.args) {
                     reply = reply.expecting_up_to(usize::MAX);
                     reply.rewind(0);
+                    let data_bytes = self.databases.keyspace(call.database).bytes();
+                    reply.limit_to(
+                        self.reply_limits
+                            .unwrap_or_default()
+                            .of_transaction(data_bytes),
+                    );
                     staged::write_replies(&mut self.databases, call, &mut reply);
                 } else if is_step && reply.since(0) == staged::COMMITTED {
                     if let Some(replies) = self.late_replies.wanted_by(call) {
@@ -411,6 +447,7 @@ impl GroupReplica {
             reply.rewind(0);
             error.write(&mut reply);
         }
+        self.is_scratch_incomplete = reply.finish(0);
         if untouched {
             self.databases
                 .set_untouched(command.run.only_database(call.database), false);

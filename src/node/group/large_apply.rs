@@ -9,7 +9,7 @@ use ringfort_cluster::LogEntry;
 use ringfort_commands::events::run_write;
 use ringfort_commands::internal::two_phase::{id_of, prepared_in, values_in, PreparedStep};
 use ringfort_commands::{for_each_key, Call, Registered, Run};
-use ringfort_protocol::{Args, Reply, Span};
+use ringfort_protocol::{Args, Reply, ReplyLimit, Span};
 use ringfort_store::{
     zero_copy_scope, AccessHistory, DetachedValue, KeyEvents, KeyHistory, Keyspace, PreparedRecord,
     PropagatedCommands, Timestamp, TransactionId, TxnRecord,
@@ -49,6 +49,7 @@ enum WorkKind {
 }
 
 struct LargeWrite {
+    limit: ReplyLimit,
     command: &'static Registered,
     /// Without its arguments.
     call: Call<'static>,
@@ -79,6 +80,8 @@ struct Written {
     now: Timestamp,
     may_block: bool,
     reply: Vec<u8>,
+    /// An error stands for the reply, which was too large.
+    is_incomplete: bool,
     changed: Vec<(Vec<u8>, NewValue)>,
     events: KeyEvents,
     propagation: PropagatedCommands,
@@ -203,7 +206,12 @@ fn decode(step: &Args) -> Done {
 }
 
 impl LargeWrite {
-    fn new(source: &mut Keyspace, command: &'static Registered, call: &Call) -> Self {
+    fn new(
+        source: &mut Keyspace,
+        command: &'static Registered,
+        call: &Call,
+        limit: ReplyLimit,
+    ) -> Self {
         let (mut keyspace, mut before) = (source.for_offloaded_write(), Vec::new());
         for_each_key(command.command, &call.args, |at, _| {
             let key = call.args.at(at);
@@ -231,6 +239,7 @@ impl LargeWrite {
             call: Call { args, ..*call },
             keyspace,
             before,
+            limit,
         }
     }
 
@@ -242,10 +251,12 @@ impl LargeWrite {
         let keyspace = &mut self.keyspace;
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, call.proto);
+        reply.limit_to(self.limit);
         if let Err(error) = run_write((command, run), keyspace, &call, &mut reply) {
             reply.rewind(0);
             error.write(&mut reply);
         }
+        let is_incomplete = reply.finish(0);
         let mut events = KeyEvents::default();
         keyspace.take_key_events(call.database, &mut events);
         let propagation = keyspace.take_propagated();
@@ -264,6 +275,7 @@ impl LargeWrite {
                 (!is_same).then(|| (key, after.map(|held| (held, access, version))))
             });
         Written {
+            is_incomplete,
             database: call.database,
             now: call.now,
             may_block: self.command.may_wait,
@@ -291,8 +303,14 @@ impl GroupReplica {
     #[cold]
     pub(super) fn large_work(&mut self, pending: &PendingCommand, call: &Call) -> Work {
         let kind = if let Run::Write(_) = pending.command.command.run {
+            let limit = self.limit_of_write(pending.command, call);
             let keyspace = self.databases.keyspace_mut(call.database);
-            WorkKind::Write(Box::new(LargeWrite::new(keyspace, pending.command, call)))
+            WorkKind::Write(Box::new(LargeWrite::new(
+                keyspace,
+                pending.command,
+                call,
+                limit,
+            )))
         } else {
             match id_of(&call.args).and_then(|id| self.databases.txn_record(id)) {
                 Some(TxnRecord::Prepared { effects, .. }) => WorkKind::Decode(Some(effects)),
@@ -398,8 +416,14 @@ impl GroupReplica {
             Done::Written(written) => {
                 let sessions = &mut self.databases.sessions;
                 if let Some(run) = sessions.run() {
-                    let (may_block, reply) = (written.may_block, &written.reply);
-                    once::record(sessions, run.first, may_block, reply, written.now);
+                    let reply = Some(&written.reply[..]).filter(|_| !written.is_incomplete);
+                    once::record(
+                        sessions,
+                        run.first,
+                        written.may_block,
+                        reply.unwrap_or_default(),
+                        written.now,
+                    );
                 }
                 self.store_changes(*written)
             }

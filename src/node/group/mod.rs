@@ -58,6 +58,7 @@ use standing::GroupStanding;
 use zero_copy::Attached;
 
 use crate::reply::io::Forwarded;
+use crate::reply::limits::ReplyLimits;
 use crate::request::target::ReplyTo;
 
 const _: () = assert!(Call::SEMANTICS_NEWEST == SEMANTICS_VERSION);
@@ -158,6 +159,10 @@ pub struct GroupReplica {
     pauses: u64,
     /// The reply of the command being applied.
     scratch: Vec<u8>,
+    /// The reply in `scratch` was too large, and errors stand for it or for parts of it.
+    is_scratch_incomplete: bool,
+    /// For the entry that is being applied. `None` if it was proposed elsewhere, so that no client reads its replies here.
+    reply_limits: Option<ReplyLimits>,
     pub load: load::LoadMeter,
     codes: codes::Codes,
     effects: scripts::ScriptEffects,
@@ -218,6 +223,8 @@ impl GroupReplica {
             applied_clock: last_clock,
             applied,
             scratch: Vec::new(),
+            is_scratch_incomplete: false,
+            reply_limits: None,
             load: Default::default(),
             codes: codes::Codes::default(),
             effects: Default::default(),

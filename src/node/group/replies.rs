@@ -3,6 +3,7 @@
 use super::PendingCommand;
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered};
+use crate::reply::limits::ReplyLimits;
 use ringfort_commands::tally::SlowCall;
 use ringfort_protocol::Args;
 use ringfort_store::KeyEvents;
@@ -60,6 +61,10 @@ pub trait ReplySink {
     /// The size limit of an inline write. See [`GroupReplica::take_work`](super::GroupReplica::take_work).
     fn writes_elements_max(&self) -> usize {
         usize::MAX
+    }
+
+    fn reply_limits(&self) -> ReplyLimits {
+        ReplyLimits::default()
     }
 
     /// Takes a read that has to run on another thread.

@@ -77,7 +77,8 @@ impl GroupReplica {
             && pending.command.is_writing_script
             && Capability::SCRIPT_EFFECTS.is_in(call.semantics)
         {
-            return effects::record(run);
+            // They would come with a reply that a session must not record.
+            return effects::record(run).filter(|_| !self.is_scratch_incomplete);
         }
         run();
         None

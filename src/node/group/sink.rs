@@ -12,6 +12,7 @@ use ringfort_store::{KeyEvents, Timestamp};
 use super::{GroupReplica, PendingCommand, ReplySink, SuspendedCall};
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
+use crate::reply::limits::ReplyLimits;
 use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, Waiter};
 
@@ -77,6 +78,11 @@ impl ReplySink for ReplyRouter {
     #[inline]
     fn writes_elements_max(&self) -> usize {
         self.writes_elements_max
+    }
+
+    #[inline]
+    fn reply_limits(&self) -> ReplyLimits {
+        self.reply_limits
     }
 
     fn queue_large_read(&mut self, read: LargeRead) {
@@ -175,7 +181,9 @@ impl GroupReplica {
                 keyspace.set_version(key, live.marks(key, call.now).version);
             }
         });
+        let limits = replies.reply_limits();
         replies.queue_large_read(LargeRead {
+            limits,
             request,
             keyspace,
             now: call.now,

@@ -12,6 +12,7 @@ use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, KeyScope};
 
+use crate::reply::limits::ReplyLimits;
 use crate::request::invocation::Invocation;
 
 pub(crate) enum CopyRun {
@@ -37,6 +38,7 @@ pub(crate) fn run(
     copies: &mut Databases,
     invocation: &Invocation,
     call: &Call,
+    limits: ReplyLimits,
     busy: Option<Entered>,
 ) -> CopyRun {
     let (command, mut reply) = (invocation.command, Vec::new());
@@ -46,13 +48,13 @@ pub(crate) fn run(
     if invocation.caller.untouched {
         copies.set_untouched(None, true);
     }
+    let limit = limits.of_transaction(copies.iter_mut().map(|it| it.bytes()).sum());
     let run = |call: &Call| {
-        run_on(
-            copies,
-            command,
-            call,
-            &mut Reply::new(&mut reply, call.proto),
-        )
+        let mut reply = Reply::new(&mut reply, call.proto);
+        reply.limit_to(limit);
+        let result = run_on(copies, command, call, &mut reply);
+        reply.finish(0);
+        result
     };
     let supervised = || supervise(Runner::Coordinator, || record(call, run));
     let ((result, writes), ending) = match busy {

@@ -192,6 +192,7 @@ fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], cou
     cx.io.queues.large_reads.push_back(LargeRead {
         request,
         keyspace: snapshot,
+        limits: cx.io.reply_limits,
         now,
         seed: 0,
         semantics: Call::SEMANTICS_NEWEST,

@@ -97,7 +97,8 @@ pub(crate) fn run(
         seed: cx.rng.next_u64(),
         ..invocation.call(now)
     };
-    let run = || copy_run::run(scratch, invocation, &call, None);
+    let limits = cx.io.reply_limits;
+    let run = || copy_run::run(scratch, invocation, &call, limits, None);
     cx.execution.run(cx.monotonic(), None, run)
 }
 

@@ -87,9 +87,18 @@ fn run(read: &LargeRead) -> Vec<u8> {
         unreachable!("only keyspace reads are offloaded")
     };
     let _scope = read.keyspace.limits().read_as_client();
+    // Compressed values count with their original size, so reading each key once is never refused.
+    let data_bytes = || {
+        let mut bytes = 0;
+        (read.keyspace).for_each(read.now, |_, value, _| bytes += value.bytes());
+        bytes
+    };
     let mut out = Vec::new();
     answer_up_to(call.proto, usize::MAX, &mut out, |reply| {
-        handler(&read.keyspace, &call, reply)
+        reply.limit_to(read.limits.of_command(read.request.command, data_bytes));
+        handler(&read.keyspace, &call, reply)?;
+        reply.finish(0);
+        Ok(())
     });
     out
 }

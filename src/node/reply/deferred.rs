@@ -7,6 +7,7 @@ use ringfort_commands::{Flags, Registered, Run};
 use ringfort_store::{Keyspace, Timestamp};
 
 use super::io::Forwarded;
+use super::limits::ReplyLimits;
 use super::pieces::SHARED_BYTES_MIN;
 
 /// The most elements in a reply that a worker builds itself: almost a millisecond of work.
@@ -55,6 +56,7 @@ impl LargeReplies {
 pub struct LargeRead {
     pub(crate) request: Forwarded,
     pub(crate) keyspace: Keyspace,
+    pub(crate) limits: ReplyLimits,
     pub(crate) now: Timestamp,
     pub(crate) seed: u64,
     pub(crate) semantics: u16,

@@ -21,6 +21,7 @@ use slab::Slab;
 use super::anchored::AnchoredReads;
 use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
+use super::limits::ReplyLimits;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
 use super::sequencer::Order;
@@ -35,6 +36,7 @@ pub use counting::{ticks_of, Slice, SLICE_NS};
 pub use events::{ChangedBy, KeyedEvent, MonitorQueue};
 pub use messages::{Forwarded, ForwardedReply, Gathered, Message, Published, StepReply, Task};
 pub use reply_buffers::ReplyBuffers;
+use ringfort_protocol::ReplyLimit;
 pub use slow_routing::{PartsTime, RoundsTime};
 
 /// Receives a reply inside this process.
@@ -82,6 +84,7 @@ pub struct ReplyRouter {
     pub(crate) publishes_evictions: bool,
     /// A write that touches more elements is applied on a background thread.
     pub(crate) writes_elements_max: usize,
+    pub(crate) reply_limits: ReplyLimits,
     pub(crate) large_replies: LargeReplies,
 
     pub stats: Arc<WorkerStats>,
@@ -182,6 +185,7 @@ impl ReplyRouter {
             queues: Queues::default(),
             publishes_evictions: false,
             writes_elements_max: usize::MAX,
+            reply_limits: ReplyLimits::default(),
             large_replies: LargeReplies::default(),
             stats,
             slice_ticks: ticks_of(&ticks, SLICE_NS),
@@ -450,10 +454,11 @@ impl ReplyRouter {
     }
 
     /// Whether a connection is closed instead of getting this reply, which says that the outcome
-    /// of its command is unknown.
+    /// of its command is unknown, or that it has exceeded its output buffer limit.
     #[inline]
     pub fn hangs_up(&self, reply: &[u8]) -> bool {
         self.closes_on_unknown && reply.starts_with(b"-UNKNOWN ")
+            || ReplyLimit::closes_connection(reply)
     }
 
     /// Delivers a reply to its waiter on any worker.

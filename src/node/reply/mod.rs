@@ -7,6 +7,7 @@ pub(crate) mod collector;
 pub mod deferred;
 pub(crate) mod inbox;
 pub(crate) mod io;
+pub mod limits;
 pub mod outbox;
 pub mod pieces;
 pub(crate) mod sequencer;

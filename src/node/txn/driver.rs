@@ -641,7 +641,7 @@ fn execute(
     let mut work = running.work.take().unwrap_or_else(new);
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
-    work.semantics = cx.semantics();
+    (work.semantics, work.reply_limits) = (cx.semantics(), cx.io.reply_limits);
     if let Some(totals) = &running.coordinator.key_totals {
         work.set_uncopied(totals.clone(), running.uncopied_names(request));
     }

@@ -26,6 +26,7 @@ use crate::multikey::copy_run::{self, CopyRun};
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
 use crate::reply::io::Gathered;
+use crate::reply::limits::ReplyLimits;
 use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -153,6 +154,7 @@ pub struct Work {
     /// The semantics version that all nodes know.
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
+    pub(super) reply_limits: ReplyLimits,
     /// The arguments of [`Databases::set_uncopied`].
     key_totals: Option<Vec<DatabaseSize>>,
     uncopied_names: Vec<(u16, Vec<u8>)>,
@@ -226,6 +228,7 @@ impl Work {
             seed: 0,
             semantics: 0,
             event_filter: EventFilter::default(),
+            reply_limits: ReplyLimits::default(),
             key_totals: None,
             uncopied_names: Vec::new(),
             pages: None,
@@ -330,7 +333,7 @@ impl Work {
             databases.set_uncopied(totals.iter().map(|it| it.totals()), self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
-        let run = || copy_run::run(databases, &invocation, &call, busy);
+        let run = || copy_run::run(databases, &invocation, &call, self.reply_limits, busy);
         let ran = with_pages(self.pages, run);
         let lookups = scratch.take_lookups();
         let fail = |error: CommandError| {

@@ -4,6 +4,7 @@ use crate::capability::Capability;
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 use crate::group::GroupReplica;
+use crate::reply::limits::ReplyLimits;
 use ringfort_cluster::timers;
 
 use ringfort_cluster::GroupId;
@@ -46,6 +47,7 @@ impl Worker {
         self.follow_clock();
         self.take_up_changes();
         self.update_turn_limit();
+        self.update_reply_limits();
         self.expiry.begin_cycle(&self.cx);
         self.expire_step();
         self.search_cycle();
@@ -256,6 +258,7 @@ impl Worker {
             self.evictor.set_access_rules(group);
         }
         self.take_up_limits();
+        self.update_reply_limits();
         notify::events::apply_setting(
             &mut self.cx,
             &self.shared.trackers,
@@ -268,6 +271,10 @@ impl Worker {
             self.cx.live.slowlog_max_len,
             self.cx.live.latency_monitor_threshold_ms,
         );
+    }
+
+    fn update_reply_limits(&mut self) {
+        self.cx.io.reply_limits = ReplyLimits::new(&self.cx.live, self.evictor.used_bytes());
     }
 
     /// Proposes the encoding limits to groups that have other values. Call again when the semantics

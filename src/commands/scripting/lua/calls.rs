@@ -139,8 +139,12 @@ fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
         proto: running.proto,
         semantics: running.call.semantics,
     };
-    let mut reply = Reply::new(&mut out, running.proto);
-    let result = match find(&call.args, call.semantics, running.called) {
+    let (mut reply, (limit, excess)) = (
+        Reply::new(&mut out, running.proto),
+        running.limit_for_calls(),
+    );
+    reply.limit_to(limit);
+    let mut result = match find(&call.args, call.semantics, running.called) {
         Ok(command) => {
             running.called = Some(command);
             run_found(running, command, &call, &mut reply)
@@ -150,6 +154,11 @@ fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
             Err(error)
         }
     };
+    if result.is_ok() && reply.is_too_large() {
+        running.watch.count(cost(limit.bytes()));
+        running.excess.get_or_insert(excess);
+        result = Err(CommandError::new("ERR the reply is too large"));
+    }
     running.buffers.arguments = arguments;
     running.buffers.spans = spans;
     running.buffers.reply = out;

@@ -29,6 +29,9 @@ const INSTRUCTIONS_PER_CHECK: c_int = 1_000;
 /// A script's memory limit in bytes, including the garbage of the last [`INSTRUCTIONS_A_ROUND`] instructions.
 pub const BYTES_MAX: usize = 512 << 20;
 
+/// The first semantics version in which that limit applies to its reply, and to that of each command that it calls.
+pub const REPLIES_LIMITED_SINCE: u16 = 12;
+
 /// The hard limit in bytes at which the allocator fails.
 const BYTES_REFUSED: usize = 2 * BYTES_MAX;
 
@@ -374,6 +377,18 @@ pub fn charge_for_text(instructions: i64, len: usize) -> Option<Excess> {
     if len > BYTES_REFUSED {
         with_budget(|_, excess, _, _| _ = excess.get_or_insert(Excess::Memory));
     }
+    charge(instructions)
+}
+
+/// [`charge`] for a value in the script's reply. Shared tables and strings can make that far larger than the script's memory, so
+/// it counts against the memory limit too. The count does not depend on how much of the reply this node builds.
+pub fn charge_for_reply(instructions: i64) -> Option<Excess> {
+    with_running(|script| {
+        script.reply_cost += instructions;
+        if script.reply_cost > cost(BYTES_MAX) && script.call.semantics >= REPLIES_LIMITED_SINCE {
+            script.excess.get_or_insert(Excess::Memory);
+        }
+    });
     charge(instructions)
 }
 

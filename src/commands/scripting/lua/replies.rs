@@ -3,7 +3,7 @@
 use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
 
-use super::limits::{charge, cost_of_top, count_work};
+use super::limits::{charge_for_reply, cost_of_top, count_work};
 use super::stack::{LuaType, Stack};
 
 // ---- a reply as a value ----------------------------------------------------------------------------------
@@ -105,7 +105,7 @@ fn write_at(stack: Stack, reply: &mut Reply, level: Level) {
     }
     // Shared values are written in full each time. If that exhausts the budget, the script is stopped and its reply
     // discarded.
-    if charge(cost_of_top(stack)).is_some() {
+    if charge_for_reply(cost_of_top(stack)).is_some() {
         return stack.pop(1);
     }
     match stack.kind(-1) {
@@ -119,6 +119,7 @@ fn write_at(stack: Stack, reply: &mut Reply, level: Level) {
         }
         _ => reply.null(),
     }
+    reply.check_size();
     stack.pop(1);
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use crate::acl::{acting, User};
 use crate::framework::names;
 use crate::{Call, CommandError, CommandNames, Registered, Topic};
-use ringfort_protocol::{Proto, Span};
+use ringfort_protocol::{Proto, ReplyLimit, Span};
 use ringfort_store::{Databases, Rng};
 
 use super::super::busy;
@@ -17,7 +17,7 @@ use super::super::wanted_keys::WantedKeys;
 use super::admission::not_allowed;
 use super::json::JsonOptions;
 use super::library::Loading;
-use super::limits::{Budget, Excess, ScriptMemory};
+use super::limits::{Budget, Excess, ScriptMemory, BYTES_MAX, REPLIES_LIMITED_SINCE};
 use super::loan::Borrower;
 use super::reads::ReadKeys;
 use super::watch::Watch;
@@ -168,6 +168,8 @@ pub struct RunningScript<'a> {
     pub json: JsonOptions,
     pub published: Vec<Said>,
     pub published_bytes: usize,
+    /// What its reply has been charged so far.
+    pub reply_cost: i64,
     pub buffers: Buffers,
     pub memory: *mut ScriptMemory,
 }
@@ -213,6 +215,7 @@ impl<'a> RunningScript<'a> {
             json: JsonOptions::default(),
             published: Vec::new(),
             published_bytes: 0,
+            reply_cost: 0,
             buffers: Buffers::default(),
             memory: null_mut(),
         }
@@ -288,6 +291,18 @@ impl RunningScript<'_> {
     pub fn await_verdict(&mut self) -> CommandError {
         self.excess = Some(Excess::Undecided);
         not_allowed()
+    }
+
+    /// The limit for the reply of a command that it calls, and why it ends beyond that.
+    pub fn limit_for_calls(&self) -> (ReplyLimit, Excess) {
+        match self.watch.reply_bytes_max() {
+            // The reply is charged, so with it the script would have to wait for a verdict anyway.
+            Some(bytes) => (ReplyLimit::Unread(bytes), Excess::Undecided),
+            None if self.call.semantics < REPLIES_LIMITED_SINCE => {
+                (ReplyLimit::NONE, Excess::Memory)
+            }
+            None => (ReplyLimit::Unread(BYTES_MAX), Excess::Memory),
+        }
     }
 
     /// Whether its writes are invisible until it ends.

@@ -63,12 +63,17 @@ impl<'a> Watch<'a> {
         };
     }
 
+    /// Whether every replica runs the script, and its work decides if they need a verdict.
+    #[inline]
+    pub fn is_logged(&self) -> bool {
+        (self.supervised).is_some_and(|it| it.runner != Runner::Coordinator)
+    }
+
     /// Called before a command runs on `keyspace`.
     #[inline]
     pub fn count_sizes(&mut self, command: &Command, call: &Call, keyspace: &Keyspace) {
         self.calls = self.calls.saturating_add(1);
-        let is_logged = (self.supervised).is_some_and(|it| it.runner != Runner::Coordinator);
-        if self.calls > UNSIZED_CALLS_MAX && is_logged && !command.flags.has(Flags::FAST) {
+        if self.calls > UNSIZED_CALLS_MAX && self.is_logged() && !command.flags.has(Flags::FAST) {
             for_each_key(command, &call.args, |at, _| {
                 self.extra_work += match keyspace.peek(call.arg(at), call.now) {
                     Some(ValueRef::Str(string)) => string.len() / STRING_BYTES_PER_WORK,
@@ -95,6 +100,12 @@ impl<'a> Watch<'a> {
             Some(Runner::Replica) => (CERTAIN_WORK_MAX as u64 + 1) * LUA_BYTES_PER_WORK,
             _ => u64::MAX,
         }
+    }
+
+    /// The same for the reply of one command, if this replica needs a verdict for a long script.
+    pub fn reply_bytes_max(&self) -> Option<usize> {
+        let bytes = Some(self.processed_max()).filter(|it| *it != u64::MAX)?;
+        Some(bytes as usize)
     }
 
     /// Whether the script's command is so long after this much work that no replica applies it without a verdict.

@@ -1,0 +1,235 @@
+//! Bounds the memory of a reply. A short request can name one large value thousands of times, so the check is in the writer, where no
+//! handler can forget it. A reply that passes its limit stops growing, its command runs to its end, and an error replaces it.
+
+use super::Reply;
+
+/// Replies up to this size are kept in a transaction that has reached its limit, because the error is no shorter.
+const KEPT_PART_BYTES: usize = 256;
+
+/// How large a reply may become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyLimit {
+    /// What the node can afford. The largest string or command of the reply does not count, so one value can always be read.
+    Node(usize),
+    /// The client's output buffer limit. The error closes its connection.
+    Client(usize),
+    /// A reply that is of no use beyond this size. With 0, nobody reads it.
+    Unread(usize),
+}
+
+impl ReplyLimit {
+    pub const NONE: Self = Self::Node(usize::MAX);
+
+    const NODE_ERROR: &str =
+        "UNKNOWN the command has run, but its reply would be larger than the stored data \
+        and the memory for replies; read less at a time";
+    const CLIENT_ERROR: &str = "UNKNOWN the reply would exceed client-output-buffer-limit";
+
+    /// Whether a reply is the error for [`ReplyLimit::Client`].
+    #[inline]
+    pub fn closes_connection(reply: &[u8]) -> bool {
+        reply.len() == Self::CLIENT_ERROR.len() + 3
+            && reply[1..].starts_with(Self::CLIENT_ERROR.as_bytes())
+            && reply[0] == b'-'
+    }
+
+    /// The same kind of limit, of at least this size.
+    #[must_use]
+    pub fn at_least(self, bytes: usize) -> Self {
+        match self {
+            Self::Node(own) => Self::Node(own.max(bytes)),
+            Self::Client(own) => Self::Client(own.max(bytes)),
+            Self::Unread(own) => Self::Unread(own.max(bytes)),
+        }
+    }
+
+    pub fn bytes(self) -> usize {
+        let (Self::Node(bytes) | Self::Client(bytes) | Self::Unread(bytes)) = self;
+        bytes
+    }
+}
+
+/// A limit, and how a reply stands with it.
+#[derive(Clone, Copy)]
+pub(super) struct Bound {
+    limit: ReplyLimit,
+    /// The offset at which the limit is reached.
+    end: usize,
+    /// The largest string or part that has ended past `end`, if that does not count.
+    free_bytes: usize,
+    /// The offset at which something was first omitted, or `usize::MAX`. What follows it is invalid.
+    invalid_from: usize,
+    has_replaced: bool,
+}
+
+impl Bound {
+    pub(super) const NONE: Self = Self {
+        limit: ReplyLimit::NONE,
+        end: usize::MAX,
+        free_bytes: 0,
+        invalid_from: usize::MAX,
+        has_replaced: false,
+    };
+
+    #[inline]
+    pub(super) fn rewind(&mut self, mark: usize) {
+        if mark <= self.invalid_from {
+            self.invalid_from = usize::MAX;
+        }
+    }
+}
+
+impl Reply<'_> {
+    /// Limits what is written from now on. Call [`Reply::finish`] at the end.
+    #[inline]
+    pub fn limit_to(&mut self, limit: ReplyLimit) {
+        let end = self.out.len().saturating_add(limit.bytes());
+        (self.bound.limit, self.bound.end) = (limit, end);
+        self.end_max = self.cut_at.min(end);
+    }
+
+    /// Runs a command whose reply is needed whole, also if it is not sent.
+    pub fn without_limit<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let ends = (self.bound.end, self.end_max);
+        (self.bound.end, self.end_max) = (usize::MAX, self.cut_at);
+        let result = run(self);
+        (self.bound.end, self.end_max) = ends;
+        result
+    }
+
+    /// Whether the reply has passed its limit, and is invalid.
+    #[inline]
+    pub fn is_too_large(&self) -> bool {
+        self.bound.invalid_from != usize::MAX
+    }
+
+    /// Applies the limit to numbers and short strings too. For a writer whose elements are not bounded by a stored value.
+    #[inline]
+    pub fn check_size(&mut self) {
+        if self.out.len() > self.bound.end && self.overflows(self.out.len(), 0) {
+            self.out.truncate(self.bound.invalid_from + 1);
+        }
+    }
+
+    /// Ends the reply to one command of a transaction, which began at `mark`. If there is no room for it, an error replaces it.
+    #[inline]
+    pub fn end_part(&mut self, mark: usize) {
+        if self.out.len() > self.bound.end || self.is_too_large() {
+            self.limit_part(mark);
+        }
+    }
+
+    #[cold]
+    fn limit_part(&mut self, mark: usize) {
+        let (end, bytes) = (self.out.len(), self.out.len() - mark);
+        let is_kept = bytes <= KEPT_PART_BYTES && matches!(self.bound.limit, ReplyLimit::Node(_));
+        if self.is_too_large() || !is_kept && self.overflows(end, bytes) {
+            self.replace(mark);
+        }
+    }
+
+    /// Ends the reply that began at `mark`. Returns whether it, or a part of it, was too large and has become an error.
+    #[inline]
+    pub fn finish(&mut self, mark: usize) -> bool {
+        let is_whole = matches!(self.bound.limit, ReplyLimit::Node(_)) || !self.bound.has_replaced;
+        if self.is_too_large() || !is_whole {
+            self.replace(mark);
+            if let ReplyLimit::Client(_) = self.bound.limit {
+                self.error(ReplyLimit::CLIENT_ERROR);
+            }
+        }
+        self.bound.has_replaced
+    }
+
+    #[cold]
+    fn replace(&mut self, mark: usize) {
+        self.out.truncate(mark);
+        (self.bound.invalid_from, self.bound.has_replaced) = (usize::MAX, true);
+        if let ReplyLimit::Node(_) = self.bound.limit {
+            self.error(ReplyLimit::NODE_ERROR);
+        }
+    }
+
+    /// Whether the reply is too large if it ends at this offset, after an item of this size.
+    pub(super) fn overflows(&mut self, end: usize, bytes: usize) -> bool {
+        let bound = &mut self.bound;
+        if bound.invalid_from != usize::MAX {
+            return true;
+        }
+        let free_bytes = match bound.limit {
+            ReplyLimit::Node(_) => bound.free_bytes.max(bytes),
+            _ => 0,
+        };
+        if end.saturating_sub(free_bytes) <= bound.end {
+            bound.free_bytes = free_bytes;
+            return false;
+        }
+        bound.invalid_from = self.out.len();
+        // Later marks then differ from those before the omission, and a rewind to them does not make the reply valid.
+        self.out.push(b'?');
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Proto;
+
+    fn written(limit: ReplyLimit, write: impl FnOnce(&mut Reply)) -> (String, bool) {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, Proto::Resp2);
+        reply.limit_to(limit);
+        write(&mut reply);
+        let was_replaced = reply.finish(0);
+        assert!(out.capacity() < 20_000, "{}", out.capacity());
+        (String::from_utf8(out).unwrap(), was_replaced)
+    }
+
+    #[test]
+    fn a_repeated_value_stops_at_the_limit_and_a_single_one_never_does() {
+        let repeat =
+            |count| move |reply: &mut Reply| (0..count).for_each(|_| reply.bulk(&[b'x'; 3000]));
+        assert!(!written(ReplyLimit::Node(100), repeat(1)).1);
+        assert!(!written(ReplyLimit::Node(4000), repeat(2)).1);
+        let (text, was_replaced) = written(ReplyLimit::Node(4000), repeat(1000));
+        assert!(was_replaced && text == format!("-{}\r\n", ReplyLimit::NODE_ERROR));
+        let (text, _) = written(ReplyLimit::Client(100), repeat(1));
+        assert!(ReplyLimit::closes_connection(text.as_bytes()));
+        assert_eq!(
+            written(ReplyLimit::Unread(0), repeat(9)),
+            (String::new(), true)
+        );
+    }
+
+    #[test]
+    fn only_the_large_replies_of_a_transaction_become_errors() {
+        let (text, was_replaced) = written(ReplyLimit::Node(1000), |reply| {
+            for count in [200, 200, 200, 1] {
+                let mark = reply.mark();
+                reply.array(count);
+                (0..count).for_each(|_| reply.int(7));
+                reply.end_part(mark);
+            }
+        });
+        assert_eq!(
+            (
+                text.matches("*200").count(),
+                text.matches("-UNKNOWN").count()
+            ),
+            (2, 1)
+        );
+        assert!(was_replaced && text.ends_with("*1\r\n:7\r\n"));
+    }
+
+    #[test]
+    fn a_rewind_to_a_later_mark_leaves_the_reply_invalid() {
+        for (is_to_start, is_refused) in [(true, false), (false, true)] {
+            let (_, was_replaced) = written(ReplyLimit::Client(10), |reply| {
+                reply.bulk(&[0; 100]);
+                reply.rewind(if is_to_start { 0 } else { reply.mark() });
+            });
+            assert_eq!(was_replaced, is_refused);
+        }
+    }
+}
