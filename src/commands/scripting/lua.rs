@@ -7,6 +7,7 @@ mod base;
 mod bits;
 mod calls;
 mod globals;
+mod growth;
 mod json;
 mod key_checks;
 mod library;

@@ -9,7 +9,7 @@ use super::key_checks::check_keys;
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::running::{running, Buffers, Data, RunningScript};
 use super::stack::{LuaResult, LuaType, Raise, Stack};
-use super::{own_slots, replies};
+use super::{growth, own_slots, replies};
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
 use crate::scan::ScanOptions;
@@ -211,12 +211,16 @@ fn run_found(
     if let Data::Write(databases) = &running.data {
         (running.watch).count_sizes(command.command, call, databases.keyspace(call.database));
     }
-    let started = tally::start();
+    let (before, started) = (growth::Before::of(running, command, call), tally::start());
     let result = match own_slots::covers(running, command) {
         true => own_slots::run(running, command, call, reply),
         false => run_allowed(running, command, call, reply),
     };
     (running.watch).count_command(&call.args, command.is_write, reply.work());
+    if let Some(before) = before {
+        let bytes = before.added_bytes(running, command, call);
+        running.watch.count(cost(bytes));
+    }
     let error = match &result {
         Ok(()) => reply.since(0).strip_prefix(b"-"),
         Err(error) => Some(error.text().as_bytes()),

@@ -156,6 +156,66 @@ fn a_replica_stops_early_whatever_a_script_spends_its_time_or_memory_on() {
     }
 }
 
+/// Regression: COPY of a hash counted as one call, so a loop over it filled every replica, and again at each restart.
+#[test]
+fn a_script_that_stores_a_hundred_megabytes_needs_a_verdict_whatever_it_copies() {
+    let creations = [
+        ("redis.call('hset', 'from', i, text)", "'copy', 'from', to"),
+        (
+            "redis.call('rpush', 'from', text)",
+            "'copy', 'from', to, 'db', 1",
+        ),
+        (
+            "redis.call('rpush', 'from', text)",
+            "'sort', 'from', 'by', 'nosort', 'store', to",
+        ),
+        (
+            "redis.call('sadd', 'from', i .. text)",
+            "'sunionstore', to, 'from'",
+        ),
+        (
+            "redis.call('zadd', 'from', i, i .. text)",
+            "'zrangestore', to, 'from', 0, -1",
+        ),
+        (
+            "redis.call('zadd', 'from', i, i .. text)",
+            "'zunionstore', to, 1, 'from'",
+        ),
+        (
+            "redis.call('append', 'from', text)",
+            "'bitop', 'not', to, 'from'",
+        ),
+        (
+            "redis.call('xadd', 'from', '*', 'f', text)",
+            "'copy', 'from', to",
+        ),
+        ("redis.call('arset', 'from', i, text)", "'copy', 'from', to"),
+        (
+            "redis.call('json.set', 'from', '$', cjson.encode{string.rep(text, i)})",
+            "'copy', 'from', to",
+        ),
+    ];
+    // Many short elements, and a few long ones.
+    for (elements, bytes) in [(400, 60), (2, 500_000)] {
+        for (fill, copy) in creations {
+            let mut leader = replica();
+            let fill = format!(
+                "local text = string.rep('x', {bytes}) for i = 1, {elements} do {fill} end"
+            );
+            lead(&mut leader, &[&["EVAL", &fill, "0"]]);
+            assert!(has(&leader, "from"), "{fill}: {:?}", leader.recorded.0);
+            let (before, copies) = (digest(&leader), 100_000_000 / (elements * bytes));
+            let script =
+                format!("for i = 1, {copies} do local to = 'k' .. i redis.call({copy}) end");
+            leader.ask(&["EVAL", &script, "0"]);
+            leader.end_turn();
+            let unapplied = leader.take_unapplied();
+            let follower = follower_of(&interrupted(&[&leader.entries[..], &unapplied].concat()));
+            assert!(digest(&follower) == before, "{script} after {fill}");
+        }
+    }
+}
+
 #[test]
 fn a_stopped_script_takes_its_transaction_with_it_and_stays_out_of_backups() {
     let (mut leader, script) = (replica(), format!("redis.call('set', 'k', 1) {ENDLESS}"));
