@@ -66,13 +66,13 @@ impl Hash {
     }
 
     /// Builds a hash in the encoding that suits these pairs. For a repeated field, the last value wins.
-    pub fn from_pairs<'p>(
-        pairs: impl IntoIterator<Item = (&'p [u8], &'p [u8])>,
+    pub fn from_pairs<B: AsRef<[u8]>>(
+        pairs: impl IntoIterator<Item = (B, B)>,
         limits: &Limits,
     ) -> Self {
         let mut hash = Self::new();
         for (field, value) in pairs {
-            hash.set(field, value, limits);
+            hash.set(field.as_ref(), value.as_ref(), limits);
         }
         hash
     }
@@ -90,8 +90,8 @@ impl Hash {
     }
 
     /// Builds a hash with the pairs in this order, encoded as `hashtable` regardless of size.
-    pub fn from_pairs_as_hashtable<'p>(
-        pairs: impl IntoIterator<Item = (&'p [u8], &'p [u8])>,
+    pub fn from_pairs_as_hashtable<B: AsRef<[u8]>>(
+        pairs: impl IntoIterator<Item = (B, B)>,
     ) -> Result<Self, BadPairs> {
         let pairs = pairs.into_iter();
         let mut table = Table {
@@ -99,7 +99,7 @@ impl Hash {
             values_bytes: 0,
         };
         for (field, value) in pairs {
-            if !table.set(field, value) {
+            if !table.set(field.as_ref(), value.as_ref()) {
                 return Err(BadPairs);
             }
         }

@@ -50,10 +50,14 @@ impl List {
     }
 
     /// Builds a list of these values, in the encoding that suits its size.
-    pub fn from_values<'v>(values: impl IntoIterator<Item = &'v [u8]>, limits: &Limits) -> Self {
+    pub fn from_values(
+        values: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        limits: &Limits,
+    ) -> Self {
         let limit = NodeLimit::new(limits);
         let mut list = Self::new();
         for value in values {
+            let value = value.as_ref();
             match &mut list.repr {
                 Repr::Packed(listpack) if !limit.exceeded(value.len(), 0) => {
                     listpack.push_back(value);

@@ -93,10 +93,10 @@ impl Set {
     }
 
     /// A set in the hashtable encoding with its members in the given order. Duplicates are skipped.
-    pub fn from_members<'a>(members: impl IntoIterator<Item = &'a [u8]>) -> Self {
+    pub fn from_members(members: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let mut table = Box::<MemberTable<()>>::default();
         for member in members {
-            let _repeat = table.insert(member, ());
+            let _repeat = table.insert(member.as_ref(), ());
         }
         Self(Encoded::Table(table))
     }

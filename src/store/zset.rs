@@ -95,8 +95,8 @@ impl ZSet {
     }
 
     /// A sorted set in the skiplist encoding, from members in the order of [`ZSetView::Table`].
-    pub fn from_members<'a>(
-        members: impl IntoIterator<Item = (&'a [u8], f64)>,
+    pub fn from_members(
+        members: impl IntoIterator<Item = (impl AsRef<[u8]>, f64)>,
     ) -> Result<Self, BadZSet> {
         let full = FullZSet::from_members(members.into_iter()).ok_or(BadZSet)?;
         Ok(Self(Encoded::Full(Box::new(full))))

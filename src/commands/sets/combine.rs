@@ -137,7 +137,7 @@ fn intersection<'a>(sets: &[Option<&'a Set>], wanted: usize) -> Vec<Element<'a>>
 
 /// The members that any set has, at most `wanted`.
 fn union<'a>(sets: &[Option<&'a Set>], limits: &Limits, wanted: usize) -> Vec<Element<'a>> {
-    let mut seen = Set::from_members([]);
+    let mut seen = Set::from_members(None::<&[u8]>);
     let members = sets.iter().flatten().flat_map(|set| set.iter());
     members
         .filter(|member| member.with_bytes(|bytes| seen.add(bytes, limits)))

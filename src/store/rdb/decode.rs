@@ -1,7 +1,5 @@
 //! Decodes values from untrusted bytes.
 
-use std::borrow::Cow;
-
 use super::containers::read_container;
 use super::legacy::{ziplist, zipmap};
 use super::wire::{BadFormat, Reader};
@@ -70,10 +68,7 @@ pub(super) fn read_list(
                 Decoding::Natural(_) => Err(BadFormat),
             }
         }
-        kind::LIST => {
-            let values = strings(reader)?;
-            return Ok(list_of(values.iter().map(|value| &**value), decoding));
-        }
+        kind::LIST => return Ok(list_of(reader.items(1, Reader::string)?, decoding)),
         kind::LIST_ZIPLIST => vec![OwnedNode::Packed(ziplist_as_listpack(&reader.string()?)?)],
         kind::LIST_QUICKLIST => {
             let count = reader.count(1)?;
@@ -100,7 +95,7 @@ pub(super) fn read_list(
     Ok(list)
 }
 
-fn list_of<'a>(values: impl Iterator<Item = &'a [u8]>, decoding: Decoding<'_>) -> List {
+fn list_of(values: impl Iterator<Item = impl AsRef<[u8]>>, decoding: Decoding<'_>) -> List {
     match decoding {
         Decoding::Natural(limits) => List::from_values(values, limits),
         // Ringfort never writes this form, so any encoding counts as exact.
@@ -140,28 +135,28 @@ pub(super) fn read_set(
 }
 
 fn read_plain_set(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Set, BadFormat> {
-    let members = strings(reader)?;
-    let set = match (decoding, members.first()) {
+    let mut members = reader.items(1, Reader::string)?.peekable();
+    let count = members.len();
+    let set = match (decoding, members.peek()) {
         (_, None) => return Err(BadFormat),
-        (Decoding::Exact, _) => Set::from_members(members.iter().map(|member| &**member)),
+        (Decoding::Exact, _) => Set::from_members(members),
         (Decoding::Natural(limits), Some(first)) => {
-            let mut set = Set::expecting(first, members.len(), limits);
-            for member in &members {
-                set.add(member, limits);
+            let mut set = Set::expecting(first, count, limits);
+            for member in members {
+                set.add(&member, limits);
             }
             set
         }
     };
     // A smaller length means that there were duplicate members.
-    match set.len() == members.len() {
+    match set.len() == count {
         true => Ok(set),
         false => Err(BadFormat),
     }
 }
 
 fn as_table(set: &Set) -> Set {
-    let members: Vec<Box<[u8]>> = set.iter().map(|member| member.to_box()).collect();
-    Set::from_members(members.iter().map(|member| &**member))
+    Set::from_members(set.iter().map(|member| member.to_box()))
 }
 
 pub(super) fn read_hash(
@@ -182,8 +177,7 @@ pub(super) fn read_hash(
     let hash = Hash::from_listpack(packed).map_err(|_| BadFormat)?;
     match decoding {
         Decoding::Natural(limits) if hash.len() > limits.hash_max_listpack_entries as usize => {
-            let pairs: Vec<_> = hash.iter().map(|(f, v)| (f.to_box(), v.to_box())).collect();
-            let pairs = pairs.iter().map(|(field, value)| (&**field, &**value));
+            let pairs = hash.iter().map(|(f, v)| (f.to_box(), v.to_box()));
             Hash::from_pairs_as_hashtable(pairs).map_err(|_| BadFormat)
         }
         _ => Ok(hash),
@@ -191,30 +185,24 @@ pub(super) fn read_hash(
 }
 
 fn read_plain_hash(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Hash, BadFormat> {
-    let count = reader.count(2)?;
-    let pairs = (0..count)
-        .map(|_| Ok((reader.string()?, reader.string()?)))
-        .collect::<Result<Vec<_>, BadFormat>>()?;
-    hash_of(
-        pairs.iter().map(|(field, value)| (&**field, &**value)),
-        decoding,
-    )
+    let pairs = reader.items(2, |reader| Ok((reader.string()?, reader.string()?)))?;
+    hash_of(pairs, decoding)
 }
 
 /// A hash of pairs that were not written as a listpack.
-pub(super) fn hash_of<'p>(
-    borrowed: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>,
+pub(super) fn hash_of<B: AsRef<[u8]>>(
+    pairs: impl ExactSizeIterator<Item = (B, B)>,
     decoding: Decoding<'_>,
 ) -> Result<Hash, BadFormat> {
-    let count = borrowed.len();
+    let count = pairs.len();
     let hash = match decoding {
         Decoding::Exact => {
-            return Hash::from_pairs_as_hashtable(borrowed).map_err(|_| BadFormat);
+            return Hash::from_pairs_as_hashtable(pairs).map_err(|_| BadFormat);
         }
         Decoding::Natural(limits) if count > limits.hash_max_listpack_entries as usize => {
-            return Hash::from_pairs_as_hashtable(borrowed).map_err(|_| BadFormat);
+            return Hash::from_pairs_as_hashtable(pairs).map_err(|_| BadFormat);
         }
-        Decoding::Natural(limits) => Hash::from_pairs(borrowed, limits),
+        Decoding::Natural(limits) => Hash::from_pairs(pairs, limits),
     };
     // A smaller length means that there were duplicate fields.
     match hash.len() == count {
@@ -235,9 +223,7 @@ pub(super) fn read_zset(
                 Decoding::Natural(limits)
                     if zset.len() > limits.zset_max_listpack_entries as usize =>
                 {
-                    let members: Vec<_> =
-                        zset.iter().map(|(m, score)| (m.to_box(), score)).collect();
-                    sorted_set(members.iter().map(|(member, score)| (&**member, *score)))?
+                    sorted_set(zset.iter().map(|(member, score)| (member.to_box(), score)))?
                 }
                 _ => return Ok(zset),
             }
@@ -248,19 +234,13 @@ pub(super) fn read_zset(
         }
         _ => {
             let is_text = kind == kind::ZSET;
-            let count = reader.count(if is_text { 2 } else { 9 })?;
-            let members = (0..count)
-                .map(|_| {
-                    let member = reader.string()?;
-                    let score = if is_text {
-                        reader.text_double()?
-                    } else {
-                        reader.double()?
-                    };
-                    Ok((member, score))
-                })
-                .collect::<Result<Vec<_>, BadFormat>>()?;
-            sorted_set(members.iter().map(|(member, score)| (&**member, *score)))?
+            sorted_set(reader.items(if is_text { 2 } else { 9 }, move |reader| {
+                let member = reader.string()?;
+                match is_text {
+                    true => Ok((member, reader.text_double()?)),
+                    false => Ok((member, reader.double()?)),
+                }
+            })?)?
         }
     };
     if let Decoding::Natural(limits) = decoding {
@@ -269,13 +249,8 @@ pub(super) fn read_zset(
     Ok(zset)
 }
 
-fn sorted_set<'a>(members: impl Iterator<Item = (&'a [u8], f64)>) -> Result<ZSet, BadFormat> {
+fn sorted_set(members: impl Iterator<Item = (impl AsRef<[u8]>, f64)>) -> Result<ZSet, BadFormat> {
     ZSet::from_members(members).map_err(|_| BadFormat)
-}
-
-fn strings<'a>(reader: &mut Reader<'a>) -> Result<Vec<Cow<'a, [u8]>>, BadFormat> {
-    let count = reader.count(1)?;
-    (0..count).map(|_| reader.string()).collect()
 }
 
 fn ziplist_as_listpack(bytes: &[u8]) -> Result<Listpack, BadFormat> {

@@ -48,12 +48,22 @@ pub fn read_timed_hash(
     decoding: Decoding<'_>,
 ) -> Result<Hash, BadFormat> {
     let earliest = reader.u64()?;
-    let is_packed = kind == kind::HASH_LISTPACK_TIMED;
-    let fields = match is_packed {
-        true => packed(&listpack(reader)?)?,
-        false => plain(earliest, reader)?,
+    if kind == kind::HASH_LISTPACK_TIMED {
+        let fields = packed(&listpack(reader)?)?;
+        return timed_hash_of(fields.into_iter(), true, decoding);
+    }
+    let read = move |reader: &mut Reader<'_>| {
+        let ms = match reader.len()? as u64 {
+            0 => 0,
+            behind => earliest.checked_add(behind - 1).ok_or(BadFormat)?,
+        };
+        Ok((
+            reader.string()?.into(),
+            reader.string()?.into(),
+            deadline(ms)?,
+        ))
     };
-    timed_hash_of(&fields, is_packed, decoding)
+    timed_hash_of(reader.items(3, read)?, false, decoding)
 }
 
 /// Reads Valkey's layout: a count, then each field with its value and its expiry time, which is -1 if there is none.
@@ -61,12 +71,12 @@ pub fn read_hash_of_valkey(
     reader: &mut Reader<'_>,
     decoding: Decoding<'_>,
 ) -> Result<Hash, BadFormat> {
-    let fields = (0..reader.count(10)?).map(|_| {
+    let read = |reader: &mut Reader<'_>| {
         let (field, value) = (reader.string()?, reader.string()?);
         let deadline = deadline(expiry_of_valkey(reader.u64()? as i64))?;
-        Ok((Box::from(&*field), Box::from(&*value), deadline))
-    });
-    timed_hash_of(&fields.collect::<Result<Vec<_>, _>>()?, false, decoding)
+        Ok((field.into(), value.into(), deadline))
+    };
+    timed_hash_of(reader.items(10, read)?, false, decoding)
 }
 
 /// A field's expiry time in Redis' convention, where 0 means none and the latest is in the year 10889.
@@ -75,17 +85,17 @@ pub fn expiry_of_valkey(ms: i64) -> u64 {
 }
 
 fn timed_hash_of(
-    fields: &[OwnedField],
+    fields: impl ExactSizeIterator<Item = OwnedField> + Clone,
     is_packed: bool,
     decoding: Decoding<'_>,
 ) -> Result<Hash, BadFormat> {
-    let pairs = fields.iter().map(|(field, value, _)| (&**field, &**value));
+    let pairs = fields.clone().map(|(field, value, _)| (field, value));
     let mut hash = match (decoding, is_packed) {
         (Decoding::Exact, true) => {
             let mut listpack = Listpack::new();
             for (field, value) in pairs {
-                listpack.push_back(field);
-                listpack.push_back(value);
+                listpack.push_back(&field);
+                listpack.push_back(&value);
             }
             Hash::from_listpack(listpack).map_err(|_| BadFormat)?
         }
@@ -96,7 +106,7 @@ fn timed_hash_of(
         Decoding::Natural(limits) => limits,
     };
     for (field, _, deadline) in fields {
-        hash.set_deadline(field, *deadline, limits);
+        hash.set_deadline(&field, deadline, limits);
     }
     Ok(hash)
 }
@@ -114,18 +124,6 @@ fn packed(listpack: &Listpack) -> Result<Vec<OwnedField>, BadFormat> {
         fields.push((field.to_box(), value.to_box(), deadline(ms)?));
     }
     Ok(fields)
-}
-
-fn plain(earliest: u64, reader: &mut Reader<'_>) -> Result<Vec<OwnedField>, BadFormat> {
-    let fields = (0..reader.count(3)?).map(|_| {
-        let ms = match reader.len()? as u64 {
-            0 => 0,
-            behind => earliest.checked_add(behind - 1).ok_or(BadFormat)?,
-        };
-        let (field, value) = (reader.string()?, reader.string()?);
-        Ok((Box::from(&*field), Box::from(&*value), deadline(ms)?))
-    });
-    fields.collect()
 }
 
 /// 0 means no expiry.

@@ -83,6 +83,7 @@ fn put_small_int(out: &mut Vec<u8>, value: i64) -> bool {
 const DECOMPRESSED_BYTES_MAX: usize = 2 << 30;
 
 /// A cursor over untrusted bytes.
+#[derive(Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
     /// The remaining budget for decompressed strings.
@@ -161,6 +162,19 @@ impl<'a> Reader<'a> {
             return Err(BadFormat);
         }
         Ok(count)
+    }
+
+    /// Reads a count, as [`Self::count`] does, and that many items. They are checked now and read again as they are
+    /// taken, because a list of them can be larger than the value that they make up.
+    pub fn items<T, F: Fn(&mut Self) -> Result<T, BadFormat> + Clone>(
+        &mut self,
+        bytes_each: usize,
+        read: F,
+    ) -> Result<impl ExactSizeIterator<Item = T> + Clone + use<'a, T, F>, BadFormat> {
+        let count = self.count(bytes_each)?;
+        let mut again = self.clone();
+        (0..count).try_for_each(|_| read(self).map(drop))?;
+        Ok((0..count).map(move |_| read(&mut again).expect("the item has been read before")))
     }
 
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>, BadFormat> {

@@ -115,10 +115,10 @@ impl FullZSet {
 
     /// Builds the table in the given order, and the tree with full leaves. `None` if a member appears twice or a score
     /// is NaN.
-    pub fn from_members<'a>(members: impl Iterator<Item = (&'a [u8], f64)>) -> Option<Self> {
+    pub fn from_members(members: impl Iterator<Item = (impl AsRef<[u8]>, f64)>) -> Option<Self> {
         let mut table = MemberTable::with_capacity(members.size_hint().0.min(PRESIZED_MEMBERS_MAX));
         for (member, score) in members {
-            if score.is_nan() || table.insert(member, score).is_err() {
+            if score.is_nan() || table.insert(member.as_ref(), score).is_err() {
                 return None;
             }
         }
