@@ -71,6 +71,7 @@ struct Contents {
     has_guards: bool,
     commands: Places,
     writes: Places,
+    scripts: Places,
 }
 
 struct PlacedAside {
@@ -119,7 +120,9 @@ pub(super) fn plan(
     if (plan.unknown_login).is_some_and(|it| plan.contents.commands.any_after(it)) {
         return Err(UNKNOWN_LOGIN.into());
     }
-    let (before, after) = plan.contents.divide(plan.asides)?;
+    let (mut before, mut after) = plan.contents.divide(plan.asides)?;
+    let is_early = |it: &&PlacedAside| plan.contents.subscribes_early(it);
+    before.extend(after.drain(..after.iter().take_while(is_early).count()));
     for flush in plan.flushes {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
@@ -202,6 +205,7 @@ impl<'a> Planner<'a> {
             migration::pack(&mut self.packing, &order);
             self.paused_for.push(PausedFor::Migration(place, order));
         } else if is_script(command) {
+            self.contents.scripts.add(place);
             let resolved = self.code.resolve(command, &args);
             let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
             let call = ClientCall::of(session, conn, args);
@@ -347,6 +351,19 @@ impl Contents {
             Some(_) => refuse(last, "must stand before or after all writes"),
             None => Ok(all.into_iter().partition(is_first)),
         }
+    }
+
+    /// Whether a subscription that follows commands on keys starts before the commit. Otherwise it would miss what others publish as
+    /// soon as they see the commit. But it must not receive the messages and events of those commands.
+    fn subscribes_early(&self, it: &PlacedAside) -> bool {
+        let (args, place) = (it.aside.args.as_args(), it.aside.place);
+        let may_name_events = |name: &[u8]| name.first().is_some_and(|it| b"_*?[\\".contains(it));
+        let may_hear_itself = self.scripts.any_before(place)
+            || self.writes.any_before(place) && args.from(1).any(may_name_events);
+        matches!(it.name, "subscribe" | "psubscribe")
+            && self.commands.any_before(place)
+            && !self.has_guards
+            && !may_hear_itself
     }
 
     fn may_go_first(&self, it: &PlacedAside) -> bool {

@@ -143,3 +143,33 @@ fn a_node_that_was_cut_off_calls_no_replaced_function() {
         assert_eq!(next_reply(&mut client), ":2");
     });
 }
+
+/// The subscription started a round trip after the commit, so the answer to it reached nobody.
+#[test]
+fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        for round in 0..27 {
+            let (mut asker, mut server) = (cluster.connect(round % 3), cluster.connect(round / 9));
+            let (queue, channel) = (format!("asks:{round}"), format!("answers:{round}"));
+            send(
+                &mut server,
+                &format!("BLPOP {queue} 0\r\nPUBLISH {channel} done\r\n"),
+            );
+            sleep(100 * MILLISECOND);
+            send(
+                &mut asker,
+                &format!("MULTI\r\nRPUSH {queue} job\r\nSUBSCRIBE {channel}\r\nEXEC\r\n"),
+            );
+            let lines = |client: &mut TestConnection, count| {
+                Vec::from_iter((0..count).map(|_| next_reply(client))).join(" ")
+            };
+            assert_eq!(lines(&mut server, 4), format!("*2 {queue} job :1"));
+            let exec = format!("+OK +QUEUED +QUEUED *2 :1 *3 subscribe {channel} :1");
+            assert_eq!(
+                lines(&mut asker, 13),
+                format!("{exec} *3 message {channel} done")
+            );
+        }
+    });
+}
