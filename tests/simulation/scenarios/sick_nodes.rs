@@ -151,7 +151,12 @@ fn a_cache_stores_a_change_once_its_disks_have_room() {
         (0..3).for_each(fill_disk);
         // More than the space that a node holds in reserve.
         let keys = "~".to_string() + &"k".repeat(200_000);
-        assert_eq!(cluster.ask(0, &["ACL", "SETUSER", "user", &keys]), "+OK");
+        let reply = cluster.ask(0, &["ACL", "SETUSER", "user", &keys]);
+        assert!(
+            reply.starts_with("-UNKNOWN"),
+            "no node has stored it: {reply}"
+        );
+        assert_eq!(cluster.ask(1, &["SET", "key", "1"]), "+OK");
         sleep(SECOND);
         assert!(cluster.log(0).contains("cannot persist the topology"));
         (0..3).for_each(|at| with(|it| it.nodes[at].disk.set_capacity(u64::MAX)));
