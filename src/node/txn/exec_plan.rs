@@ -425,7 +425,10 @@ impl Reach {
         // A command that is alone is one step anyway, and costs less.
         let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
         let is_alone = !contents.has_guards && on_keys.nth(1).is_none();
-        match is_alone || queue.scans_other_slots || !cx.has(Capability::SLOT_LISTS) {
+        // Only an aside can cover the former slots, but none can stand between two writes.
+        let mut writes = queue.commands().filter(|it| it.0.is_write);
+        let scans_more = queue.scans_other_slots && writes.nth(1).is_none();
+        match is_alone || scans_more || !cx.has(Capability::SLOT_LISTS) {
             true => Self::OwnSlotsAside,
             false => Self::OwnSlots,
         }
