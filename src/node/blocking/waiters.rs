@@ -277,7 +277,7 @@ impl Waiters {
     }
 
     fn finish(&mut self, number: u64, mut reply: Vec<u8>, cx: &mut Context) {
-        let needs_handover = can_put_back(cx) && !reply.starts_with(b"-");
+        let needs_handover = can_put_back(cx) && Handover::may_follow(&reply);
         let command = self.queues.get(number).filter(|_| needs_handover);
         let handover = command.map(|command| Handover {
             waited: command.waited,

@@ -37,6 +37,11 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Whether a reply has data. Errors and internal markers are recognized by all their bytes, so nothing may follow them.
+    pub fn may_follow(reply: &[u8]) -> bool {
+        matches!(reply.first(), Some(b'*' | b'$' | b'%' | b':'))
+    }
+
     pub fn append_to(&self, reply: &mut Vec<u8>) {
         for (key, at) in &self.expiries {
             reply.extend_from_slice(key);
@@ -75,6 +80,13 @@ impl Handover {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: with a handover, the marker was not recognized, and reached the client in place of a reply.
+    #[test]
+    fn nothing_follows_the_marker_of_a_deposed_leader() {
+        assert!(!Handover::may_follow(crate::request::identity::IN_DOUBT));
+        assert!(!Handover::may_follow(b"-WRONGTYPE\r\n") && Handover::may_follow(b"$1\r\na\r\n"));
+    }
 
     #[test]
     fn a_reply_comes_back_unchanged_whatever_its_bytes() {
