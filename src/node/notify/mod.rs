@@ -60,6 +60,10 @@ impl Notifier {
         if let Some(held) = &mut self.held {
             return held.push(published);
         }
+        if let Some(node) = published.publisher {
+            let affected = self.pubsub.take_unknown_to(node);
+            self.disconnect(cx, affected);
+        }
         let mut fan_out = FanOut::default();
         let send = |conn, bytes: &[u8]| match fan_out.share(bytes) {
             Some(shared) => cx.io.push_shared(conn, shared),
@@ -67,6 +71,22 @@ impl Notifier {
         };
         self.pubsub
             .deliver(&published, cx.view.current(&cx.shared.view), send);
+    }
+
+    fn disconnect(&mut self, cx: &mut Context, affected: Vec<(u64, ConnKey)>) {
+        if !affected.is_empty() {
+            let clients = affected.len();
+            tracing::warn!(
+                clients,
+                "subscribers may have missed messages; disconnecting them"
+            );
+        }
+        for (client, conn) in affected {
+            // It must get no later message before it is closed.
+            self.pubsub.unsubscribe_all(client);
+            cx.io.hang_up(conn);
+            cx.flush_wanted = true;
+        }
     }
 }
 
@@ -234,18 +254,7 @@ pub fn on_slot_map_change(worker: &mut impl NotifyHost, has_new_master: bool) {
 
 fn disconnect(worker: &mut impl NotifyHost, affected: Vec<(u64, ConnKey)>) {
     let (notifier, links) = worker.notifier();
-    if !affected.is_empty() {
-        let clients = affected.len();
-        tracing::warn!(
-            clients,
-            "subscribers may have missed messages; disconnecting them"
-        );
-    }
-    for (client, conn) in affected {
-        // It must get no later message before it is closed.
-        notifier.pubsub.unsubscribe_all(client);
-        links.cx.io.hang_up(conn);
-    }
+    notifier.disconnect(links.cx, affected);
     run_actions(worker);
 }
 
@@ -465,7 +474,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 if !pubsub.heard_from.contains(&from) {
                     pubsub.heard_from.push(from);
                 }
-                pubsub.on_remote_message(topic, channel, message);
+                pubsub.on_remote_message(node, topic, channel, message);
             }
             Some(NotifyRecord::Missed(topic, channel)) => {
                 let gap = Gap::Channels(vec![(topic, channel.into())]);

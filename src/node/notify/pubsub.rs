@@ -53,14 +53,14 @@ impl Published {
             topic,
             bytes: [channel, message].concat(),
             channel_bytes: channel.len(),
-            is_of_other_node: false,
+            publisher: None,
         }
     }
 
     /// A message that another node has published.
-    fn remote(topic: Topic, channel: &[u8], message: &[u8]) -> Self {
+    fn remote(from: NodeId, topic: Topic, channel: &[u8], message: &[u8]) -> Self {
         Self {
-            is_of_other_node: topic == Topic::Commands,
+            publisher: Some(from),
             ..Self::new(topic, channel, message)
         }
     }
@@ -278,6 +278,19 @@ impl PubSub {
         }
     }
 
+    /// Takes the subscribers that were confirmed without this node's ack. Its message may be on a faster link than the ack, and
+    /// follow some that they have missed.
+    pub(super) fn take_unknown_to(&mut self, node: NodeId) -> Vec<(u64, ConnKey)> {
+        let (clients, all) = (
+            self.confirmations.take_late(node),
+            self.subscribers.get_mut(),
+        );
+        let connected = clients
+            .into_iter()
+            .filter_map(|it| Some((it, all.conn_of(it)?)));
+        connected.collect()
+    }
+
     /// Stops waiting for a node's acks, which may be lost. It reports a gap when it is back.
     pub(super) fn on_node_lost(&mut self, node: NodeId) {
         self.sent_to.get_mut().retain(|it| *it != node);
@@ -317,8 +330,14 @@ impl PubSub {
     }
 
     /// Delivers another node's message to this node's subscribers only.
-    pub(super) fn on_remote_message(&self, topic: Topic, channel: &[u8], message: &[u8]) {
-        let published = Arc::new(Published::remote(topic, channel, message));
+    pub(super) fn on_remote_message(
+        &self,
+        from: NodeId,
+        topic: Topic,
+        channel: &[u8],
+        message: &[u8],
+    ) {
+        let published = Arc::new(Published::remote(from, topic, channel, message));
         let to = self.interests.destinations(topic, channel);
         self.send_to_workers(&to.workers, &published);
     }

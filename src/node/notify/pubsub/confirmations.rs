@@ -73,9 +73,17 @@ impl Confirmations {
         (ack.quiet_us <= now.0.saturating_sub(confirmed.0)).then_some(subscriber)
     }
 
+    /// Takes the subscribers that were confirmed without an ack from this node.
+    pub fn take_late(&mut self, node: NodeId) -> Vec<u64> {
+        let late = self.late.range((node, 0)..=(node, u64::MAX));
+        let barriers = Vec::from_iter(late.map(|(barrier, _)| *barrier));
+        let taken = barriers.iter().filter_map(|it| self.late.remove(it));
+        taken.map(|(subscriber, _)| subscriber).collect()
+    }
+
     /// Acts as if a node had acknowledged every barrier.
     pub fn ack_all(&mut self, node: NodeId) -> Vec<Confirmation> {
-        self.late.retain(|(of, _), _| *of != node);
+        self.take_late(node);
         let ids: Vec<u64> = self.pending.keys().copied().collect();
         ids.iter().filter_map(|&id| self.ack(id, node)).collect()
     }

@@ -220,7 +220,7 @@ impl Subscribers {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
             for subscriber in subscribers {
                 if subscriber.reach != ClientReach::Cluster
-                    && (published.is_of_other_node
+                    && (published.publisher.is_some() && published.topic == Topic::Commands
                         || published.event_key().is_some_and(is_elsewhere))
                 {
                     continue;
@@ -329,7 +329,7 @@ mod tests {
         }
         let receivers = |channel: &[u8], view: &RedisClusterView| {
             let (message, mut places) = (
-                Published::remote(Topic::Channel, channel, b"set"),
+                Published::remote(ringfort_cluster::NodeId(1), Topic::Channel, channel, b"set"),
                 Vec::new(),
             );
             subscribers.deliver(&message, view, |conn, _| places.push(conn.place));

@@ -65,7 +65,7 @@ fn a_message_goes_once_to_each_node_and_worker_and_is_not_relayed() {
     assert_eq!(publish(ClientReach::Cluster, b"news"), 14);
     let here = ["deliver to [1, 2]", "pass to 1"];
     assert_eq!(done(&mut first), [&["send to 7"], &here[..]].concat());
-    first.on_remote_message(Topic::Channel, b"news", b"hi");
+    first.on_remote_message(NodeId(1), Topic::Channel, b"news", b"hi");
     assert_eq!(done(&mut first), here);
 }
 

@@ -110,6 +110,6 @@ pub struct Published {
     /// The channel name followed by the payload.
     pub(crate) bytes: Vec<u8>,
     pub(crate) channel_bytes: usize,
-    /// A keyspace event or a MONITOR line that comes from another node.
-    pub(crate) is_of_other_node: bool,
+    /// The other node that it comes from.
+    pub(crate) publisher: Option<NodeId>,
 }
