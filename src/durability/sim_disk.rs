@@ -125,6 +125,12 @@ impl SimDisk {
         self.state().failing.push(Planned { call, after, error });
     }
 
+    /// Cancels the failures and the stop that have not happened yet.
+    pub fn cancel_faults(&self) {
+        let mut state = self.state();
+        (state.stop_at_call, state.failing) = (None, Vec::new());
+    }
+
     /// Enables random short writes.
     pub fn set_short_writes(&self, on: bool) {
         self.state().short_writes = on;

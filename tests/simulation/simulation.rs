@@ -110,6 +110,7 @@ impl Simulation {
             let checked = checked.and_then(|()| self.check_leftovers());
             self.context.check(checked);
             if self.context.plan.draws_every_command && self.context.violation.is_none() {
+                self.nodes.iter().for_each(|it| it.disk.cancel_faults());
                 let checked = every_command.run_settled(self);
                 let checked = checked.and_then(|()| self.check_leftovers());
                 self.context.check(checked);
