@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use super::databases::CLIENT_KEY_PREFIX;
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
-use super::rdb::put_access;
+use super::rdb::{put_access, write_record};
 use super::table::{KeyTable, TableSegment};
 use super::versions::is_counted;
 use super::{AccessHistory, KeyMarks, Value, ValueRef};
@@ -169,11 +169,18 @@ pub struct CapturedLargeValue {
 }
 
 impl CapturedLargeValue {
-    /// Encodes its record. May be called on any thread.
-    pub fn encode(self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.encode_into(&mut bytes);
-        bytes
+    /// Passes its record to `sink` in pieces, as [`put_record`](super::rdb::put_record) encodes it. May be called on any thread.
+    pub fn write(self, sink: &mut dyn FnMut(&[u8])) {
+        let mut access = Vec::new();
+        put_access(self.access, &mut access);
+        sink(&access);
+        write_record(
+            self.database,
+            &self.key,
+            self.marks,
+            self.value.as_value_ref(),
+            sink,
+        );
     }
 
     fn encode_into(self, out: &mut Vec<u8>) {

@@ -22,8 +22,10 @@ mod lzf;
 mod module;
 mod newer;
 mod older;
+mod output;
 mod record;
 mod stream;
+mod streamed;
 #[cfg(test)]
 mod tests;
 mod timed_hash;
@@ -41,7 +43,9 @@ pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
 pub use newer::{decode_template_hash, template_id};
 pub use older::{for_older_redis, for_older_replica};
-pub use record::{put_access, put_record, short_string, KeyRecord, KeyRecords, StreamedRecords};
+pub use output::Sink;
+pub use record::{put_access, put_record, short_string, write_record, KeyRecord, KeyRecords};
+pub use streamed::StreamedRecords;
 pub use timed_hash::expiry_of_valkey;
 pub use wire::{put_len, BadFormat};
 

@@ -209,6 +209,9 @@ impl State {
     }
 }
 
+/// Turns a source into bytes, which it passes to the second argument.
+pub type Make<T> = fn(T, &mut dyn FnMut(&[u8]));
+
 impl BackgroundSnapshot {
     /// Starts a snapshot. The file is created with the first chunk.
     #[must_use]
@@ -236,19 +239,15 @@ impl BackgroundSnapshot {
     /// # Errors
     /// Returns the bytes if `CHUNKS_WAITING_MAX` chunks are already queued, or the worker's queue is full. Retry later.
     pub fn append(&self, bytes: Vec<u8>) -> Result<(), Vec<u8>> {
-        self.append_made(bytes, |bytes| bytes)
+        self.append_made(bytes, |bytes, sink| sink(&bytes))
     }
 
     /// Like [`BackgroundSnapshot::append`], but also produces the bytes on the background thread, by calling `make` on
-    /// `source`.
+    /// `source`. It may pass them on in any number of pieces.
     ///
     /// # Errors
     /// As for `append`.
-    pub fn append_made<T: Send + 'static>(
-        &self,
-        source: T,
-        make: fn(T) -> Vec<u8>,
-    ) -> Result<(), T> {
+    pub fn append_made<T: Send + 'static>(&self, source: T, make: Make<T>) -> Result<(), T> {
         if !self.has_room() {
             return Err(source);
         }
@@ -258,11 +257,13 @@ impl BackgroundSnapshot {
         let source = Arc::new(Mutex::new(Some(source)));
         let of_job = source.clone();
         let submitted = self.worker.submit(move || {
-            let bytes = lock(&of_job).take().map(make).unwrap_or_default();
-            let mut state = lock(&state);
-            if let Some(Err(error)) = state.writer().map(|writer| writer.append(&bytes)) {
-                *state = State::Failed(error);
-            }
+            let source = lock(&of_job).take().expect("the job was accepted");
+            make(source, &mut |bytes| {
+                let mut state = lock(&state);
+                if let Some(Err(error)) = state.writer().map(|writer| writer.append(bytes)) {
+                    *state = State::Failed(error);
+                }
+            });
             waiting.fetch_sub(1, Ordering::AcqRel);
         });
         submitted.map_err(|QueueFull| {

@@ -1,6 +1,6 @@
 //! Encodes a group's metadata for a snapshot, and loads a snapshot from disk or from another node.
 
-use std::io::Read;
+use std::io::BufRead;
 
 use ringfort_cluster::entry::EntryError;
 use ringfort_cluster::topology::Topology;
@@ -13,10 +13,6 @@ use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_
 use super::{new_databases, StartError};
 use crate::capability::Capability;
 use crate::group::{AppliedPart, GroupReplica};
-use crate::os::scaled;
-
-/// How many bytes of records are read at a time.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Precedes an [`AppliedPart`]. A topology starts with the format version, which is never 0.
 const PART_TAG: u8 = 0;
@@ -145,14 +141,14 @@ impl LoadedSnapshot {
     /// They are invalid, or from a newer version.
     pub fn of_records(
         meta: SnapshotMeta,
-        records: impl Read,
+        records: impl BufRead,
         bytes: u64,
         databases_max: u32,
         seed: u64,
     ) -> Result<Self, BadRecords> {
         let extra = SnapshotExtra::of(&meta)?;
         let mut databases = new_databases(databases_max, seed, extra.limits);
-        let records = StreamedRecords::new(records, scaled(PIECE_BYTES));
+        let records = StreamedRecords::new(records, bytes as usize);
         for record in records.skip(planted!(SnapshotIncomplete).into()) {
             let mut record = record?.map_err(|_| BadRecords::Key)?;
             if planted!(PromisesNotInSnapshot) && u32::from(record.database) >= databases_max {

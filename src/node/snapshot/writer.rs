@@ -460,7 +460,7 @@ impl Running {
                 }
             }
             while let Some(record) = waiting.large.pop() {
-                if let Err(record) = writer.append_made(record, CapturedLargeValue::encode) {
+                if let Err(record) = writer.append_made(record, CapturedLargeValue::write) {
                     waiting.large.push(record);
                     return self;
                 }

@@ -18,6 +18,8 @@ pub struct BloomBits {
 }
 
 impl BloomBits {
+    pub(crate) const PAGE_BYTES: usize = PAGE_BYTES;
+
     pub fn zeroed(len: usize) -> Self {
         let page = |start: usize| Arc::new(vec![0; PAGE_BYTES.min(len - start)]);
         let pages = (0..len).step_by(PAGE_BYTES).map(page).collect();
@@ -25,10 +27,14 @@ impl BloomBits {
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let pages = bytes.chunks(PAGE_BYTES).map(|page| Arc::new(page.to_vec()));
+        Self::from_pages(bytes.chunks(PAGE_BYTES).map(<[u8]>::to_vec).collect())
+    }
+
+    /// All but the last must have [`BloomBits::PAGE_BYTES`].
+    pub(crate) fn from_pages(pages: Vec<Vec<u8>>) -> Self {
         Self {
-            pages: pages.collect(),
-            len: bytes.len(),
+            len: pages.iter().map(Vec::len).sum(),
+            pages: pages.into_iter().map(Arc::new).collect(),
         }
     }
 

@@ -5,6 +5,7 @@
 //! ```
 
 use super::kind;
+use super::output::Output;
 use super::wire::{put_len, put_string, BadFormat, Reader};
 use crate::Array;
 
@@ -19,7 +20,7 @@ mod tag {
 const ELEMENT_BYTES_MIN: usize = 3;
 
 /// Every value is written as a string. Redis picks its own encodings when it reads them.
-pub(super) fn put_array(array: &Array, out: &mut Vec<u8>) {
+pub(super) fn put_array(array: &Array, out: &mut Output) {
     out.push(kind::ARRAY);
     put_len(out, array.len());
     let last_inserted = array.cursor().checked_sub(1);
@@ -31,6 +32,7 @@ pub(super) fn put_array(array: &Array, out: &mut Vec<u8>) {
         put_len(out, index as usize);
         put_len(out, tag::STRING);
         put_string(out, value);
+        out.flush_if_full();
     }
 }
 

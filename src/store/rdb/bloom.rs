@@ -4,9 +4,10 @@
 //! the other one.
 
 use super::module::{
-    double, end, number, put_bytes_start, put_double, put_end, put_number, put_start, read_id,
-    string, ModuleId,
+    double, end, number, put_bytes_start, put_double, put_end, put_number, put_start, string,
+    string_in_pieces, ModuleId,
 };
+use super::output::Output;
 use super::wire::{BadFormat, Reader};
 use crate::{Bloom, BloomBits, BloomHashing, BloomLayer, BloomScaling};
 use crate::{BLOOM_BYTES_MAX, BLOOM_LAYERS_MAX};
@@ -29,7 +30,7 @@ const NOT_SCALING: usize = 8;
 /// Before the bits of each of Valkey's layers: version u8, length u64, hashes u32 and the seed.
 const VALKEY_HEADER_BYTES: usize = 1 + 8 + 4 + 32;
 
-pub(super) fn put_bloom(filter: &Bloom, out: &mut Vec<u8>) {
+pub(super) fn put_bloom(filter: &Bloom, out: &mut Output) {
     match filter.scaling().hashing {
         BloomHashing::Redis => put_redis(filter, out),
         BloomHashing::Valkey { seed } => put_valkey(filter, &seed, out),
@@ -37,8 +38,8 @@ pub(super) fn put_bloom(filter: &Bloom, out: &mut Vec<u8>) {
     put_end(out);
 }
 
-pub(super) fn read_bloom(reader: &mut Reader<'_>) -> Result<Bloom, BadFormat> {
-    let filter = match read_id(reader)? {
+pub(super) fn read_bloom(id: ModuleId, reader: &mut Reader<'_>) -> Result<Bloom, BadFormat> {
+    let filter = match id {
         VALKEY => read_valkey(reader)?,
         id => read_redis(reader, id == REDIS)?,
     };
@@ -77,7 +78,14 @@ fn layer_count(count: usize) -> Result<usize, BadFormat> {
         .ok_or(BadFormat)
 }
 
-fn put_redis(filter: &Bloom, out: &mut Vec<u8>) {
+fn put_bits(bits: &BloomBits, out: &mut Output) {
+    for at in (0..bits.len()).step_by(BloomBits::PAGE_BYTES) {
+        bits.read(at, BloomBits::PAGE_BYTES, out);
+        out.flush_if_full();
+    }
+}
+
+fn put_redis(filter: &Bloom, out: &mut Output) {
     let (options, expansion) = redis_settings(filter.scaling());
     put_start(out, REDIS);
     put_number(out, filter.items() as usize);
@@ -93,7 +101,7 @@ fn put_redis(filter: &Bloom, out: &mut Vec<u8>) {
         put_number(out, bytes * 8);
         put_number(out, 0);
         put_bytes_start(out, bytes);
-        layer.bits.read(0, bytes, out);
+        put_bits(&layer.bits, out);
         put_number(out, layer.items as usize);
     }
 }
@@ -114,8 +122,8 @@ fn read_redis(reader: &mut Reader<'_>, has_expansion: bool) -> Result<Option<Blo
         let hashes = u32::try_from(number(reader)?).map_err(|_| BadFormat)?;
         let _bits_per_item = double(reader)?;
         let (bits, log2_bits) = (number(reader)?, number(reader)?);
-        let bytes = string(reader)?;
-        if !uses_all_bytes(bytes.len(), bits, log2_bits) {
+        let pages = BloomBits::from_pages(string_in_pieces(reader, BloomBits::PAGE_BYTES)?);
+        if !uses_all_bytes(pages.len(), bits, log2_bits) {
             return Err(BadFormat);
         }
         layers.push(BloomLayer {
@@ -123,13 +131,13 @@ fn read_redis(reader: &mut Reader<'_>, has_expansion: bool) -> Result<Option<Blo
             items: number(reader)? as u64,
             error_rate,
             hashes,
-            bits: BloomBits::from_bytes(&bytes),
+            bits: pages,
         });
     }
     Ok(Bloom::from_layers(scaling, layers).filter(|filter| filter.items() == items))
 }
 
-fn put_valkey(filter: &Bloom, seed: &[u8; 32], out: &mut Vec<u8>) {
+fn put_valkey(filter: &Bloom, seed: &[u8; 32], out: &mut Output) {
     let (scaling, layers) = (filter.scaling(), filter.layers());
     put_start(out, VALKEY);
     put_number(out, layers.len());
@@ -145,7 +153,7 @@ fn put_valkey(filter: &Bloom, seed: &[u8; 32], out: &mut Vec<u8>) {
         out.extend_from_slice(&(bytes as u64).to_le_bytes());
         out.extend_from_slice(&layer.hashes.to_le_bytes());
         out.extend_from_slice(seed);
-        layer.bits.read(0, bytes, out);
+        put_bits(&layer.bits, out);
         put_number(out, layer.capacity as usize);
     }
     // The other layers are full.

@@ -6,7 +6,8 @@ use super::decode::{read_hash, read_list, read_set, read_zset, Decoding};
 use super::encode::{put_hash, put_list, put_set, put_zset, Form};
 use super::json::{self, put_json, read_json};
 use super::kind;
-use super::module::ModuleId;
+use super::module::{read_id, ModuleId};
+use super::output::Output;
 use super::stream::{kind_of, put_stream, read_stream};
 use super::timed_hash::{put_timed_hash, read_timed_hash};
 use super::vectors::{self, put_vectors, read_vectors};
@@ -16,16 +17,23 @@ use crate::{Array, Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, 
 
 /// How the values of a type are written and read.
 pub trait StoredContainer: Container {
-    /// The type bytes that identify this type.
-    const KINDS: &'static [u8];
+    /// The type bytes that identify this type, unless it is a module's.
+    const KINDS: &'static [u8] = &[];
     /// The module IDs of this type, for [`kind::MODULE`], which several types share.
     const MODULES: &'static [ModuleId] = &[];
 
     /// Appends type byte and body.
-    fn put(&self, form: Form, out: &mut Vec<u8>);
+    fn put(&self, form: Form, out: &mut Output);
 
     /// Reads the body that follows one of [`StoredContainer::KINDS`].
-    fn read(kind: u8, reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Self, BadFormat>;
+    fn read(_kind: u8, _: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
+        Err(BadFormat)
+    }
+
+    /// Reads the body that follows one of its [`StoredContainer::MODULES`].
+    fn read_module(_: ModuleId, _: &mut Reader<'_>) -> Result<Self, BadFormat> {
+        Err(BadFormat)
+    }
 }
 
 /// Reads the container that follows a type byte.
@@ -34,14 +42,17 @@ pub fn read_container(
     reader: &mut Reader<'_>,
     decoding: Decoding<'_>,
 ) -> Result<Value, BadFormat> {
-    let module = match kind {
-        kind::MODULE => Some(ModuleId::of_body(reader.rest()).ok_or(BadFormat)?),
-        _ => None,
-    };
     let mut read = Err(BadFormat);
-    each_container!(T => if T::KINDS.contains(&kind) && module.is_none_or(|id| T::MODULES.contains(&id)) {
-        read = T::read(kind, reader, decoding).map(T::into_value);
-    });
+    if kind == kind::MODULE {
+        let id = read_id(reader)?;
+        each_container!(T => if T::MODULES.contains(&id) {
+            read = T::read_module(id, reader).map(T::into_value);
+        });
+    } else {
+        each_container!(T => if T::KINDS.contains(&kind) {
+            read = T::read(kind, reader, decoding).map(T::into_value);
+        });
+    }
     read
 }
 
@@ -53,35 +64,33 @@ pub fn reads_module(id: ModuleId) -> bool {
 }
 
 impl StoredContainer for Bloom {
-    const KINDS: &'static [u8] = &[kind::MODULE];
     const MODULES: &'static [ModuleId] = bloom::MODULES;
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
+    fn put(&self, _: Form, out: &mut Output) {
         put_bloom(self, out);
     }
 
-    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
-        read_bloom(reader)
+    fn read_module(id: ModuleId, reader: &mut Reader<'_>) -> Result<Self, BadFormat> {
+        read_bloom(id, reader)
     }
 }
 
 impl StoredContainer for Json {
-    const KINDS: &'static [u8] = &[kind::MODULE];
     const MODULES: &'static [ModuleId] = json::MODULES;
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
+    fn put(&self, _: Form, out: &mut Output) {
         put_json(self, out);
     }
 
-    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
-        read_json(reader)
+    fn read_module(id: ModuleId, reader: &mut Reader<'_>) -> Result<Self, BadFormat> {
+        read_json(id, reader)
     }
 }
 
 impl StoredContainer for Array {
     const KINDS: &'static [u8] = &[kind::ARRAY];
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
+    fn put(&self, _: Form, out: &mut Output) {
         put_array(self, out);
     }
 
@@ -99,7 +108,7 @@ impl StoredContainer for List {
         kind::LIST_LISTPACK,
     ];
 
-    fn put(&self, form: Form, out: &mut Vec<u8>) {
+    fn put(&self, form: Form, out: &mut Output) {
         put_list(self, form, out);
     }
 
@@ -118,7 +127,7 @@ impl StoredContainer for Hash {
         kind::HASH_LISTPACK_TIMED,
     ];
 
-    fn put(&self, form: Form, out: &mut Vec<u8>) {
+    fn put(&self, form: Form, out: &mut Output) {
         match self.next_deadline() {
             Some(_) => put_timed_hash(self, form, out),
             None => put_hash(self, out),
@@ -136,7 +145,7 @@ impl StoredContainer for Hash {
 impl StoredContainer for Set {
     const KINDS: &'static [u8] = &[kind::SET, kind::SET_INTSET, kind::SET_LISTPACK];
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
+    fn put(&self, _: Form, out: &mut Output) {
         put_set(self, out);
     }
 
@@ -154,7 +163,7 @@ impl StoredContainer for Stream {
         kind::STREAM_5,
     ];
 
-    fn put(&self, form: Form, out: &mut Vec<u8>) {
+    fn put(&self, form: Form, out: &mut Output) {
         put_stream(self, kind_of(self), form, out);
     }
 
@@ -164,14 +173,13 @@ impl StoredContainer for Stream {
 }
 
 impl StoredContainer for VectorSet {
-    const KINDS: &'static [u8] = &[kind::MODULE];
     const MODULES: &'static [ModuleId] = &[vectors::MODULE];
 
-    fn put(&self, form: Form, out: &mut Vec<u8>) {
+    fn put(&self, form: Form, out: &mut Output) {
         put_vectors(self, form, out);
     }
 
-    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
+    fn read_module(_: ModuleId, reader: &mut Reader<'_>) -> Result<Self, BadFormat> {
         read_vectors(reader)
     }
 }
@@ -184,7 +192,7 @@ impl StoredContainer for ZSet {
         kind::ZSET_LISTPACK,
     ];
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
+    fn put(&self, _: Form, out: &mut Output) {
         put_zset(self, out);
     }
 

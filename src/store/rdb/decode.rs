@@ -1,8 +1,10 @@
 //! Decodes values from untrusted bytes.
 
+use std::borrow::Cow;
+
 use super::containers::read_container;
 use super::legacy::{ziplist, zipmap};
-use super::wire::{BadFormat, Reader};
+use super::wire::{BadFormat, Items, Reader};
 use super::{kind, listpack, node};
 use crate::list::OwnedNode;
 use crate::listpack::{Element, Listpack, ELEMENT_OVERHEAD_MAX};
@@ -68,7 +70,7 @@ pub(super) fn read_list(
                 Decoding::Natural(_) => Err(BadFormat),
             }
         }
-        kind::LIST => return Ok(list_of(reader.items(1, Reader::string)?, decoding)),
+        kind::LIST => return reader.items(1, Reader::string, |it| Ok(list_of(it, decoding))),
         kind::LIST_ZIPLIST => vec![OwnedNode::Packed(ziplist_as_listpack(&reader.string()?)?)],
         kind::LIST_QUICKLIST => {
             let count = reader.count(1)?;
@@ -130,13 +132,12 @@ pub(super) fn read_set(
                 _ => set,
             })
         }
-        _ => read_plain_set(reader, decoding),
+        _ => reader.items(1, Reader::string, |it| set_of(it, decoding)),
     }
 }
 
-fn read_plain_set(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Set, BadFormat> {
-    let mut members = reader.items(1, Reader::string)?.peekable();
-    let count = members.len();
+fn set_of(members: Items<Cow<[u8]>>, decoding: Decoding<'_>) -> Result<Set, BadFormat> {
+    let (count, mut members) = (members.len(), members.peekable());
     let set = match (decoding, members.peek()) {
         (_, None) => return Err(BadFormat),
         (Decoding::Exact, _) => Set::from_members(members),
@@ -185,8 +186,11 @@ pub(super) fn read_hash(
 }
 
 fn read_plain_hash(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Hash, BadFormat> {
-    let pairs = reader.items(2, |reader| Ok((reader.string()?, reader.string()?)))?;
-    hash_of(pairs, decoding)
+    reader.items(
+        2,
+        |it| Ok((it.string()?, it.string()?)),
+        |pairs| hash_of(pairs, decoding),
+    )
 }
 
 /// A hash of pairs that were not written as a listpack.
@@ -234,13 +238,17 @@ pub(super) fn read_zset(
         }
         _ => {
             let is_text = kind == kind::ZSET;
-            sorted_set(reader.items(if is_text { 2 } else { 9 }, move |reader| {
-                let member = reader.string()?;
-                match is_text {
-                    true => Ok((member, reader.text_double()?)),
-                    false => Ok((member, reader.double()?)),
-                }
-            })?)?
+            reader.items(
+                if is_text { 2 } else { 9 },
+                move |reader| {
+                    let member = reader.string()?;
+                    match is_text {
+                        true => Ok((member, reader.text_double()?)),
+                        false => Ok((member, reader.double()?)),
+                    }
+                },
+                |members| sorted_set(members),
+            )?
         }
     };
     if let Decoding::Natural(limits) = decoding {

@@ -27,12 +27,13 @@ const MEMBER: usize = 0x80;
 pub(super) fn put_json(document: &Json, out: &mut Vec<u8>) {
     module::put_start(out, CURRENT);
     module::put_bytes_start(out, document.root().text_len());
+    out.reserve(document.root().text_len() + 1);
     document.root().write(out);
     module::put_end(out);
 }
 
-pub(super) fn read_json(reader: &mut Reader<'_>) -> Result<Json, BadFormat> {
-    let version = module::read_id(reader)?.version();
+pub(super) fn read_json(id: ModuleId, reader: &mut Reader<'_>) -> Result<Json, BadFormat> {
+    let version = id.version();
     let text = match version {
         0 => {
             let mut text = Vec::new();
@@ -98,9 +99,9 @@ mod tests {
             }
             body.extend(fields);
             module::put_end(&mut body);
-            let read = read_json(&mut Reader::new(&body[1..])).unwrap();
+            let read = read_json(*id, &mut Reader::new(&body[10..])).unwrap();
             assert_eq!(&*read.root().to_text(), br#"{"a":[7,null]}"#);
-            assert!(read_json(&mut Reader::new(&body[1..body.len() - 2])).is_err());
+            assert!(read_json(*id, &mut Reader::new(&body[10..body.len() - 2])).is_err());
         }
     }
 }

@@ -101,6 +101,14 @@ pub(super) fn string<'a>(reader: &mut Reader<'a>) -> Result<Cow<'a, [u8]>, BadFo
     reader.string()
 }
 
+pub(super) fn string_in_pieces(
+    reader: &mut Reader<'_>,
+    piece_bytes: usize,
+) -> Result<Vec<Vec<u8>>, BadFormat> {
+    tag(reader, STRING)?;
+    reader.string_in_pieces(piece_bytes)
+}
+
 pub(super) fn end(reader: &mut Reader<'_>) -> Result<(), BadFormat> {
     tag(reader, END)
 }

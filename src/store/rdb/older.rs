@@ -2,6 +2,7 @@
 
 use super::decode::{decode_value, Decoding};
 use super::encode::{encode_value, put_element, Form};
+use super::output::Output;
 use super::stream::put_stream;
 use super::wire::{put_len, Reader};
 use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_OF_8_8};
@@ -77,7 +78,12 @@ fn older_stream(value: &[u8]) -> Option<Vec<u8>> {
     };
     stream.downgrade();
     let mut out = Vec::new();
-    put_stream(&stream, kind::STREAM_2, Form::Dump, &mut out);
+    put_stream(
+        &stream,
+        kind::STREAM_2,
+        Form::Dump,
+        &mut Output::whole(&mut out),
+    );
     Some(out)
 }
 

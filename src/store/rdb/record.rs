@@ -10,11 +10,11 @@
 //! starts with that byte.
 
 use std::borrow::Cow;
-use std::io::{self, Read};
 
 use super::decode::{read_elements, read_value, Decoding};
-use super::encode::{encode_value, Form};
+use super::encode::{put_value, Form};
 use super::kind;
+use super::output::{Output, Sink};
 use super::wire::{put_blob, put_len, BadFormat, Reader};
 use crate::entry::{KeyMarks, INLINE_MAX};
 use crate::{AccessHistory, StrRef, Timestamp, Value, ValueRef};
@@ -52,10 +52,7 @@ fn read_access(reader: &mut Reader<'_>) -> Result<Option<AccessHistory>, BadForm
     if !reader.skip(ACCESS_PREFIX) {
         return Ok(None);
     }
-    let bytes = reader.take(AccessHistory::BYTES)?.try_into();
-    Ok(Some(AccessHistory::from_bytes(
-        bytes.map_err(|_| BadFormat)?,
-    )))
+    Ok(Some(AccessHistory::from_bytes(reader.array()?)))
 }
 
 /// Appends one key; an [`Encode`](crate::Encode).
@@ -66,6 +63,21 @@ pub fn put_record(
     value: ValueRef<'_>,
     out: &mut Vec<u8>,
 ) {
+    put_head(database, key, marks, out);
+    put_value(value, Form::Exact, &mut Output::whole(out));
+}
+
+/// Passes the bytes of [`put_record`] to `sink` in pieces.
+pub fn write_record(database: u16, key: &[u8], marks: KeyMarks, value: ValueRef<'_>, sink: Sink) {
+    let mut bytes = Vec::new();
+    put_head(database, key, marks, &mut bytes);
+    let mut out = Output::in_pieces(&mut bytes, sink);
+    put_value(value, Form::Exact, &mut out);
+    out.flush();
+}
+
+#[inline]
+fn put_head(database: u16, key: &[u8], marks: KeyMarks, out: &mut Vec<u8>) {
     put_len(out, usize::from(database));
     let deadline = if marks.deadline.is_some() {
         DEADLINE
@@ -85,7 +97,6 @@ pub fn put_record(
         out.extend_from_slice(&marks.version.to_le_bytes());
     }
     put_blob(out, key);
-    encode_value(value, Form::Exact, out);
 }
 
 /// Iterates over the records that [`put_record`] wrote. Ends after the first error.
@@ -129,61 +140,6 @@ impl Iterator for KeyRecords<'_> {
     }
 }
 
-/// Like [`KeyRecords`], for records that are read in pieces. Its buffer is at most a few times the largest record.
-pub struct StreamedRecords<R> {
-    /// `None` once it is exhausted.
-    input: Option<R>,
-    buffer: Vec<u8>,
-    /// Where the next record begins in the buffer.
-    at: usize,
-    piece_bytes: usize,
-}
-
-impl<R: Read> StreamedRecords<R> {
-    pub fn new(input: R, piece_bytes: usize) -> Self {
-        Self {
-            input: Some(input),
-            buffer: Vec::new(),
-            at: 0,
-            piece_bytes: piece_bytes.max(1),
-        }
-    }
-
-    /// Reads enough that a large record is decoded in vain only a few times.
-    fn read_more(&mut self, mut input: R) -> io::Result<()> {
-        self.buffer.drain(..std::mem::take(&mut self.at));
-        let wanted = self.piece_bytes.max(3 * self.buffer.len());
-        self.buffer.shrink_to(self.buffer.len() + wanted);
-        let read = input
-            .by_ref()
-            .take(wanted as u64)
-            .read_to_end(&mut self.buffer);
-        self.input = (read.inspect_err(|_| self.buffer.clear())? == wanted).then_some(input);
-        Ok(())
-    }
-}
-
-impl<R: Read> Iterator for StreamedRecords<R> {
-    type Item = io::Result<Result<KeyRecord, BadFormat>>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let mut reader = Reader::new(&self.buffer[self.at..]);
-            let record = (!reader.is_at_end()).then(|| read_record(&mut reader));
-            let is_valid = matches!(record, Some(Ok(_)));
-            // Records have no length, so only the bytes that follow prove that one is whole.
-            let Some(input) = self.input.take_if(|_| !is_valid || reader.is_at_end()) else {
-                self.at = self.buffer.len() - if is_valid { reader.left() } else { 0 };
-                return record.map(Ok);
-            };
-            drop(record);
-            if let Err(error) = self.read_more(input) {
-                return Some(Err(error));
-            }
-        }
-    }
-}
-
 /// The expiry time and value of the first record that [`put_record`] wrote, without a copy. `None` unless the value is
 /// a string short enough to be stored inline, and has no memcached flags.
 pub fn short_string(bytes: &[u8]) -> Option<(Option<Timestamp>, Cow<'_, [u8]>)> {
@@ -214,7 +170,7 @@ fn show_record<R>(
     }
 }
 
-fn read_record(reader: &mut Reader<'_>) -> Result<KeyRecord, BadFormat> {
+pub(super) fn read_record(reader: &mut Reader<'_>) -> Result<KeyRecord, BadFormat> {
     let access = read_access(reader)?;
     let (database, marks, key) = read_head(reader)?;
     Ok(KeyRecord {
@@ -244,50 +200,9 @@ fn read_head<'a>(reader: &mut Reader<'a>) -> Result<Head<'a>, BadFormat> {
             .transpose()?
             .unwrap_or(0),
         version: match has(VERSION) {
-            true => u32::from_le_bytes(reader.take(4)?.try_into().map_err(|_| BadFormat)?),
+            true => reader.u32()?,
             false => 0,
         },
     };
     Ok((database, marks, reader.string()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn records() -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for length in [0, 1, 300, 5, 70_000, 2] {
-            let (key, value) = (length.to_string(), vec![b'v'; length]);
-            let value = ValueRef::Str(StrRef::Bytes(&value));
-            put_record(3, key.as_bytes(), KeyMarks::default(), value, &mut bytes);
-        }
-        bytes
-    }
-
-    #[test]
-    fn streamed_records_are_the_same_for_any_piece_size_and_truncation() {
-        let bytes = records();
-        let shown = |record: Result<KeyRecord, BadFormat>| format!("{record:?}");
-        for end in [0, 1, 20, 400, bytes.len() - 1, bytes.len()] {
-            let whole = Vec::from_iter(KeyRecords::new(&bytes[..end]).map(shown));
-            for piece_bytes in (1..40).chain([bytes.len(), 1 << 20]) {
-                let streamed = StreamedRecords::new(&bytes[..end], piece_bytes);
-                assert!(Vec::from_iter(streamed.map(|it| shown(it.unwrap()))) == whole);
-            }
-        }
-    }
-
-    #[test]
-    fn a_failed_read_is_not_taken_for_the_end() {
-        struct Failing;
-        impl Read for Failing {
-            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-                Err(io::ErrorKind::Other.into())
-            }
-        }
-        let bytes = records();
-        let streamed = StreamedRecords::new(bytes.chain(Failing), 16);
-        assert!(streamed.last().unwrap().is_err());
-    }
 }

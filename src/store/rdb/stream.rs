@@ -1,5 +1,6 @@
 //! Streams in the RDB format, with their groups.
 
+use super::output::Output;
 use super::wire::{put_blob, put_len, BadFormat, Reader};
 use super::{kind, listpack, Decoding, Form};
 use crate::stream::{ConsumerGroup, StreamNode};
@@ -23,7 +24,7 @@ pub(super) fn kind_of(stream: &Stream) -> u8 {
 }
 
 /// `kind`: version 2 of the layout or a later one.
-pub(super) fn put_stream(stream: &Stream, kind: u8, form: Form, out: &mut Vec<u8>) {
+pub(super) fn put_stream(stream: &Stream, kind: u8, form: Form, out: &mut Output) {
     if let (Form::Exact, version @ 1..) = (form, stream.metadata_version) {
         out.push(kind::STREAM_VERSIONED);
         out.extend_from_slice(&version.to_le_bytes());
@@ -34,6 +35,7 @@ pub(super) fn put_stream(stream: &Stream, kind: u8, form: Form, out: &mut Vec<u8
         put_blob(out, &master.to_bytes());
         put_len(out, node.bytes());
         node.pack_into(out);
+        out.flush_if_full();
     }
     put_len(out, stream.len());
     put_id(out, stream.last_id);
@@ -76,7 +78,7 @@ fn put_id(out: &mut Vec<u8>, id: StreamId) {
     put_len(out, id.seq as usize);
 }
 
-fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
+fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Output) {
     put_id(out, group.last_id);
     put_len(out, group.entries_read.unwrap_or(UNKNOWN) as usize);
     put_len(out, group.pending());
@@ -84,6 +86,7 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
         out.extend_from_slice(&id.to_bytes());
         out.extend_from_slice(&entry.delivered_ms().to_le_bytes());
         put_len(out, entry.deliveries as usize);
+        out.flush_if_full();
     }
     put_len(out, group.consumer_count());
     for consumer in group.consumers() {
@@ -158,12 +161,12 @@ pub(super) fn read_stream(
 
 /// Reads what follows [`kind::STREAM_VERSIONED`].
 pub(super) fn read_versioned(reader: &mut Reader<'_>) -> Result<Stream, BadFormat> {
-    let version = reader.take(4)?.try_into().map_err(|_| BadFormat)?;
+    let version = reader.u32()?;
     let kind @ (kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5) = reader.byte()? else {
         return Err(BadFormat);
     };
     let mut stream = read_stream(kind, reader, Decoding::Exact)?;
-    stream.metadata_version = u32::from_le_bytes(version);
+    stream.metadata_version = version;
     Ok(stream)
 }
 
@@ -200,8 +203,7 @@ fn read_id(reader: &mut Reader<'_>) -> Result<StreamId, BadFormat> {
 }
 
 fn read_raw_id(reader: &mut Reader<'_>) -> Result<StreamId, BadFormat> {
-    let bytes = reader.take(16)?.try_into().map_err(|_| BadFormat)?;
-    Ok(StreamId::from_bytes(bytes))
+    reader.array().map(StreamId::from_bytes)
 }
 
 fn read_group(

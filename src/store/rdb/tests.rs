@@ -380,6 +380,20 @@ fn exact_decoding_keeps_encoding_and_order() {
 }
 
 #[test]
+fn a_record_is_the_same_when_it_is_written_and_read_in_pieces() {
+    for value in samples(3).into_iter().chain(samples(10_000)) {
+        let (marks, shown) = (crate::KeyMarks::default(), value.as_value_ref());
+        let (mut whole, mut pieces) = (Vec::new(), Vec::new());
+        put_record(0, b"key", marks, shown, &mut whole);
+        write_record(0, b"key", marks, shown, &mut |it| pieces.push(it.to_vec()));
+        assert!(pieces.concat() == whole && pieces.iter().all(|it| it.len() < 100_000));
+        let input = std::io::BufReader::with_capacity(7, &whole[..]);
+        let read = StreamedRecords::new(input, whole.len()).map(|it| it.unwrap().unwrap());
+        assert!(read.map(|it| exact(&it.value)).eq([exact(&value)]));
+    }
+}
+
+#[test]
 fn a_list_of_one_node_stays_the_list_it_was() {
     let limits = Limits {
         list_max_listpack_size: 4,

@@ -3,6 +3,7 @@
 
 use super::decode::{hash_of, Decoding};
 use super::encode::{put_element, Form};
+use super::output::Output;
 use super::wire::{put_blob, put_len, BadFormat, Reader};
 use super::{kind, listpack};
 use crate::listpack::{Element, Listpack};
@@ -10,7 +11,7 @@ use crate::{Hash, Limits, Timestamp};
 
 type Field<'a> = (Element<'a>, Element<'a>, Option<Timestamp>);
 
-pub fn put_timed_hash(hash: &Hash, form: Form, out: &mut Vec<u8>) {
+pub fn put_timed_hash(hash: &Hash, form: Form, out: &mut Output) {
     let earliest = hash.next_deadline().unwrap_or_default().0;
     let deadline_of = |field: Element<'_>| field.with_bytes(|field| hash.deadline(field));
     let fields = hash
@@ -39,6 +40,7 @@ pub fn put_timed_hash(hash: &Hash, form: Form, out: &mut Vec<u8>) {
         put_len(out, deadline.map_or(0, |at| (at.0 - earliest) as usize + 1));
         put_element(out, field);
         put_element(out, value);
+        out.flush_if_full();
     }
 }
 
@@ -63,7 +65,7 @@ pub fn read_timed_hash(
             deadline(ms)?,
         ))
     };
-    timed_hash_of(reader.items(3, read)?, false, decoding)
+    reader.items(3, read, |it| timed_hash_of(it, false, decoding))
 }
 
 /// Reads Valkey's layout: a count, then each field with its value and its expiry time, which is -1 if there is none.
@@ -76,7 +78,7 @@ pub fn read_hash_of_valkey(
         let deadline = deadline(expiry_of_valkey(reader.u64()? as i64))?;
         Ok((field.into(), value.into(), deadline))
     };
-    timed_hash_of(reader.items(10, read)?, false, decoding)
+    reader.items(10, read, |it| timed_hash_of(it, false, decoding))
 }
 
 /// A field's expiry time in Redis' convention, where 0 means none and the latest is in the year 10889.
@@ -85,11 +87,17 @@ pub fn expiry_of_valkey(ms: i64) -> u64 {
 }
 
 fn timed_hash_of(
-    fields: impl ExactSizeIterator<Item = OwnedField> + Clone,
+    fields: impl ExactSizeIterator<Item = OwnedField>,
     is_packed: bool,
     decoding: Decoding<'_>,
 ) -> Result<Hash, BadFormat> {
-    let pairs = fields.clone().map(|(field, value, _)| (field, value));
+    // Packed, because a list of the fields would take a third of the hash's memory.
+    let mut deadlines = Vec::new();
+    let pairs = fields.map(|(field, value, deadline)| {
+        put_blob(&mut deadlines, &field);
+        deadlines.extend(deadline.unwrap_or_default().0.to_le_bytes());
+        (field, value)
+    });
     let mut hash = match (decoding, is_packed) {
         (Decoding::Exact, true) => {
             let mut listpack = Listpack::new();
@@ -105,8 +113,9 @@ fn timed_hash_of(
         Decoding::Exact => &Limits::default(),
         Decoding::Natural(limits) => limits,
     };
-    for (field, _, deadline) in fields {
-        hash.set_deadline(&field, deadline, limits);
+    let mut deadlines = Reader::new(&deadlines);
+    while !deadlines.is_at_end() {
+        hash.set_deadline(&deadlines.string()?, deadline(deadlines.u64()?)?, limits);
     }
     Ok(hash)
 }

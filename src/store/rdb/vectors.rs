@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 
 use super::encode::Form;
-use super::module::{
-    end, number, put_bytes, put_end, put_number, put_start, read_id, string, ModuleId,
-};
+use super::module::{end, number, put_bytes, put_end, put_number, put_start, string, ModuleId};
+use super::output::Output;
 use super::wire::{BadFormat, Reader};
 use crate::vectors::{Quantisation, StoredVector, VectorForm, VectorsReader, VECTOR_DIMENSION_MAX};
 use crate::VectorSet;
@@ -26,7 +25,7 @@ fn joined(low: f32, high: f32) -> usize {
     (u64::from(high.to_bits()) << 32 | u64::from(low.to_bits())) as usize
 }
 
-pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Vec<u8>) {
+pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Output) {
     put_start(out, MODULE);
     let VectorForm {
         dimension,
@@ -73,6 +72,7 @@ pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Vec<u8>) {
             }
         }
         put_number(out, joined(vector.length, vector.range.unwrap_or_default()));
+        out.flush_if_full();
     }
     put_end(out);
 }
@@ -85,7 +85,6 @@ fn within(number: usize, bounds: std::ops::RangeInclusive<usize>) -> Result<usiz
 }
 
 pub(super) fn read_vectors(reader: &mut Reader<'_>) -> Result<VectorSet, BadFormat> {
-    read_id(reader)?;
     let dimension = within(number(reader)?, 1..=VECTOR_DIMENSION_MAX)?;
     let count = within(number(reader)?, 1..=usize::MAX)?;
     let settled = number(reader)?;

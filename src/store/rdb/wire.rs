@@ -82,10 +82,18 @@ fn put_small_int(out: &mut Vec<u8>, value: i64) -> bool {
 /// GiB.
 const DECOMPRESSED_BYTES_MAX: usize = 2 << 30;
 
+/// Bytes that are not in memory all at once.
+pub trait Source {
+    fn left(&self) -> usize;
+    fn peek(&mut self) -> Option<u8>;
+    fn read(&mut self, into: &mut [u8]) -> Result<(), BadFormat>;
+}
+
 /// A cursor over untrusted bytes.
-#[derive(Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
+    /// If it is set, `rest` is empty.
+    source: Option<&'a mut dyn Source>,
     /// The remaining budget for decompressed strings.
     decompressed_bytes_left: usize,
 }
@@ -99,41 +107,76 @@ impl<'a> Reader<'a> {
     pub fn bounded(bytes: &'a [u8], decompressed_bytes_max: usize) -> Self {
         Self {
             rest: bytes,
+            source: None,
             decompressed_bytes_left: decompressed_bytes_max,
         }
     }
 
+    /// A reader that copies every string. It cannot lend bytes, as [`Self::rest`] and [`Self::take`] do.
+    pub fn of(source: &'a mut dyn Source) -> Self {
+        Self {
+            source: Some(source),
+            ..Self::new(&[])
+        }
+    }
+
     pub fn is_at_end(&self) -> bool {
-        self.rest.is_empty()
+        self.left() == 0
     }
 
     /// How many bytes are still to be read.
     pub fn left(&self) -> usize {
-        self.rest.len()
+        self.source.as_ref().map_or(self.rest.len(), |it| it.left())
     }
 
     /// The bytes that are still to be read.
     pub fn rest(&self) -> &'a [u8] {
+        debug_assert!(self.source.is_none());
         self.rest
     }
 
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], BadFormat> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or(BadFormat)?;
+        let (taken, rest) = self.rest().split_at_checked(len).ok_or(BadFormat)?;
         self.rest = rest;
         Ok(taken)
     }
 
+    #[inline]
+    fn bytes(&mut self, len: usize) -> Result<Cow<'a, [u8]>, BadFormat> {
+        match &mut self.source {
+            None => self.take(len).map(Cow::Borrowed),
+            Some(source) if len > source.left() => Err(BadFormat),
+            Some(source) => {
+                let mut bytes = vec![0; len];
+                source.read(&mut bytes).map(|()| bytes.into())
+            }
+        }
+    }
+
+    #[inline]
+    fn peek(&mut self) -> Option<u8> {
+        (self.rest.first().copied()).or_else(|| self.source.as_mut()?.peek())
+    }
+
     /// Takes the next byte if it is this one.
     pub fn skip(&mut self, byte: u8) -> bool {
-        self.rest.first() == Some(&byte) && self.byte().is_ok()
+        self.peek() == Some(byte) && self.byte().is_ok()
     }
 
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, BadFormat> {
-        Ok(self.take(1)?[0])
+        self.array().map(|[byte]| byte)
     }
 
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], BadFormat> {
-        self.take(N)?.try_into().map_err(|_| BadFormat)
+        if let Some((array, rest)) = self.rest.split_first_chunk() {
+            self.rest = rest;
+            return Ok(*array);
+        }
+        let mut array = [0; N];
+        self.source.as_mut().ok_or(BadFormat)?.read(&mut array)?;
+        Ok(array)
     }
 
     pub fn len(&mut self) -> Result<usize, BadFormat> {
@@ -158,30 +201,46 @@ impl<'a> Reader<'a> {
     /// cannot hold, so the result is safe for sizing an allocation.
     pub fn count(&mut self, bytes_each: usize) -> Result<usize, BadFormat> {
         let count = self.len()?;
-        if count > self.rest.len() / bytes_each {
+        if count > self.left() / bytes_each {
             return Err(BadFormat);
         }
         Ok(count)
     }
 
-    /// Reads a count, as [`Self::count`] does, and that many items. They are checked now and read again as they are
-    /// taken, because a list of them can be larger than the value that they make up.
-    pub fn items<T, F: Fn(&mut Self) -> Result<T, BadFormat> + Clone>(
+    /// Reads a count, as [`Self::count`] does, and passes that many items to `build` as they are read, because a list of them can
+    /// be larger than the value that they make up. They end early at a malformed one, and the result is then dropped.
+    pub fn items<T, V>(
         &mut self,
         bytes_each: usize,
-        read: F,
-    ) -> Result<impl ExactSizeIterator<Item = T> + Clone + use<'a, T, F>, BadFormat> {
+        read: impl Fn(&mut Self) -> Result<T, BadFormat>,
+        build: impl FnOnce(Items<T>) -> Result<V, BadFormat>,
+    ) -> Result<V, BadFormat> {
         let count = self.count(bytes_each)?;
-        let mut again = self.clone();
-        (0..count).try_for_each(|_| read(self).map(drop))?;
-        Ok((0..count).map(move |_| read(&mut again).expect("the item has been read before")))
+        let mut left = count;
+        let mut next = || read(self).ok().inspect(|_| left -= 1);
+        let value = build(Items {
+            left: count,
+            next: &mut next,
+        })?;
+        (left == 0).then_some(value).ok_or(BadFormat)
+    }
+
+    /// Reads a string into buffers of `piece_bytes`, of which only the last may be shorter.
+    pub fn string_in_pieces(&mut self, piece_bytes: usize) -> Result<Vec<Vec<u8>>, BadFormat> {
+        if self.peek() >= Some(ENCODED) {
+            let string = self.string()?;
+            return Ok(string.chunks(piece_bytes).map(<[u8]>::to_vec).collect());
+        }
+        let len = self.count(1)?;
+        let piece = |at: usize| Ok(self.bytes(piece_bytes.min(len - at))?.into_owned());
+        (0..len).step_by(piece_bytes).map(piece).collect()
     }
 
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>, BadFormat> {
         let first = self.byte()?;
         if first < ENCODED {
             let len = self.len_after(first)?;
-            return self.take(len).map(Cow::Borrowed);
+            return self.bytes(len);
         }
         let number = match first & !ENCODED {
             ENCODED_INT8 => i64::from(i8::from_le_bytes(self.array()?)),
@@ -196,10 +255,10 @@ impl<'a> Reader<'a> {
     fn compressed(&mut self) -> Result<Cow<'a, [u8]>, BadFormat> {
         let packed_len = self.len()?;
         let len = self.len()?;
-        let packed = self.take(packed_len)?;
+        let packed = self.bytes(packed_len)?;
         let left = self.decompressed_bytes_left.checked_sub(len);
         self.decompressed_bytes_left = left.ok_or(BadFormat)?;
-        lzf::decompress(packed, len)
+        lzf::decompress(&packed, len)
             .map(Cow::Owned)
             .ok_or(BadFormat)
     }
@@ -216,8 +275,8 @@ impl<'a> Reader<'a> {
             254 => Ok(f64::INFINITY),
             255 => Ok(f64::NEG_INFINITY),
             len => {
-                let text =
-                    std::str::from_utf8(self.take(usize::from(len))?).map_err(|_| BadFormat)?;
+                let text = self.bytes(usize::from(len))?;
+                let text = std::str::from_utf8(&text).map_err(|_| BadFormat)?;
                 text.parse().map_err(|_| BadFormat)
             }
         }
@@ -235,3 +294,27 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 }
+
+/// See [`Reader::items`].
+pub struct Items<'a, T> {
+    left: usize,
+    next: &'a mut dyn FnMut() -> Option<T>,
+}
+
+impl<T> Iterator for Items<'_, T> {
+    type Item = T;
+
+    #[inline]
+    fn next(&mut self) -> Option<T> {
+        self.left = self.left.checked_sub(1)?;
+        let item = (self.next)();
+        self.left *= usize::from(item.is_some());
+        item
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<T> ExactSizeIterator for Items<'_, T> {}
