@@ -26,6 +26,9 @@ const WRITES_MAX: usize = 16;
 /// A frame of this size is written from its own buffers, if nothing is queued before it.
 const UNQUEUED_BYTES_MIN: usize = 8 << 10;
 
+/// An idle sender pings at every other tick.
+const QUIET_TICKS_MIN: u32 = 3;
+
 /// Which sides send. An idle sender pings; a receiver times out if nothing arrives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Direction {
@@ -61,6 +64,8 @@ pub(super) struct PeerConnection {
     /// Why it was closed.
     fault: RefCell<Option<String>>,
     has_received: Cell<bool>,
+    /// Since anything was received.
+    quiet_ticks: Cell<u32>,
     out: RefCell<SendQueue>,
     fragments: RefCell<FragmentQueue>,
     /// The value of `written_bytes` at which `out` has no fragment left.
@@ -100,6 +105,11 @@ impl PeerConnection {
 
     pub fn is_closed(&self) -> bool {
         self.fault.borrow().is_some()
+    }
+
+    /// Whether a ping is overdue. Only for a connection that receives.
+    pub fn is_quiet(&self) -> bool {
+        self.quiet_ticks.get() >= QUIET_TICKS_MIN
     }
 
     /// Whether it is bidirectional and the peer has sent its first frame.
@@ -256,6 +266,7 @@ impl PeerConnection {
             }
             liveness.unheard.moved();
             self.has_received.set(true);
+            self.quiet_ticks.set(0);
             if let Err(error) = take(&mut reader) {
                 return CloseReason::Failed(error);
             }
@@ -289,6 +300,8 @@ impl PeerConnection {
         }
         while liveness.ticks.poll_tick(cx).is_ready() {
             reader.shrink();
+            self.quiet_ticks
+                .set(self.quiet_ticks.get().saturating_add(1));
             if wire.is_host_silent(liveness.gone) {
                 return Poll::Ready(Err(CloseReason::HostUnreachable));
             }

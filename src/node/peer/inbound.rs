@@ -2,8 +2,10 @@
 //! one.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
+
+use ringfort_cluster::NodeId;
 
 use super::connection::PeerConnection;
 use super::frame::{FrameError, FrameReader};
@@ -46,6 +48,13 @@ impl Inbound {
             self.0.borrow_mut().remove(&key);
             sink.incoming_down(from, channel);
         }
+    }
+
+    /// The nodes with a connection on which a ping is overdue.
+    pub fn quiet_nodes(&self) -> BTreeSet<NodeId> {
+        let table = self.0.borrow();
+        let quiet = table.iter().filter(|(_, it)| it.is_quiet());
+        quiet.map(|((from, _), _)| from.node).collect()
     }
 
     /// The connection from `from`, if this side may send on it too.

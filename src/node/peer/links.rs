@@ -2,7 +2,7 @@
 //! link's buffer, and one write per turn sends the frames of all groups.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -183,6 +183,11 @@ impl WorkerLinks {
 
     pub fn is_up(&self, to: NodeId, channel: Channel) -> bool {
         self.with(to, channel, |link| link.is_up()) == Some(true)
+    }
+
+    /// The nodes with a worker that is connected to this one, and has sent nothing for over a second.
+    pub fn quiet_nodes(&self) -> BTreeSet<NodeId> {
+        self.inbound.quiet_nodes()
     }
 
     /// The size of the send queue.

@@ -294,12 +294,16 @@ async fn ticks(peers: Rc<WorkerPeers>) {
         if has_new_topology && !following.replace(true) {
             spawn_local(persist_and_follow(peers.clone(), following.clone()));
         }
-        let silent = {
+        // A node that shares no group with this one sends no heartbeats, and the links of one that executes for long time out.
+        let mut silent = peers.links.quiet_nodes();
+        {
             let worker = &mut *local.worker.lock();
             raft::replicas::collect_garbage(worker);
             worker.tick_groups();
-            worker.raft.silent_nodes(worker.cx.monotonic())
-        };
+            let now = worker.cx.monotonic();
+            silent.extend(worker.raft.silent_nodes(now));
+            silent.extend(local.shared.executions.others(now));
+        }
         for node in silent {
             if probing.borrow_mut().insert(node) {
                 let probe = probe_silent(peers.clone(), node, probing.clone());

@@ -31,7 +31,9 @@ impl Forwarding {
             .filter_map(|it| Some(self.take_sent(it)?.held))
             .collect();
         for group in Vec::from_iter(self.held.keys().copied()) {
-            if self.next_node(group, view).is_some_and(is_overdue) {
+            // The links to its node time out during a long script.
+            let node = (self.next_node(group, view)).or_else(|| self.last_leader(group, view));
+            if node.is_some_and(is_overdue) {
                 let queue = self.held.remove(&group).into_iter().flatten();
                 let (of_clients, others): (Vec<_>, _) =
                     queue.partition(|it| it.connection().is_some());

@@ -54,6 +54,15 @@ impl Forwarding {
         })
     }
 
+    /// The node that has last been known to lead the group, whether or not it is reachable.
+    pub(super) fn last_leader(&self, group: GroupId, view: &impl ForwardView) -> Option<NodeId> {
+        match view.remote_replicas(group) {
+            None => view.leader(group),
+            Some([(_, only)]) => Some(*only),
+            Some(_) => self.hints.get(&group)?.leader,
+        }
+    }
+
     /// Another replica has named `leader`, while the node that has the group's commands is silent.
     pub(super) fn replace_silent_leader(&mut self, group: GroupId, leader: NodeId) {
         let silent = self.hints.entry(group).or_default().leader.replace(leader);
