@@ -21,5 +21,5 @@ pub use lifecycle::links::await_links;
 pub use lifecycle::restart::{await_safe_stop, catch_up, report_lost_replicas};
 pub use lifecycle::shutdown::hand_over;
 pub use metadata::functions::sync_with_leader;
-pub use metadata::users::{configured_users, load_initial_users};
+pub use metadata::users::{configured_login, configured_users, load_initial_users};
 pub use service::{serve_status, watch_health, MetaService};

@@ -11,12 +11,13 @@ use ringfort_control_plane::lifecycle::bootstrap::{
     form, node_at, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort_control_plane::{
-    announce, await_links, await_safe_stop, catch_up, configured_users, hand_over,
-    load_initial_users, report_lost_replicas, serve_status, sync_with_leader, watch_health,
-    MetaService,
+    announce, await_links, await_safe_stop, catch_up, configured_login, configured_users,
+    hand_over, load_initial_users, report_lost_replicas, serve_status, sync_with_leader,
+    watch_health, MetaService,
 };
 use ringfort_controller::bootstrap::{BootstrapError, Setup, Stored};
 use ringfort_node::auth::users::StoredUsers;
+use ringfort_node::handle::password_gate::PasswordGate;
 use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::membership::own_address::{announced_host, is_kept, Announced};
 use ringfort_node::metrics::report::{Identity, ServingState};
@@ -24,6 +25,7 @@ use ringfort_node::os::socket::listen;
 use ringfort_node::os::{open_files, process};
 use ringfort_node::peer::{accept_loop, follow_credentials, LocalNode, PeerTiming};
 use ringfort_node::tls::ClientCertificates;
+use ringfort_node::NodeHandle;
 use ringfort_node::{described_node, peers_of, recovery, removal, steady_clock};
 use ringfort_node::{LoadedNode, Shared, Shutdown};
 use ringfort_server::{
@@ -379,11 +381,9 @@ async fn join_cluster(
         return Err(Rejected(why).into());
     }
     let security = security(&startup.cluster, &ports.peer_addresses()?)?;
-    let home = Arc::new(LocalNode::new(
-        directory.node_id,
-        security,
-        PeerTiming::default(),
-    ));
+    let gate = PasswordGate::new(early, known.clone(), configured_login(early.settings()));
+    let home = LocalNode::new(directory.node_id, security, PeerTiming::default());
+    let home = Arc::new(home.with_gate(gate));
     home.announces(announced);
     if ports.peers.is_empty() {
         // Without a peer port, the node forms and manages a cluster of one.

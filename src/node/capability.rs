@@ -167,6 +167,8 @@ impl Capability {
     pub const MEMCACHED_PORTS: Self = Self::since(11);
     /// The topology says which nodes with such a port are down.
     pub const MEMCACHED_LIVENESS: Self = Self::since(12);
+    /// Users who may read all keys can read each other's search cursors.
+    pub const SHARED_CURSORS: Self = Self::since(12);
     /// A follower on another node answers its part of a search.
     pub const REPLICA_SEARCH: Self = Self::since(10);
 
@@ -196,6 +198,8 @@ impl Capability {
     pub const READ_ONLY_IMPORTS: Self = Self::since(12);
     /// A node acts on users and functions only under a lease.
     pub const METADATA_LEASES: Self = Self::since(topology::METADATA_LEASES_SINCE);
+    /// Members prove the cluster key, so a password can close the peer port to others.
+    pub const CLUSTER_KEY: Self = Self::since(12);
     /// A delayed flush has a number, by which groups apply it once.
     pub const NUMBERED_FLUSHES: Self = Self::since(ringfort_commands::items::FLUSH_ONCE_SINCE);
     /// Nodes confirm the log positions of their groups.

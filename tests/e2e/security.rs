@@ -1,5 +1,6 @@
 //! Logins, users and TLS.
 
 mod logins;
+mod peer_port;
 mod tls;
 mod users;

@@ -44,6 +44,17 @@ pub fn read(text: &[u8], hashing: &Hashing) -> Result<Vec<User>, String> {
     Ok(users)
 }
 
+/// The name and plaintext password of the first enabled, unrestricted user that has one in the file.
+pub fn unrestricted_login<'a>(text: &'a [u8], hashing: &Hashing) -> Option<(Vec<u8>, &'a [u8])> {
+    text.split(|byte| *byte == b'\n').find_map(|line| {
+        let user = read(line, hashing).ok()?.pop();
+        let user = user.filter(|it| it.is_on() && it.may_all())?;
+        let mut rules = line.rsplit(u8::is_ascii_whitespace);
+        let password = rules.find_map(|rule| rule.strip_prefix(b">"))?;
+        Some((user.name().to_vec(), password))
+    })
+}
+
 impl Users {
     /// All users in the format of the ACL file.
     pub fn written(&self) -> Vec<u8> {

@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users::{file, Hashing, StoredUsers, User};
+use ringfort_node::peer::PeerLogin;
 use ringfort_node::Local;
 use ringfort_node::Shared;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
@@ -134,12 +135,35 @@ async fn load_if_first(shared: &Shared) -> Result<(), String> {
 /// # Errors
 /// The reason for which the node cannot start.
 pub fn configured_users(settings: &Settings) -> Result<StoredUsers, String> {
-    // A slow hash for each password would delay the start, and these hashes are never stored.
-    let hashing = Hashing {
+    let users = from_settings(settings, &fast_hashing(settings))?;
+    Ok(StoredUsers::from_file(&users))
+}
+
+/// The login among those users with which a new node can join a cluster that has a password.
+pub fn configured_login(settings: &Settings) -> Option<PeerLogin> {
+    let text = match settings.startup().acl_file.as_str() {
+        "" => user_lines(settings),
+        path => read_text(Path::new(path)).ok()?,
+    };
+    let (name, password) = file::unrestricted_login(&text, &fast_hashing(settings))?;
+    let password = password.into();
+    Some(PeerLogin { name, password })
+}
+
+/// For hashes that are never stored. A slow hash for each password would delay the start.
+fn fast_hashing(settings: &Settings) -> Hashing {
+    Hashing {
         kind: PasswordHash::Sha256,
         ..hashing(settings)
-    };
-    Ok(StoredUsers::from_file(&from_settings(settings, &hashing)?))
+    }
+}
+
+/// The setting `user` in the format of an ACL file.
+fn user_lines(settings: &Settings) -> Vec<u8> {
+    let lines = settings.startup().users.lines();
+    lines
+        .flat_map(|it| format!("user {it}\n").into_bytes())
+        .collect()
 }
 
 /// Runs `read` on the thread that hashes passwords. Returns the users in the format of an ACL file.
@@ -162,11 +186,8 @@ async fn hashed(
 fn from_settings(settings: &Settings, hashing: &Hashing) -> Result<Vec<User>, String> {
     let startup = settings.startup();
     match (startup.acl_file.as_str(), startup.users.as_str()) {
-        ("", lines) => {
-            let lines: Vec<String> = lines.lines().map(|line| format!("user {line}")).collect();
-            let users = file::read(lines.join("\n").as_bytes(), hashing);
-            users.map_err(|error| format!("setting 'user', text {error}"))
-        }
+        ("", _) => file::read(&user_lines(settings), hashing)
+            .map_err(|error| format!("setting 'user', text {error}")),
         (_, "") => from_file(settings, hashing),
         _ => Err("users are given by 'user' and by 'aclfile': leave one of them out".into()),
     }

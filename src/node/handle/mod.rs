@@ -1,6 +1,7 @@
 //! The interface between a node and its HTTP port.
 
 pub mod bridge;
+pub mod password_gate;
 pub mod read_key;
 pub mod starting_node;
 

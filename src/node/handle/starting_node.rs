@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use ringfort_cluster::topology::Topology;
 use ringfort_commands::acl::Users;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
@@ -61,6 +62,11 @@ impl StartingNode {
             (self.provisional.topology.lease).follow(&node.topology.current());
         }
         &self.provisional
+    }
+
+    /// `None` until the node has found its cluster.
+    pub(super) fn topology(&self) -> Option<Arc<Topology>> {
+        Some(self.node.get()?.topology.current())
     }
 
     /// Sets what the node is waiting for, as shown to the operator.

@@ -2,6 +2,7 @@
 
 pub mod attributes;
 pub mod clock_check;
+pub mod cluster_key;
 pub mod delayed_flush;
 pub mod exclusion_requests;
 pub mod group_numbers;

@@ -63,7 +63,7 @@ where
         };
         let (home, hand_over, refusals) = (home.clone(), hand_over.clone(), refusals.clone());
         tokio::spawn(async move {
-            match receive(stream, &home).await {
+            match receive(stream, address, &home).await {
                 Ok(accepted)
                     if matches!(
                         accepted.dialer.purpose,
@@ -97,14 +97,19 @@ where
     }
 }
 
-async fn receive(stream: TcpStream, home: &Arc<LocalNode>) -> Result<AcceptedPeer, HandshakeError> {
+async fn receive(
+    stream: TcpStream,
+    from: SocketAddr,
+    home: &Arc<LocalNode>,
+) -> Result<AcceptedPeer, HandshakeError> {
     let limit = home.timing.handshake;
     let too_slow = || HandshakeError::Io(std::io::ErrorKind::TimedOut.into());
     let deadline = tokio::time::Instant::now() + limit;
     let ends = Ends::of(&stream);
     let wrapped = tokio::time::timeout_at(deadline, wrap(stream, home));
     let mut stream = wrapped.await.map_err(|_| too_slow())??;
-    let dialer = tokio::time::timeout_at(deadline, handshake::authenticate(&mut stream, home));
+    let dialer =
+        tokio::time::timeout_at(deadline, handshake::authenticate(&mut stream, home, from));
     match dialer.await.map_err(|_| too_slow())? {
         Ok(dialer) => {
             if !dialer.is_relayed() {
@@ -148,7 +153,9 @@ impl RejectionLog {
             return tracing::debug!(%address, "peer disconnected during the handshake");
         }
         let mut last = self.0.locked();
-        if last.is_some_and(|last| last.elapsed() < REFUSAL_PAUSE) {
+        if matches!(error, HandshakeError::Busy)
+            || last.is_some_and(|last| last.elapsed() < REFUSAL_PAUSE)
+        {
             tracing::debug!(%address, %error, "refused a peer connection");
             return;
         }

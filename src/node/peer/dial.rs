@@ -47,14 +47,17 @@ impl DialError {
             || matches!(self, Self::Handshake(error) if !matches!(error, Io(_) | Busy))
     }
 
-    /// Whether a running node and this one do not accept each other's secret or certificate.
+    /// Whether a running node and this one do not accept each other's secret, password or certificate.
     pub fn is_unauthorized(&self) -> bool {
         match self {
             // In TLS 1.3, a dialer learns that its certificate was rejected only when it reads.
             Self::Tls(error) | Self::Handshake(HandshakeError::Io(error)) => {
                 error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
             }
-            error => matches!(error, Self::Handshake(HandshakeError::Secret)),
+            error => matches!(
+                error,
+                Self::Handshake(HandshakeError::Secret | HandshakeError::Password)
+            ),
         }
     }
 

@@ -2,6 +2,8 @@
 //! secret. The parent module shows the bytes.
 
 use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Buf;
@@ -11,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::os::process::fill_random;
 
+use super::gate::{id_of, Admission, PeerGate, PeerLogin, LOGINS_MAX};
 use super::security::{is_proof, prove, PROOF_BYTES};
 use super::{Channel, LocalNode, PeerWorker, Purpose};
 
@@ -25,6 +28,8 @@ const CHALLENGE_BYTES: usize = 80;
 const IS_EXECUTING_AT: usize = 10;
 /// The byte of a Challenge that is 1 if the acceptor serves the standing connections of `pool.rs`.
 const HAS_POOL_AT: usize = 11;
+/// The bytes of a Challenge that identify the acceptor's cluster key.
+const KEY_ID: Range<usize> = 12..16;
 /// The byte of a Hello that is 1 while the dialer reaches the acceptor through a relay.
 const IS_RELAYED_AT: usize = 11;
 const NONCE_BYTES: usize = 32;
@@ -46,6 +51,8 @@ pub enum HandshakeError {
     Version { theirs: u16 },
     #[error("the cluster secret does not match: --cluster-secret must be the same on every node")]
     Secret,
+    #[error("the cluster has a password: a new node needs it as --requirepass, or that of another user with all permissions in --user or --aclfile")]
+    Password,
     #[error("expected node {expected} at this address, but found node {found}")]
     WrongNode { expected: NodeId, found: NodeId },
     #[error("the other node belongs to cluster {theirs}, this one to {ours}: a node needs an empty data directory to join another cluster")]
@@ -61,12 +68,13 @@ enum Verdict {
     WrongNode = 2,
     OtherCluster = 3,
     Busy = 4,
+    Password = 5,
 }
 
 /// By their byte on the wire.
-const VERDICTS: [Verdict; 5] = {
-    use Verdict::{Busy, OtherCluster, Secret, Welcome, WrongNode};
-    [Welcome, Secret, WrongNode, OtherCluster, Busy]
+const VERDICTS: [Verdict; 6] = {
+    use Verdict::{Busy, OtherCluster, Password, Secret, Welcome, WrongNode};
+    [Welcome, Secret, WrongNode, OtherCluster, Busy, Password]
 };
 
 impl Purpose {
@@ -150,19 +158,14 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     let hello = hello(home, expected, purpose, worker)?;
     send(stream, &hello).await?;
     let challenge: [u8; CHALLENGE_BYTES] = read_versioned(stream).await?;
-    let proof = prove(secret, &[DIALER, &hello, &challenge]);
-    send(stream, &proof).await?;
-
-    let mut answer = [0; VERDICT_BYTES];
-    stream.read_exact(&mut answer).await?;
-    let verdict = *VERDICTS
-        .get(usize::from(answer[0]))
-        .ok_or(HandshakeError::NotANode)?;
-    let [_, theirs @ ..] = answer;
-    let parts: [&[u8]; 4] = [ACCEPTOR, &hello, &challenge, &answer[..1]];
-    if verdict == Verdict::Secret || !is_proof(secret, &parts, &theirs) {
-        return Err(HandshakeError::Secret);
-    }
+    let verdict = match home.gate.as_deref() {
+        Some(gate) => pass_gate(stream, gate, &hello, &challenge).await?,
+        None => {
+            Exchange::new(secret, &hello, &challenge)
+                .prove(stream)
+                .await?
+        }
+    };
     let found = NodeId(number(&challenge, 16));
     match verdict {
         Verdict::Welcome => {
@@ -177,6 +180,76 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
         }),
         Verdict::Busy => Err(HandshakeError::Busy),
         Verdict::Secret => Err(HandshakeError::Secret),
+        Verdict::Password => Err(HandshakeError::Password),
+    }
+}
+
+/// The dialer's side without a secret.
+async fn pass_gate<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    gate: &dyn PeerGate,
+    hello: &[u8],
+    challenge: &[u8],
+) -> Result<Verdict, HandshakeError> {
+    match gate.key() {
+        Some(key) if id_of(&key) == challenge[KEY_ID] => {
+            return Exchange::new(&key, hello, challenge).prove(stream).await;
+        }
+        // Any process can listen at a member's address, so it gets neither data nor the password. A new member has the key soon.
+        Some(_) if gate.admission() != Admission::Open => {
+            return Ok(rejection(hello, challenge).map_or(Verdict::Busy, |it| it.0));
+        }
+        _ => {}
+    }
+    let exchange = Exchange::new("", hello, challenge);
+    let mut verdict = exchange.prove(stream).await?;
+    for login in gate.logins().iter().filter_map(PeerLogin::encode) {
+        if verdict == Verdict::Password {
+            verdict = exchange.ask(stream, &login).await?;
+        }
+    }
+    Ok(verdict)
+}
+
+/// What a dialer's proof and the verdicts on it are computed from.
+struct Exchange<'a> {
+    secret: &'a str,
+    hello: &'a [u8],
+    challenge: &'a [u8],
+}
+
+impl<'a> Exchange<'a> {
+    fn new(secret: &'a str, hello: &'a [u8], challenge: &'a [u8]) -> Self {
+        Self {
+            secret,
+            hello,
+            challenge,
+        }
+    }
+
+    async fn prove<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+    ) -> Result<Verdict, HandshakeError> {
+        let proof = prove(self.secret, &[DIALER, self.hello, self.challenge]);
+        self.ask(stream, &proof).await
+    }
+
+    async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+        credential: &[u8],
+    ) -> Result<Verdict, HandshakeError> {
+        send(stream, credential).await?;
+        let mut answer = [0; VERDICT_BYTES];
+        stream.read_exact(&mut answer).await?;
+        let [verdict, proof @ ..] = answer;
+        let parts = [ACCEPTOR, self.hello, self.challenge, &[verdict]];
+        match VERDICTS.get(usize::from(verdict)) {
+            None => Err(HandshakeError::NotANode),
+            Some(verdict) if is_proof(self.secret, &parts, &proof) => Ok(*verdict),
+            Some(_) => Ok(Verdict::Secret),
+        }
     }
 }
 
@@ -198,6 +271,7 @@ pub(super) async fn identify<S: AsyncRead + AsyncWrite + Unpin>(
 pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     home: &Arc<LocalNode>,
+    from: SocketAddr,
 ) -> Result<AuthenticatedDialer, HandshakeError> {
     let mut challenge: [u8; CHALLENGE_BYTES] = identity(home)?;
     let hello: [u8; HELLO_BYTES] = match read_versioned(stream).await {
@@ -211,13 +285,16 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     let purpose = Purpose::from_byte(hello[10]).ok_or(HandshakeError::NotANode)?;
     challenge[IS_EXECUTING_AT] = u8::from(!home.report(Purpose::Execution).is_empty());
     challenge[HAS_POOL_AT] = 1;
+    let key = home.gate.as_ref().and_then(|gate| gate.key());
+    challenge[KEY_ID].copy_from_slice(&key.as_deref().map(id_of).unwrap_or_default());
     send(stream, &challenge).await?;
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
 
-    let Some(secret) = home
-        .security
-        .secret_of(&[DIALER, &hello, &challenge], &proof)
+    let parts = [DIALER, &hello, &challenge];
+    let key = key.filter(|key| is_proof(key, &parts, &proof));
+    let gate = home.gate.as_deref().filter(|_| key.is_none());
+    let Some(secret) = (key.map(Arc::from)).or_else(|| home.security.secret_of(&parts, &proof))
     else {
         let mut refusal = [0; VERDICT_BYTES];
         refusal[0] = Verdict::Secret as u8;
@@ -235,16 +312,47 @@ pub(super) async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
         hello,
         challenge,
     };
-    if let Some((verdict, error)) = rejection(&dialer) {
+    if let Some((verdict, error)) = rejection(&hello, &challenge) {
         send(stream, &dialer.verdict(verdict)).await?;
         return Err(error);
+    }
+    if let Some(gate) = gate {
+        guard_gate(stream, gate, &dialer, from).await?;
     }
     Ok(dialer)
 }
 
-/// Why an authenticated dialer is rejected. Uses the challenge's values, so that both sides agree.
-fn rejection(dialer: &AuthenticatedDialer) -> Option<(Verdict, HandshakeError)> {
-    let (hello, challenge) = (&dialer.hello, &dialer.challenge);
+/// The acceptor's side for a dialer that has neither a secret nor the cluster key.
+async fn guard_gate<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    gate: &dyn PeerGate,
+    dialer: &AuthenticatedDialer,
+    from: SocketAddr,
+) -> Result<(), HandshakeError> {
+    match gate.admission() {
+        Admission::Open => return Ok(()),
+        Admission::Password => {}
+        Admission::Undecided => {
+            send(stream, &dialer.busy()).await?;
+            return Err(HandshakeError::Busy);
+        }
+    }
+    let demand = dialer.verdict(Verdict::Password);
+    send(stream, &demand).await?;
+    for _ in 0..LOGINS_MAX {
+        let Ok(login) = PeerLogin::read(stream).await else {
+            break;
+        };
+        if gate.admits(login, from).await {
+            return Ok(());
+        }
+        send(stream, &demand).await?;
+    }
+    Err(HandshakeError::Password)
+}
+
+/// Why a dialer is rejected whatever it proves. Uses the challenge's values, so that both sides agree.
+fn rejection(hello: &[u8], challenge: &[u8]) -> Option<(Verdict, HandshakeError)> {
     let ours = ClusterId(number(challenge, 32));
     let theirs = ClusterId(number(hello, 32));
     let expected = NodeId(number(hello, 48));

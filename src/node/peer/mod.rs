@@ -18,11 +18,13 @@
 //!
 //! dialer    Hello      "ringfort" | version u16 | purpose u8 | is relayed u8 | worker u16 | workers u16 |
 //!                      node u128 | cluster u128 | expected node u128 | nonce 32 bytes  (96 bytes)
-//! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | has pool u8 | 0 4 bytes |
+//! acceptor  Challenge  "ringfort" | version u16 | is executing u8 | has pool u8 | key id 4 bytes |
 //!                      node u128 | cluster u128 | nonce 32 bytes                       (80 bytes)
 //! dialer    proof      HMAC-SHA256(secret, "ringfort peer dialer" | Hello | Challenge) (32 bytes)
 //! acceptor  verdict    u8 |
 //!         HMAC-SHA256(secret, "ringfort peer acceptor" | Hello | Challenge | verdict)  (33 bytes)
+//! dialer    login      only after the verdict "password", and answered by another verdict (`gate.rs`):
+//!                      length u16 | user name | length u16 | password
 //!
 //! frame        payload length u32 | CRC-32 of the payload u32 | payload
 //!
@@ -46,7 +48,8 @@
 //! "not stated". The first two fields of Hello and Challenge never change, so that any two versions
 //! can identify each other. The dialer proves itself first, so merely connecting yields nothing to
 //! test guesses of the secret against. A verdict other than "wrong secret" counts only with its
-//! proof. The secret authenticates peers; only TLS protects against tampering with traffic.
+//! proof. The secret authenticates peers; only TLS protects against tampering with traffic. Nodes without a
+//! secret use the cluster key in its place if the dialer has the one that the Challenge names, and otherwise the empty string.
 //!
 //! The accepting worker sends the verdict, and the dialer its first frame, only after closing the
 //! connection that this one replaces. So once a link is up again, whichever side dialed, nothing
@@ -62,6 +65,7 @@ mod control;
 mod dial;
 mod fragments;
 mod frame;
+mod gate;
 mod handshake;
 mod health;
 mod inbound;
@@ -106,6 +110,7 @@ pub use control::{
 };
 pub use dial::{DialError, DialTarget};
 pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
+pub use gate::{Admission, LoginCheck, PeerGate, PeerLogin};
 pub use handshake::HandshakeError;
 pub use health::{fetch_health, kill_scripts, probe, ProbeError, ReportSource};
 pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
@@ -305,6 +310,7 @@ pub struct LocalNode {
     pub execution: OnceLock<ReportSource>,
     /// The scripts that it ends for [`kill_scripts`].
     pub scripts: OnceLock<BusyScripts>,
+    gate: Option<Box<dyn PeerGate>>,
 }
 
 impl LocalNode {
@@ -327,7 +333,17 @@ impl LocalNode {
             health: OnceLock::new(),
             execution: OnceLock::new(),
             scripts: OnceLock::new(),
+            gate: None,
         }
+    }
+
+    /// Lets `gate` protect the port, unless a secret or TLS does.
+    #[must_use]
+    pub fn with_gate(mut self, gate: impl PeerGate + 'static) -> Self {
+        if self.security.secret.is_none() && self.security.tls.is_none() {
+            self.gate = Some(Box::new(gate));
+        }
+        self
     }
 
     /// Empty while the node is starting.

@@ -1,5 +1,5 @@
 //! Authentication on the peer port: the shared secret and mutual TLS. Without either, the port may
-//! listen only on loopback. `rotation.rs` decides when changed files take effect.
+//! listen only on loopback, where `gate.rs` protects it. `rotation.rs` decides when changed files take effect.
 
 use std::fmt;
 use std::net::IpAddr;

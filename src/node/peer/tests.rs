@@ -37,6 +37,8 @@ const LOCAL: NodeId = NodeId(0xA);
 const REMOTE: NodeId = NodeId(0xB);
 /// A frame that a [`Recorder`] rejects.
 const UNREADABLE: &[u8] = b"unreadable";
+const SOMEWHERE: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Event {
@@ -342,7 +344,9 @@ impl Raw {
         use tokio::io::AsyncWriteExt;
         let (stream, _): (TcpStream, _) = self.listener.accept().await.unwrap();
         let mut stream = PeerStream::Plain(super::stream::Socket::Here(stream));
-        let dialer = authenticate(&mut stream, &self.home).await.unwrap();
+        let dialer = authenticate(&mut stream, &self.home, SOMEWHERE)
+            .await
+            .unwrap();
         stream.write_all(&dialer.welcome()).await.unwrap();
         (stream, dialer)
     }

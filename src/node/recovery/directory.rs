@@ -16,6 +16,7 @@ use ringfort_settings::{Durability, Startup};
 
 use super::retire::Retirement;
 use super::StartError;
+use crate::membership::cluster_key::create_key;
 use crate::os::clock::wall_clock;
 
 /// The key of the hash seed in the cluster's settings.
@@ -330,7 +331,9 @@ fn new_topology(
         name: HASH_SEED.into(),
         value: Some(format!("{hash_seed:016x}").into_bytes()),
     };
-    topology.apply(&seed).map_err(StartError::from)?;
+    for item in create_key(&topology).into_iter().chain([seed]) {
+        topology.apply(&item).map_err(StartError::from)?;
+    }
     topology.weigh_by_memory();
     if startup.cluster.shares_groups && directory.old_data().is_none() {
         share_groups(&mut topology, startup.workers as u16);

@@ -46,7 +46,7 @@ pub struct ClusterNode {
     pub port: u16,
     pub cluster_port: u16,
     pub http_port: u16,
-    peer_port: u16,
+    pub peer_port: u16,
     pub node: Option<NodeProcess>,
     pub dir: tempfile::TempDir,
 }

@@ -14,6 +14,7 @@ use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::attributes::{forget_gone, memcached_liveness};
+use ringfort_node::membership::cluster_key::create_key;
 use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
@@ -276,7 +277,8 @@ impl ControlPlane {
     /// Keeps the stored settings consistent with the current set of nodes.
     pub(crate) fn reconcile_settings(&self) {
         let topology = self.topology();
-        for command in forget_gone(&topology).chain(newly_agreed(&topology)) {
+        let added = [create_key(&topology), newly_agreed(&topology)];
+        for command in added.into_iter().flatten().chain(forget_gone(&topology)) {
             self.propose_detached(&command);
         }
         let unaware = self.as_leader(|state, _| {

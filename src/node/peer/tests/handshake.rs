@@ -34,7 +34,7 @@ fn meet(dialer: Arc<LocalNode>, acceptor: Arc<LocalNode>, expected: NodeId) -> M
     let own = dialer.security.credentials().secret;
     runtime.block_on(async {
         let accept = async {
-            let dialer = authenticate(&mut far, &acceptor).await?;
+            let dialer = authenticate(&mut far, &acceptor, SOMEWHERE).await?;
             far.write_all(&dialer.welcome()).await?;
             Ok((dialer.from, dialer.purpose))
         };
@@ -52,7 +52,7 @@ fn the_acceptor_learns_the_number_of_the_dialers_workers() {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let (mut near, mut far) = duplex(1024);
     let accept = async {
-        let dialer = authenticate(&mut far, &acceptor).await.unwrap();
+        let dialer = authenticate(&mut far, &acceptor, SOMEWHERE).await.unwrap();
         far.write_all(&dialer.welcome()).await.unwrap();
         dialer.workers
     };
@@ -164,7 +164,9 @@ fn hears(bytes: &[u8]) -> (HandshakeError, Vec<u8>) {
     let (mut near, mut far) = duplex(1024);
     runtime.block_on(async {
         near.write_all(bytes).await.unwrap();
-        let error = authenticate(&mut far, &home(REMOTE, timing())).await.err();
+        let error = authenticate(&mut far, &home(REMOTE, timing()), SOMEWHERE)
+            .await
+            .err();
         drop(far);
         let mut answer = Vec::new();
         near.read_to_end(&mut answer).await.unwrap();
@@ -217,7 +219,7 @@ fn links_with_a_wrong_secret_stay_down_and_back_off() {
         while start.elapsed() < timing().refused_pause * 4 {
             let (mut stream, _) = raw.listener.accept().await.unwrap();
             attempts += 1;
-            let refused = authenticate(&mut stream, &raw.home).await.err();
+            let refused = authenticate(&mut stream, &raw.home, SOMEWHERE).await.err();
             assert!(matches!(refused, Some(HandshakeError::Secret)));
         }
         // Two links, each after at least half a pause.
