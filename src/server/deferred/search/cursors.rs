@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_control_plane::replica_search;
+use ringfort_node::auth::http_login::DEFAULT_USER;
 use ringfort_node::capability::Capability;
-use ringfort_node::{steady_clock, CommandError};
+use ringfort_node::{registry, steady_clock, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_search::{
     CursorAnswer, CursorCall, CursorId, CursorOwner, CursorPage, CursorRequest, Members, Pass,
@@ -130,11 +131,32 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// A cursor has the rows that its user may read, so only users who may read all keys share theirs.
     fn owner(&self, index_at: usize) -> CursorOwner {
+        let (name, args) = (self.session.user_name(), self.args.as_args());
+        let user = self
+            .session
+            .user
+            .as_ref()
+            .filter(|_| self.session.is_limited);
+        let command = registry().called(&args, None);
+        let reads_all = user.is_none_or(|user| {
+            command.is_some_and(|it| {
+                user.found_keys(it, &args, self.database)
+                    .covers(&[vec![]], false)
+            })
+        });
         CursorOwner {
-            user: self.session.user_name().to_vec(),
+            user: match reads_all {
+                _ if !Capability::SHARED_CURSORS.is_in(self.local.shared.topology.semantics()) => {
+                    name.to_vec()
+                }
+                true => DEFAULT_USER.to_vec(),
+                // No name has a line break.
+                false => [name, b"\n"].concat(),
+            },
             database: self.database,
-            index: self.args.as_args().at(index_at).to_vec(),
+            index: args.at(index_at).to_vec(),
         }
     }
 
