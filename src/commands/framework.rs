@@ -6,6 +6,7 @@ pub mod gate;
 pub mod growth;
 pub mod host;
 pub(crate) mod names;
+pub mod patterns;
 pub(crate) mod registry;
 pub(crate) mod run_on;
 pub(crate) mod session;

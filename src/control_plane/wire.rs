@@ -211,6 +211,14 @@ pub enum ControlError {
     Invalid(&'static str),
 }
 
+/// The sender checks the limit too, so that its client gets a refusal at once.
+fn admin_request(bytes: &[u8]) -> Result<&[u8], ControlError> {
+    match bytes.len() <= OPERATE_BYTES_MAX {
+        true => Ok(bytes),
+        false => Err(ControlError::Invalid("request too long")),
+    }
+}
+
 fn tagged(kind: u8, rest: &[u8]) -> Vec<u8> {
     [&[kind], rest].concat()
 }
@@ -251,10 +259,10 @@ impl ControlRequest {
             Self::Recover(request) => tagged(RECOVER, &request.encode()?),
             Self::Clock(told) => tagged(CLOCK, &codec::encode(told)?),
             Self::Backup(request) => tagged(BACKUP, &codec::encode(request)?),
-            Self::Operate(request) => tagged(OPERATE, &request.to_json()?),
+            Self::Operate(request) => tagged(OPERATE, admin_request(&request.to_json()?)?),
             Self::Change(attempt, request) => {
                 let parts = [codec::encode(attempt)?, request.to_json()?];
-                tagged(CHANGE, &parts.concat())
+                tagged(CHANGE, admin_request(&parts.concat())?)
             }
             Self::Digest(request) => tagged(DIGEST, &request.encode()),
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
@@ -313,12 +321,9 @@ impl ControlRequest {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
                 _ => return Err(ControlError::Invalid("too many reservations")),
             },
-            OPERATE | CHANGE if rest.len() > OPERATE_BYTES_MAX => {
-                return Err(ControlError::Invalid("request too long"));
-            }
-            OPERATE => Self::Operate(Box::new(OperatorRequest::from_json(rest)?)),
+            OPERATE => Self::Operate(Box::new(OperatorRequest::from_json(admin_request(rest)?)?)),
             CHANGE => {
-                let (attempt, length) = codec::decode_prefix(rest)?;
+                let (attempt, length) = codec::decode_prefix(admin_request(rest)?)?;
                 let request = OperatorRequest::from_json(&rest[length..])?;
                 Self::Change(attempt, Box::new(request))
             }

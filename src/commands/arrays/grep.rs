@@ -7,6 +7,7 @@ use ringfort_settings::glob;
 use ringfort_store::Keyspace;
 
 use super::{array, index, limit, regex, write_index, write_pair};
+use crate::framework::patterns::{self, PATTERNS_LIMITED_SINCE};
 use crate::{Call, CommandError, CommandResult};
 
 const PREDICATES_MAX: usize = 250;
@@ -98,6 +99,9 @@ impl<'a> Search<'a> {
             let has_value = at + 1 < call.len();
             if let Some((_, kind)) = KINDS.iter().find(|(name, _)| has_value && is(name)) {
                 at += 1;
+                if *kind == Kind::Glob && call.semantics >= PATTERNS_LIMITED_SINCE {
+                    patterns::check(call.arg(at))?;
+                }
                 search.add(*kind, call.arg(at))?;
             } else if has_value && is("LIMIT") {
                 at += 1;

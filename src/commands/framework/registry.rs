@@ -47,6 +47,10 @@ pub struct Registered {
     pub rights: usize,
     /// Whether older nodes may not support it; see [`Command::semantics`].
     pub is_new: bool,
+    /// Whether every call must pass the gate: it is new, is for debugging, or takes patterns.
+    pub is_gated: bool,
+    /// See [`patterns`](super::patterns).
+    pub patterns_from: Option<usize>,
     /// Whether other clients commonly take it as a sign that earlier writes are done; see [`SIGNALS`].
     pub signals: bool,
     /// Whether it is refused when memory is full.
@@ -255,6 +259,8 @@ impl Registry {
         let only_takes = !is_internal && !is_special && only_takes(command);
         let is_writing_script =
             command.is_scripting() && command.is_write() && !command.keys.is_empty();
+        let is_new = command.semantics > Call::SEMANTICS_FIRST;
+        let patterns_from = super::patterns::patterns_from(&full_name);
         let registered = Box::leak(Box::new(Registered {
             command,
             name,
@@ -281,7 +287,9 @@ impl Registry {
             is_simple: is_simple && !is_internal,
             reads_named_keys: matches!(command.run, Run::Read(_)) && command.more_keys.is_none(),
             rights: known.map_or(id, |known| known.id),
-            is_new: command.semantics > Call::SEMANTICS_FIRST,
+            is_new,
+            is_gated: is_new || command.flags.has(Flags::DEBUG) || patterns_from.is_some(),
+            patterns_from,
             signals: SIGNALS.contains(&command.name)
                 || command.is_scripting() && command.is_write(),
             takes_memory: command.flags.has(Flags::DENYOOM),

@@ -1,7 +1,7 @@
 //! The checks that are needed before a session's command runs. This is their only definition: the node makes exactly
 //! these checks, and they decide whether a session may take the fast path.
 
-use crate::{Flags, Registered, ReplyMode, Session};
+use crate::{Registered, ReplyMode, Session};
 
 /// One check. Checks run in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl SessionChecks {
     /// Adds the checks that the command requires regardless of the session.
     #[inline]
     pub fn with_those_of(self, command: Option<&Registered>) -> Self {
-        let is_gated = command.is_some_and(|it| it.is_new || it.command.flags.has(Flags::DEBUG));
+        let is_gated = command.is_some_and(|it| it.is_gated);
         Self(self.0 | SessionCheck::Gate.when(is_gated))
     }
 

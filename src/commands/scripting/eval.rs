@@ -167,7 +167,7 @@ pub fn prepare(
     let noted = lua::with(|lua| {
         let compiled = match &found {
             Some(found) => lua.compile_kept(found),
-            None => lua.compile(args.at(1)),
+            None => lua.compile_new(args.at(1)),
         };
         compiled.map(|compiled| (lua.note(&compiled, scripts.epoch()), compiled))
     });
@@ -198,7 +198,7 @@ pub fn find_script(command: &Registered, args: &Args, scripts: &Scripts) -> Opti
     let body = args.get(1)?;
     let compiled = lua::with(|lua| match &found {
         Some(found) => lua.compile_kept(found),
-        None => lua.compile(body),
+        None => lua.compile_new(body),
     });
     compiled.ok()
 }
@@ -292,7 +292,7 @@ fn is_by_digest(call: &Call) -> bool {
 /// SCRIPT LOAD: compiles and caches a script. Returns its digest, and whether it is newly loaded.
 pub fn load(body: &[u8], scripts: &Scripts) -> Result<(Sha, bool), CommandError> {
     let compiled = lua::with(|lua| {
-        let compiled = lua.compile(body);
+        let compiled = lua.compile_new(body);
         if let Ok(compiled) = &compiled {
             lua.note(compiled, scripts.epoch());
         }

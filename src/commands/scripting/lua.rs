@@ -51,7 +51,7 @@ use super::supervised::{self, Runner};
 use super::terms::Terms;
 use super::texts;
 use library::Loading;
-use limits::{Excess, ScriptMemory};
+use limits::{check_source, Excess, ScriptMemory};
 use running::{while_running, Buffers};
 use stack::{ffi, Stack, REGISTRY};
 use steps::{learn, run, Discovery, ProtectedCall};
@@ -228,6 +228,15 @@ impl Lua {
         let function = function
             .map_err(|text| format!("ERR Error compiling script (new function): {text}"))?;
         Ok(self.keep(body, flags, Code::Script, function))
+    }
+
+    /// [`Lua::compile`] for a script from a client. One from the log has been accepted, whatever its length.
+    ///
+    /// # Errors
+    /// The text of an error reply.
+    pub fn compile_new(&mut self, body: &[u8]) -> Result<Compiled, String> {
+        check_source(body).map_err(|why| format!("ERR {why}"))?;
+        self.compile(body)
     }
 
     /// Compiles a library, or returns it from the cache. The caller has validated its shebang line.
@@ -475,6 +484,7 @@ impl Lua {
         // SAFETY: the state is open, and the function gets what it expects.
         let (status, left) = unsafe {
             (*self.memory).begin(running.collects, running.watch.processed_max());
+            (*self.memory).count_slots(running.call.semantics >= limits::SLOW_STEPS_COUNTED_SINCE);
             limits::count_instructions(self.stack());
             let status = while_running(running, || ffi::lua_cpcall(self.state, call, step.cast()));
             (status, (*self.memory).end())

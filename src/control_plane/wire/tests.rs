@@ -168,7 +168,10 @@ fn what_is_beyond_its_bounds_is_refused() {
     let long = OperatorRequest::Undrain {
         node: "a".repeat(OPERATE_BYTES_MAX),
     };
-    let long = ControlRequest::Operate(Box::new(long)).encode().unwrap();
+    assert!(ControlRequest::Operate(Box::new(long.clone()))
+        .encode()
+        .is_err());
+    let long = tagged(OPERATE, &long.to_json().unwrap());
     assert!(matches!(
         ControlRequest::decode(&long),
         Err(ControlError::Invalid(_))

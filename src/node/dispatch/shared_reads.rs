@@ -136,7 +136,7 @@ impl ReadView<'_> {
             if let Some(later) = part.requests.get(at + ENTRIES_AHEAD) {
                 self.prefetch_entry(database, &later.prepared);
             }
-            if !command.reads_named_keys || command.is_new || out.len() > REPLIES_BYTES_MAX {
+            if !command.reads_named_keys || command.is_gated || out.len() > REPLIES_BYTES_MAX {
                 return false;
             }
             let (group, hash) = (self.group_of(prepared), prepared.hash);

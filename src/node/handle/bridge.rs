@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 
 use crate::context::Dispatcher;
 use crate::group::KeyToRead;
-use ringfort_commands::framework::gate;
+use ringfort_commands::framework::{gate, patterns};
 use ringfort_commands::{registry, Flags};
 use ringfort_protocol::{Args, ParserLimits, Proto};
 
@@ -85,8 +85,13 @@ fn read_now(
     mut prepared: PreparedCommand,
 ) -> Option<Vec<u8>> {
     worker.cx.reader.relocate(&mut prepared);
-    let (command, place) = (prepared.command?, usize::from(prepared.group_place));
-    if command.is_new && !gate::is_known_to_all(command.command, &worker.host) {
+    // Its key may belong to another worker by now.
+    let command = prepared.command.filter(|_| prepared.is_here)?;
+    let place = usize::from(prepared.group_place);
+    if command.is_gated
+        && (patterns::refusal(command, args).is_some()
+            || !gate::is_known_to_all(command.command, &worker.host))
+    {
         return None;
     }
     worker.cx.refresh_clock();

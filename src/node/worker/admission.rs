@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use ringfort_commands::by_http::http_refusal;
-use ringfort_commands::framework::gate;
+use ringfort_commands::framework::{gate, patterns};
 use ringfort_commands::{
     registry, Pending, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
 };
@@ -67,7 +67,10 @@ impl UncheckedCall<'_> {
             }
             // "Unknown command" takes precedence over all other errors.
             (_, None) => {}
-            (SessionCheck::Gate, Some(it)) => refusal = gate::refusal(it.command, session, host),
+            (SessionCheck::Gate, Some(it)) => {
+                refusal = gate::refusal(it.command, session, host)
+                    .or_else(|| patterns::refusal(it, args));
+            }
             (SessionCheck::Http, Some(it)) => refusal = http_refusal(it, args),
             (SessionCheck::Rights, Some(it)) => refusal = gate::denial(it, args, session, host),
             (SessionCheck::Subscriber, Some(it)) => {

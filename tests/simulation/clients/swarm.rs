@@ -4,6 +4,7 @@
 //! Every client has its own keys, so its replies must be those of the [`Reference`].
 
 mod corpus;
+mod loops;
 mod reference;
 
 use ringfort::commands::scripting::sha1_hex;

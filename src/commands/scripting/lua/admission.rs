@@ -8,6 +8,7 @@ use crate::acl::User;
 use crate::cluster::{port, SlotList};
 use crate::framework::gate::patterns_refusal;
 use crate::framework::growth::grown_database;
+use crate::framework::patterns::{self, PATTERNS_LIMITED_SINCE};
 use crate::scripting::ScriptCaller;
 use crate::tally::{self, ScriptDenial};
 use crate::{Call, CommandError, Flags, Registered};
@@ -23,6 +24,9 @@ pub fn may_run(
     }
     if let Some(user) = &running.user {
         check_rights(user, running.caller.as_deref(), command, call)?;
+    }
+    if call.semantics >= PATTERNS_LIMITED_SINCE {
+        patterns::refusal(command, &call.args).map_or(Ok(()), Err)?;
     }
     let writes = command.is_write || flags.has(Flags::WRITE);
     if running.is_read_only && writes {

@@ -6,7 +6,7 @@ use std::ffi::c_int;
 use quanta::Instant;
 use ringfort_store::Rng;
 
-use super::limits::{count_work, excess};
+use super::limits::{check_source, count_work, excess, SOURCES_LIMITED_SINCE};
 use super::running::{running, text_buffer, with_running};
 use super::sealed;
 use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
@@ -107,6 +107,10 @@ fn loadstring(stack: Stack) -> LuaResult {
 fn compile(stack: Stack, code: &[u8], name: c_int) -> LuaResult {
     /// The first byte of Lua bytecode, which could escape the sandbox. After a space it is just a syntax error.
     const COMPILED: &[u8] = b"\x1b";
+    if with_running(|script| script.call.semantics) >= SOURCES_LIMITED_SINCE {
+        check_source(code).map_err(Raise::placed)?;
+        count_work(code.len() as i64);
+    }
     let code = match code.starts_with(COMPILED) {
         true => b" \x1b",
         false => code,

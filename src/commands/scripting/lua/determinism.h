@@ -1,7 +1,8 @@
 /* Changes to Lua 5.1, which includes this file as LUA_USER_H. Each of its source files defines its own name first.
  *
  * - Tables hash objects by serial numbers instead of addresses, so iteration order is the same on all replicas.
- * - Lua counts the bytes that it processes, in a way that does not depend on what earlier scripts have left behind.
+ * - Lua counts the bytes that it processes, in a way that does not depend on what earlier scripts have left behind. That includes
+ *   the slots that a single step passes, so that no step is much slower than what it counts.
  * - A library function can tell whether its results are used. If not, they need not be the same on all replicas.
  */
 
@@ -14,6 +15,7 @@ struct ringfort_counters {
   uint64_t script;
   uint64_t serials;
   uint64_t bytes;
+  uint64_t slot_bytes;
 };
 
 #if defined(lapi_c)
@@ -21,6 +23,8 @@ struct ringfort_counters {
 __thread struct ringfort_counters ringfort_counters;
 
 struct ringfort_counters *ringfort_lua_counters(void) { return &ringfort_counters; }
+
+#define luaH_next ringfort_next
 
 #else
 
@@ -86,6 +90,12 @@ static int ringfort_compare(const char *left, const char *right) {
 
 #endif
 
+#if defined(lstrlib_c)
+
+#define luaL_checkstack ringfort_expect_results
+
+#endif
+
 #if defined(lobject_c)
 
 static double ringfort_number(const char *text, char **end) {
@@ -107,8 +117,44 @@ typedef LUA_NUMBER lua_Number;
 typedef void (*lua_Hook)(lua_State *state, struct lua_Debug *debug);
 
 #include "lstate.h"
+#include "ltable.h"
 
 /* How many results the caller of the running function takes; -1 for all. */
 int ringfort_lua_wanted_results(lua_State *state) { return state->ci->nresults; }
+
+/* Passing this many slots takes no longer than the instructions around it. */
+#define RINGFORT_FREE_SLOTS 64
+
+/* The number of slots up to and including that of `key`, in the order of `next`. 0 if the table lacks it. */
+static int ringfort_slots_through(Table *table, const TValue *key) {
+  const TValue *value = luaH_get(table, key);
+  if (value == luaO_nilobject) return 0;
+  if (value >= table->array && value < table->array + table->sizearray) return (int)(value - table->array) + 1;
+  return table->sizearray + (int)((const Node *)value - table->node) + 1;
+}
+
+/* A table does not shrink when its elements are removed, so `next` may pass any number of empty slots. */
+int ringfort_next(lua_State *state, Table *table, StkId key) {
+  int all = table->sizearray + sizenode(table), from, has_more;
+  if (all <= RINGFORT_FREE_SLOTS) return luaH_next(state, table, key);
+  from = ringfort_slots_through(table, key);
+  has_more = luaH_next(state, table, key);
+  ringfort_counters.bytes += ringfort_counters.slot_bytes * ((has_more ? ringfort_slots_through(table, key) : all) - from);
+  return has_more;
+}
+
+void luaL_checkstack(lua_State *state, int slots, const char *message);
+
+/* `string.byte` returns thousands of values at once. */
+void ringfort_expect_results(lua_State *state, int slots, const char *message) {
+  luaL_checkstack(state, slots, message);
+  ringfort_counters.bytes += ringfort_counters.slot_bytes * slots * 2;
+}
+
+/* One instruction copies all of `...`. Called every so many `instructions`, of which some are taken to do that. */
+void ringfort_lua_count_varargs(lua_State *state, int instructions) {
+  ptrdiff_t slots = state->ci->base - state->ci->func;
+  if (slots > RINGFORT_FREE_SLOTS) ringfort_counters.bytes += ringfort_counters.slot_bytes * slots * instructions / 16;
+}
 
 #endif

@@ -32,6 +32,15 @@ pub const BYTES_MAX: usize = 512 << 20;
 /// The first semantics version in which that limit applies to its reply, and to that of each command that it calls.
 pub const REPLIES_LIMITED_SINCE: u16 = 12;
 
+/// The limit for the text of a script. Compiling cannot be interrupted, and takes many times the text's size in memory.
+const SOURCE_BYTES_MAX: usize = 4 << 20;
+
+/// The first semantics version in which it applies to code that a script loads.
+pub const SOURCES_LIMITED_SINCE: u16 = 12;
+
+/// The first semantics version in which work includes the slots of tables and argument lists that a step passes, digests and graph searches.
+pub const SLOW_STEPS_COUNTED_SINCE: u16 = 12;
+
 /// The hard limit in bytes at which the allocator fails.
 const BYTES_REFUSED: usize = 2 * BYTES_MAX;
 
@@ -125,6 +134,17 @@ pub fn text_of(excess: Excess, running: &RunningScript) -> String {
     }
 }
 
+/// # Errors
+/// The reason why this text is not compiled.
+pub fn check_source(code: &[u8]) -> Result<(), String> {
+    match code.len() <= SOURCE_BYTES_MAX {
+        true => Ok(()),
+        false => Err(format!(
+            "script is too long, maximum is {SOURCE_BYTES_MAX} bytes"
+        )),
+    }
+}
+
 /// What `determinism.h` keeps for each thread.
 #[repr(C)]
 struct Counters {
@@ -134,9 +154,12 @@ struct Counters {
     serials: u64,
     /// See [`ScriptMemory::processed_bytes`].
     bytes: u64,
+    /// What a slot adds to `bytes`.
+    slot_bytes: u64,
 }
 
 extern "C" {
+    fn ringfort_lua_count_varargs(state: *mut ffi::lua_State, instructions: c_int);
     fn ringfort_lua_counters() -> *mut Counters;
 }
 
@@ -194,9 +217,16 @@ impl ScriptMemory {
             script: self.script,
             serials: 0,
             bytes: 0,
+            slot_bytes: 0,
         };
         // SAFETY: as in `processed_bytes`.
         unsafe { self.counters.write(counters) };
+    }
+
+    /// See [`SLOW_STEPS_COUNTED_SINCE`].
+    pub fn count_slots(&mut self, are_counted: bool) {
+        // SAFETY: as in `processed_bytes`.
+        unsafe { (*self.counters).slot_bytes = are_counted.into() };
     }
 
     /// Ends the accounting for a script. Returns the bytes that it left allocated.
@@ -313,6 +343,7 @@ unsafe extern "C-unwind" fn count_hook(state: *mut ffi::lua_State, at: *mut ffi:
     // SAFETY: Lua calls it, and a script is running.
     unsafe {
         let stack = Stack::new(state);
+        ringfort_lua_count_varargs(state, INSTRUCTIONS_PER_CHECK);
         let excess = charge(INSTRUCTIONS_PER_CHECK.into())
             .or_else(|| is_greedy().then_some(Excess::Memory))
             .or_else(|| with_running(|script| script.check_interrupt()));

@@ -6,7 +6,7 @@ use ringfort_store::{Keyspace, ValueRef};
 use super::super::busy::{self, Entered};
 use super::super::effects;
 use super::super::supervised::{Runner, Supervised, CERTAIN_WORK_MAX};
-use super::limits::{Budget, Excess, ScriptMemory, INSTRUCTIONS_FIRST};
+use super::limits::{Budget, Excess, ScriptMemory, INSTRUCTIONS_FIRST, SLOW_STEPS_COUNTED_SINCE};
 use crate::framework::spec::Command;
 use crate::{for_each_key, Call, Flags};
 
@@ -24,6 +24,10 @@ const WRITTEN_BYTES_PER_WORK: usize = 4;
 const UNSIZED_CALLS_MAX: u32 = 32;
 const ELEMENTS_PER_WORK: usize = 16;
 const STRING_BYTES_PER_WORK: usize = 256;
+/// A write to a vector set searches its graph.
+const VECTORS_COMPARED_MAX: usize = 4096;
+const VECTOR_WORK: usize = 4;
+const COMPONENTS_PER_WORK: usize = 32;
 
 pub struct Watch<'a> {
     args: Args<'a>,
@@ -73,10 +77,20 @@ impl<'a> Watch<'a> {
     #[inline]
     pub fn count_sizes(&mut self, command: &Command, call: &Call, keyspace: &Keyspace) {
         self.calls = self.calls.saturating_add(1);
-        if self.calls > UNSIZED_CALLS_MAX && self.is_logged() && !command.flags.has(Flags::FAST) {
-            for_each_key(command, &call.args, |at, _| {
+        if self.calls <= UNSIZED_CALLS_MAX || !self.is_logged() {
+            return;
+        }
+        let counts_steps = call.semantics >= SLOW_STEPS_COUNTED_SINCE;
+        // Redis calls these fast, although they hash a whole string.
+        let is_digest = counts_steps && matches!(command.name, "DIGEST" | "DELEX");
+        if is_digest || !command.flags.has(Flags::FAST) {
+            for_each_key(command, &call.args, |at, flags| {
                 self.extra_work += match keyspace.peek(call.arg(at), call.now) {
                     Some(ValueRef::Str(string)) => string.len() / STRING_BYTES_PER_WORK,
+                    Some(ValueRef::VectorSet(set)) if counts_steps && flags.writes() => {
+                        let work_each = VECTOR_WORK + set.form().dimension / COMPONENTS_PER_WORK;
+                        set.len().min(VECTORS_COMPARED_MAX) * work_each
+                    }
                     value => value.map_or(0, |it| it.elements() / ELEMENTS_PER_WORK),
                 } as i64;
             });

@@ -1,0 +1,137 @@
+"""Requests past the limits of docs/limits.md are refused quickly, and take no node past its memory bound.
+
+Three nodes run with `maxmemory`, and each request goes to one of them. Afterwards the nodes restart, because a logged request runs again then.
+`abuse` tries the limits of connections and disks, and the simulator those between nodes.
+"""
+
+import argparse
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from harness.cluster import Cluster, balanced, peak_resident_bytes, process_of, running
+from harness.errors import Failed
+from harness.waiting import UNAVAILABLE, wait_until
+from resp import Client, encode
+
+MB = 1 << 20
+MAXMEMORY_MB = 128
+# The bound of docs/sizing.md.
+PEAK_BYTES_MAX = (MAXMEMORY_MB * 3 // 2 + 32) * MB
+SECONDS_MAX = 5.0
+
+Command = Sequence[str | bytes | int]
+# A name, the commands or raw bytes to send, and a part of the last reply.
+Trial = tuple[str, bytes | Sequence[Command], str]
+
+
+def requests() -> Iterator[Trial]:
+    yield "one argument", b"*2\r\n$3\r\nGET\r\n$2000000000\r\n", "invalid bulk length"
+    yield "arguments per request", b"*1048577\r\n", "invalid multibulk length"
+    yield "inline command", b"x" * 70_000, "too big inline request"
+    yield "watched keys", [["WATCH", *(f"w{number}" for number in range(100_001))]], "too many watched keys"
+
+
+def patterns() -> Iterator[Trial]:
+    pattern = "*" + "a" * MB + "b"
+    commands: list[Command] = [
+        ["KEYS"], ["SCAN", 0, "MATCH"], ["HSCAN", "hash", 0, "MATCH"], ["SSCAN", "k", 0, "MATCH"], ["ZSCAN", "k", 0, "MATCH"],
+        ["ARGREP", "k", "-", "+", "GLOB"], ["PSUBSCRIBE"], ["PUBSUB", "CHANNELS"], ["PUBSUB", "SHARDCHANNELS"], ["CONFIG", "GET"],
+        ["COMMAND", "LIST", "FILTERBY", "PATTERN"], ["FUNCTION", "LIST", "LIBRARYNAME"], ["EVAL", "return redis.call('KEYS', ARGV[1])", 0],
+    ]
+    for command in commands:
+        yield f"pattern of {command[0]!r}", [[*command, pattern]], "pattern is too long"
+    yield "pattern in a transaction", [["MULTI"], ["KEYS", pattern], ["EXEC"]], "EXECABORT"
+    yield "longest pattern", [["KEYS", "*" * (16 << 10)]], "hash"
+
+
+def scripts() -> Iterator[Trial]:
+    source = "local x = {" + "1," * (4 * MB) + "}"
+    yield "source of EVAL", [["EVAL", source, 0]], "script is too long"
+    yield "source of SCRIPT LOAD", [["SCRIPT", "LOAD", source]], "script is too long"
+    yield "source of loadstring", [["EVAL", "return loadstring(string.rep('x = 1 ', 1e6))", 0]], "script is too long"
+    yield "longest source", [["EVAL", "return 7 --" + "x" * (4 * MB - 11), 0]], "7"
+    yield "library", [["FUNCTION", "LOAD", "#!lua name=large\n" + source]], "bytes"
+    yield "instructions", [["EVAL", "redis.call('SET', KEYS[1], 1) return string.rep('x', 1e12)", 1, "k"]], "writes were undone"
+
+
+def replies() -> Iterator[Trial]:
+    refusal = "reply would be larger"
+    yield "MGET of one value", [["MGET", *["page"] * 1500]], refusal
+    yield "MGET of many groups", [["MGET", *[f"page{number % 20}" for number in range(1500)]]], refusal
+    yield "HMGET", [["HMGET", "hash", *["field"] * 1500]], refusal
+    yield "HRANDFIELD", [["HRANDFIELD", "hash", -400, "WITHVALUES"]], refusal
+    yield "transaction", [["MULTI"], ["INCR", "{page}count"], *[["GET", "page"]] * 1500, ["EXEC"]], refusal
+    yield "transaction between groups", [["MULTI"], ["INCR", "count"], *[["GET", f"page{number % 20}"] for number in range(1500)], ["EXEC"]], refusal
+
+
+def searches() -> Iterator[Trial]:
+    yield "index", [["FT.CREATE", "index", "PREFIX", 1, "document:", "SCHEMA", "text", "TEXT"]], "OK"
+    yield "query", [["FT.SEARCH", "index", "word " * MB]], "at most 1 MiB"
+    yield "nested query", [["FT.SEARCH", "index", "(" * 100_000 + "word" + ")" * 100_000]], "deep"
+    yield "wildcard", [["FT.SEARCH", "index", "w'" + "*a" * 100_000 + "'", "DIALECT", 2]], "bytes"
+    yield "nested JSON", [["JSON.SET", "json", "$", "[" * MB]], "limit"
+
+
+def users() -> Iterator[Trial]:
+    yield "user name", [["ACL", "SETUSER", "u" * 257]], "bytes"
+    yield "rules", [["ACL", "SETUSER", "large", "~" + "k" * 2 * MB]], "ERR"
+
+
+def texts_in(reply: Any) -> set[str]:
+    """The start of each distinct part of a reply."""
+    if isinstance(reply, list):
+        return set().union(*map(texts_in, reply))
+    return {str(reply[:200] if isinstance(reply, bytes) else reply)}
+
+
+def last_reply(client: Client, sent: bytes | Sequence[Command]) -> str:
+    client.send_raw(sent if isinstance(sent, bytes) else b"".join(map(encode, sent)))
+    for _ in range(0 if isinstance(sent, bytes) else len(sent) - 1):
+        client.read()
+    return " ".join(sorted(texts_in(client.read())))
+
+
+def check_memory(group: Cluster, after: str) -> None:
+    for node in group.members:
+        if not node.running():
+            raise Failed(f"{node.name} has exited after {after}")
+        if (peak := peak_resident_bytes(process_of(node).pid)) > PEAK_BYTES_MAX:
+            raise Failed(f"{node.name} has taken {peak // MB} MB after {after}")
+
+
+def try_limit(group: Cluster, number: int, trial: Trial) -> None:
+    name, sent, expected = trial
+    began = time.monotonic()
+    with group.members[number % len(group.members)].client() as client:
+        reply = last_reply(client, sent)
+    seconds = time.monotonic() - began
+    if expected not in reply or seconds > SECONDS_MAX:
+        raise Failed(f"{name}: expected {expected!r} within {SECONDS_MAX} s, but got {reply[:300]!r} after {seconds:.1f} s")
+    check_memory(group, name)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--nodes", type=int, choices=[3, 5], default=3, help="(default %(default)s)")
+
+
+def run(options: argparse.Namespace, directory: str) -> None:
+    kinds: list[Callable[[], Iterator[Trial]]] = [requests, patterns, scripts, replies, searches, users]
+    flags = ["--maxmemory", f"{MAXMEMORY_MB}mb", "--maxmemory-policy", "allkeys-lru"]
+    with running(balanced(directory, options.nodes, flags)) as group:
+        first, value = group.members[0], "x" * MB
+        for key in ["page", *(f"page{number}" for number in range(20))]:
+            group.call(first, "SET", key, value)
+        group.call(first, "HSET", "hash", "field", value)
+        trials = [trial for kind in kinds for trial in kind()]
+        for number, trial in enumerate(trials):
+            try_limit(group, number, trial)
+        for node in group.members:
+            node.kill()
+        for node in group.members:
+            node.spawn()
+        for node in group.members:
+            wait_until("the node serves", partial(group.call, node, "STRLEN", "page"), 60, retry_on=UNAVAILABLE)
+        check_memory(group, "a restart")
+    print(f"limits: {len(trials)} requests ended within {SECONDS_MAX:.0f} s each, and no node took more than {PEAK_BYTES_MAX // MB} MB")
