@@ -383,6 +383,7 @@ impl<'a> Reply<'a> {
             self.is_cut = true;
             return true;
         }
+        self.grow(end);
         self.overflows(end, bytes)
     }
 

@@ -486,6 +486,9 @@ pub(crate) fn call_within<'a>(
     }
 }
 
+/// See [`Reply::give_up_parts`].
+const LARGE_READ_BYTES: usize = 16 << 10;
+
 /// Runs the commands among `items` with `run`, and writes the array of their replies.
 pub(crate) fn run_all(
     call: &Call,
@@ -495,6 +498,7 @@ pub(crate) fn run_all(
 ) -> CommandResult {
     let items = items.filter(|item| matches!(item, Item::Known(_) | Item::Command { .. }));
     reply.array(items.clone().count());
+    let mut large_reads = Vec::new();
     for (item, number) in items.zip(1u64..) {
         if let Item::Known(known) = item {
             reply.raw(known);
@@ -517,7 +521,11 @@ pub(crate) fn run_all(
         let error = reply.since(mark).strip_prefix(b"-");
         tally::ended(started, command, &args, error);
         reply.end_part(mark);
+        if reply.mark() - mark >= LARGE_READ_BYTES && !command.is_write {
+            large_reads.push(mark..reply.mark());
+        }
     }
+    reply.give_up_parts(&large_reads);
     Ok(())
 }
 

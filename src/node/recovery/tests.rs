@@ -298,7 +298,7 @@ fn a_node_founds_one_cluster_only() {
     };
     assert!(found_alone(&directory, bad, &startup).is_err());
     let topology = found_alone(&directory, me.clone(), &startup).unwrap();
-    assert_eq!((topology.replicas, topology.settings.len()), (3, 2));
+    assert_eq!((topology.replicas, topology.settings.len()), (3, 3));
     assert!(found_alone(&directory, me, &startup).is_err());
     drop(directory);
     // It is durable before any data exists.

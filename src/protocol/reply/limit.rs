@@ -1,10 +1,17 @@
 //! Bounds the memory of a reply. A short request can name one large value thousands of times, so the check is in the writer, where no
 //! handler can forget it. A reply that passes its limit stops growing, its command runs to its end, and an error replaces it.
 
+use std::ops::Range;
+
 use super::Reply;
 
 /// Replies up to this size are kept in a transaction that has reached its limit, because the error is no shorter.
 const KEPT_PART_BYTES: usize = 256;
+
+/// From this size on, a limited reply grows by this factor. Pages cost nothing until they are written, whereas each doubling would
+/// copy the reply and leave the old pages resident.
+const GROWN_FROM_BYTES: usize = 2 << 20;
+const GROWTH_FACTOR: usize = 32;
 
 /// How large a reply may become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +67,7 @@ pub(super) struct Bound {
     /// The offset at which something was first omitted, or `usize::MAX`. What follows it is invalid.
     invalid_from: usize,
     has_replaced: bool,
+    has_grown: bool,
 }
 
 impl Bound {
@@ -69,6 +77,7 @@ impl Bound {
         free_bytes: 0,
         invalid_from: usize::MAX,
         has_replaced: false,
+        has_grown: false,
     };
 
     #[inline]
@@ -85,7 +94,19 @@ impl Reply<'_> {
     pub fn limit_to(&mut self, limit: ReplyLimit) {
         let end = self.out.len().saturating_add(limit.bytes());
         (self.bound.limit, self.bound.end) = (limit, end);
-        self.end_max = self.cut_at.min(end);
+        self.end_max = (self.cut_at.min(end)).min(self.out.len() + GROWN_FROM_BYTES);
+    }
+
+    /// Makes room for a reply that is about to end at this offset.
+    pub(super) fn grow(&mut self, end: usize) {
+        let limit = self.cut_at.min(self.bound.end);
+        if self.end_max < limit {
+            self.end_max = limit.min(end.saturating_mul(GROWTH_FACTOR));
+            // Without the room, it grows as usual.
+            let room = self.end_max.saturating_add(GROWN_FROM_BYTES);
+            let _ = (self.out).try_reserve_exact(room.saturating_sub(self.out.len()));
+            self.bound.has_grown = true;
+        }
     }
 
     /// Runs a command whose reply is needed whole, also if it is not sent.
@@ -119,6 +140,32 @@ impl Reply<'_> {
         }
     }
 
+    /// If a transaction has passed its limit, an error also replaces these earlier parts, which its client can read again. Otherwise
+    /// the node would copy a reply of the greatest size, which is of no use. They must be in order, and longer than the error.
+    #[inline]
+    pub fn give_up_parts(&mut self, parts: &[Range<usize>]) {
+        if self.bound.has_replaced && matches!(self.bound.limit, ReplyLimit::Node(_)) {
+            self.replace_parts(parts);
+        }
+    }
+
+    #[cold]
+    fn replace_parts(&mut self, parts: &[Range<usize>]) {
+        let error = format!("-{}\r\n", ReplyLimit::NODE_ERROR);
+        let starts = parts
+            .iter()
+            .skip(1)
+            .map(|it| it.start)
+            .chain([self.out.len()]);
+        let mut end = parts.first().map_or(self.out.len(), |it| it.start);
+        for (part, next) in parts.iter().zip(starts) {
+            self.out[end..][..error.len()].copy_from_slice(error.as_bytes());
+            self.out.copy_within(part.end..next, end + error.len());
+            end += error.len() + (next - part.end);
+        }
+        self.out.truncate(end);
+    }
+
     #[cold]
     fn limit_part(&mut self, mark: usize) {
         let (end, bytes) = (self.out.len(), self.out.len() - mark);
@@ -137,6 +184,9 @@ impl Reply<'_> {
             if let ReplyLimit::Client(_) = self.bound.limit {
                 self.error(ReplyLimit::CLIENT_ERROR);
             }
+        }
+        if self.bound.has_grown {
+            self.out.shrink_to_fit();
         }
         self.bound.has_replaced
     }
@@ -220,6 +270,24 @@ mod tests {
             (2, 1)
         );
         assert!(was_replaced && text.ends_with("*1\r\n:7\r\n"));
+    }
+
+    #[test]
+    fn a_transaction_past_its_limit_gives_up_its_reads_and_keeps_its_writes() {
+        let (text, _) = written(ReplyLimit::Node(3000), |reply| {
+            let mut reads = Vec::new();
+            for letter in b"rwrrrr" {
+                let mark = reply.mark();
+                reply.bulk(&[letter.to_ascii_uppercase(); 900]);
+                reply.end_part(mark);
+                let is_read = *letter == b'r' && reply.mark() - mark > 900;
+                reads.extend(is_read.then_some(mark..reply.mark()));
+            }
+            reply.give_up_parts(&reads);
+        });
+        let error = format!("-{}\r\n", ReplyLimit::NODE_ERROR);
+        let write = format!("$900\r\n{}\r\n", "W".repeat(900));
+        assert_eq!(text, format!("{error}{write}{}", error.repeat(4)));
     }
 
     #[test]

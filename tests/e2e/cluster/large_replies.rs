@@ -74,12 +74,12 @@ fn no_node_builds_a_reply_far_beyond_its_memory() {
         );
         while next_reply(&mut client) != "*901" {}
         let lengths = Vec::from_iter((0..900).map(|_| next_reply(&mut client).len()));
-        assert!(lengths[0] == VALUE_BYTES && lengths[899] < 200);
+        assert!(lengths.iter().all(|it| (100..200).contains(it)));
         assert_eq!(next_reply(&mut client), format!(":{}", 2 * at + 2));
     }
-    // A session may record 64 MiB, and that reply passes through several buffers.
+    // A session may record 64 MiB.
     for (before, after) in before.into_iter().zip(peaks()) {
-        assert!(after - before < 400 << 20, "{before} to {after}");
+        assert!(after - before < 200 << 20, "{before} to {after}");
     }
 }
 
