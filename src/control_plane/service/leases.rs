@@ -1,7 +1,7 @@
 //! Renews and grants metadata leases, and waits for them after a change of users or functions (docs/design.md, "Users and
 //! functions are leased").
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Grants {
         }
     }
 
-    /// For each node of `topology`, the microseconds for which it may still use a grant of this node, unless that is 0.
+    /// For each node of `topology` and each that has just left it, the microseconds for which it may still use a grant of this node, unless that is 0.
     fn remaining(&mut self, topology: &Topology) -> Vec<(NodeId, u64)> {
         let now = monotonic_clock();
         let left = |at: Monotonic| METADATA_LEASE_OVER.saturating_sub(now.since(at));
@@ -52,7 +52,8 @@ impl Grants {
         let of = |id| {
             (self.last.get(id).copied()).map_or(self.unknown_until, |it| it.max(self.unknown_until))
         };
-        let all = (topology.nodes.keys()).map(|id| (*id, left(of(id)).as_micros() as u64));
+        let nodes = BTreeSet::from_iter(topology.nodes.keys().chain(self.last.keys()));
+        let all = (nodes.into_iter()).map(|id| (*id, left(of(id)).as_micros() as u64));
         all.filter(|it| it.1 > 0).collect()
     }
 }
@@ -176,10 +177,15 @@ impl ControlPlane {
         // For each node that has not taken the change: until when it may have a lease from those that have.
         let unaware = topology.nodes.keys().map(|id| (*id, began));
         let unaware = RefCell::new(BTreeMap::from_iter(unaware));
+        // The same for removed nodes, which are not asked.
+        let removed_until = Cell::new(began);
         let note = |remaining: Vec<(NodeId, u64)>| {
             for (id, left_us) in remaining {
                 let over = Instant::now() + Duration::from_micros(left_us);
                 (unaware.borrow_mut().entry(id)).and_modify(|it| *it = over.max(*it));
+                if !topology.nodes.contains_key(&id) {
+                    removed_until.set(over.max(removed_until.get()));
+                }
             }
         };
         // This notes the start of its term, if nothing else has yet.
@@ -210,10 +216,14 @@ impl ControlPlane {
             }
             false
         };
-        tokio::select! {
+        let are_over = tokio::select! {
             biased;
             _ = join_all(topology.nodes.keys().map(fence)) => true,
             are_over = leases_end => are_over,
+        };
+        if are_over && removed_until.get() > Instant::now() {
+            sleep_until(removed_until.get()).await;
         }
+        are_over
     }
 }
