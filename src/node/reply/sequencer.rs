@@ -301,7 +301,8 @@ impl<T> Sequencer<T> {
         let is_all = self.queue.take_if(|it| it.len() == 0).is_some();
         let commands = |next: Vec<Deferred<T>>| next.into_iter().map(|it| it.command).collect();
         if next.len() > 1 && !has_large_replies && queue::mergeable(next.iter()) == next.len() {
-            let is_first = at.answered == next[0].seq.0;
+            // A batched MGET would pass a command that was sent between two of these.
+            let is_first = (at.answered..).zip(&next).all(|(seq, it)| it.seq.0 == seq);
             return Some(Release::Merged {
                 may_batch: is_first && order.lets_reads_pass() && !self.expects_large_replies(at),
                 reads: commands(next),

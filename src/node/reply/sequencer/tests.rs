@@ -476,3 +476,32 @@ fn three_commands_keep_their_order_in_every_schedule() {
 fn four_commands_keep_their_order_in_every_schedule() {
     explore_all(4);
 }
+
+/// Regression: the second MGET returned an older value than the GET before it.
+#[test]
+fn merged_reads_do_not_pass_a_read_that_was_sent_between_them() {
+    let may_batch = |deferred: [u64; 2]| {
+        let (cluster, mut sequencer) = (Cluster::Sharded, Sequencer::default());
+        let at = |next| Replies {
+            answered: 0,
+            next: Seq(next),
+        };
+        for seq in deferred {
+            let read = Deferred {
+                command: seq,
+                seq: Seq(seq),
+                footprint: cluster.footprint(Mget),
+                is_plain_read: true,
+                is_batchable: true,
+            };
+            sequencer.defer(at(seq), read, false, 1);
+        }
+        let end = deferred[1] + 1;
+        match sequencer.release(cluster.order(), at(end), || end as usize) {
+            Some(Release::Merged { may_batch, .. }) => may_batch,
+            _ => panic!("the reads were not merged"),
+        }
+    };
+    assert!(may_batch([0, 1]));
+    assert!(!may_batch([0, 2]));
+}
