@@ -548,6 +548,17 @@ pub struct Packed {
     pub args: OwnedArgs,
 }
 
+impl Packed {
+    /// The same transaction, as if [`Packing::may_find_keys`] had been called.
+    pub fn finding_keys(&self) -> Self {
+        let mut packed = self.clone();
+        if !may_find_keys(&self.args.as_args()) {
+            packed.args.extend([FOUND, b"0"]);
+        }
+        packed
+    }
+}
+
 /// Builds an RF.EXEC.
 #[derive(Default)]
 pub struct Packing {

@@ -17,6 +17,8 @@ pub struct Steps {
     pub before: Vec<Aside>,
     /// All guards and all commands on keys. Its reply has a placeholder for each aside.
     pub commit: Packed,
+    /// Whether `commit` has scripts that were prepared while one group had all keys.
+    pub has_scripts_for_one_group: bool,
     /// The commands in `commit` that the connection completes while that is paused, in order.
     pub paused_for: Vec<PausedFor>,
     pub after: Vec<Aside>,
@@ -81,6 +83,7 @@ impl Steps {
         Self {
             before: Vec::new(),
             commit: packing.take(false).expect("it has a command"),
+            has_scripts_for_one_group: false,
             paused_for: vec![PausedFor::Migration(0, order)],
             after: Vec::new(),
             changes_before: false,
@@ -131,6 +134,7 @@ mod tests {
         let steps = Steps {
             before: vec![aside],
             commit: Packed { database: 0, args },
+            has_scripts_for_one_group: false,
             paused_for: Vec::new(),
             after: Vec::new(),
             changes_before,

@@ -134,6 +134,7 @@ pub(super) fn plan(
     Ok(Steps {
         before,
         commit: commit.expect("it has a guard or a command"),
+        has_scripts_for_one_group: plan.contents.scripts.0.is_some() && host.cx().io.is_one_group,
         paused_for: plan.paused_for,
         after,
         changes_before,

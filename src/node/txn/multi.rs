@@ -289,7 +289,11 @@ fn commit_call<'a>(
 }
 
 /// Runs the commit of an EXEC with several steps, for a connection without pending replies.
-pub fn run_commit(host: &mut impl ExecHost, session: &Session, conn: &OpenConn, commit: &Packed) {
+pub fn run_commit(host: &mut impl ExecHost, session: &Session, conn: &OpenConn, steps: &Steps) {
+    // The only group may have begun to divide while the connection waited for the earlier steps.
+    let is_outdated = steps.has_scripts_for_one_group && !host.cx().io.is_one_group;
+    let updated = is_outdated.then(|| steps.commit.finding_keys());
+    let commit = updated.as_ref().unwrap_or(&steps.commit);
     let (call, plan, scripts) = commit_call(host.cx(), session, conn, commit);
     // Without keys it needs no group, so an operator's commands work while there is no leader.
     if plan == Plan::NoKeys || !pipeline::takes(host, session, &call, plan, scripts) {

@@ -122,7 +122,7 @@ impl Connection {
 
     async fn commit(&mut self, steps: &Steps) -> Vec<u8> {
         let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-            multi::run_commit(worker, session, conn, &steps.commit);
+            multi::run_commit(worker, session, conn, steps);
         };
         self.capture_reply(ask).await
     }
