@@ -18,6 +18,7 @@ pub mod framework;
 mod generic;
 mod geo;
 mod hashes;
+pub mod held_reads;
 mod help;
 pub mod histogram;
 pub mod hot_keys;

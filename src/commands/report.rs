@@ -175,7 +175,7 @@ pub struct BudgetUse {
     pub budget: u64,
 }
 
-/// The parts of the memory that have budgets of their own. See docs/limits.md.
+/// The parts of the memory that have budgets of their own. See docs/memory.md.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverheadReport {
     pub log: BudgetUse,

@@ -1,12 +1,13 @@
 //! The I/O of cluster management: bootstrap, reports, the controller's loop, admin requests and
 //! shutdown. No command on keys passes through it, so it is optimized less than the data path.
 //!
-//! A module imports only from those before it: `wire`, `feed_client`, `script_copies`, `replica_search`,
-//! `lifecycle`, `metadata`, `service`.
+//! A module imports only from those before it: `wire`, `feed_client`, `held_reads`, `script_copies`,
+//! `replica_search`, `lifecycle`, `metadata`, `service`.
 
 #![forbid(unsafe_code)]
 
 mod feed_client;
+pub mod held_reads;
 pub mod lifecycle;
 pub mod metadata;
 pub mod replica_search;

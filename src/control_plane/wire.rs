@@ -19,6 +19,7 @@ use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
+use ringfort_node::reply::held::PartRequest;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
 use ringfort_node::search::{CursorAnswer, CursorRequest, ReplicaRequest};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
@@ -49,6 +50,7 @@ const SEARCH: u8 = 25;
 const CURSOR: u8 = 26;
 const CHANGE: u8 = 30;
 const LEASE: u8 = 40;
+const REPLY_PART: u8 = 41;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -97,6 +99,8 @@ pub enum ControlRequest {
     Cursor(Box<CursorRequest>),
     /// About metadata leases. Requires semantics version 12.
     Lease(LeaseRequest),
+    /// For the reads that the receiver holds. Requires semantics version 12.
+    ReplyPart(PartRequest),
 }
 
 /// The response to the request of the same name.
@@ -125,6 +129,7 @@ pub enum Response {
     Search(Vec<u8>),
     Cursor(Box<CursorAnswer>),
     Lease(LeaseAnswer),
+    ReplyPart(Vec<u8>),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -268,6 +273,7 @@ impl ControlRequest {
             Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::ReplyPart(request) => tagged(REPLY_PART, &codec::encode(request)?),
             Self::Lease(request) => tagged(LEASE, &codec::encode(request)?),
             Self::Cursor(request) => tagged(CURSOR, &codec::encode(request)?),
             Self::Search(request) => tagged(SEARCH, &codec::encode(request)?),
@@ -317,6 +323,7 @@ impl ControlRequest {
             LEASE => Self::Lease(codec::decode(rest)?),
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(codec::decode(rest)?),
+            REPLY_PART => Self::ReplyPart(codec::decode(rest)?),
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
                 _ => return Err(ControlError::Invalid("too many reservations")),
@@ -366,6 +373,7 @@ impl Response {
             Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
             Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
             Self::Fitness(fitness) => tagged(FITNESS, &codec::encode(fitness)?),
+            Self::ReplyPart(part) => tagged(REPLY_PART, part),
             Self::Reserve => tagged(RESERVE, &[]),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
@@ -400,6 +408,7 @@ impl Response {
             LEASE => Self::Lease(codec::decode(rest)?),
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(rest.to_vec()),
+            REPLY_PART => Self::ReplyPart(rest.to_vec()),
             FITNESS => Self::Fitness(codec::decode(rest)?),
             RESERVE if rest.is_empty() => Self::Reserve,
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),

@@ -70,6 +70,8 @@ impl Capability {
     pub const TIMEOUT_IF_EMPTY: Self = Self::since(11);
     /// A hash expires with its last field.
     pub const HASHES_EXPIRE: Self = Self::since(12);
+    /// A large reply travels as an outline, and its parts are fetched.
+    pub const HELD_READS: Self = Self::since(ringfort_commands::held_reads::HELD_READS_SINCE);
     /// What a blocked command takes for a client that is gone is put back.
     pub const PUT_BACKS: Self = Self::since(internal::put_back::PUT_BACK_SINCE);
     /// RF.XAFTER and RF.HASGROUP.

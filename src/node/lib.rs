@@ -66,7 +66,7 @@ pub use recovery::StartError;
 pub use reply::io::{Forwarded, PendingIo, ReplyBuffers, Slice};
 pub use request::invocation::Invocation;
 pub use request::reader::{PreparedCommand, RequestReader};
-pub use request::target::ConnKey;
+pub use request::target::{ConnKey, Waiter};
 pub use request::{ParsedRequest, PartStop, PipelinePart, PIPELINE_PART_MAX};
 pub use shared::Shared;
 pub use txn::multi::take_states;
@@ -81,11 +81,11 @@ pub use worker::Worker;
 pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
-pub use ringfort_commands::items;
 pub use ringfort_commands::transactions::migration::DumpedKey;
 pub use ringfort_commands::transactions::pauses::View;
 pub use ringfort_commands::transactions::searches::SearchView;
 pub use ringfort_commands::transactions::{Aside, AsideReplies, PausedFor, QueuedLogin, Steps};
+pub use ringfort_commands::{held_reads, items};
 pub use ringfort_commands::{
     login_in, registry, Acknowledged, ClusterClientCall, CommandError, LoginRefusal, MigrateOrder,
     Pending, PsyncRequest, ReplyMode, Session, Shutdown,
@@ -180,6 +180,7 @@ impl LoadedNode {
                 workers,
                 stats,
                 Slow::new(shared.slow_logs.clone(), &shared.settings),
+                shared.held_reads.clone(),
             );
             let live = LiveView::new(settings.clone());
             parts.push(WorkerParts {

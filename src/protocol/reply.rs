@@ -3,11 +3,14 @@
 //! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 
 mod limit;
+mod part;
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use super::format_double;
 pub use limit::ReplyLimit;
+pub use part::ReplyPart;
 
 /// The protocol version a connection speaks; HELLO changes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -25,12 +28,15 @@ pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     proto: Proto,
     elements_max: usize,
-    /// A long bulk string that would end past this offset is omitted.
+    /// A string of more than `uncut_bytes` that would end past this offset is omitted.
     cut_at: usize,
+    uncut_bytes: usize,
     is_cut: bool,
     bound: limit::Bound,
-    /// The lower of `cut_at` and the end of `bound`.
+    /// A string that ends before this offset needs no check.
     end_max: usize,
+    /// Set if only a part of the reply is kept.
+    part: Option<&'a mut ReplyPart>,
     /// See [`Reply::work`].
     work: Cell<usize>,
 }
@@ -43,7 +49,7 @@ const BYTES_LIKE_AN_ELEMENT: usize = 64;
 const ELEMENTS_LIKE_A_LOOK_UP: usize = 8;
 /// A string up to this size counts as an ordinary element for [`Reply::up_to`].
 const SHORT_BYTES: usize = 512;
-/// A string up to this size is written without any check, like a number.
+/// A string up to this size does not count against a [`ReplyLimit`], like a number.
 const TINY_BYTES: usize = 32;
 /// See [`Reply::is_short`].
 const SHORT_ELEMENTS_MAX: usize = 1024;
@@ -60,9 +66,11 @@ impl<'a> Reply<'a> {
             proto,
             elements_max: usize::MAX,
             cut_at: usize::MAX,
+            uncut_bytes: SHORT_BYTES,
             is_cut: false,
             bound: limit::Bound::NONE,
             end_max: usize::MAX,
+            part: None,
             work: Cell::new(0),
         }
     }
@@ -88,6 +96,21 @@ impl<'a> Reply<'a> {
             elements_max,
             ..self
         }
+    }
+
+    /// Runs `write`, unless its strings take more than `bytes`. It has then written nothing.
+    #[inline]
+    pub fn within<T>(&mut self, bytes: usize, write: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let (mark, outer) = (self.mark(), (self.cut_at, self.uncut_bytes, self.is_cut));
+        (self.cut_at, self.uncut_bytes, self.is_cut) = (mark.saturating_add(bytes), 0, false);
+        self.update_end();
+        let (result, is_cut) = (write(self), self.is_cut);
+        (self.cut_at, self.uncut_bytes, self.is_cut) = outer;
+        self.update_end();
+        if is_cut {
+            self.rewind(mark);
+        }
+        (!is_cut).then_some(result)
     }
 
     /// Whether anything was omitted for exceeding the limit. If so, the output is invalid and must be discarded.
@@ -178,10 +201,10 @@ impl<'a> Reply<'a> {
     /// Position to go back to with [`Reply::rewind`].
     #[inline]
     pub fn mark(&self) -> usize {
-        self.out.len()
+        self.out.len() + self.part.as_ref().map_or(0, |it| it.passed_bytes())
     }
 
-    /// What was written since `mark`.
+    /// What was written since `mark`. Not for a [part](ReplyPart).
     #[inline]
     pub fn since(&self, mark: usize) -> &[u8] {
         &self.out[mark..]
@@ -190,6 +213,7 @@ impl<'a> Reply<'a> {
     /// Drops everything written since `mark`.
     #[inline]
     pub fn rewind(&mut self, mark: usize) {
+        let mark = self.part.as_mut().map_or(mark, |it| it.rewind(mark));
         self.out.truncate(mark);
         self.bound.rewind(mark);
     }
@@ -236,24 +260,25 @@ impl<'a> Reply<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if self.omits(bytes.len()) {
-            return;
+        if self.is_near_limit(bytes.len()) {
+            let write = |range, out: &mut Vec<u8>| out.extend_from_slice(&bytes[range]);
+            return self.string_near_limit(b'$', b"", bytes.len(), &write);
         }
         self.number_line(b'$', bytes.len() as i64);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string of this many bytes, which `write` appends. It is not called if the reply is cut.
+    /// A bulk string of this many bytes. `write` appends a range of it, and is not called for what the reply leaves out.
     #[inline]
-    pub fn bulk_with(&mut self, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        if self.omits(bytes) {
-            return;
+    pub fn bulk_with(&mut self, bytes: usize, write: impl Fn(Range<usize>, &mut Vec<u8>)) {
+        if self.is_near_limit(bytes) {
+            return self.string_near_limit(b'$', b"", bytes, &write);
         }
         self.number_line(b'$', bytes as i64);
         // Reserve the CRLF too, or appending it could reallocate a long string.
         self.out.reserve(bytes + 2);
-        write(self.out);
+        write(0..bytes, self.out);
         self.out.extend_from_slice(b"\r\n");
     }
 
@@ -351,14 +376,13 @@ impl<'a> Reply<'a> {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
             Proto::Resp3 => {
-                if self.omits(text.len()) {
-                    return;
-                }
-                self.number_line(b'=', text.len() as i64 + 4);
-                self.out.extend_from_slice(format.as_bytes());
-                self.out.push(b':');
-                self.out.extend_from_slice(text);
-                self.out.extend_from_slice(b"\r\n");
+                let write = |range, out: &mut Vec<u8>| out.extend_from_slice(&text[range]);
+                self.string_near_limit(
+                    b'=',
+                    &[format.as_bytes(), b":"].concat(),
+                    text.len(),
+                    &write,
+                );
             }
         }
     }
@@ -368,23 +392,38 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Whether a string of this size has to be left out.
     #[inline(always)]
-    fn omits(&mut self, bytes: usize) -> bool {
-        bytes > TINY_BYTES
-            && self.out.len().saturating_add(bytes) > self.end_max
-            && self.omits_near_limit(bytes)
+    fn is_near_limit(&self, bytes: usize) -> bool {
+        self.out.len().saturating_add(bytes) > self.end_max
     }
 
+    /// Writes what the limits allow of a string that consists of `head` and `bytes` more.
     #[cold]
-    fn omits_near_limit(&mut self, bytes: usize) -> bool {
+    fn string_near_limit(&mut self, kind: u8, head: &[u8], bytes: usize, write: part::Write) {
+        if self.is_near_limit(bytes) && self.omits(bytes) {
+            return;
+        }
+        self.number_line(kind, (head.len() + bytes) as i64);
+        self.out.extend_from_slice(head);
+        match &mut self.part {
+            Some(part) => part.pass(self.out, bytes, write),
+            None => {
+                self.out.reserve(bytes + 2);
+                write(0..bytes, self.out);
+            }
+        }
+        self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// Whether a string of this size has to be left out.
+    fn omits(&mut self, bytes: usize) -> bool {
         let end = self.out.len().saturating_add(bytes);
-        if bytes > SHORT_BYTES && end > self.cut_at {
+        if bytes > self.uncut_bytes && end > self.cut_at {
             self.is_cut = true;
             return true;
         }
         self.grow(end);
-        self.overflows(end, bytes)
+        bytes > TINY_BYTES && self.overflows(end, bytes)
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {

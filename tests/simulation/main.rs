@@ -63,6 +63,8 @@ const MUST_HAPPEN: &[&str] = &[
     "expiries seen",
     "fast-path writes",
     "uploads assembled",
+    "reads held",
+    "replies sent in parts",
     "commands without keys in MULTI",
     "listings in MULTI compared",
     "rounds of every command",

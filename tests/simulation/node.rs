@@ -105,6 +105,7 @@ impl SimNode {
         system.forces_two_phase_commit.set(is_forced);
         system.ages_groups.set(context.plan.ages_groups);
         system.sends_in_parts.set(context.plan.sends_in_parts);
+        system.reply_part_bytes.set(context.plan.reply_part_bytes);
         if context.plan.drops_shortcuts {
             let bits = context.rng.next_u64();
             system.disabled_shortcuts.set((bits & bits >> 32) as u32);

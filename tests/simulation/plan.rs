@@ -164,6 +164,8 @@ pub struct Plan {
     pub ages_groups: bool,
     /// Most writes are uploaded in parts, and most entries are sent in fragments.
     pub sends_in_parts: bool,
+    /// Unless it is 0, reads with larger replies are held.
+    pub reply_part_bytes: usize,
     /// Each process starts without a random quarter of the shortcuts, which must not change any result.
     pub drops_shortcuts: bool,
     /// String keys that are checked for linearizability.
@@ -353,6 +355,7 @@ impl Plan {
             sharing: Sharing::Never,
             ages_groups: false,
             sends_in_parts: false,
+            reply_part_bytes: 0,
             drops_shortcuts: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
@@ -393,6 +396,9 @@ impl Plan {
             plan.draw_accidents();
             plan.sends_in_parts = SimRng::new(seed ^ 0x9A27).one_in(6)
                 || std::env::var_os("RINGFORT_SIM_PARTS").is_some();
+            let holds_reads = SimRng::new(seed ^ 0x4E1D).one_in(6)
+                || std::env::var_os("RINGFORT_SIM_HELD_READS").is_some();
+            plan.reply_part_bytes = usize::from(holds_reads) * 8;
             plan.drops_shortcuts = SimRng::new(seed ^ 0x5C07).one_in(5);
         }
         if bug.is_none_or(Bug::needs_rude_clients_or_slow_scripts) {
@@ -658,6 +664,8 @@ impl Plan {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
+            // A held read is lost with its node.
+            reply_part_bytes: 0,
             replicas: plan.replicas.max(2),
             changes_replicas: false,
             // A cluster client gets MOVED and CLUSTERDOWN errors when the slot map changes.
@@ -699,6 +707,7 @@ impl Plan {
             changes_replicas: false,
             ages_groups: false,
             sends_in_parts: false,
+            reply_part_bytes: 0,
             drops_shortcuts: false,
             faults: Vec::new(),
             founders: VOTERS,

@@ -1,4 +1,4 @@
-"""Requests past the limits of docs/limits.md are refused quickly, and take no node past its memory bound.
+"""Requests past the limits of docs/limits.md are refused quickly. Neither they nor large replies take a node past its memory bound.
 
 Three nodes run with `maxmemory`, and each request goes to one of them. Afterwards the nodes restart, because a logged request runs again then.
 `abuse` tries the limits of connections and disks, and the simulator those between nodes.
@@ -20,6 +20,8 @@ MAXMEMORY_MB = 128
 # The bound of docs/sizing.md.
 PEAK_BYTES_MAX = (MAXMEMORY_MB * 3 // 2 + 32) * MB
 SECONDS_MAX = 5.0
+# A reply of this many megabytes does not fit into a node.
+REPEATS = 250
 
 Command = Sequence[str | bytes | int]
 # A name, the commands or raw bytes to send, and a part of the last reply.
@@ -58,12 +60,20 @@ def scripts() -> Iterator[Trial]:
 
 def replies() -> Iterator[Trial]:
     refusal = "reply would be larger"
-    yield "MGET of one value", [["MGET", *["page"] * 1500]], refusal
-    yield "MGET of many groups", [["MGET", *[f"page{number % 20}" for number in range(1500)]]], refusal
-    yield "HMGET", [["HMGET", "hash", *["field"] * 1500]], refusal
-    yield "HRANDFIELD", [["HRANDFIELD", "hash", -400, "WITHVALUES"]], refusal
-    yield "transaction", [["MULTI"], ["INCR", "{page}count"], *[["GET", "page"]] * 1500, ["EXEC"]], refusal
-    yield "transaction between groups", [["MULTI"], ["INCR", "count"], *[["GET", f"page{number % 20}"] for number in range(1500)], ["EXEC"]], refusal
+    write: Command = ["HGETEX", "hash", "PERSIST", "FIELDS", 1500, *["field"] * 1500]
+    yield "reply of a write", [write], refusal
+    yield "reply of a write in a transaction", [["MULTI"], *[["INCR", f"count{number}"] for number in range(20)], write, ["EXEC"]], refusal
+
+
+def large_reads() -> Iterator[tuple[str, Sequence[Command]]]:
+    """Each returns a value of 1 MB `REPEATS` times."""
+    pages = [f"page{number % 20}" for number in range(REPEATS)]
+    yield "MGET of one value", [["MGET", *["page"] * REPEATS]]
+    yield "MGET of many groups", [["MGET", *pages]]
+    yield "HMGET", [["HMGET", "hash", *["field"] * REPEATS]]
+    yield "HRANDFIELD", [["HRANDFIELD", "hash", -REPEATS, "WITHVALUES"]]
+    yield "transaction", [["MULTI"], ["INCR", "{page}count"], *[["GET", "page"]] * REPEATS, ["EXEC"]]
+    yield "transaction between groups", [["MULTI"], ["INCR", "count"], *[["GET", page] for page in pages], ["EXEC"]]
 
 
 def searches() -> Iterator[Trial]:
@@ -112,6 +122,15 @@ def try_limit(group: Cluster, number: int, trial: Trial) -> None:
     check_memory(group, name)
 
 
+def read_in_parts(group: Cluster, number: int, name: str, commands: Sequence[Command]) -> None:
+    with group.members[number % len(group.members)].client() as client:
+        client.send_raw(b"".join(map(encode, commands)))
+        reply = [client.read() for _ in commands][-1]
+    if not isinstance(reply, list) or reply.count(b"x" * MB) != REPEATS:
+        raise Failed(f"{name}: expected {REPEATS} values, but got {texts_in(reply)}")
+    check_memory(group, name)
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--nodes", type=int, choices=[3, 5], default=3, help="(default %(default)s)")
 
@@ -127,6 +146,8 @@ def run(options: argparse.Namespace, directory: str) -> None:
         trials = [trial for kind in kinds for trial in kind()]
         for number, trial in enumerate(trials):
             try_limit(group, number, trial)
+        for number, (name, commands) in enumerate(large_reads()):
+            read_in_parts(group, number, name, commands)
         for node in group.members:
             node.kill()
         for node in group.members:

@@ -393,7 +393,7 @@ pub(super) fn run_at(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
         ..*call
     };
     let mut unread = Vec::new();
-    let unread = &mut Reply::new(&mut unread, call.proto);
+    let unread = &mut Reply::unread(&mut unread, call.proto);
     // It fails only if its key was evicted during two-phase commit, which must go on.
     let _ = keyspace.without_events(|keyspace| run_write((command, run), keyspace, &call, unread));
     reply.ok();

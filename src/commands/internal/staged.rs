@@ -20,6 +20,7 @@ use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::slot_flush;
 use super::two_phase::{id_of, put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
+use crate::held_reads::run_or_hold;
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
 use crate::transactions::packed::{self, Item, Items, Packing};
 use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandResult, Registered};
@@ -231,7 +232,7 @@ fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
             ..packed::call_within(stamp, number, database, args)
         };
         unread.clear();
-        let reply = &mut Reply::new(&mut unread, call.proto);
+        let reply = &mut Reply::unread(&mut unread, call.proto);
         // An error was the command's reply, and does not affect the others.
         let _ = match command.command.run {
             // An effect, whose events are published where its command ran.
@@ -385,12 +386,12 @@ pub fn write_replies(databases: &mut Databases, call: &Call, reply: &mut Reply) 
         let (copied, others): (Vec<_>, Vec<_>) =
             (keys.into_iter()).partition(|key| is_written.binary_search(key).is_ok());
         if !command.is_write && copied.is_empty() {
-            return run_on(databases, command, call, reply);
+            return run_or_hold(databases, command, call, reply);
         }
         for (database, key) in others {
             databases.copy_into(&mut copies, database, key, call.now);
         }
-        run_on(&mut copies, command, call, reply)
+        run_or_hold(&mut copies, command, call, reply)
     });
     databases.count_lookups_of(&mut copies);
 }

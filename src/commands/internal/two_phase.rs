@@ -346,7 +346,7 @@ fn carry_out(databases: &mut Databases, call: &Call, args: &Args) -> CommandResu
             ..*call
         };
         nobody_reads.clear();
-        let mut reply = Reply::new(&mut nobody_reads, Proto::Resp2);
+        let mut reply = Reply::unread(&mut nobody_reads, Proto::Resp2);
         if matches!(
             command.command.spread,
             Spread::ByKey(_) | Spread::Everywhere(_)

@@ -184,9 +184,10 @@ fn head_of(call: &Call, item: &Item, (with_version, wins): (bool, bool)) -> [u8;
 fn write_with_head(head: &[u8], string: StrRef, reply: &mut Reply) -> CommandResult {
     let len = string.len();
     reply.expect_bytes(len)?;
-    reply.bulk_with(head.len() + len, |out| {
-        out.extend_from_slice(head);
-        string.append_to(0..len, out);
+    reply.bulk_with(head.len() + len, |range, out| {
+        let [start, end] = [range.start, range.end].map(|it| it.min(head.len()));
+        out.extend_from_slice(&head[start..end]);
+        string.append_to(range.start - start..range.end - end, out);
     });
     Ok(())
 }

@@ -99,7 +99,7 @@ pub fn apply(
             databases,
             write.command,
             &call,
-            &mut Reply::new(unread, call.proto),
+            &mut Reply::unread(unread, call.proto),
         );
     }
     true

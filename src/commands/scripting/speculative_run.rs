@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::tally::{self, CommandTally, SlowCall};
 use crate::{Call, CommandError};
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{Args, OwnedArgs, Reply, ReplyLimit};
 use ringfort_store::Databases;
 
 use super::busy::{self, Entered};
@@ -50,7 +50,12 @@ pub enum SpeculationData<'a> {
 
 /// Runs a script speculatively. `call` is an RF.EVAL or one of its variants; `busy` is its registration as a running
 /// script.
-pub fn try_out(call: &Call, place: SpeculationData, busy: Entered) -> SpeculativeRun {
+pub fn try_out(
+    call: &Call,
+    place: SpeculationData,
+    busy: Entered,
+    limit: ReplyLimit,
+) -> SpeculativeRun {
     let began = Instant::now();
     let mut reply = Vec::new();
     let data = match place {
@@ -60,10 +65,12 @@ pub fn try_out(call: &Call, place: SpeculationData, busy: Entered) -> Speculativ
     let ((), ending) = busy::while_speculating(busy, || {
         supervise(Runner::Coordinator, || {
             let mut writer = Reply::new(&mut reply, call.proto);
+            writer.limit_to(limit);
             if let Err(error) = run(data, call, &mut writer) {
                 writer.rewind(0);
                 error.write(&mut writer);
             }
+            writer.finish(0);
         })
     });
     let outcome = match &reply {

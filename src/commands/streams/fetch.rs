@@ -235,7 +235,7 @@ pub(super) fn xread<'a>(keyspace: &'a Keyspace, call: &Call, reply: &mut Reply) 
     begin(found.len(), reply);
     for (key, stream, behind) in found {
         begin_stream(key, reply);
-        left -= write_entries(entries(stream, behind).take(count.min(left)), reply);
+        left -= write_entries(|| entries(stream, behind).take(count.min(left)), reply);
     }
     Ok(())
 }

@@ -113,7 +113,7 @@ fn full(keyspace: &Keyspace, stream: &StreamLog, call: &Call, reply: &mut Reply)
     reply.expect(stream.len().min(count) + pending.sum::<usize>())?;
     write_counts(keyspace, stream, call, 2, reply)?;
     reply.bulk(b"entries");
-    write_entries(stream.entries_from(StreamId::MIN).take(count), reply);
+    write_entries(|| stream.entries_from(StreamId::MIN).take(count), reply);
     reply.bulk(b"groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {

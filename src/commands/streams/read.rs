@@ -54,18 +54,16 @@ fn range(
     expect_range(stream, (start, end), count, reply)?;
     match is_reverse {
         false => {
-            let entries = stream.entries_from(start);
-            write_entries(
-                entries.take_while(|entry| entry.id <= end).take(count),
-                reply,
-            );
+            let entries = || stream.entries_from(start).take_while(|it| it.id <= end);
+            write_entries(|| entries().take(count), reply);
         }
         true => {
-            let entries = stream.entries_back_from(end);
-            write_entries(
-                entries.take_while(|entry| entry.id >= start).take(count),
-                reply,
-            );
+            let entries = || {
+                stream
+                    .entries_back_from(end)
+                    .take_while(|it| it.id >= start)
+            };
+            write_entries(|| entries().take(count), reply);
         }
     }
     Ok(())
@@ -85,20 +83,29 @@ pub(super) fn expect_range(
     reply.expect(most.min(stream.count_about(start, end, COUNTED_MAX)))
 }
 
-/// An array of entries.
-pub(super) fn write_entries<'a>(
-    entries: impl Iterator<Item = StreamEntry<'a>>,
+/// An array of the entries that each call of `entries` yields. Returns their number.
+pub(super) fn write_entries<'a, I: Iterator<Item = StreamEntry<'a>>>(
+    entries: impl Fn() -> I,
     reply: &mut Reply,
 ) -> usize {
+    /// The count comes first. Up to this size, copying the entries is faster than iterating twice.
+    const COPIED_BYTES_MAX: usize = 1 << 20;
     // Large enough for most single-entry reads.
     let (mut out, mut count) = (Vec::with_capacity(256), 0);
     let mut inner = Reply::new(&mut out, reply.proto());
-    for entry in entries {
+    let is_short = entries().all(|entry| {
         write_entry(&entry, &mut inner);
         count += 1;
+        inner.mark() <= COPIED_BYTES_MAX
+    });
+    if is_short {
+        reply.array(count);
+        reply.raw(&out);
+    } else {
+        count = entries().count();
+        reply.array(count);
+        entries().for_each(|entry| write_entry(&entry, reply));
     }
-    reply.array(count);
-    reply.raw(&out);
     count
 }
 

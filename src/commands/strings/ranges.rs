@@ -24,7 +24,9 @@ pub fn getrange(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
         Some(string) => {
             let part = part(string.len(), start, end);
             reply.expect_bytes(part.len())?;
-            reply.bulk_with(part.len(), |out| string.append_to(part, out));
+            reply.bulk_with(part.len(), |range, out| {
+                string.append_to(part.start + range.start..part.start + range.end, out);
+            });
         }
     }
     Ok(())

@@ -26,7 +26,7 @@ pub fn write(value: Option<StrRef>, reply: &mut Reply) {
         Some(StrRef::Int(value)) => reply.bulk_int(value),
         Some(string @ (StrRef::Split(_) | StrRef::Compressed(_))) => {
             let len = string.len();
-            reply.bulk_with(len, |out| string.append_to(0..len, out));
+            reply.bulk_with(len, |range, out| string.append_to(range, out));
         }
     }
 }

@@ -28,10 +28,10 @@ use super::guards::{self, Guard};
 use super::on_copies::{self, needs_copies};
 use super::WatchedKeys;
 use crate::framework::registry::{for_each_key, registry, Registered};
-use crate::framework::run_on::run_on;
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
+use crate::held_reads;
 use crate::internal::staged::is_stageable;
 
 pub const GUARD: &[u8] = b"?";
@@ -367,7 +367,7 @@ fn for_each_key_of(items: Items, visit: &mut dyn FnMut(usize, KeyFlags)) {
     }
 }
 
-fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+pub(crate) fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     if !are_as_seen(call, |database| databases.keyspace(database)) {
         reply.null_array();
         return Ok(());
@@ -375,7 +375,7 @@ fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     let items = Items::new(call.args);
     if !may_find_keys(&call.args) {
         return run_all(call, items, reply, |command, call, reply| {
-            run_on(databases, command, call, reply)
+            held_reads::run_or_hold(databases, command, call, reply)
         });
     }
     let (mark, counted, mut proto) = (reply.mark(), tally::copy(), call.proto);
@@ -456,10 +456,7 @@ fn exec_read(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
         call,
         Items::new(call.args),
         reply,
-        |command, call, reply| match command.command.run {
-            Run::Read(run) => run(keyspace, call, reply),
-            _ => unreachable!("{} was packed as a read", command.full_name),
-        },
+        |command, call, reply| held_reads::read(keyspace, command, call, reply),
     )
 }
 

@@ -149,6 +149,12 @@ impl ControlPlane {
                 Err(_) => Response::Refused(replica_search::OVERLOADED.into()),
             },
             Request::Lease(request) => self.handle_lease(from, request).await,
+            Request::ReplyPart(request) => crate::held_reads::answer(&self.shared, request)
+                .await
+                .map_or_else(
+                    || Response::Refused("the read is no longer held".into()),
+                    Response::ReplyPart,
+                ),
             Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }

@@ -282,6 +282,16 @@ impl Context {
         }
     }
 
+    /// Like [`Context::answer`], for a reply that was collected, and may be an outline.
+    pub fn answer_collected(&mut self, conn: &OpenConn, wanted: bool, reply: &[u8]) {
+        if !ringfort_commands::held_reads::is_outline(reply) {
+            return self.answer(conn, wanted, reply);
+        }
+        let target = self.io.target(conn, Default::default(), wanted);
+        self.io.outbox(conn).hold_messages();
+        self.io.complete(target, reply);
+    }
+
     pub fn answer_error(&mut self, conn: &OpenConn, wanted: bool, text: &str) {
         let mut out = Vec::new();
         Reply::new(&mut out, Proto::Resp2).error(text);

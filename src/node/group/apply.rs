@@ -26,6 +26,9 @@ use crate::capability::Capability;
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
 
+/// A session records the reply of a transaction up to this size, so all replicas have to build that much.
+const RECORDED_EXEC_BYTES_MAX: usize = 4 << 20;
+
 /// An entry that is being applied.
 struct Applying<'a> {
     entry: &'a [u8],
@@ -278,6 +281,11 @@ impl GroupReplica {
             }
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
+                None if pending.command.command.keys_within.is_some()
+                    && is_exec(pending, &call) =>
+                {
+                    self.run_exec(pending, &call);
+                }
                 None if self.run_write(pending, &call, elements_max) => {}
                 None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
                 None => return Some((at, Hindrance::Write(self.large_work(pending, &call)))),
@@ -349,27 +357,55 @@ impl GroupReplica {
             replies.heard(pending, self.databases.take_key_events(None));
         }
         if let Some(pending) = pending {
-            replies.reply(pending, args, &self.scratch);
+            match self.held.take() {
+                Some(held) => replies.reply_in_parts(pending, args, &self.scratch, *held),
+                None => replies.reply(pending, args, &self.scratch),
+            }
         }
+    }
+
+    /// Runs a transaction without scripts. Its large reads are held, and a session records only a short reply.
+    fn run_exec(&mut self, pending: &PendingCommand, call: &Call) {
+        let is_recorded = self.databases.sessions.run().is_some();
+        let recorded_bytes = usize::from(is_recorded) * RECORDED_EXEC_BYTES_MAX;
+        let limit = (self.limit_of_reply(pending.command, call)).at_least(recorded_bytes);
+        let holding = self
+            .reply_limits
+            .map(|it| it.holding(call.seed, false, limit));
+        let mut run = || _ = self.run_limited(pending, call, usize::MAX, limit);
+        if let Some(mut holding) = holding {
+            holding.built_bytes = holding.built_bytes.max(recorded_bytes);
+            let reads = holding.during(run);
+            self.held = (!reads.is_empty()).then(|| Box::new((call.seed, reads)));
+        } else {
+            run();
+        }
+        self.is_scratch_incomplete |=
+            self.held.is_some() || self.scratch.len() > RECORDED_EXEC_BYTES_MAX;
     }
 
     /// Only the node that answers builds a reply, unless a session records it. All replicas must record the same, so none stops
     /// below the size that a session takes.
     #[inline(always)]
     pub(super) fn limit_of_write(&self, command: &Registered, call: &Call) -> ReplyLimit {
-        let limit = match &self.reply_limits {
+        let limit = self.limit_of_reply(command, call);
+        match self.databases.sessions.run() {
+            Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
+            None => limit,
+        }
+    }
+
+    #[inline(always)]
+    fn limit_of_reply(&self, command: &Registered, call: &Call) -> ReplyLimit {
+        match &self.reply_limits {
             // It cannot repeat a value, and most writes are of this kind.
             Some(_) if call.len() <= 5 && matches!(command.command.run, Run::Write(_)) => {
-                return ReplyLimit::NONE
+                ReplyLimit::NONE
             }
             Some(limits) => {
                 limits.of_command(command, || self.databases.keyspace(call.database).bytes())
             }
             None => ReplyLimit::Unread(0),
-        };
-        match self.databases.sessions.run() {
-            Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
-            None => limit,
         }
     }
 
@@ -382,8 +418,19 @@ impl GroupReplica {
         call: &Call,
         elements_max: usize,
     ) -> bool {
-        self.scratch.clear();
         let limit = self.limit_of_write(pending.command, call);
+        self.run_limited(pending, call, elements_max, limit)
+    }
+
+    #[inline(always)]
+    fn run_limited(
+        &mut self,
+        pending: &PendingCommand,
+        call: &Call,
+        elements_max: usize,
+        limit: ReplyLimit,
+    ) -> bool {
+        self.scratch.clear();
         let mut reply = Reply::new(&mut self.scratch, call.proto);
         reply.limit_to(limit);
         let command = pending.command.command;
@@ -424,12 +471,16 @@ impl GroupReplica {
                     reply = reply.expecting_up_to(usize::MAX);
                     reply.rewind(0);
                     let data_bytes = self.databases.keyspace(call.database).bytes();
-                    reply.limit_to(
-                        self.reply_limits
-                            .unwrap_or_default()
-                            .of_transaction(data_bytes),
-                    );
-                    staged::write_replies(&mut self.databases, call, &mut reply);
+                    let limits = self.reply_limits.unwrap_or_default();
+                    let limit = limits.of_transaction(data_bytes);
+                    reply.limit_to(limit);
+                    let mut write = || staged::write_replies(&mut self.databases, call, &mut reply);
+                    if self.reply_limits.is_some() && Capability::HELD_READS.is_in(call.semantics) {
+                        let reads = limits.holding(call.seed, true, limit).during(write);
+                        self.held = (!reads.is_empty()).then(|| Box::new((call.seed, reads)));
+                    } else {
+                        write();
+                    }
                 } else if is_step && reply.since(0) == staged::COMMITTED {
                     if let Some(replies) = self.late_replies.wanted_by(call) {
                         reply.rewind(0);
@@ -454,6 +505,12 @@ impl GroupReplica {
         }
         !is_large
     }
+}
+
+/// Whether [`GroupReplica::run_exec`] applies to a command without scripts.
+fn is_exec(pending: &PendingCommand, call: &Call) -> bool {
+    matches!(pending.command.command.name, "RF.EXEC" | "RF.EXECFREE")
+        && Capability::HELD_READS.is_in(call.semantics)
 }
 
 /// Applies a command of the meta group. Replies with the new epoch and whether anything changed.

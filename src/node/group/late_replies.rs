@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use ringfort_cluster::timers;
 use ringfort_commands::internal::{staged, two_phase};
 use ringfort_commands::{tally, Call};
-use ringfort_protocol::{Proto, Reply};
+use ringfort_protocol::{Proto, Reply, ReplyLimit};
 use ringfort_store::{Databases, Timestamp, TransactionId};
 
 /// These also bound the extra work while all transactions are slow.
@@ -49,13 +49,19 @@ impl LateReplies {
         if self.0.len() >= COUNT_MAX || used >= BYTES_MAX {
             return;
         }
-        let _uncounted = tally::uncounted();
+        let (_uncounted, mut are_whole) = (tally::uncounted(), true);
         let replies = [Proto::Resp2, Proto::Resp3].map(|proto| {
             let (call, mut out) = (Call { proto, ..*step }, Vec::new());
-            staged::write_replies(databases, &call, &mut Reply::new(&mut out, proto));
+            let mut reply = Reply::new(&mut out, proto);
+            reply.limit_to(ReplyLimit::Unread(BYTES_MAX));
+            staged::write_replies(databases, &call, &mut reply);
+            are_whole &= !reply.finish(0);
             out
         });
-        let bytes = replies.iter().map(Vec::len).sum();
+        let bytes = match are_whole {
+            true => replies.iter().map(Vec::len).sum(),
+            false => BYTES_MAX + 1,
+        };
         self.0.push_back(Finished {
             id,
             at: step.now,

@@ -161,6 +161,8 @@ pub struct GroupReplica {
     scratch: Vec<u8>,
     /// The reply in `scratch` was too large, and errors stand for it or for parts of it.
     is_scratch_incomplete: bool,
+    /// If it is an outline: its token, and the reads that it refers to.
+    held: Option<Box<(u64, Vec<ringfort_commands::held_reads::HeldRead>)>>,
     /// For the entry that is being applied. `None` if it was proposed elsewhere, so that no client reads its replies here.
     reply_limits: Option<ReplyLimits>,
     pub load: load::LoadMeter,
@@ -224,6 +226,7 @@ impl GroupReplica {
             applied,
             scratch: Vec::new(),
             is_scratch_incomplete: false,
+            held: None,
             reply_limits: None,
             load: Default::default(),
             codes: codes::Codes::default(),

@@ -4,6 +4,7 @@ use super::PendingCommand;
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered};
 use crate::reply::limits::ReplyLimits;
+use ringfort_commands::held_reads::HeldRead;
 use ringfort_commands::tally::SlowCall;
 use ringfort_protocol::Args;
 use ringfort_store::KeyEvents;
@@ -23,6 +24,17 @@ pub trait ReplySink {
     /// Takes the reply to a command that has not run, and does not count as a call.
     fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
         self.reply(pending, &Args::new(&[], &[]), reply);
+    }
+
+    /// Like [`ReplySink::reply`], for an outline with its token and the reads that it refers to.
+    fn reply_in_parts(
+        &mut self,
+        pending: &PendingCommand,
+        args: &Args,
+        outline: &[u8],
+        _held: (u64, Vec<HeldRead>),
+    ) {
+        self.reply(pending, args, outline);
     }
 
     /// Where to put locked values for a coordinator in this process. Called before the reply.

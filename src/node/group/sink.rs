@@ -2,6 +2,7 @@
 //! commands, and queues the reads that are too large for one turn.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::held_reads::HeldRead;
 use ringfort_commands::internal::exclusive::lists_all;
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
@@ -39,6 +40,17 @@ impl ReplySink for ReplyRouter {
 
     fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
         self.complete(pending.target, reply);
+    }
+
+    fn reply_in_parts(
+        &mut self,
+        pending: &PendingCommand,
+        args: &Args,
+        outline: &[u8],
+        (token, reads): (u64, Vec<HeldRead>),
+    ) {
+        (self.held_reads).add(token, reads, self.reply_limits.buffer_bytes());
+        reply_to_any(self, pending, args, outline);
     }
 
     fn suspend_call(&mut self) -> SuspendedCall {
@@ -185,7 +197,7 @@ impl GroupReplica {
         replies.queue_large_read(LargeRead {
             limits,
             request,
-            keyspace,
+            keyspace: keyspace.into(),
             now: call.now,
             seed: call.seed,
             semantics: call.semantics,

@@ -3,15 +3,17 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use ringfort_commands::held_reads::run_on_copies;
 use ringfort_commands::internal::recording::{record, RecordedWrites};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner};
 use ringfort_commands::scripting::{self, Said, WantedKeys, PUT_OFF};
 use ringfort_commands::transactions::pauses::{take_views, View};
-use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError};
+use ringfort_commands::{for_each_key, tally, Call, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, KeyScope};
 
+use crate::reply::held::HeldReads;
 use crate::reply::limits::ReplyLimits;
 use crate::request::invocation::Invocation;
 
@@ -32,13 +34,14 @@ pub(crate) struct EndedRun {
     pub views: Vec<View>,
 }
 
-/// Runs `invocation` as `call`. A script on its own thread passes `busy`, through which SCRIPT KILL can stop it. The thread's
+/// Runs `invocation` as `call`. A script on its own thread passes `busy`, through which SCRIPT KILL can stop it. Large reads
+/// are added to `held`, if there is one. The thread's
 /// tally must be empty, and keeps the counts unless the run has to be repeated.
 pub(crate) fn run(
     copies: &mut Databases,
     invocation: &Invocation,
     call: &Call,
-    limits: ReplyLimits,
+    (limits, held): (ReplyLimits, Option<&HeldReads>),
     busy: Option<Entered>,
 ) -> CopyRun {
     let (command, mut reply) = (invocation.command, Vec::new());
@@ -49,10 +52,16 @@ pub(crate) fn run(
         copies.set_untouched(None, true);
     }
     let limit = limits.of_transaction(copies.iter_mut().map(|it| it.bytes()).sum());
+    let mut reads = Vec::new();
     let run = |call: &Call| {
         let mut reply = Reply::new(&mut reply, call.proto);
         reply.limit_to(limit);
-        let result = run_on(copies, command, call, &mut reply);
+        let mut result = Ok(());
+        let mut run = || result = run_on_copies(copies, command, call, &mut reply);
+        match held {
+            Some(_) => reads = limits.holding(call.seed, false, limit).during(run),
+            None => run(),
+        }
         reply.finish(0);
         result
     };
@@ -73,12 +82,17 @@ pub(crate) fn run(
         (_, Err(error), _) => CopyRun::Failed(error),
         (.., Some(wanted)) => repeat(CopyRun::Wants(wanted)),
         _ if reply == PUT_OFF => repeat(CopyRun::Slow),
-        _ => CopyRun::Ended(EndedRun {
-            reply,
-            writes,
-            messages,
-            views,
-        }),
+        _ => {
+            if let Some(held) = held {
+                held.add(call.seed, reads, limits.buffer_bytes());
+            }
+            CopyRun::Ended(EndedRun {
+                reply,
+                writes,
+                messages,
+                views,
+            })
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use crate::context::{Context, Dispatcher};
 use crate::group::KeyToRead;
 use crate::metrics::paths::Path;
 use crate::offload::{self, large_reads, OffloadHost};
-use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
+use crate::reply::collector::{Collector, PartTargets, SnapshotRead, Tries};
 use crate::reply::deferred::LargeRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -191,7 +191,7 @@ fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], cou
     let request = Forwarded::new(&call.invocation, GroupId(0), cx.io.target_of(call));
     cx.io.queues.large_reads.push_back(LargeRead {
         request,
-        keyspace: snapshot,
+        keyspace: snapshot.into(),
         limits: cx.io.reply_limits,
         now,
         seed: 0,
@@ -218,21 +218,35 @@ impl BatchedCommands {
 
 /// Starts a command with very many keys. Its connection waits for the reply.
 #[cold]
-pub(super) fn run_in_batches<H: MultiKeyHost>(
-    host: &mut H,
+pub(super) fn run_in_batches(
+    host: &mut impl MultiKeyHost,
     call: &Invocation,
     merge: Merge,
     target: ReplyTo,
 ) {
+    host.cx_mut().io.hold_next(&target);
+    split_into_batches(host, call, merge, target, Tries::default());
+}
+
+/// Splits the command and queues its parts. `tries` are the earlier ones of a snapshot read.
+#[cold]
+pub(super) fn split_into_batches<H: MultiKeyHost>(
+    host: &mut H,
+    call: &Invocation,
+    merge: Merge,
+    target: ReplyTo,
+    tries: Tries,
+) {
     let cx = host.cx_mut();
     let map = cx.reader.map.clone();
-    cx.io.hold_next(&target);
     let is_snapshot = snapshot_reads::applies_to(cx, call.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {
         let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key));
         let (command, database) = (invocation.command, invocation.database);
-        let read =
-            is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, GroupId(0), target)));
+        let read = is_snapshot.then(|| SnapshotRead {
+            tries,
+            ..SnapshotRead::new(Forwarded::new(invocation, GroupId(0), target))
+        });
         move |host: &mut H| {
             let targets = match read {
                 Some(read) => snapshot_reads::wrap(host.cx_mut(), read, &mut parts, join),

@@ -59,6 +59,7 @@ impl MergedReads {
             (host.cx().io.stats).called_often(self.line.command.id, targets.len() as u64 - 1, 0);
             let callback = host
                 .call_back_later(move |host, reply| distribute(host.cx_mut(), &targets, &reply));
+            host.cx_mut().io.pass_outline_to(&callback);
             whole.waiter = callback.waiter;
         }
         snapshot_reads::start(host, &self.invocation(), whole);

@@ -97,7 +97,8 @@ pub(crate) fn run(
         seed: cx.rng.next_u64(),
         ..invocation.call(now)
     };
-    let limits = cx.io.reply_limits;
+    let may_hold = cx.has(Capability::HELD_READS);
+    let limits = (cx.io.reply_limits, may_hold.then_some(&*cx.io.held_reads));
     let run = || copy_run::run(scratch, invocation, &call, limits, None);
     cx.execution.run(cx.monotonic(), None, run)
 }

@@ -17,7 +17,7 @@ use ringfort_store::canonical_int;
 
 use super::cost::has_many_keys;
 use super::spread::split_and_join;
-use super::{stream_reads, MultiKeyHost};
+use super::{many_keys, stream_reads, MultiKeyHost};
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
@@ -113,15 +113,17 @@ pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
 fn repeat_all(host: &mut impl MultiKeyHost) {
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
         host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
-        read.tries += 1;
-        read.conflicts += u8::from(std::mem::take(&mut read.has_conflict));
-        let call = read.request.invocation();
-        match read.tries < TRIES_MAX && read.conflicts < CONFLICTS_MAX && !has_many_keys(&call) {
-            true => send(host, read),
-            false if call.command.command.spread == Spread::EachStream => {
-                stream_reads::run_locked(host, &call, read.request.target)
+        read.tries.all += 1;
+        read.tries.conflicts += u8::from(std::mem::take(&mut read.has_conflict));
+        let (call, target) = (read.request.invocation(), read.request.target);
+        let may_try = read.tries.all < TRIES_MAX && read.tries.conflicts < CONFLICTS_MAX;
+        match call.command.command.spread {
+            _ if may_try && !has_many_keys(&call) => send(host, read),
+            Spread::ByKey(merge) if may_try => {
+                many_keys::split_into_batches(host, &call, merge, target, read.tries);
             }
-            false => host.run_as_transaction(&call, read.request.target),
+            Spread::EachStream => stream_reads::run_locked(host, &call, target),
+            _ => host.run_as_transaction(&call, target),
         }
     }
     host.cx_mut().flush_wanted = true;

@@ -3,11 +3,13 @@
 
 use std::time::Instant;
 
-use ringfort_commands::{Call, Run};
+use ringfort_commands::{held_reads, Call, Spread};
 
 use super::{spawn, OffloadHost};
+use crate::capability::Capability;
 use crate::group::answer_up_to;
 use crate::reply::deferred::LargeRead;
+use crate::reply::held::HeldReads;
 use crate::reply::pieces::WaitingReply;
 
 /// Replies that one worker has in the pool at a time.
@@ -50,9 +52,11 @@ fn start<H: OffloadHost>(host: &mut H) {
             .large_reads
             .pop_front()
             .expect("queued");
+        let cx = host.cx_mut();
+        let (token, held) = (cx.rng.next_u64(), cx.io.held_reads.clone());
         spawn(host, move || {
             let started = Instant::now();
-            let reply = WaitingReply::of(run(&read));
+            let reply = WaitingReply::of(run(&read, token, &held));
             let nanos = started.elapsed().as_nanos() as u64;
             move |host: &mut H| {
                 host.cx_mut().io.finish_read(&read.request, reply, nanos);
@@ -77,29 +81,37 @@ fn finished(host: &mut impl OffloadHost) {
     host.cx_mut().flush_wanted = true;
 }
 
-fn run(read: &LargeRead) -> Vec<u8> {
+/// Returns the reply, or its outline. What that refers to is added to `held` under `token`.
+fn run(read: &LargeRead, token: u64, held: &HeldReads) -> Vec<u8> {
     let call = Call {
         seed: read.seed,
         semantics: read.semantics,
         ..read.request.invocation().call(read.now)
     };
-    let Run::Read(handler) = read.request.command.command.run else {
-        unreachable!("only keyspace reads are offloaded")
-    };
-    let _scope = read.keyspace.limits().read_as_client();
+    let (keyspace, command) = (&read.keyspace, read.request.command);
+    let _scope = keyspace.limits().read_as_client();
     // Compressed values count with their original size, so reading each key once is never refused.
-    let data_bytes = || {
+    let limit = read.limits.of_command(command, || {
         let mut bytes = 0;
-        (read.keyspace).for_each(read.now, |_, value, _| bytes += value.bytes());
+        keyspace.for_each(read.now, |_, value, _| bytes += value.bytes());
         bytes
-    };
-    let mut out = Vec::new();
-    answer_up_to(call.proto, usize::MAX, &mut out, |reply| {
-        reply.limit_to(read.limits.of_command(read.request.command, data_bytes));
-        handler(&read.keyspace, &call, reply)?;
-        reply.finish(0);
-        Ok(())
     });
+    let mut out = Vec::new();
+    let mut answer = || {
+        answer_up_to(call.proto, usize::MAX, &mut out, |reply| {
+            reply.limit_to(limit);
+            held_reads::read(keyspace, command, &call, reply)?;
+            reply.finish(0);
+            Ok(())
+        });
+    };
+    if !Capability::HELD_READS.is_in(call.semantics) {
+        answer();
+        return out;
+    }
+    let is_share = command.command.spread != Spread::Together;
+    let reads = (read.limits.holding(token, is_share, limit)).with_snapshot(keyspace, answer);
+    held.add(token, reads, read.limits.buffer_bytes());
     out
 }
 

@@ -79,6 +79,16 @@ pub(crate) fn disabled_shortcuts() -> u32 {
     0
 }
 
+/// A size of replies or their parts. The simulator can lower it to that of its ordinary values.
+#[inline(always)]
+pub fn reply_size(bytes: usize) -> usize {
+    #[cfg(feature = "testing")]
+    if let Some(bytes @ 1..) = simulated::with(|machine| machine.reply_part_bytes.get()) {
+        return bytes;
+    }
+    bytes
+}
+
 /// The size from which something is sent in parts. The simulator can lower it to that of its ordinary commands.
 #[inline(always)]
 pub(crate) fn large_size(bytes: usize) -> usize {

@@ -34,6 +34,8 @@ pub struct Machine {
     pub ages_groups: Cell<bool>,
     /// It treats most writes and entries as large ones.
     pub sends_in_parts: Cell<bool>,
+    /// Unless it is 0, replies above this size are held.
+    pub reply_part_bytes: Cell<usize>,
     /// One bit for each shortcut that its node starts without.
     pub disabled_shortcuts: Cell<u32>,
     pub(super) boot_id: String,
@@ -54,6 +56,7 @@ impl Machine {
             forces_two_phase_commit: Cell::new(false),
             ages_groups: Cell::new(false),
             sends_in_parts: Cell::new(false),
+            reply_part_bytes: Cell::new(0),
             disabled_shortcuts: Cell::new(0),
             boot_id,
             monotonic_us: Cell::new(0),

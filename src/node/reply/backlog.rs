@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
+use tokio::sync::mpsc::{error::TryRecvError, Receiver};
 
 use super::pieces::{count_unshared, ReplyPieces, SHARED_BYTES_MIN};
 
@@ -24,6 +25,34 @@ pub struct ReplyBacklog {
 enum Piece {
     Own(OwnBytes),
     Shared(SharedBytes),
+    Coming(ComingReply),
+}
+
+/// A reply that arrives in parts, each when the previous one is being sent. It counts in full towards the node's held reply bytes,
+/// because it keeps its values from being freed.
+#[derive(Debug)]
+pub struct ComingReply {
+    whole_bytes: usize,
+    /// The size of the parts that have yet to be taken.
+    pub(super) bytes: usize,
+    parts: Receiver<Vec<u8>>,
+}
+
+impl ComingReply {
+    pub fn new(bytes: usize, parts: Receiver<Vec<u8>>) -> Self {
+        count_unshared(0, bytes);
+        Self {
+            whole_bytes: bytes,
+            bytes,
+            parts,
+        }
+    }
+}
+
+impl Drop for ComingReply {
+    fn drop(&mut self) {
+        count_unshared(self.whole_bytes, 0);
+    }
 }
 
 /// The cost of a reference in a queue that grows by doubling. It matters for messages with many subscribers.
@@ -64,6 +93,7 @@ impl Piece {
         match self {
             Self::Own(own) => &own.bytes[own.sent..],
             Self::Shared(shared) => &shared.0,
+            Self::Coming(_) => &[],
         }
     }
 }
@@ -120,6 +150,29 @@ impl ReplyBacklog {
         self.pieces.push_back(Piece::Shared(SharedBytes(piece)));
     }
 
+    pub(super) fn push_coming(&mut self, reply: ComingReply) {
+        self.bytes += reply.bytes;
+        self.pieces.push_back(Piece::Coming(reply));
+    }
+
+    /// Takes the next part of a [`ComingReply`], if that is to be sent next. Call it before [`ReplyBacklog::slices`].
+    ///
+    /// # Errors
+    /// If the part has not arrived, or never will.
+    pub fn take_part(&mut self) -> Result<(), TryRecvError> {
+        if let Some(Piece::Coming(coming)) = self.pieces.front_mut() {
+            let bytes = coming.parts.try_recv()?;
+            coming.bytes -= bytes.len();
+            if coming.bytes == 0 {
+                self.pieces.pop_front();
+            }
+            count_unshared(0, bytes.capacity());
+            self.pieces
+                .push_front(Piece::Own(OwnBytes { bytes, sent: 0 }));
+        }
+        Ok(())
+    }
+
     fn push_short(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
         match self.pieces.back_mut() {
@@ -138,7 +191,11 @@ impl ReplyBacklog {
     /// Fills `into` with at most `bytes_max` bytes for one vectored write. Returns the slice count.
     pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>], bytes_max: usize) -> usize {
         let (mut count, mut left) = (0, bytes_max);
-        for (place, piece) in into.iter_mut().zip(&self.pieces) {
+        let present = self
+            .pieces
+            .iter()
+            .take_while(|it| !matches!(it, Piece::Coming(_)));
+        for (place, piece) in into.iter_mut().zip(present) {
             let bytes = piece.unsent().len().min(left);
             *place = IoSlice::new(&piece.unsent()[..bytes]);
             (count, left) = (count + 1, left - bytes);
@@ -154,11 +211,11 @@ impl ReplyBacklog {
         self.bytes -= bytes;
         while let Some(first) = self.pieces.front_mut() {
             let left = first.unsent().len();
-            if bytes < left {
-                return match first {
-                    Piece::Own(own) => own.sent += bytes,
-                    Piece::Shared(shared) => shared.0.advance(bytes),
-                };
+            match first {
+                Piece::Own(own) if bytes < left => return own.sent += bytes,
+                Piece::Shared(shared) if bytes < left => return shared.0.advance(bytes),
+                Piece::Coming(_) => return,
+                _ => {}
             }
             bytes -= left;
             self.pieces.pop_front();

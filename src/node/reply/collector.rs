@@ -87,20 +87,26 @@ pub const WRITTEN: &str = " written";
 pub struct SnapshotRead {
     /// Its `group` is unused.
     pub request: Forwarded,
-    pub tries: u8,
-    /// How many of the earlier tries have met a transaction, and whether this one has.
-    pub conflicts: u8,
+    pub tries: Tries,
+    /// Whether this try has met a transaction.
     pub has_conflict: bool,
     /// The groups that have refused, with their indexes.
     pub newer: Vec<(GroupId, u64)>,
+}
+
+/// The earlier tries of a read.
+#[derive(Clone, Copy, Default)]
+pub struct Tries {
+    pub all: u8,
+    /// Those that have met a transaction.
+    pub conflicts: u8,
 }
 
 impl SnapshotRead {
     pub fn new(request: Forwarded) -> Self {
         Self {
             request,
-            tries: 0,
-            conflicts: 0,
+            tries: Tries::default(),
             has_conflict: false,
             newer: Vec::new(),
         }

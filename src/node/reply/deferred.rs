@@ -2,6 +2,7 @@
 //! `multikey::key_walks` run them.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use ringfort_commands::{Flags, Registered, Run};
 use ringfort_store::{Keyspace, Timestamp};
@@ -40,12 +41,14 @@ impl LargeReplies {
     /// The most elements that the reply to `command` may have without being offloaded.
     #[inline]
     pub fn elements_max(&self, command: &Registered) -> usize {
-        let is_limited = self.turn_bytes > TURN_BYTES_MAX
+        let is_simulated = crate::os::reply_size(usize::MAX) < usize::MAX;
+        let is_limited = (self.turn_bytes > TURN_BYTES_MAX || is_simulated)
             && command.first_key.is_some()
             && matches!(command.command.run, Run::Read(_))
             && !command.command.flags.has(Flags::INTERNAL)
             && !command.may_wait;
         match is_limited {
+            true if is_simulated => 0,
             true => ELEMENTS_WHEN_BUSY,
             false => ELEMENTS_AT_ONCE,
         }
@@ -55,7 +58,7 @@ impl LargeReplies {
 /// A read with a copy-on-write snapshot of its keys.
 pub struct LargeRead {
     pub(crate) request: Forwarded,
-    pub(crate) keyspace: Keyspace,
+    pub(crate) keyspace: Arc<Keyspace>,
     pub(crate) limits: ReplyLimits,
     pub(crate) now: Timestamp,
     pub(crate) seed: u64,

@@ -7,6 +7,7 @@ mod counting;
 mod deferring;
 mod events;
 mod messages;
+mod outlines;
 mod reply_buffers;
 mod slow_routing;
 
@@ -14,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, MapVersion};
+use ringfort_commands::held_reads::is_outline;
 use ringfort_commands::tally::{ScriptDenial, ScriptReads};
 use ringfort_store::KeyEvents;
 use slab::Slab;
@@ -21,6 +23,7 @@ use slab::Slab;
 use super::anchored::AnchoredReads;
 use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
+use super::held::HeldReads;
 use super::limits::ReplyLimits;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
@@ -41,6 +44,11 @@ pub use slow_routing::{PartsTime, RoundsTime};
 
 /// Receives a reply inside this process.
 pub type Callback = Box<dyn FnOnce(&[u8]) + Send>;
+
+struct PendingCallback {
+    call: Callback,
+    takes_outline: bool,
+}
 
 /// The reply to a blocked command that CLIENT UNBLOCK ends with an error.
 pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
@@ -71,7 +79,7 @@ pub struct ReplyRouter {
     /// `backup-log` is set.
     pub has_backup_log: bool,
     collectors: Slab<Collector>,
-    callbacks: Slab<Callback>,
+    callbacks: Slab<PendingCallback>,
     pub(crate) anchored: AnchoredReads,
     /// This turn's messages, per destination worker.
     pub outgoing: Vec<Vec<Message>>,
@@ -86,6 +94,7 @@ pub struct ReplyRouter {
     pub(crate) writes_elements_max: usize,
     pub(crate) reply_limits: ReplyLimits,
     pub(crate) large_replies: LargeReplies,
+    pub(crate) held_reads: Arc<HeldReads>,
 
     pub stats: Arc<WorkerStats>,
     pub(crate) ticks: quanta::Clock,
@@ -152,16 +161,24 @@ pub struct PendingIo {
     pub touched: Vec<ConnKey>,
     /// Connections to close.
     pub hung_up: Vec<ConnKey>,
+    /// Replies whose references have to be fetched.
+    pub outlines: Vec<(Waiter, Vec<u8>)>,
 }
 
 impl PendingIo {
     pub fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.hung_up.is_empty()
+        self.touched.is_empty() && self.hung_up.is_empty() && self.outlines.is_empty()
     }
 }
 
 impl ReplyRouter {
-    pub fn new(worker: u16, workers: u16, stats: Arc<WorkerStats>, slow: Slow) -> Self {
+    pub fn new(
+        worker: u16,
+        workers: u16,
+        stats: Arc<WorkerStats>,
+        slow: Slow,
+        held_reads: Arc<HeldReads>,
+    ) -> Self {
         let ticks = crate::os::clock::tick_counter();
         Self {
             worker,
@@ -187,6 +204,7 @@ impl ReplyRouter {
             writes_elements_max: usize::MAX,
             reply_limits: ReplyLimits::default(),
             large_replies: LargeReplies::default(),
+            held_reads,
             stats,
             slice_ticks: ticks_of(&ticks, SLICE_NS),
             ticks,
@@ -381,7 +399,11 @@ impl ReplyRouter {
     }
 
     /// Registers a callback that receives the reply sent to the returned target.
-    pub fn call_back(&mut self, callback: Callback) -> ReplyTo {
+    pub fn call_back(&mut self, call: Callback) -> ReplyTo {
+        let callback = PendingCallback {
+            call,
+            takes_outline: false,
+        };
         let waiter = Waiter::Callback(self.callbacks.insert(callback) as u32);
         ReplyTo::new(self.worker, waiter, Caller::default())
     }
@@ -528,6 +550,8 @@ impl ReplyRouter {
     fn complete_here(&mut self, waiter: Waiter, reply: &[u8]) {
         match waiter {
             Waiter::Nobody | Waiter::Eviction => {}
+            Waiter::Client { .. } | Waiter::Callback(_)
+                if is_outline(reply) && self.queue_outline(waiter, reply) => {}
             Waiter::Client {
                 conn, uses, seq, ..
             } => {
@@ -565,7 +589,7 @@ impl ReplyRouter {
             Waiter::Anchor(token) => self.anchored.on_reply(token, reply),
             Waiter::Callback(number) => {
                 if let Some(callback) = self.callbacks.try_remove(number as usize) {
-                    callback(reply);
+                    (callback.call)(reply);
                 }
             }
             Waiter::Part {

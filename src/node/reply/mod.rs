@@ -2,9 +2,10 @@
 //! routing of each reply to its waiter. Imports no subsystem and knows no sockets.
 
 pub(crate) mod anchored;
-pub(crate) mod backlog;
+pub mod backlog;
 pub(crate) mod collector;
 pub mod deferred;
+pub mod held;
 pub(crate) mod inbox;
 pub(crate) mod io;
 pub mod limits;

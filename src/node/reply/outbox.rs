@@ -7,9 +7,9 @@ use ringfort_store::word;
 
 use slab::Slab;
 
-use super::backlog::ReplyBacklog;
+use super::backlog::{ComingReply, ReplyBacklog};
 use super::io::Forwarded;
-use super::pieces::{WaitingReply, SHARED_BYTES_MIN};
+use super::pieces::{ReplyPieces, WaitingReply, SHARED_BYTES_MIN};
 use super::sequencer::{Order, Release, Replies, Sequencer};
 use crate::request::plan::Plan;
 use crate::request::target::Seq;
@@ -72,6 +72,21 @@ impl Slot {
     }
 }
 
+/// A ready reply that does not fit in a slot.
+enum LargeReply {
+    Whole(WaitingReply),
+    Coming(ComingReply),
+}
+
+impl LargeReply {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Whole(reply) => reply.bytes(),
+            Self::Coming(reply) => reply.bytes,
+        }
+    }
+}
+
 /// A command that its connection's sequencer holds back.
 pub(crate) struct DeferredCommand {
     /// Its `group` is unused.
@@ -99,9 +114,8 @@ pub struct Outbox {
     answered: usize,
     /// The sequence number of `slots[0]`.
     head: u64,
-    /// Ready replies that do not fit in a slot.
-    large: Slab<WaitingReply>,
-    /// Smaller ones share one allocation, which is freed when no reply waits.
+    large: Slab<LargeReply>,
+    /// Smaller replies share one allocation, which is freed when no reply waits.
     packed: Vec<u8>,
     /// The size of both kinds.
     large_bytes: usize,
@@ -131,6 +145,10 @@ impl Outbox {
     pub fn take_collected(&mut self) -> Vec<u8> {
         let before = self.set_aside.take().unwrap_or_default();
         std::mem::replace(&mut self.out, before)
+    }
+
+    pub fn is_collecting(&self) -> bool {
+        self.set_aside.is_some()
     }
 
     /// Whether a command is in flight.
@@ -356,13 +374,22 @@ impl Outbox {
 
     #[cold]
     fn fill_large(&mut self, seq: Seq, reply: &[u8]) {
-        self.fill_with(seq, WaitingReply::copy_of(reply));
+        self.fill_with(seq, WaitingReply::Large(ReplyPieces::copy_of(reply)));
     }
 
     /// Like [`Outbox::fill`], without copying a large reply.
     pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
+        self.fill_any(seq, LargeReply::Whole(reply));
+    }
+
+    /// Like [`Outbox::fill`], for a reply whose parts follow. Not for a connection whose replies are translated or collected.
+    pub fn fill_in_parts(&mut self, seq: Seq, reply: ComingReply) {
+        self.fill_any(seq, LargeReply::Coming(reply));
+    }
+
+    fn fill_any(&mut self, seq: Seq, reply: LargeReply) {
         let index = (seq.0 - self.head) as usize;
-        if matches!(reply, WaitingReply::Large(_)) {
+        if !matches!(reply, LargeReply::Whole(WaitingReply::Short(_))) {
             self.sequencer.note_large_reply(self.replies());
         }
         if self.slots[index].state() == UNWANTED {
@@ -417,7 +444,7 @@ impl Outbox {
     fn keep(&mut self, reply: &[u8]) -> Slot {
         let at = self.packed.len();
         if reply.len() > PACKED_MAX || at + reply.len() > PACKED_TOTAL_MAX {
-            return self.keep_large(WaitingReply::Short(reply.to_vec()));
+            return self.keep_large(LargeReply::Whole(WaitingReply::Short(reply.to_vec())));
         }
         self.packed.reserve(PACKED_MAX.saturating_sub(at));
         self.packed.extend_from_slice(reply);
@@ -428,24 +455,32 @@ impl Outbox {
         }
     }
 
-    fn emit_reply(&mut self, reply: WaitingReply) {
+    fn emit_reply(&mut self, reply: LargeReply) {
         match reply {
-            WaitingReply::Short(reply) => self.out.extend_from_slice(&reply),
-            WaitingReply::Large(reply) if self.is_translated || self.set_aside.is_some() => {
+            LargeReply::Whole(WaitingReply::Short(reply)) => self.out.extend_from_slice(&reply),
+            LargeReply::Whole(WaitingReply::Large(reply))
+                if self.is_translated || self.is_collecting() =>
+            {
                 for piece in reply.pieces() {
                     self.out.extend_from_slice(piece);
                 }
             }
-            WaitingReply::Large(reply) => {
-                self.out = self.move_to_backlog().unwrap_or_default();
-                self.out.clear();
-                self.backlog.push_pieces(reply);
+            LargeReply::Whole(WaitingReply::Large(reply)) => {
+                self.end_of_backlog().push_pieces(reply)
             }
+            LargeReply::Coming(reply) => self.end_of_backlog().push_coming(reply),
         }
     }
 
+    /// The backlog, with all of `out` in it.
+    fn end_of_backlog(&mut self) -> &mut ReplyBacklog {
+        self.out = self.move_to_backlog().unwrap_or_default();
+        self.out.clear();
+        &mut self.backlog
+    }
+
     #[cold]
-    fn keep_large(&mut self, reply: WaitingReply) -> Slot {
+    fn keep_large(&mut self, reply: LargeReply) -> Slot {
         self.large_bytes += reply.bytes();
         Slot {
             first: self.large.insert(reply) as u64,

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use ringfort_commands::held_reads::is_outline;
 
 /// Pieces of at least this size are shared. For smaller ones, a lookup costs more than a copy.
 pub const SHARED_BYTES_MIN: usize = 16 << 10;
@@ -15,6 +16,9 @@ pub const SHARED_BYTES_MIN: usize = 16 << 10;
 /// After this many lines without a large string, the rest of a reply is one piece. Scanning
 /// millions of elements would stall the worker.
 const LINES_MAX: usize = 4096;
+
+/// A larger buffer with several strings is not cut, which would take as much memory again.
+const CUT_BYTES_MAX: usize = 8 << 20;
 
 /// Length and checksum.
 type Fingerprint = (usize, u32);
@@ -136,7 +140,10 @@ impl ReplyPieces {
     /// Like [`ReplyPieces::copy_of`], but a new piece that spans most of `replies` reuses its
     /// buffer.
     pub fn of(mut replies: Vec<u8>) -> Self {
-        let cuts = cuts(&replies);
+        let mut cuts = cuts(&replies);
+        if replies.len() > CUT_BYTES_MAX && cuts.iter().all(|it| it.len() < replies.len() / 8 * 7) {
+            cuts = Vec::from_iter(std::iter::once(0..replies.len()));
+        }
         let most = SHARED_BYTES_MIN.max(replies.len() / 8 * 7);
         let main = cuts.iter().position(|cut| cut.len() >= most);
         let others = cuts.iter().enumerate().filter(|(at, _)| Some(*at) != main);
@@ -175,6 +182,7 @@ impl ReplyPieces {
 /// A reply in transit to another worker or node, or waiting for earlier replies.
 #[derive(Debug)]
 pub enum WaitingReply {
+    /// Also an outline of any size.
     Short(Vec<u8>),
     Large(ReplyPieces),
 }
@@ -182,7 +190,7 @@ pub enum WaitingReply {
 impl WaitingReply {
     #[inline]
     pub fn copy_of(reply: &[u8]) -> Self {
-        match reply.len() < SHARED_BYTES_MIN {
+        match reply.len() < SHARED_BYTES_MIN || is_outline(reply) {
             true => Self::Short(reply.to_vec()),
             false => Self::Large(ReplyPieces::copy_of(reply)),
         }
@@ -190,7 +198,7 @@ impl WaitingReply {
 
     #[inline]
     pub fn of(reply: Vec<u8>) -> Self {
-        match reply.len() < SHARED_BYTES_MIN {
+        match reply.len() < SHARED_BYTES_MIN || is_outline(&reply) {
             true => Self::Short(reply),
             false => Self::Large(ReplyPieces::of(reply)),
         }

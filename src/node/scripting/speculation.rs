@@ -104,6 +104,7 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         let group = &cx.groups[cx.place(number)];
         let (shared, worker, databases) = (cx.shared.clone(), cx.number, cx.databases());
         let (now, loan) = (group.read_clock(cx.now()), Arc::new(Loan::default()));
+        let limit = cx.io.reply_limits.of_transaction(0);
         let restarted_at = shared.topology.restarted_at(number);
         let (requested, borrowed) = (loan.clone(), loan.clone());
         let request = move || {
@@ -112,7 +113,7 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         };
         let run = move |call: &Call, busy| {
             let borrower = Borrower::new(borrowed, Box::new(request), databases);
-            try_out(call, SpeculationData::Borrowed(&borrower), busy)
+            try_out(call, SpeculationData::Borrowed(&borrower), busy, limit)
         };
         speculate(host, script, now, run, move |host, script, result| {
             // A group that has restarted empty has lost the fence behind which its sender may have retried it.
@@ -187,7 +188,9 @@ fn reply(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun)
 pub(crate) fn start_keyless<H: ScriptHost>(host: &mut H, invocation: &Invocation, target: ReplyTo) {
     let (mut empty, now) = (empty_databases(host.cx(), None), host.cx().wall());
     empty.set_scope(Some(Arc::new(|_| false)));
-    let run = move |call: &Call, busy| try_out(call, SpeculationData::Nowhere(&mut empty), busy);
+    let limit = host.cx().io.reply_limits.of_transaction(0);
+    let run =
+        move |call: &Call, busy| try_out(call, SpeculationData::Nowhere(&mut empty), busy, limit);
     speculate(
         host,
         Forwarded::new(invocation, GroupId(0), target),

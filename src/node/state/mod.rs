@@ -50,6 +50,7 @@ use crate::os::clock::steady_clock;
 use crate::os::pool::ThreadPool;
 use crate::peer::links_table::LinksTable;
 use crate::peer::{LocalNode, PeerTls};
+use crate::reply::held::HeldReads;
 use crate::reply::inbox::Inbox;
 use crate::reply::io::{Message, Task};
 use crate::tls::ClientCertificates;
@@ -113,6 +114,7 @@ pub struct NodeState {
     pub shortcuts: Shortcuts,
     pub(crate) compression: CompressionOutcomes,
     pub(super) readers: ThreadPool,
+    pub held_reads: Arc<HeldReads>,
 
     // Scripting.
     pub scripts: Arc<Scripts>,
@@ -166,6 +168,7 @@ impl NodeState {
             shortcuts: Shortcuts::default(),
             compression: CompressionOutcomes::default(),
             readers: ThreadPool::fifo("ringfort-read", workers, READS_QUEUED_MAX),
+            held_reads: Arc::default(),
             scripts,
             busy_scripts: BusyScripts::default(),
             stats: NodeStats::for_threads(settings.startup().threads),

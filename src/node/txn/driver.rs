@@ -642,6 +642,7 @@ fn execute(
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
     (work.semantics, work.reply_limits) = (cx.semantics(), cx.io.reply_limits);
+    work.held_reads = (cx.has(Capability::HELD_READS)).then(|| cx.io.held_reads.clone());
     if let Some(totals) = &running.coordinator.key_totals {
         work.set_uncopied(totals.clone(), running.uncopied_names(request));
     }

@@ -25,6 +25,7 @@ use crate::group::{values, wanted};
 use crate::multikey::copy_run::{self, CopyRun};
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
+use crate::reply::held::HeldReads;
 use crate::reply::io::Gathered;
 use crate::reply::limits::ReplyLimits;
 use crate::request::caller::Caller;
@@ -155,6 +156,8 @@ pub struct Work {
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
     pub(super) reply_limits: ReplyLimits,
+    /// `None` until all nodes understand outlines.
+    pub(super) held_reads: Option<Arc<HeldReads>>,
     /// The arguments of [`Databases::set_uncopied`].
     key_totals: Option<Vec<DatabaseSize>>,
     uncopied_names: Vec<(u16, Vec<u8>)>,
@@ -229,6 +232,7 @@ impl Work {
             semantics: 0,
             event_filter: EventFilter::default(),
             reply_limits: ReplyLimits::default(),
+            held_reads: None,
             key_totals: None,
             uncopied_names: Vec::new(),
             pages: None,
@@ -333,7 +337,8 @@ impl Work {
             databases.set_uncopied(totals.iter().map(|it| it.totals()), self.uncopied_names);
         }
         databases.set_event_filter(self.event_filter);
-        let run = || copy_run::run(databases, &invocation, &call, self.reply_limits, busy);
+        let limits = (self.reply_limits, self.held_reads.as_deref());
+        let run = || copy_run::run(databases, &invocation, &call, limits, busy);
         let ran = with_pages(self.pages, run);
         let lookups = scratch.take_lookups();
         let fail = |error: CommandError| {

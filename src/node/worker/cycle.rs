@@ -39,6 +39,9 @@ impl Worker {
         self.cx.active.adopt(self.cx.groups.len());
         if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             (self.cx.active).sweep((self.cx.clock.cycles / SECOND_CYCLES) as usize);
+            if self.cx.number == 0 {
+                self.cx.shared.held_reads.expire();
+            }
             // How much log a replica keeps depends on how long its followers have been silent.
             for &place in self.cx.active.places() {
                 (self.cx.groups[place].replica).follow_supports(self.cx.clock.monotonic);
@@ -274,7 +277,9 @@ impl Worker {
     }
 
     fn update_reply_limits(&mut self) {
-        self.cx.io.reply_limits = ReplyLimits::new(&self.cx.live, self.evictor.used_bytes());
+        let (node, groups) = (self.cx.shared.node_id(), self.cx.reader.map.serving().len());
+        self.cx.io.reply_limits =
+            ReplyLimits::new(&self.cx.live, self.evictor.used_bytes(), node, groups);
     }
 
     /// Proposes the encoding limits to groups that have other values. Call again when the semantics

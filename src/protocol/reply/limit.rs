@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::Reply;
+use super::{Proto, Reply};
 
 /// Replies up to this size are kept in a transaction that has reached its limit, because the error is no shorter.
 const KEPT_PART_BYTES: usize = 256;
@@ -27,7 +27,7 @@ pub enum ReplyLimit {
 impl ReplyLimit {
     pub const NONE: Self = Self::Node(usize::MAX);
 
-    const NODE_ERROR: &str =
+    pub const NODE_ERROR: &str =
         "UNKNOWN the command has run, but its reply would be larger than the stored data \
         and the memory for replies; read less at a time";
     const CLIENT_ERROR: &str = "UNKNOWN the reply would exceed client-output-buffer-limit";
@@ -38,6 +38,15 @@ impl ReplyLimit {
         reply.len() == Self::CLIENT_ERROR.len() + 3
             && reply[1..].starts_with(Self::CLIENT_ERROR.as_bytes())
             && reply[0] == b'-'
+    }
+
+    /// The reply that stands for one of this size, if that is too large.
+    pub fn refusal(self, bytes: usize) -> Option<Vec<u8>> {
+        let error = match self {
+            Self::Client(_) => Self::CLIENT_ERROR,
+            _ => Self::NODE_ERROR,
+        };
+        (bytes > self.bytes()).then(|| format!("-{error}\r\n").into_bytes())
     }
 
     /// The same kind of limit, of at least this size.
@@ -62,6 +71,8 @@ pub(super) struct Bound {
     limit: ReplyLimit,
     /// The offset at which the limit is reached.
     end: usize,
+    /// The offset at which the buffer grows next.
+    room_end: usize,
     /// The largest string or part that has ended past `end`, if that does not count.
     free_bytes: usize,
     /// The offset at which something was first omitted, or `usize::MAX`. What follows it is invalid.
@@ -74,6 +85,7 @@ impl Bound {
     pub(super) const NONE: Self = Self {
         limit: ReplyLimit::NONE,
         end: usize::MAX,
+        room_end: usize::MAX,
         free_bytes: 0,
         invalid_from: usize::MAX,
         has_replaced: false,
@@ -88,33 +100,50 @@ impl Bound {
     }
 }
 
-impl Reply<'_> {
+impl<'a> Reply<'a> {
+    /// For a command that runs only for its writes. Strings are left out.
+    #[inline]
+    pub fn unread(out: &'a mut Vec<u8>, proto: Proto) -> Self {
+        let mut reply = Self::new(out, proto);
+        reply.limit_to(ReplyLimit::Unread(0));
+        reply
+    }
+
     /// Limits what is written from now on. Call [`Reply::finish`] at the end.
     #[inline]
     pub fn limit_to(&mut self, limit: ReplyLimit) {
         let end = self.out.len().saturating_add(limit.bytes());
         (self.bound.limit, self.bound.end) = (limit, end);
-        self.end_max = (self.cut_at.min(end)).min(self.out.len() + GROWN_FROM_BYTES);
+        self.bound.room_end = self.out.len() + GROWN_FROM_BYTES;
+        self.update_end();
+    }
+
+    #[inline]
+    pub(super) fn update_end(&mut self) {
+        self.end_max = self.cut_at.min(self.bound.end).min(self.bound.room_end);
     }
 
     /// Makes room for a reply that is about to end at this offset.
     pub(super) fn grow(&mut self, end: usize) {
-        let limit = self.cut_at.min(self.bound.end);
-        if self.end_max < limit {
-            self.end_max = limit.min(end.saturating_mul(GROWTH_FACTOR));
+        let bound = &mut self.bound;
+        if bound.room_end < end.min(bound.end) {
+            bound.room_end = bound.end.min(end.saturating_mul(GROWTH_FACTOR));
+            bound.has_grown = true;
             // Without the room, it grows as usual.
-            let room = self.end_max.saturating_add(GROWN_FROM_BYTES);
+            let room = bound.room_end.saturating_add(GROWN_FROM_BYTES);
             let _ = (self.out).try_reserve_exact(room.saturating_sub(self.out.len()));
-            self.bound.has_grown = true;
+            self.update_end();
         }
     }
 
     /// Runs a command whose reply is needed whole, also if it is not sent.
     pub fn without_limit<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
-        let ends = (self.bound.end, self.end_max);
-        (self.bound.end, self.end_max) = (usize::MAX, self.cut_at);
+        let ends = (self.bound.end, self.bound.room_end);
+        (self.bound.end, self.bound.room_end) = (usize::MAX, usize::MAX);
+        self.update_end();
         let result = run(self);
-        (self.bound.end, self.end_max) = ends;
+        (self.bound.end, self.bound.room_end) = ends;
+        self.update_end();
         result
     }
 

@@ -128,7 +128,7 @@ impl Connection {
             return self.local.want_turn();
         }
         self.handle.show_changes(&mut self.session, &mut worker);
-        worker.cx.answer(&self.conn, wanted, &reply);
+        worker.cx.answer_collected(&self.conn, wanted, &reply);
         worker.take_up_changes();
         if self.handle.client.is_closing() || !worker.host.knows_user(&mut self.session) {
             // Its user was deleted meanwhile, or has lost access to a subscribed channel.

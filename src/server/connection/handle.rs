@@ -11,6 +11,7 @@ use std::time::Instant;
 use socket2::SockRef;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::TcpStream;
+use tokio::sync::mpsc::error::TryRecvError;
 
 use ringfort_node::items::ItemAnswers;
 use ringfort_node::reply::outbox::Outbox;
@@ -283,8 +284,16 @@ impl Handle {
         let Some(Outbox { backlog, .. }) = worker.cx.io.outbox_if_open(self.conn) else {
             return;
         };
-        let mut sent = 0;
+        let (mut sent, mut awaits_part) = (0, false);
         while sent < SEND_BYTES_MAX && !backlog.is_empty() {
+            match backlog.take_part() {
+                Ok(()) => {}
+                Err(TryRecvError::Empty) => {
+                    awaits_part = true;
+                    break;
+                }
+                Err(TryRecvError::Disconnected) => return self.is_broken.set(true),
+            }
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let count = backlog.slices(&mut slices, SEND_BYTES_MAX - sent);
             match self.write_slices(&slices[..count]) {
@@ -297,7 +306,8 @@ impl Handle {
             }
         }
         let is_sending = self.tls.as_ref().is_some_and(TlsLayer::is_sending);
-        self.is_blocked.set(is_sending || !backlog.is_empty());
+        self.is_blocked
+            .set(is_sending || !backlog.is_empty() && !awaits_part);
         worker.cx.io.stats.output_bytes.add(sent as u64);
         self.client.sent_bytes.add(sent as u64);
     }

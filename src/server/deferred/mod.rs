@@ -2,6 +2,7 @@
 
 mod discovery;
 pub(crate) mod info;
+pub(crate) mod outlines;
 pub(crate) mod pending;
 pub(crate) mod search;
 mod slot_walks;

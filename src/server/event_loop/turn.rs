@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, Notify};
 use super::balance;
 use crate::arrival::Arrival;
 use crate::connection::{self, write_together, ClientThread, ReadyReplies};
+use crate::deferred::outlines;
 use crate::peer::catch_up;
 use crate::peer::links::{self, WorkerPeers};
 
@@ -122,7 +123,7 @@ async fn serve_arrivals(
 
 async fn drain(local: Rc<ClientThread>, signals: Arc<StopSignals>) {
     local.drain();
-    while local.connections() > 0 {
+    while local.connections() > 0 || local.shared.held_reads.are_in_use() {
         tokio::time::sleep(DRAIN_POLL).await;
     }
     signals.drained.notify_one();
@@ -198,6 +199,9 @@ pub(crate) fn end_turn(local: &ClientThread, pending_io: &mut PendingIo) -> bool
         local.want_turn();
     }
     send_replies(local, &mut pending_io.touched);
+    for (waiter, outline) in pending_io.outlines.drain(..) {
+        spawn_local(outlines::deliver(Local::clone(local), waiter, outline));
+    }
     for conn in pending_io.hung_up.drain(..) {
         if let Some(handle) = local.handle(conn) {
             handle.close();

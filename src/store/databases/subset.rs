@@ -3,7 +3,7 @@
 
 use super::touched::DatabaseNumbers;
 use super::Databases;
-use crate::{HashSeed, Limits, Timestamp};
+use crate::{HashSeed, Keyspace, Limits, Timestamp, Value};
 
 pub(super) struct Subset {
     /// The number of each keyspace.
@@ -104,6 +104,30 @@ impl Databases {
             copies.keyspace_mut(database).set_held(key, held, now);
             copies.keyspace(database).set_access_of(key, access, now);
         }
+    }
+
+    /// A keyspace with these keys as they are now. Large values are shared with it. `added` gets each value.
+    pub fn snapshot(
+        &mut self,
+        database: u16,
+        keys: &[&[u8]],
+        now: Timestamp,
+        mut added: impl FnMut(&Value),
+    ) -> Keyspace {
+        let at = self.position(database);
+        let keyspace = &mut self.keyspaces[at];
+        self.touched.note(database, keyspace);
+        let mut snapshot = keyspace.elsewhere();
+        for key in keys {
+            if let Some(held) = (!snapshot.contains(key, now))
+                .then(|| keyspace.lend(key, now))
+                .flatten()
+            {
+                added(&held.value);
+                snapshot.set_held(key, held, now);
+            }
+        }
+        snapshot
     }
 
     /// Adds the hits and misses on copies to those of the originals.
