@@ -128,6 +128,10 @@ impl<'a> Round<'a> {
 
     fn set_up(&mut self, link: usize, effect: &Effect, line: &Line) -> Result<(), Stop> {
         let reply = text_of(&self.call_line(link, effect, line)?);
+        // A node disconnects its subscribers when a link fails.
+        if reply.ends_with("redirect to does not exist") && !self.is_settled {
+            return Err(Stop::Interrupted(reply));
+        }
         if line.pattern != "$ID" {
             return self.compare(effect, line, &reply, true);
         }
