@@ -55,7 +55,7 @@ impl Origins {
         self.refused.retain(|of, _| keeps(of.2));
     }
 
-    /// An origin has disconnected, and may count its rounds from the start when it comes back.
+    /// An origin has disconnected or come back. After a restart it counts its rounds from the start.
     pub fn forget_rounds(&mut self, receiver: u16, origin: u16) {
         self.refused
             .retain(|of, _| (of.0, of.1) != (receiver, origin));

@@ -187,7 +187,12 @@ pub(super) fn on_node_lost(worker: &mut Worker, node: NodeId) {
 /// A worker of another node has connected to this one.
 pub fn on_incoming_up(worker: &mut Worker, peer: PeerWorker) {
     worker.forwarding.handshake.caller_connected(peer);
+    let (receiver, origin) = (worker.cx.number, worker.forwarding.origins.find(peer));
     worker.task_everywhere(move |there| {
+        // Commands of its earlier link, such as blocked ones, may have been refused since that went down.
+        if let Some(origin) = origin {
+            there.forwarding.origins.forget_rounds(receiver, origin);
+        }
         (0..there.cx.groups.len()).for_each(|place| there.evictor.note_missed_reads(place));
         there.cx.active.wake_all();
         let can_reply = there.cx.shared.links.can_reply(peer.node, there.cx.number);
@@ -257,4 +262,52 @@ pub(super) fn give_up_on_silent_peers(worker: &mut Worker) {
 
 fn as_peer(PeerWorker { node, worker }: PeerWorker) -> Peer {
     Peer { node, worker }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_cluster::{GroupId, NodeId};
+
+    use super::{on_incoming_down, on_incoming_up};
+    use crate::peer::PeerWorker;
+    use crate::request::target::{ReplyTo, Waiter};
+    use crate::testing::{settle, Alone};
+
+    #[test]
+    fn a_late_refusal_does_not_apply_to_the_rounds_of_a_restarted_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let worker = &mut alone.worker;
+        let peer = PeerWorker {
+            node: NodeId(7),
+            worker: 0,
+        };
+        let caller = worker.forwarding.origins.number_of(peer);
+        let of_round = |round| ReplyTo {
+            worker: 0,
+            waiter: Waiter::Remote {
+                caller,
+                round,
+                request: 1,
+                session: 0,
+                report_from: Default::default(),
+                is_one_group: false,
+            },
+            ..ReplyTo::NOBODY
+        };
+        on_incoming_up(worker, peer);
+        on_incoming_down(worker, peer);
+        settle(worker);
+        worker.forwarding.origins.refuse(&of_round(200), GroupId(0));
+        assert!(worker
+            .forwarding
+            .origins
+            .was_refused(&of_round(1), GroupId(0)));
+        on_incoming_up(worker, peer);
+        settle(worker);
+        assert!(!worker
+            .forwarding
+            .origins
+            .was_refused(&of_round(1), GroupId(0)));
+    }
 }
