@@ -42,6 +42,8 @@ pub struct LinksTable {
     /// The nodes that have refused a connection, and those that the meta leader considers down, unless a link has come up since.
     refusing: Mutex<BTreeSet<NodeId>>,
     down: Mutex<BTreeSet<NodeId>>,
+    /// The same for those at whose address another node has answered.
+    replaced: Mutex<BTreeSet<NodeId>>,
     /// The relay of each peer that is not reached directly.
     relays: Mutex<BTreeMap<NodeId, NodeId>>,
 }
@@ -51,6 +53,7 @@ impl LinksTable {
         self.links.locked().insert(link, wall_clock());
         self.refusing.locked().remove(&link.node);
         self.down.locked().remove(&link.node);
+        self.replaced.locked().remove(&link.node);
     }
 
     pub fn set_relays(&self, relays: BTreeMap<NodeId, NodeId>) {
@@ -69,6 +72,16 @@ impl LinksTable {
 
     pub fn refusing(&self) -> BTreeSet<NodeId> {
         self.refusing.locked().clone()
+    }
+
+    pub fn note_replacement(&self, node: NodeId) {
+        self.replaced.locked().insert(node);
+    }
+
+    /// Whether nothing listens at a node's address, or another node does.
+    pub fn has_exited(&self, node: NodeId) -> bool {
+        let is_replaced = self.replaced.locked().contains(&node);
+        is_replaced && !self.has(node) || self.refusing.locked().contains(&node)
     }
 
     pub fn set_down(&self, nodes: &BTreeSet<NodeId>) {

@@ -171,6 +171,7 @@ impl PeerHandler for Sink {
 
     fn wrong_node(&self, expected: NodeId, found: NodeId, address: &str) {
         tracing::warn!(address, %expected, %found, "a different node answers at a peer's address");
+        self.with(|local| local.shared.links.note_replacement(expected));
     }
 }
 

@@ -47,10 +47,10 @@ impl ControlPlane {
         OperatorAnswer::Clients(replies)
     }
 
-    /// Whether nothing listens at a node's address. It then has no clients.
+    /// Whether a node's process is gone. It then has no clients.
     async fn has_exited(&self, node: NodeId) -> bool {
-        let refuses = || self.shared.links.refusing().contains(&node).then_some(());
-        (poll_until(REDIAL_TIMEOUT, REDIAL_POLL, refuses).await).is_some()
+        let is_gone = || self.shared.links.has_exited(node).then_some(());
+        (poll_until(REDIAL_TIMEOUT, REDIAL_POLL, is_gone).await).is_some()
     }
 
     pub(super) async fn run_for_other_node(&self, command: &[Packed]) -> OperatorResult {
