@@ -1,3 +1,5 @@
+//! Tests that the parts of held reads add up to the replies that their commands would have built.
+
 use ringfort_protocol::Proto;
 use ringfort_store::{Limits, Timestamp};
 
