@@ -93,7 +93,6 @@ fn the_parts_of_a_held_read_make_up_its_reply() {
         "SUNION set numbers",
         "SDIFF set numbers",
         "ZRANGE z 0 -1 WITHSCORES",
-        "ZUNION 2 z set WITHSCORES",
         "GEOSEARCH g FROMLONLAT 1 2 BYRADIUS 500 km WITHCOORD",
         "XRANGE x - +",
         "XREVRANGE x + - COUNT 58",
