@@ -14,6 +14,8 @@ const PREDICATES_MAX: usize = 250;
 const REGEX_BYTES_MAX: usize = 2048;
 /// This many steps of a match take about as long as replying with one element.
 const STEPS_PER_ELEMENT: usize = 64;
+/// The steps of comparing one byte with one of a glob pattern.
+const GLOB_STEPS: usize = 4;
 
 const KINDS: [(&str, Kind); 4] = [
     ("EXACT", Kind::Exact),
@@ -50,7 +52,7 @@ enum Predicate<'a> {
 pub fn argrep(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (start, end) = (bound(call.arg(2))?, bound(call.arg(3))?);
     let search = Search::parse(call)?;
-    let (predicates, steps_per_byte) = search.compile(reply)?;
+    let (predicates, steps_per_byte) = search.compile(call, reply)?;
     let Some(array) = array(keyspace, call)? else {
         reply.array(0);
         return Ok(());
@@ -138,12 +140,19 @@ impl<'a> Search<'a> {
     }
 
     /// The compiled predicates, and their combined worst-case steps per byte of a value.
-    fn compile(&self, reply: &Reply) -> Result<(Vec<Predicate<'a>>, usize), CommandError> {
+    fn compile(
+        &self,
+        call: &Call,
+        reply: &Reply,
+    ) -> Result<(Vec<Predicate<'a>>, usize), CommandError> {
         let (mut predicates, mut steps) = (Vec::new(), 0);
         for &(kind, pattern) in &self.patterns {
             let (predicate, cost) = match kind {
                 Kind::Exact => (Predicate::Exact(pattern), 1),
-                Kind::Glob => (Predicate::Glob(pattern), pattern.len()),
+                Kind::Glob if call.semantics < PATTERNS_LIMITED_SINCE => {
+                    (Predicate::Glob(pattern), pattern.len())
+                }
+                Kind::Glob => (Predicate::Glob(pattern), pattern.len() * GLOB_STEPS),
                 Kind::Substring => {
                     reply.expect_bytes(pattern.len())?;
                     let finder = match self.ignores_case {

@@ -6,7 +6,7 @@ use std::ffi::c_int;
 use quanta::Instant;
 use ringfort_store::Rng;
 
-use super::limits::{check_source, count_work, excess, SOURCES_LIMITED_SINCE};
+use super::limits::{check_source, count_caught_error, count_work, excess, SOURCES_LIMITED_SINCE};
 use super::running::{running, text_buffer, with_running};
 use super::sealed;
 use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
@@ -41,6 +41,7 @@ fn pcall(stack: Stack) -> LuaResult {
         return Ok(stack.len());
     }
     pass_on_end()?;
+    count_caught_error();
     if stack.kind(-1) == LuaType::Table {
         match stack.get_field(-1, "err") {
             LuaType::String | LuaType::Number => stack.replace(-2),
@@ -65,6 +66,7 @@ fn xpcall(stack: Stack) -> LuaResult {
     let is_done = stack.try_call(0, 1);
     if !is_done {
         pass_on_end()?;
+        count_caught_error();
     }
     stack.push_bool(is_done);
     stack.replace(1);

@@ -216,7 +216,7 @@ fn run_found(
         true => own_slots::run(running, command, call, reply),
         false => run_allowed(running, command, call, reply),
     };
-    (running.watch).count_command(&call.args, command.is_write, reply.work());
+    (running.watch).count_command(call, command.is_write, reply.work());
     if let Some(before) = before {
         let bytes = before.added_bytes(running, command, call);
         running.watch.count(cost(bytes));
@@ -241,7 +241,7 @@ pub fn run_on_behalf(running: &mut RunningScript, call: &Call) -> Result<Vec<u8>
     }
     let mut reply = Reply::new(&mut out, call.proto);
     run_allowed(running, command, call, &mut reply)?;
-    (running.watch).count_command(&call.args, command.is_write, reply.work());
+    (running.watch).count_command(call, command.is_write, reply.work());
     running.budget.left -= cost(out.len());
     Ok(out)
 }

@@ -94,6 +94,12 @@ static int ringfort_compare(const char *left, const char *right) {
 
 #define luaL_checkstack ringfort_expect_results
 
+#include <stdio.h>
+
+/* Formatting one value takes as long as 20 instructions. */
+#undef sprintf
+#define sprintf(...) (ringfort_counters.bytes += ringfort_counters.slot_bytes * 160, (sprintf)(__VA_ARGS__))
+
 #endif
 
 #if defined(lobject_c)

@@ -38,7 +38,8 @@ const SOURCE_BYTES_MAX: usize = 4 << 20;
 /// The first semantics version in which it applies to code that a script loads.
 pub const SOURCES_LIMITED_SINCE: u16 = 12;
 
-/// The first semantics version in which work includes the slots of tables and argument lists that a step passes, digests and graph searches.
+/// The first semantics version in which work includes the slots of tables and argument lists that a step passes, digests, graph searches,
+/// formatted values and caught errors.
 pub const SLOW_STEPS_COUNTED_SINCE: u16 = 12;
 
 /// The hard limit in bytes at which the allocator fails.
@@ -432,6 +433,14 @@ pub fn spend_on_text(instructions: i64, len: usize) -> Result<(), Raise> {
 /// Counts work that is not charged as instructions, because logged scripts must keep their results.
 pub fn count_work(instructions: i64) {
     with_budget(|_, _, watch, _| watch.count(instructions));
+}
+
+/// Counts the work of unwinding to a `pcall` or `xpcall`.
+pub fn count_caught_error() {
+    const WORK: i64 = 20;
+    if with_running(|script| script.call.semantics >= SLOW_STEPS_COUNTED_SINCE) {
+        count_work(WORK);
+    }
 }
 
 /// The cost of processing this many bytes, in instructions.

@@ -12,8 +12,11 @@ use crate::{for_each_key, Call, Flags};
 
 /// A library function or command that does this much work is followed by a check, like [`INSTRUCTIONS_PER_CHECK`](super::limits) instructions.
 const WORK_PER_CHECK: i64 = 200_000;
-/// The work of an element that a command visits. A write may also allocate it.
-const READ_ELEMENT_WORK: i64 = 2;
+/// The work of an element that a command reads.
+const READ_ELEMENT_WORK: i64 = 4;
+/// The same before [`SLOW_STEPS_COUNTED_SINCE`].
+const OLD_READ_ELEMENT_WORK: i64 = 2;
+/// The work of one that it writes.
 const WRITTEN_ELEMENT_WORK: i64 = 16;
 /// This many [processed bytes](ScriptMemory::processed_bytes) count like an instruction.
 const LUA_BYTES_PER_WORK: u64 = 8;
@@ -56,13 +59,14 @@ impl<'a> Watch<'a> {
     }
 
     /// Counts a command. `elements` is its [`Reply::work`](ringfort_protocol::Reply::work).
-    pub fn count_command(&mut self, args: &Args, is_write: bool, elements: usize) {
+    pub fn count_command(&mut self, call: &Call, is_write: bool, elements: usize) {
         let elements = elements.min(u32::MAX as usize) as i64;
         self.extra_work += match is_write {
             true => {
-                let bytes = args.payload_bytes() / WRITTEN_BYTES_PER_WORK;
+                let bytes = call.args.payload_bytes() / WRITTEN_BYTES_PER_WORK;
                 elements * WRITTEN_ELEMENT_WORK + bytes as i64
             }
+            false if call.semantics < SLOW_STEPS_COUNTED_SINCE => elements * OLD_READ_ELEMENT_WORK,
             false => elements * READ_ELEMENT_WORK,
         };
     }
