@@ -92,6 +92,6 @@ async function insist(call) {
 
 await everyday();
 await follow();
-// A Cluster that is disconnected while it reloads the slot map schedules the next reload, and the process never exits.
-if (kind === "cluster") await new Promise((resolve) => client.refreshSlotsCache(resolve));
+// A Cluster that is disconnected while it reloads the slot map schedules the next reload, so the process would never exit by itself.
 client.disconnect();
+process.stdout.write("", () => process.exit());
