@@ -241,7 +241,12 @@ fn a_shard_is_handed_to_the_node_that_is_named() {
         },
     );
     let ordered = until_done("it is handed over", || {
-        members[1].order(transfer(0, &members[2].id()))
+        let answer = members[1].order(transfer(0, &members[2].id()));
+        // On a busy machine, an election or an order that timed out may have put it there.
+        if answer.as_ref().is_ok_and(|done| !done.changed) {
+            _ = members[1].order(transfer(0, &leader));
+        }
+        answer
     });
     assert!(ordered.message.ends_with(" now"), "{ordered:?}");
     let text = reason(members[1].order(transfer(99, &leader)), Refusal::NotFound);
