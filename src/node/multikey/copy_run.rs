@@ -35,8 +35,7 @@ pub(crate) struct EndedRun {
 }
 
 /// Runs `invocation` as `call`. A script on its own thread passes `busy`, through which SCRIPT KILL can stop it. Large reads
-/// are added to `held`, if there is one. The thread's
-/// tally must be empty, and keeps the counts unless the run has to be repeated.
+/// are added to `held`, if there is one. The thread's tally must be empty, and keeps the counts unless the run has to be repeated.
 pub(crate) fn run(
     copies: &mut Databases,
     invocation: &Invocation,

@@ -10,7 +10,7 @@ use ringfort_commands::held_reads::HeldRead;
 
 use crate::os::lock::Lock;
 
-/// The reads of a command are dropped if nobody has asked for them for this long.
+/// The reads of a command are dropped after this long without a request from the client's node.
 const IDLE_SECONDS_MAX: u32 = 30;
 
 /// A range of a held read's reply. The read is dropped once a range has reached its end, so an empty one there gives it up.
