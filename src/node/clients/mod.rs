@@ -40,6 +40,8 @@ pub struct Client {
     fd: AtomicI32,
     pub address: String,
     pub(super) is_by_http: bool,
+    /// The node has connected to itself.
+    pub(crate) is_own: bool,
     local_address: String,
     since: Timestamp,
     last_active_ms: AtomicU64,
@@ -76,6 +78,7 @@ impl Client {
             fd: AtomicI32::new(fd),
             address: session.address.clone(),
             is_by_http: session.is_by_http,
+            is_own: session.is_own,
             local_address: session.local_address.clone(),
             since: now,
             last_active_ms: AtomicU64::new(now.0),

@@ -410,3 +410,15 @@ fn slowlog_shows_a_script_in_the_case_in_which_it_was_sent() {
         assert!(format!("{log:?}").contains(name), "{log:?}");
     }
 }
+
+/// The node's check for an unfinished import appeared as a client's command, soon after the start.
+#[test]
+fn slowlog_shows_no_command_of_the_node_itself() {
+    let node = NodeProcess::start(&["--slowlog-log-slower-than", "0"]);
+    let mut client = node.connect();
+    until("the node has looked for an import", || {
+        ask(&mut client, &["INFO", "commandstats"]).contains("cmdstat_memory|usage")
+    });
+    let log = flat_reply(&mut client, &["SLOWLOG GET -1"]);
+    assert!(!log.contains(&"MEMORY".into()), "{log:?}");
+}

@@ -230,11 +230,14 @@ impl ReplyRouter {
         self.departed.push_front(entry);
     }
 
-    /// Logs slow commands of a connection of this worker.
+    /// Logs slow commands of a connection of this worker. Only LATENCY reports those that the node has sent to itself.
     #[cold]
     pub(super) fn record_slow(&self, conn: ConnKey, commands: Vec<TimedCommand>) {
         let departed = self.departed.iter().find(|(key, ..)| *key == conn);
         let (address, name) = match (self.client(conn), departed) {
+            (Some(client), _) if client.is_own => {
+                return commands.iter().for_each(|it| self.slow.note_latency(it));
+            }
             (Some(client), _) => (&client.address[..], client.name()),
             (None, Some((_, address, name))) => (&address[..], name.clone()),
             (None, None) => ("", Vec::new()),
