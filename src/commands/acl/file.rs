@@ -55,6 +55,16 @@ pub fn unrestricted_login<'a>(text: &'a [u8], hashing: &Hashing) -> Option<(Vec<
     })
 }
 
+/// The password hashes in the file, sorted and joined.
+pub fn hashes(text: &[u8]) -> Vec<u8> {
+    let lines = text.split(|byte| *byte == b'\n');
+    let users = lines.filter(|line| !line.trim_ascii_start().starts_with(b"#"));
+    let rules = users.flat_map(|line| line.split(u8::is_ascii_whitespace));
+    let mut hashes: Vec<&[u8]> = rules.filter(|rule| rule.starts_with(b"#")).collect();
+    hashes.sort_unstable();
+    hashes.concat()
+}
+
 impl Users {
     /// All users in the format of the ACL file.
     pub fn written(&self) -> Vec<u8> {

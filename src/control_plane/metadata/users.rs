@@ -139,15 +139,19 @@ pub fn configured_users(settings: &Settings) -> Result<StoredUsers, String> {
     Ok(StoredUsers::from_file(&users))
 }
 
-/// The login among those users with which a new node can join a cluster that has a password.
+/// The login among those users with which a new node can join a cluster that has a password. If they have only hashes, it is
+/// one that other founders with these hashes accept.
 pub fn configured_login(settings: &Settings) -> Option<PeerLogin> {
     let text = match settings.startup().acl_file.as_str() {
         "" => user_lines(settings),
         path => read_text(Path::new(path)).ok()?,
     };
-    let (name, password) = file::unrestricted_login(&text, &fast_hashing(settings))?;
-    let password = password.into();
-    Some(PeerLogin { name, password })
+    let login = file::unrestricted_login(&text, &fast_hashing(settings));
+    let login = login.map(|(name, password)| PeerLogin {
+        name,
+        password: password.into(),
+    });
+    login.or_else(|| PeerLogin::of_founder(&file::hashes(&text)))
 }
 
 /// For hashes that are never stored. A slow hash for each password would delay the start.

@@ -44,6 +44,11 @@ impl PasswordGate {
         let current = self.node.upgrade().and_then(|node| node.topology());
         current.or_else(|| self.stored.clone())
     }
+
+    /// Whether the cluster has stored its users, so that those of this node's configuration no longer count.
+    fn has_stored_users(&self) -> bool {
+        (self.topology()).is_some_and(|it| keeps_default(&it) || password_hash(&it).is_some())
+    }
 }
 
 impl PeerGate for PasswordGate {
@@ -67,10 +72,8 @@ impl PeerGate for PasswordGate {
                 return Admission::Undecided;
             }
         }
-        // Founders whose ACL file has only hashes have no password to show each other.
-        let is_stored = topology.is_some_and(|it| keeps_default(it) || password_hash(it).is_some());
         let is_open = node.users().default_user().is_open();
-        match is_open || !is_stored && self.logins().is_empty() {
+        match is_open || !self.has_stored_users() && self.logins().is_empty() {
             true => Admission::Open,
             false => Admission::Password,
         }
@@ -80,6 +83,9 @@ impl PeerGate for PasswordGate {
         let Some(node) = self.node.upgrade() else {
             return Box::pin(ready(false));
         };
+        if (self.configured.as_ref()).is_some_and(|it| it.is_same_founder(&login)) {
+            return Box::pin(ready(!self.has_stored_users()));
+        }
         let checked = node.log_in(LoginAttempt {
             name: login.name,
             password: login.password,

@@ -10,7 +10,7 @@ use std::pin::Pin;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::security::prove;
+use super::security::{is_proof, prove};
 
 /// The logins that a dialer may try on one connection.
 pub const LOGINS_MAX: usize = 2;
@@ -47,6 +47,21 @@ pub struct PeerLogin {
 }
 
 impl PeerLogin {
+    /// Shows that a founder has these password hashes, without revealing them. `None` if there are none. No user has an empty name.
+    pub fn of_founder(hashes: &[u8]) -> Option<Self> {
+        let password = prove("ringfort founder", &[hashes]).to_vec();
+        let name = Vec::new();
+        (!hashes.is_empty()).then_some(Self { name, password })
+    }
+
+    /// Whether both are the same result of [`PeerLogin::of_founder`]. Takes constant time.
+    pub(crate) fn is_same_founder(&self, other: &Self) -> bool {
+        let proof = prove("ringfort founder", &[&self.password]);
+        self.name.is_empty()
+            && other.name.is_empty()
+            && is_proof("ringfort founder", &[&other.password], &proof)
+    }
+
     /// `None` if a field is too long for the handshake, and thus for AUTH.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();

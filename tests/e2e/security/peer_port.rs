@@ -94,3 +94,25 @@ fn a_cache_with_a_password_replaces_a_node_that_has_lost_its_directory() {
     write(node(&cluster, 0), &login, "after");
     until("it serves", || reads(node(&cluster, 2), &login, "after"));
 }
+
+/// They admitted any node until they had stored their users.
+#[test]
+fn founders_with_only_hashes_admit_each_other_and_nobody_else() {
+    // SHA-256 of "test".
+    let hash = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+    let users = format!("default off\nadmin on #{hash} ~* &* +@all");
+    let (mut cluster, flags) = (TestCluster::stopped(), [("--user", &*users)]);
+    cluster.start_node_with(0, &flags);
+    is_refused(cluster.members[0].peer_port, &[]);
+    is_refused(
+        cluster.members[0].peer_port,
+        &["--user", &users.replace("9f", "00")],
+    );
+    (1..3).for_each(|at| cluster.start_node_with(at, &flags));
+    let login = ["AUTH", "admin", "test"];
+    write(node(&cluster, 0), &login, "secret");
+    until("all serve", || {
+        (1..3).all(|at| reads(node(&cluster, at), &login, "secret"))
+    });
+    is_refused(cluster.members[1].peer_port, &["--user", &users]);
+}
