@@ -18,6 +18,7 @@ mod tests;
 mod text;
 mod view;
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -78,6 +79,11 @@ impl Default for Json {
 impl Json {
     /// Parses and validates JSON text. A duplicate key keeps its first position and takes its last value.
     pub fn parse(text: &[u8]) -> Result<Parsed, ParseError> {
+        parse::parse(text, None)
+    }
+
+    /// As [`Json::parse`], but frees the text before it builds the document.
+    pub(crate) fn parse_and_free(text: Cow<[u8]>) -> Result<Parsed, ParseError> {
         parse::parse(text, None)
     }
 

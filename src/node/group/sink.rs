@@ -185,13 +185,7 @@ impl GroupReplica {
             false => live.elsewhere(),
         };
         for_each_key(pending.command.command, &call.args, |at, _| {
-            let key = call.args.at(at);
-            if let Some(held) = live.lend(key, call.now) {
-                keyspace.set_held(key, held, call.now);
-                let used = live.access_of(key, call.now).unwrap_or_default();
-                keyspace.set_access_of(key, used, call.now);
-                keyspace.set_version(key, live.marks(key, call.now).version);
-            }
+            live.lend_to(&mut keyspace, call.args.at(at), call.now, |_| {});
         });
         let limits = replies.reply_limits();
         replies.queue_large_read(LargeRead {

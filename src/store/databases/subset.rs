@@ -119,13 +119,7 @@ impl Databases {
         self.touched.note(database, keyspace);
         let mut snapshot = keyspace.elsewhere();
         for key in keys {
-            if let Some(held) = (!snapshot.contains(key, now))
-                .then(|| keyspace.lend(key, now))
-                .flatten()
-            {
-                added(&held.value);
-                snapshot.set_held(key, held, now);
-            }
+            keyspace.lend_to(&mut snapshot, key, now, &mut added);
         }
         snapshot
     }

@@ -1,5 +1,7 @@
 //! Validates JSON text (RFC 8259) and rewrites it in canonical form. Error messages are those of Redis.
 
+use std::ops::Deref;
+
 use std::ops::Range;
 
 use super::text::{needs_escape, push_escaped, SHORT_ESCAPES};
@@ -25,7 +27,19 @@ pub struct ParseError {
     column: usize,
 }
 
-pub(super) fn parse(input: &[u8], floats: Option<FloatType>) -> Result<Parsed, ParseError> {
+pub(super) fn parse(
+    input: impl Deref<Target = [u8]>,
+    floats: Option<FloatType>,
+) -> Result<Parsed, ParseError> {
+    let (text, depth) = canonical(&input, floats)?;
+    // Otherwise a document would be in memory three times.
+    drop(input);
+    let value = Json::from_text(&text);
+    Ok(Parsed { value, depth })
+}
+
+/// The canonical text and its depth.
+fn canonical(input: &[u8], floats: Option<FloatType>) -> Result<(Vec<u8>, usize), ParseError> {
     let mut parser = Parser {
         input,
         at: 0,
@@ -41,8 +55,7 @@ pub(super) fn parse(input: &[u8], floats: Option<FloatType>) -> Result<Parsed, P
             column: read.len() - memchr::memrchr(b'\n', read).map_or(0, |at| at + 1),
         }
     })?;
-    let value = Json::from_text(&parser.out);
-    Ok(Parsed { value, depth })
+    Ok((parser.out, depth))
 }
 
 type Outcome<T = ()> = Result<T, &'static str>;

@@ -98,6 +98,25 @@ impl Keyspace {
         self.held(key, now)
     }
 
+    /// Lends a key to a snapshot, with its version and access history, unless that has it already. `added` gets its value.
+    pub fn lend_to(
+        &mut self,
+        snapshot: &mut Keyspace,
+        key: &[u8],
+        now: Timestamp,
+        added: impl FnOnce(&Value),
+    ) {
+        if snapshot.contains(key, now) {
+            return;
+        }
+        if let Some(held) = self.lend(key, now) {
+            added(&held.value);
+            snapshot.set_held(key, held, now);
+            snapshot.set_access_of(key, self.access_of(key, now).unwrap_or_default(), now);
+            snapshot.set_version(key, self.marks(key, now).version);
+        }
+    }
+
     /// An empty keyspace with this one's settings, in which a command behaves the same on lent values as it would here.
     pub fn elsewhere(&self) -> Keyspace {
         let mut keyspace = Keyspace::new((0, 0), self.limits);

@@ -48,7 +48,7 @@ pub(super) fn read_json(id: ModuleId, reader: &mut Reader<'_>) -> Result<Json, B
         string(reader)?;
     }
     module::end(reader)?;
-    Ok(Json::parse(&text).map_err(|_| BadFormat)?.value)
+    Ok(Json::parse_and_free(text).map_err(|_| BadFormat)?.value)
 }
 
 /// Appends a value of version 0 as text.
