@@ -201,6 +201,9 @@ pub const LOCK_EXPIRY: Duration = secs(5);
 pub const LOCK_CHECK: Duration = millis(500);
 /// The interval at which a coordinator renews its locks.
 pub const LOCK_RENEWAL: Duration = secs(1);
+/// The first renewal comes this long after a command has moved to another thread. Divisions, joins and leadership transfers then wait
+/// for it. Counted in cycles.
+pub const LONG_COMMAND: Duration = millis(200);
 /// How long locks are held for a local replica to catch up. The leader then has to send the values.
 pub const LOCAL_COPY_WAIT: Duration = millis(500);
 /// A prepare or stage record is an orphan after this long. Counted in cycles, as are the next four.

@@ -15,7 +15,7 @@ mod tests;
 mod watched;
 
 pub use queue::{Queue, QueuedLogin};
-pub use steps::{Aside, AsideReplies, PausedFor, Steps};
+pub use steps::{Aside, AsideReplies, AsideTask, PausedFor, Steps};
 pub use watched::{WatchFailure, WatchedKeys};
 
 use ringfort_protocol::Reply;

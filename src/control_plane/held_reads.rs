@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ringfort_cluster::NodeId;
-use ringfort_node::peer::{self, DialTarget};
 use ringfort_node::reply::held::PartRequest;
 use ringfort_node::Shared;
 
+use crate::calls::ask;
 use crate::wire::{ControlRequest, Response};
 
 /// The node may have to iterate over a value of gigabytes.
@@ -17,19 +17,10 @@ pub async fn fetch(shared: &Shared, node: NodeId, request: PartRequest) -> Optio
     if node == shared.node_id() {
         return answer(shared, request).await;
     }
-    let (home, topology) = (shared.home.get()?, shared.topology.current());
-    let address = topology.nodes.get(&node)?.peer_address();
-    let target = DialTarget {
-        address: &home.address_book.last_address(node, address),
-        node,
-        worker: 0,
-    };
-    let request = ControlRequest::ReplyPart(request).encode().ok()?;
-    let response = peer::ask(home, target, &request, TIMEOUT).await;
-    let (_, response) = response
-        .inspect_err(|error| tracing::warn!(%node, %error, "cannot fetch a part of a large reply; its client gets an error"))
-        .ok()?;
-    match Response::decode(&response).ok()? {
+    let response = ask(shared, node, &ControlRequest::ReplyPart(request), TIMEOUT).await;
+    let response = response
+        .inspect_err(|error| tracing::warn!(%node, %error, "cannot fetch a part of a large reply; its client gets an error"));
+    match response.ok()? {
         Response::ReplyPart(part) => Some(part),
         _ => None,
     }

@@ -6,11 +6,14 @@
 
 #![forbid(unsafe_code)]
 
+mod calls;
 mod feed_client;
 pub mod held_reads;
 pub mod lifecycle;
 pub mod metadata;
+pub mod redirects;
 pub mod replica_search;
+pub mod replica_sizes;
 pub mod script_copies;
 mod script_kill;
 pub mod service;

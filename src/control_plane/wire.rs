@@ -19,6 +19,7 @@ use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
+use ringfort_node::notify::tracking::Invalidation;
 use ringfort_node::reply::held::PartRequest;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
 use ringfort_node::search::{CursorAnswer, CursorRequest, ReplicaRequest};
@@ -51,6 +52,8 @@ const CURSOR: u8 = 26;
 const CHANGE: u8 = 30;
 const LEASE: u8 = 40;
 const REPLY_PART: u8 = 41;
+const SIZES: u8 = 42;
+const REDIRECT: u8 = 43;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -101,6 +104,10 @@ pub enum ControlRequest {
     Lease(LeaseRequest),
     /// For the reads that the receiver holds. Requires semantics version 12.
     ReplyPart(PartRequest),
+    /// For the sizes of the receiver's replica of a group. Requires semantics version 12.
+    Sizes(GroupId),
+    /// For the client with this id, if the receiver has it. Requires semantics version 12.
+    Redirect(u64, Invalidation),
 }
 
 /// The response to the request of the same name.
@@ -130,6 +137,10 @@ pub enum Response {
     Cursor(Box<CursorAnswer>),
     Lease(LeaseAnswer),
     ReplyPart(Vec<u8>),
+    /// As the reply to RF.SIZES.
+    Sizes(Vec<u8>),
+    /// Whether the receiver has that client.
+    Redirect(bool),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -274,6 +285,8 @@ impl ControlRequest {
             Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
             Self::ReplyPart(request) => tagged(REPLY_PART, &codec::encode(request)?),
+            Self::Redirect(client, keys) => tagged(REDIRECT, &codec::encode(&(client, keys))?),
+            Self::Sizes(group) => tagged(SIZES, &codec::encode(group)?),
             Self::Lease(request) => tagged(LEASE, &codec::encode(request)?),
             Self::Cursor(request) => tagged(CURSOR, &codec::encode(request)?),
             Self::Search(request) => tagged(SEARCH, &codec::encode(request)?),
@@ -324,6 +337,11 @@ impl ControlRequest {
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(codec::decode(rest)?),
             REPLY_PART => Self::ReplyPart(codec::decode(rest)?),
+            SIZES => Self::Sizes(codec::decode(rest)?),
+            REDIRECT => {
+                let (client, keys) = codec::decode(rest)?;
+                Self::Redirect(client, keys)
+            }
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
                 _ => return Err(ControlError::Invalid("too many reservations")),
@@ -374,6 +392,8 @@ impl Response {
             Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
             Self::Fitness(fitness) => tagged(FITNESS, &codec::encode(fitness)?),
             Self::ReplyPart(part) => tagged(REPLY_PART, part),
+            Self::Redirect(is_found) => tagged(REDIRECT, &codec::encode(is_found)?),
+            Self::Sizes(reply) => tagged(SIZES, reply),
             Self::Reserve => tagged(RESERVE, &[]),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
@@ -409,6 +429,8 @@ impl Response {
             CURSOR => Self::Cursor(codec::decode(rest)?),
             SEARCH => Self::Search(rest.to_vec()),
             REPLY_PART => Self::ReplyPart(rest.to_vec()),
+            SIZES => Self::Sizes(rest.to_vec()),
+            REDIRECT => Self::Redirect(codec::decode(rest)?),
             FITNESS => Self::Fitness(codec::decode(rest)?),
             RESERVE if rest.is_empty() => Self::Reserve,
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),

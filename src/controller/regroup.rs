@@ -55,7 +55,7 @@ impl RegroupProgress {
 pub enum JoinStage {
     /// The source could freeze.
     Ready,
-    /// The target has yet to finish an earlier change.
+    /// The target has yet to finish an earlier change, or a long command.
     Busy,
     Frozen,
     /// The target has durably applied the join.

@@ -84,7 +84,10 @@ pub use ringfort_api as api;
 pub use ringfort_commands::transactions::migration::DumpedKey;
 pub use ringfort_commands::transactions::pauses::View;
 pub use ringfort_commands::transactions::searches::SearchView;
-pub use ringfort_commands::transactions::{Aside, AsideReplies, PausedFor, QueuedLogin, Steps};
+pub use ringfort_commands::transactions::{
+    Aside, AsideReplies, AsideTask, PausedFor, QueuedLogin, Steps,
+};
+pub use ringfort_commands::Tracking;
 pub use ringfort_commands::{held_reads, items};
 pub use ringfort_commands::{
     login_in, registry, Acknowledged, ClusterClientCall, CommandError, LoginRefusal, MigrateOrder,

@@ -15,6 +15,8 @@ pub const TAKES_SECONDS: &str = "takes-seconds:";
 pub struct LongCommands {
     /// The time that the next entry of a data group will take.
     pub next: Option<Micros>,
+    /// In a scenario: the time that each slow script spends on its own thread.
+    pub computation: Option<Micros>,
     chosen: BTreeMap<(GroupId, Index), Micros>,
 }
 

@@ -133,6 +133,7 @@ impl Observer for Probe {
     fn computing(&self) {
         reached("scripts on their own thread", 1);
         let takes = (self.state().computations.as_mut()).map(|it| it.below(COMPUTATION_US_MAX));
+        let takes = takes.or(self.state().long_commands.computation);
         takes.into_iter().for_each(kernel::sleep);
     }
 

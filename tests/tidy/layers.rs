@@ -8,7 +8,7 @@ const NODE: &str =
     recovery snapshot raft forward memory changefeed notify offload multikey batched_reads txn scripting \
     blocking search shared host dispatch worker handle";
 const CONTROL_PLANE: &str =
-    "wire feed_client held_reads script_copies script_kill replica_search lifecycle metadata service";
+    "wire calls feed_client held_reads redirects replica_sizes script_copies script_kill replica_search lifecycle metadata service";
 const SERVER: &str = "arrival accept peer deferred connection sentinel event_loop";
 
 /// Another crate under its short name, and the hooks for tests.

@@ -3,7 +3,7 @@
 
 use ringfort_protocol::Reply;
 
-use super::super::{Call, CommandError, CommandResult, Host, Session};
+use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::client::on_off;
 
 /// A connection's client-side caching options.
@@ -37,6 +37,9 @@ pub enum Mode {
 }
 
 impl Tracking {
+    /// The error for a REDIRECT to an unknown client.
+    pub const NO_TARGET: &str = "ERR The client ID you want redirect to does not exist";
+
     /// Whether the keys that the next command reads are tracked.
     pub fn remembers(&self) -> bool {
         match self.mode {
@@ -78,6 +81,8 @@ fn error(text: &str) -> CommandError {
 #[derive(Default)]
 struct Options {
     redirect: Option<u64>,
+    /// This node does not have that client, but another may.
+    is_elsewhere: bool,
     prefixes: Vec<Vec<u8>>,
     broadcast: bool,
     opt_in: bool,
@@ -86,7 +91,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(host: &dyn Host, call: &Call) -> Result<Self, CommandError> {
+    fn parse(session: &Session, host: &dyn Host, call: &Call) -> Result<Self, CommandError> {
         let mut options = Options::default();
         let mut at = 3;
         while at < call.len() {
@@ -98,9 +103,9 @@ impl Options {
                     return Err(error(text));
                 }
                 let id = u64::try_from(call.int(at)?).ok();
-                let id = id.filter(|id| host.client(*id).is_some());
-                let none = || error("The client ID you want redirect to does not exist");
-                options.redirect = Some(id.ok_or_else(none)?);
+                options.is_elsewhere = id.is_some_and(|id| host.client(id).is_none());
+                let id = id.filter(|_| !options.is_elsewhere || sees_other_nodes(session, host));
+                options.redirect = Some(id.ok_or(CommandError::new(Tracking::NO_TARGET))?);
             } else if call.is_word(at, "PREFIX") && has_more {
                 at += 1;
                 options.prefixes.push(call.arg(at).to_vec());
@@ -163,6 +168,10 @@ impl Options {
     }
 }
 
+fn sees_other_nodes(session: &Session, host: &dyn Host) -> bool {
+    host.settings().has_others() && !session.is_cluster && !session.is_sentinel
+}
+
 /// Merges a client's existing and new prefixes, which must not overlap.
 fn joined(known: &[Vec<u8>], mut new: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, CommandError> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
@@ -194,11 +203,16 @@ pub(super) fn tracking(
     call: &Call,
     reply: &mut Reply,
 ) -> CommandResult {
-    let options = Options::parse(host, call)?;
+    let options = Options::parse(session, host, call)?;
+    let is_elsewhere = options.is_elsewhere;
     match on_off(call, 2)? {
         true => {
-            let tracking = options.after(session.tracking.as_deref())?;
-            session.tracking = Some(Box::new(tracking));
+            let tracking = Box::new(options.after(session.tracking.as_deref())?);
+            if is_elsewhere {
+                session.pending = Some(Pending::Redirect(tracking));
+                return Ok(());
+            }
+            session.tracking = Some(tracking);
             host.track(session);
             // Its next read must be tracked on whichever node or worker serves it.
             session.waits_for_reply = true;

@@ -254,6 +254,8 @@ pub enum Pending {
     Users(OwnedArgs),
     /// CLIENT LIST and similar commands in a cluster: runs the command on the other nodes too, and waits until it has taken effect.
     Clients(Box<ClusterClientCall>),
+    /// CLIENT TRACKING with a REDIRECT to a client that only another node can have: finds that node, then turns tracking on.
+    Redirect(Box<Tracking>),
     /// CONFIG SET of cluster-wide settings: the cluster stores `shared` and any new password of the `default` user,
     /// then this node applies the remaining settings.
     SharedSettings { shared: Vec<Named>, args: OwnedArgs },

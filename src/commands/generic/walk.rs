@@ -99,12 +99,9 @@ fn step_in_order(
     next.unwrap_or(end) % CURSOR_END
 }
 
-/// The position at which a SCAN in a script resumes.
-pub fn cursor_in_order(call: &Call) -> Result<u64, CommandError> {
-    // Any other cursor is not from a script. Starting again misses no key.
-    Ok(Some(parse_cursor(call.arg(1))?)
-        .filter(|it| *it < CURSOR_END)
-        .unwrap_or(0))
+/// The position at which a SCAN in a script resumes. `None` if the cursor names a group, and so is not from a script.
+pub fn cursor_in_order(call: &Call) -> Result<Option<u64>, CommandError> {
+    Ok(Some(parse_cursor(call.arg(1))?).filter(|it| *it < CURSOR_END))
 }
 
 /// RF.NAMES pattern from to: the matching keys between two cursors of [`scan_in_order`].
@@ -129,17 +126,21 @@ pub fn names_in(
 }
 
 /// SCAN with the same reply on every replica, from one position up to `end` at the latest. `shown` makes a cursor of the next position.
+/// Without a position, it returns all keys in a last page. Starting again would never end for a caller that takes turns with plain calls.
 /// Returns the number of keys that it has looked at, and whether the value of one was a placeholder.
 pub fn scan_in_order(
     keyspace: &Keyspace,
-    (cursor, end): (u64, u64),
+    (cursor, end): (Option<u64>, u64),
     shown: impl FnOnce(u64) -> u64,
     call: &Call,
     reply: &mut Reply,
 ) -> Result<(usize, bool), CommandError> {
     let (mut seen, mut has_placeholders) = (0, false);
     answer_scan(keyspace, call, reply, |count, visit| {
-        let step = (cursor, end, count.max(STEP_KEYS_MIN));
+        let step = match cursor {
+            Some(cursor) => (cursor, end, count.max(STEP_KEYS_MIN)),
+            None => (0, end, usize::MAX),
+        };
         shown(step_in_order(keyspace, step, call.now, |key, value| {
             seen += 1;
             has_placeholders |= value.is_placeholder();

@@ -32,7 +32,7 @@ pub(super) fn sizes(databases: &Databases, call: &Call, reply: &mut Reply) -> Co
 }
 
 /// An array of numbers for each database that holds keys.
-pub(super) fn write(sizes: &[DatabaseSize], reply: &mut Reply) {
+pub fn write(sizes: &[DatabaseSize], reply: &mut Reply) {
     reply.array(sizes.len());
     for it in sizes {
         let (number, timed) = (it.number.into(), it.with_timed_fields);

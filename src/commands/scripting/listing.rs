@@ -91,7 +91,7 @@ fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
     found.map_or(b"*", |at| call.arg(at + 1))
 }
 
-/// The placeholder with which such a call, other than SCAN, has to ask for its listing. `None` if it is there.
+/// The placeholder with which such a call has to ask for a listing of the whole database. `None` if it is there.
 pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<u8>> {
     let (database, pattern) = (original_number(call.database), pattern_of(call));
     let is_listed = databases.may_hold(&CursorBlock::ALL.stand_in(database, pattern));
@@ -100,8 +100,8 @@ pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<
 
 /// How far a SCAN can go on the keys that were listed.
 pub(super) enum ScanReach {
-    /// The position of its cursor, and the end of that position's block.
-    Between(u64, u64),
+    /// The position of its cursor if it has one, and the end of that position's block.
+    Between(Option<u64>, u64),
     /// Its cursor is in no listed block. This placeholder requests one.
     Unlisted(Vec<u8>),
 }
@@ -111,6 +111,10 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
         position_on_copies(call)?,
         ScanOptions::parse(call, 2, true)?.count,
     );
+    let Some(cursor) = cursor else {
+        let listed = ScanReach::Between(None, CURSOR_END);
+        return Ok(missing_listing(databases, call).map_or(listed, ScanReach::Unlisted));
+    };
     let (database, pattern) = (original_number(call.database), pattern_of(call));
     let mut blocks = [0]
         .into_iter()
@@ -118,7 +122,7 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
         .map(|level| CursorBlock::around(cursor, level));
     let listed = blocks.find(|block| databases.may_hold(&block.stand_in(database, pattern)));
     Ok(match listed {
-        Some(block) => ScanReach::Between(cursor, block.end()),
+        Some(block) => ScanReach::Between(Some(cursor), block.end()),
         None => ScanReach::Unlisted(placeholder(
             WANTED,
             &[database.into(), cursor, count as u64],
@@ -135,11 +139,12 @@ pub(super) fn cursor_on_copies(position: u64) -> u64 {
     }
 }
 
-/// An even cursor is from a SCAN outside of scripts, which has passed its position in one group only. Starting again misses no key.
-fn position_on_copies(call: &Call) -> Result<u64, CommandError> {
+/// `None` for an even cursor. That is from a SCAN outside of scripts, which has passed its position in one group only.
+fn position_on_copies(call: &Call) -> Result<Option<u64>, CommandError> {
     Ok(match cursor_in_order(call)? {
-        cursor if cursor % 2 == 1 => (cursor + 1) % CURSOR_END,
-        _ => 0,
+        Some(0) => Some(0),
+        Some(cursor) if cursor % 2 == 1 => Some((cursor + 1) % CURSOR_END),
+        _ => None,
     })
 }
 

@@ -8,6 +8,7 @@ use ringfort_protocol::OwnedArgs;
 use super::migration;
 use super::packed::{Packed, Packing};
 use crate::framework::session::ReplyMode;
+use crate::internal::exclusive::DatabaseWrite;
 use crate::monitor::Report;
 use crate::{MigrateOrder, Session};
 
@@ -26,8 +27,12 @@ pub struct Steps {
     pub changes_before: bool,
     /// Whether commands on keys follow a CLIENT TRACKING, which does not cover them.
     pub has_untracked_keys: bool,
+    /// The flushes of commands other than scripts.
+    pub flushes: Vec<DatabaseWrite>,
     /// The number of elements in the reply.
     pub replies: usize,
+    /// It has one command, which the client has sent without MULTI.
+    pub is_bare: bool,
     /// The connection's database and CLIENT REPLY mode after the transaction.
     pub database: u16,
     pub mode: ReplyMode,
@@ -50,8 +55,17 @@ pub struct Aside {
     pub place: usize,
     pub database: u16,
     pub args: OwnedArgs,
+    pub task: AsideTask,
+}
+
+/// What the connection does for an [`Aside`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AsideTask {
+    Run,
     /// It is a flush. The commit removes the keys, and only the search indexes are left to drop.
-    pub drops_indexes: bool,
+    DropIndexes,
+    /// It is a script in the commit. The same is left for the flushes that it turns out to make.
+    DropIndexesIfFlushed,
 }
 
 /// The replies of the asides that have run, by place.
@@ -88,7 +102,9 @@ impl Steps {
             after: Vec::new(),
             changes_before: false,
             has_untracked_keys: false,
+            flushes: Vec::new(),
             replies: 1,
+            is_bare: true,
             database: session.database,
             mode: session.replies,
             report: None,
@@ -107,7 +123,10 @@ impl Steps {
         if committed.is_none() && !self.changes_before {
             return commit_reply;
         }
-        let mut out = format!("*{}\r\n", self.replies).into_bytes();
+        let mut out = match self.is_bare {
+            true => Vec::new(),
+            false => format!("*{}\r\n", self.replies).into_bytes(),
+        };
         for place in 0..self.replies {
             let packed = committed.as_ref().and_then(|it| it.get(place).copied());
             let own = asides.0.get(&place).map(Vec::as_slice);
@@ -127,7 +146,7 @@ mod tests {
             place: 1,
             database: 0,
             args: args.clone(),
-            drops_indexes: false,
+            task: AsideTask::Run,
         };
         let mut asides = AsideReplies::default();
         asides.add(&aside, b":7\r\n".to_vec());
@@ -139,7 +158,9 @@ mod tests {
             after: Vec::new(),
             changes_before,
             has_untracked_keys: false,
+            flushes: Vec::new(),
             replies: 3,
+            is_bare: false,
             database: 0,
             mode: ReplyMode::On,
             report: None,

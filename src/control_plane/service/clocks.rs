@@ -14,8 +14,8 @@ use ringfort_node::{measure_wall_clock, wall_clock_us};
 use tokio::time::sleep;
 
 use super::leader::Leadership;
-use super::rpc::encode;
 use super::ControlPlane;
+use crate::calls::encode;
 use crate::wire::{ClockAnswer, ControlRequest, Response};
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,8 +11,8 @@ use ringfort_cluster::NodeId;
 use ringfort_controller::bootstrap::{BootstrapMessage, OTHERS_MAX};
 use ringfort_node::os::tasks::{sleep_period, spawn_local};
 
-use super::rpc::{encode, CallError};
 use super::ControlPlane;
+use crate::calls::{encode, CallError};
 use crate::wire::{ControlRequest, Response};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

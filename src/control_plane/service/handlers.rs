@@ -155,6 +155,8 @@ impl ControlPlane {
                     || Response::Refused("the read is no longer held".into()),
                     Response::ReplyPart,
                 ),
+            Request::Sizes(group) => crate::replica_sizes::answer(&self.shared, group).await,
+            Request::Redirect(client, keys) => crate::redirects::answer(&self.local, client, &keys),
             Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }

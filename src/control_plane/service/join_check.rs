@@ -10,8 +10,8 @@ use ringfort_node::peer::PeerWarning;
 use ringfort_node::state::lifecycle::Failure;
 use tokio::time::sleep;
 
-use super::rpc::CallError;
 use super::ControlPlane;
+use crate::calls::CallError;
 use crate::lifecycle::bootstrap::node_at;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);

@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::auto_split::AutoSplit;
-use super::rpc::{encode, CallError};
 use super::status::leaders::explain;
 use super::status::room;
 use super::ControlPlane;
+use crate::calls::{encode, CallError};
 use crate::wire::{ControlRequest, Response};
 
 /// The interval of the control loop while nothing changes, and the shortest one.

@@ -16,8 +16,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::leader::PUSH_TIMEOUT;
-use super::rpc::encode;
 use super::ControlPlane;
+use crate::calls::encode;
 use crate::wire::{ControlRequest, LeaseAnswer, LeaseRequest, Response};
 
 /// The pause after a round of requests that has not renewed the lease. It doubles up to the second value.

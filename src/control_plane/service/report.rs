@@ -10,8 +10,8 @@ use ringfort_controller::{NodeReport, ReportLists};
 use ringfort_node::capability::Capability;
 use ringfort_node::monotonic_clock;
 
-use super::rpc::{encode, CallError};
 use super::ControlPlane;
+use crate::calls::{encode, CallError};
 use crate::wire::{ControlRequest, ReportAnswer, Response, ShortReport};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);

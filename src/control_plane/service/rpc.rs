@@ -8,43 +8,13 @@ use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::join_bounded;
-use ringfort_node::peer::{ask, ask_repeatable, stay_connected, Channel, DialTarget, RpcError};
+use ringfort_node::peer::{ask, ask_repeatable, stay_connected, Channel, DialTarget};
 
 use super::ControlPlane;
-use crate::wire::{ControlError, ControlRequest, Response};
+use crate::calls::{decode, encode, CallError};
+use crate::wire::{ControlRequest, Response};
 
 const BROADCAST_IN_FLIGHT_MAX: usize = 16;
-
-/// Why a request has no usable response.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
-    #[error("the node is not a member of the cluster")]
-    NotAMember,
-    #[error("cannot encode the request: {0}")]
-    Encode(ControlError),
-    #[error("{0}")]
-    Transport(#[from] RpcError),
-    #[error("invalid response: {0}")]
-    Decode(#[from] ControlError),
-    #[error("request rejected: {0}")]
-    Rejected(String),
-    #[error("unexpected response type")]
-    Unexpected,
-}
-
-pub(super) fn encode(request: &ControlRequest) -> Result<Vec<u8>, CallError> {
-    request.encode().map_err(|error| {
-        tracing::error!(%error, "cannot encode a control request");
-        CallError::Encode(error)
-    })
-}
-
-fn decode(bytes: &[u8]) -> Result<Response, CallError> {
-    match Response::decode(bytes)? {
-        Response::Refused(reason) => Err(CallError::Rejected(reason)),
-        response => Ok(response),
-    }
-}
 
 impl ControlPlane {
     /// Sends a request to a member of the cluster.

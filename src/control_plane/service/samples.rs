@@ -11,8 +11,8 @@ use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
 
 use super::admin::{conflict, find_group, OperatorResult};
-use super::rpc::CallError;
 use super::ControlPlane;
+use crate::calls::CallError;
 use crate::wire::{ControlRequest, Response};
 
 /// A walk ends after this long, which is enough for more than ten million keys.

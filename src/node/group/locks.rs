@@ -106,7 +106,8 @@ struct Hold {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Renewal {
-    Running,
+    /// With the time of the first such report.
+    Running(Monotonic),
     Waiting,
 }
 
@@ -216,7 +217,14 @@ impl Hold {
     }
 
     fn runs_long(&self) -> bool {
-        !self.is_bound && self.renewal == Some(Renewal::Running)
+        self.runs_since().is_some()
+    }
+
+    fn runs_since(&self) -> Option<Monotonic> {
+        match self.renewal {
+            Some(Renewal::Running(since)) if !self.is_bound => Some(since),
+            _ => None,
+        }
     }
 
     /// A local coordinator is still running the command. Such locks never expire: its steps cannot
@@ -265,11 +273,16 @@ impl Locks {
         (self.holds.values()).any(|hold| hold.keys.len() >= LARGE_HOLD_KEYS || hold.runs_long())
     }
 
+    /// Whether a transaction's command is still running that had been reported as long by this time.
+    pub(crate) fn runs_long_since(&self, time: Monotonic) -> bool {
+        (self.holds.values().filter_map(Hold::runs_since)).any(|since| since <= time)
+    }
+
     /// The coordinator of a transaction is alive, so its locks last as long as if they were new.
     pub(super) fn renew(&mut self, id: TransactionId, is_running: bool, now: Monotonic) {
         if let Some(hold) = self.holds.get_mut(&id).filter(|it| !it.is_bound) {
             let renewal = if is_running {
-                Renewal::Running
+                Renewal::Running(hold.runs_since().unwrap_or(now))
             } else {
                 Renewal::Waiting
             };

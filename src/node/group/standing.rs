@@ -71,6 +71,11 @@ impl GroupReplica {
             || self.delayed_bytes() > 0
     }
 
+    /// See [`Locks::runs_long_since`](super::locks::Locks::runs_long_since).
+    pub(crate) fn has_long_command(&self, since: Monotonic) -> bool {
+        (self.locks.as_ref()).is_some_and(|it| it.runs_long_since(since))
+    }
+
     /// Whether it leads, knows its present slots, and is not changing them.
     pub(crate) fn may_log_split(&self) -> bool {
         self.replica.is_leader()
@@ -118,8 +123,9 @@ pub(crate) struct Splitting {
     /// It is void in any other term, and under any other membership.
     pub(crate) term: Term,
     pub(crate) based_on: Epoch,
-    /// The deadline for the transactions in progress.
-    pub(crate) until: Monotonic,
+    pub(crate) ordered_at: Monotonic,
+    /// The deadline for the transactions in progress. `None` while it waits for a long command, and other commands go on.
+    pub(crate) until: Option<Monotonic>,
     pub(crate) is_proposed: bool,
 }
 

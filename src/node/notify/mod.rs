@@ -10,7 +10,7 @@ mod held;
 pub mod monitor;
 mod prefixes;
 pub(crate) mod pubsub;
-pub(crate) mod tracking;
+pub mod tracking;
 pub(crate) mod wire;
 
 use std::collections::btree_map::Entry;
@@ -33,7 +33,7 @@ use crate::request::target::{ConnKey, ReplyTo};
 use gaps::{Gap, Gaps, Receiver};
 pub(crate) use held::follow_lease;
 use pubsub::{Ack, PubSub, PubsubAction};
-use tracking::{script_reads, Caches, KeyChanges, TrackingAction};
+use tracking::{script_reads, Caches, KeyChanges, Relay, TrackingAction};
 use wire::NotifyRecord;
 
 /// What notifications need from the worker.
@@ -315,6 +315,20 @@ pub(crate) fn answer(
     if session.subscribed.is_any() {
         worker.cx_mut().io.outbox(conn).hold_messages();
     }
+}
+
+/// Completes a CLIENT TRACKING whose REDIRECT names a client of another node.
+pub fn track_through(
+    worker: &mut impl NotifyHost,
+    session: &Session,
+    conn: &OpenConn,
+    relay: Relay,
+) {
+    let caches = &mut worker.notifier().0.caches;
+    caches.add_relay(session.id, relay);
+    caches.track(session);
+    answer(worker, session, conn, true, b"+OK\r\n", false);
+    run_actions(worker);
 }
 
 /// Answers once all reachable nodes have processed the notifications sent so far.

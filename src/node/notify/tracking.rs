@@ -19,11 +19,14 @@
 //! 6. If there are too many keys to send or to keep, everything is invalidated.
 //! 7. A script's undeclared keys are remembered late, and checked against the changes since it was
 //!    called (`script_reads`).
+//! 8. If invalidations cannot be delivered to a REDIRECT's target on another node, the tracking client
+//!    is disconnected (`relay`).
 //!
 //! Invalidating everything sends `null`, as after FLUSHALL. Groups report this one by one, so it is
 //! delayed by a few milliseconds and sent once, after the reply to FLUSHALL.
 
 mod caches;
+mod relay;
 pub(crate) mod script_reads;
 mod table;
 #[cfg(test)]
@@ -36,6 +39,8 @@ use super::wire::NotifyRecord;
 use crate::reply::io::{ChangedBy, KeyedEvent};
 pub use caches::Caches;
 pub(super) use caches::TrackingAction;
+pub use relay::{Relay, Relayed};
+pub use table::Invalidation;
 pub use trackers::Trackers;
 
 /// If one turn changes more bytes of key names than this, everything is invalidated instead.

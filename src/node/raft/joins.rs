@@ -90,6 +90,8 @@ pub(crate) fn progress(cx: &Context, snapshots: &WorkerSnapshots) -> Option<Regr
             {
                 Some(JoinStage::Busy)
             }
+            // The command would lose its locks. Once the source is frozen, the join cannot wait for it.
+            group if group.has_long_command(cx.monotonic()) => Some(JoinStage::Busy),
             _ => None,
         });
     Some(RegroupProgress::Join(version, of_source.max(of_target)?))

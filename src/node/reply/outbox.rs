@@ -133,6 +133,8 @@ pub struct Outbox {
     keeps_messages: bool,
     /// The client writes EVAL and FCALL in lower case, as SLOWLOG must show them. The form in which they run has lost that.
     pub(crate) has_lower_case_scripts: bool,
+    /// The flushes and swaps of its last transaction that had any.
+    pub(crate) flushes: Vec<ringfort_commands::internal::exclusive::DatabaseWrite>,
 }
 
 impl Outbox {

@@ -23,7 +23,7 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::plan::Plan;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ReplyTo;
-use crate::txn::multi::{is_script, script_to_fetch, OOM};
+use crate::txn::multi::{is_script, run_script_in_steps, script_to_fetch, ExecHost, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 
 /// When a slow script may be interrupted and moved to another thread ([`super::speculation`]).
@@ -36,7 +36,11 @@ enum Defer {
 }
 
 /// Runs a call of EVAL, FCALL or one of their variants.
-pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCall) {
+pub(crate) fn run(
+    host: &mut (impl ScriptHost + ExecHost),
+    session: &mut Session,
+    call: &ClientCall,
+) {
     let invocation = &call.invocation;
     let plan = planner::by_keys(host.cx(), invocation);
     let defer = match plan {
@@ -47,6 +51,9 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     };
     let functions = host.functions();
     let mut prepared = prepare(host, session, invocation, &functions, defer);
+    if (prepared.as_ref()).is_ok_and(|it| may_flush(it, invocation)) && host.has_indexes() {
+        return run_script_in_steps(host, session, call);
+    }
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
     let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, plan));
     let mut call = *call;
@@ -94,6 +101,10 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         }
         plan => host.execute(call, plan),
     }
+}
+
+fn may_flush(script: &PreparedEval, call: &Invocation) -> bool {
+    script.is_write && script.mentions.may_flush(&call.args)
 }
 
 /// Whether a call of a script has no slot.
@@ -172,14 +183,14 @@ fn run_with_undeclared_keys(
     gather::run(host, &call.with_args(args));
 }
 
-/// Adds a script to an EXEC, with its body, or the error that it fails with.
+/// Adds a script to an EXEC, with its body, or the error that it fails with. Returns whether it may flush.
 pub(crate) fn pack(
     host: &mut impl ScriptHost,
     session: &Session,
     packing: &mut Packing,
     invocation: &Invocation,
     functions: &Functions,
-) {
+) -> bool {
     match prepare(host, session, invocation, functions, Defer::Never) {
         Ok(script) => {
             if finds_keys(host, invocation, &script) {
@@ -188,6 +199,7 @@ pub(crate) fn pack(
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
             let command = invocation.with_args(args).command;
             packing.command(session.database, command, args.from(0));
+            may_flush(&script, invocation)
         }
         Err(error) => {
             let (stats, id) = (&host.cx().io.stats, invocation.command.id);
@@ -197,6 +209,7 @@ pub(crate) fn pack(
             let mut reply = Vec::new();
             error.write(&mut Reply::new(&mut reply, session.proto));
             packing.known(reply);
+            false
         }
     }
 }
@@ -217,12 +230,13 @@ pub(crate) fn misses_code(
 /// Runs a call that [`misses_code`] held back, whether its code is known now or not. The connection
 /// has no pending replies.
 pub fn run_after_fetch(
-    host: &mut impl ScriptHost,
-    session: &Session,
+    host: &mut (impl ScriptHost + ExecHost),
+    session: &mut Session,
     conn: &OpenConn,
     args: &Args,
 ) {
-    run(host, session, &ClientCall::of(session, conn, *args));
+    let call = ClientCall::of(session, conn, *args);
+    run(host, session, &call);
 }
 
 /// Builds the command that replaces a script call. It runs with the rights of the session's user.

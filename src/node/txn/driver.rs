@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
-use ringfort_commands::internal::exclusive::listed_database;
+use ringfort_commands::internal::exclusive::{listed_database, DatabaseWrite};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::supervised::answers::{answering_node, set_answering_node};
@@ -23,7 +23,7 @@ use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, U
 use super::local_copy::{self, LocalCopies};
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::Orphans;
-use super::pause::{self, Paused, UNFINISHED};
+use super::pause::{Paused, UNFINISHED};
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::{execute_locked, lock_more, take_listed};
 use super::steps::LargeStep;
@@ -129,8 +129,8 @@ pub(super) struct RunningTransaction {
     /// The keys for which batches wait, until it no longer blocks them.
     claims: Vec<Claim>,
     commit_sent_at: Monotonic,
-    /// How many calls of [`renew_locks`] it has lasted for.
-    age: u32,
+    /// The cycles until its locks are renewed.
+    renews_in: u32,
     /// The values of its keys, until the command has run for the last time.
     pub inputs: Inputs,
     /// The databases and names of the keys that were listed for its EXEC. Several patterns can repeat one.
@@ -212,7 +212,7 @@ pub(super) fn run(
         request,
         claims,
         commit_sent_at: Monotonic(0),
-        age: 0,
+        renews_in: timers::cycles(timers::LOCK_RENEWAL),
         inputs: Inputs::default(),
         listed: Vec::new(),
         work: None,
@@ -303,6 +303,7 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                     }
                     timing::count_blind_write(&host.cx().io, &request);
                     host.record_reads(notifications.reads, true);
+                    note_flushes(host.cx_mut(), &request, notifications.flushes);
                     respond(host, request, &reply);
                     host.cx_mut().io.note_events(notifications.events);
                     host.publish_script_messages(notifications.messages);
@@ -325,6 +326,18 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
             None if running.coordinator.is_over() => return drop(all.remove(&number)),
             None => return,
         }
+    }
+}
+
+/// A transaction that flushes has locked all groups, so its client belongs to this worker.
+fn note_flushes(cx: &mut Context, request: &TransactionRequest, flushes: Vec<DatabaseWrite>) {
+    let client = request
+        .target
+        .waiter
+        .client()
+        .filter(|_| !flushes.is_empty());
+    if let Some(outbox) = client.and_then(|it| cx.io.outbox_if_open(it.0)) {
+        outbox.flushes = flushes;
     }
 }
 
@@ -417,15 +430,13 @@ pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
     }
 }
 
-/// Renews the locks of the transactions that are taking long. To be called every [`timers::LOCK_CHECK`].
+/// Renews the locks of the transactions that are taking long. To be called once per cycle.
 pub(super) fn renew_locks(host: &mut impl TxnHost) {
-    pause::abort_deserted(host);
     let mut steps = Vec::new();
     for running in host.transactions().running.values_mut() {
-        running.age += 1;
-        if running.age % (timers::cycles(timers::LOCK_RENEWAL) / timers::cycles(timers::LOCK_CHECK))
-            == 0
-        {
+        running.renews_in -= 1;
+        if running.renews_in == 0 {
+            running.renews_in = timers::cycles(timers::LOCK_RENEWAL);
             steps.append(&mut running.coordinator.renewals());
         }
     }
@@ -647,6 +658,7 @@ fn execute(
         work.set_uncopied(totals.clone(), running.uncopied_names(request));
     }
     work.pages = running.pages(cx);
+    running.renews_in = (running.renews_in).min(timers::cycles(timers::LONG_COMMAND));
     let worked = start(host, number, work);
     worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
 }

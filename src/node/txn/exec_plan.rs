@@ -7,12 +7,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringfort_commands::audit::flush_of;
-use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
+use ringfort_commands::internal::exclusive::{covers_databases, lists_names, DatabaseWrite};
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
-use ringfort_commands::transactions::{migration, Aside, PausedFor, Queue, Steps};
+use ringfort_commands::transactions::{migration, Aside, AsideTask, PausedFor, Queue, Steps};
 use ringfort_commands::{
     compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread,
 };
@@ -120,10 +120,17 @@ pub(super) fn plan(
     if (plan.unknown_login).is_some_and(|it| plan.contents.commands.any_after(it)) {
         return Err(UNKNOWN_LOGIN.into());
     }
+    // Only a coordinator learns which databases its scripts flush.
+    let may_flush = |it: &PlacedAside| it.aside.task == AsideTask::DropIndexesIfFlushed;
+    if plan.asides.iter().any(may_flush) && host.cx().has(Capability::EXCLUSIVE_TRANSACTIONS) {
+        plan.packing.lock_all_groups(database);
+    }
     let (mut before, mut after) = plan.contents.divide(plan.asides)?;
     let is_early = |it: &&PlacedAside| plan.contents.subscribes_early(it);
     before.extend(after.drain(..after.iter().take_while(is_early).count()));
+    let mut flushes = Vec::new();
     for flush in plan.flushes {
+        flushes.extend(DatabaseWrite::of(flush.database, &flush.args.as_args()));
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
         host.audit_flush(session, &call.invocation);
@@ -139,7 +146,9 @@ pub(super) fn plan(
         after,
         changes_before,
         has_untracked_keys,
+        flushes,
         replies: queue.len(),
+        is_bare: false,
         database,
         mode: session.replies,
         report: None,
@@ -184,7 +193,7 @@ impl<'a> Planner<'a> {
             place,
             database,
             args: OwnedArgs::copy_of(&args),
-            drops_indexes: false,
+            task: AsideTask::Run,
         };
         if let Some(error) = denial(session, command, &args) {
             host.cx().io.stats.rejected(command.id);
@@ -211,7 +220,13 @@ impl<'a> Planner<'a> {
             let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
             let call = ClientCall::of(session, conn, args);
             let functions = self.code.functions.get_or_insert_with(|| host.libraries());
-            host.pack_script(session, &mut self.packing, &call.invocation, functions);
+            if host.pack_script(session, &mut self.packing, &call.invocation, functions)
+                && (host.has_indexes() || self.creates_indexes())
+            {
+                let task = AsideTask::DropIndexesIfFlushed;
+                let (aside, using) = (Aside { task, ..aside() }, Use::NoData);
+                self.asides.push(PlacedAside { aside, name, using });
+            }
         } else if may_pack(command, &args) && self.packs_searches(host.cx()) {
             self.add_search(command, aside());
         } else if may_read_more(command, &args) || can_lock_all(host.cx(), command, self.reach) {
@@ -255,10 +270,14 @@ impl<'a> Planner<'a> {
         self.paused_for.push(PausedFor::Search(search));
     }
 
+    fn creates_indexes(&self) -> bool {
+        self.asides.iter().any(|it| it.name == "FT.CREATE")
+    }
+
     /// The commit removes the keys, and an aside then drops their indexes.
     fn add_flush(&mut self, name: &'static str, mut flush: Aside, has_indexes: bool) {
-        flush.drops_indexes = true;
-        if has_indexes || self.asides.iter().any(|it| it.name == "FT.CREATE") {
+        flush.task = AsideTask::DropIndexes;
+        if has_indexes || self.creates_indexes() {
             let (aside, using) = (flush.clone(), Use::NoData);
             self.asides.push(PlacedAside { aside, name, using });
         }
@@ -344,7 +363,7 @@ impl Contents {
             it.aside.place <= end
                 && match it.using {
                     Use::Publishes => false,
-                    Use::NoData => self.may_go_first(it) && !it.aside.drops_indexes,
+                    Use::NoData => self.may_go_first(it) && it.aside.task == AsideTask::Run,
                     _ => true,
                 }
         };

@@ -6,9 +6,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use ringfort_commands::framework::growth::grown_database;
+use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
-use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
+use ringfort_commands::transactions::{Aside, Queue, Steps, WatchFailure};
 use ringfort_commands::{
     login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session,
 };
@@ -43,14 +44,17 @@ pub trait ExecHost: TxnHost {
     /// The libraries that this node knows.
     fn libraries(&self) -> Arc<Functions>;
 
-    /// Adds a script call to `packing`, with its body. `functions` are those that it may call.
+    /// Adds a script call to `packing`, with its body. `functions` are those that it may call. Returns whether it may flush.
     fn pack_script(
         &mut self,
         session: &Session,
         packing: &mut Packing,
         invocation: &Invocation,
         functions: &Functions,
-    );
+    ) -> bool;
+
+    /// Whether any database has a search index.
+    fn has_indexes(&self) -> bool;
 
     /// Whether a flush has to drop search indexes.
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool;
@@ -261,6 +265,46 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
     }
 }
 
+/// Has the connection run a script as a transaction with steps, so that a flush can drop search indexes before the reply.
+pub(crate) fn run_script_in_steps(
+    host: &mut impl ExecHost,
+    session: &mut Session,
+    call: &ClientCall,
+) {
+    let (mut queue, watched) = (Queue::default(), session.watched.take());
+    let pushed = queue.push(call.invocation.command, &call.invocation.args);
+    let steps = (pushed.map_err(|error| error.text().to_string()))
+        .and_then(|()| exec_plan::plan(host, session, call.conn, &queue));
+    session.watched = watched;
+    match steps {
+        Ok(steps) => {
+            let is_bare = true;
+            session.steps = Some(Box::new(Steps { is_bare, ..steps }));
+            (session.pending, session.wants_pending) = (Some(Pending::Steps), call.wanted);
+        }
+        Err(text) => host.cx_mut().answer_error(call.conn, call.wanted, &text),
+    }
+}
+
+/// The flushes that the scripts of a committed transaction have made, as asides in the place of `script`.
+pub fn flushes_of_scripts(
+    cx: &mut Context,
+    conn: &OpenConn,
+    steps: &Steps,
+    script: &Aside,
+) -> Vec<Aside> {
+    let flushes = cx.io.outbox(conn).flushes.iter();
+    let aside = |Effect { database, args }| Aside {
+        database,
+        args,
+        ..*script
+    };
+    (flushes
+        .filter(|it| !steps.flushes.contains(it))
+        .map(|it| aside(it.effect())))
+    .collect()
+}
+
 /// On the cluster port all keys must be in one slot of this node.
 fn misdirected(cx: &mut Context, session: &Session, commit: &Packed) -> Option<Cow<'static, str>> {
     let args = Some(commit.args.as_args()).filter(|_| session.is_cluster)?;
@@ -290,6 +334,7 @@ fn commit_call<'a>(
 
 /// Runs the commit of an EXEC with several steps, for a connection without pending replies.
 pub fn run_commit(host: &mut impl ExecHost, session: &Session, conn: &OpenConn, steps: &Steps) {
+    host.cx_mut().io.outbox(conn).flushes.clear();
     // The only group may have begun to divide while the connection waited for the earlier steps.
     let is_outdated = steps.has_scripts_for_one_group && !host.cx().io.is_one_group;
     let updated = is_outdated.then(|| steps.commit.finding_keys());

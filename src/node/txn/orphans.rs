@@ -60,12 +60,12 @@ impl Transactions {
     }
 }
 
-/// Drops old commit records, renews the locks that are in use, and expires stale ones. To be called every [`timers::LOCK_CHECK`].
+/// Drops old commit records, and releases the locks that are no longer in use. To be called every [`timers::LOCK_CHECK`].
 pub(crate) fn clean_up(host: &mut impl TxnHost) {
     while let Some((&group, _)) = host.transactions().forgets.first_key_value() {
         driver::send_forgets(host, group);
     }
-    driver::renew_locks(host);
+    super::pause::abort_deserted(host);
     let cx = host.cx_mut();
     for at in 0..cx.active.places().len() {
         let place = cx.active.places()[at];
@@ -75,8 +75,9 @@ pub(crate) fn clean_up(host: &mut impl TxnHost) {
     }
 }
 
-/// Takes over orphans. To be called once per cycle.
+/// Renews the locks that are in use, and takes over orphans. To be called once per cycle.
 pub(crate) fn recover(host: &mut impl TxnHost) {
+    driver::renew_locks(host);
     let (transactions, cx) = host.transactions_and_cx();
     for (group, id, record) in transactions.find_orphans(cx.active_groups().filter(|it| it.leads()))
     {

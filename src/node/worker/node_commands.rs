@@ -33,6 +33,30 @@ pub enum GroupSizes {
     Unknown,
 }
 
+impl GroupSizes {
+    /// Decodes a reply to RF.SIZES.
+    pub fn of_reply(reply: &[u8]) -> Self {
+        match sizes::read(reply) {
+            Some(sizes) => Self::Known(sizes),
+            None if reply == sizes::COUNTING => Self::Counting,
+            None => Self::Unknown,
+        }
+    }
+
+    /// The reply to RF.SIZES, if they are known.
+    pub fn to_reply(&self) -> Option<Vec<u8>> {
+        let Self::Known(known) = self else {
+            return None;
+        };
+        let mut out = Vec::new();
+        sizes::write(
+            known,
+            &mut Reply::new(&mut out, ringfort_protocol::Proto::Resp2),
+        );
+        Some(out)
+    }
+}
+
 impl Worker {
     /// Carries out `Plan::Node`.
     pub(super) fn run_on_node(&mut self, session: &mut Session, call: &ClientCall) {
@@ -151,13 +175,7 @@ impl Worker {
         self.cx.refresh_clock();
         let mut args = OwnedArgs::new([sizes::SIZES]);
         args.extend(slots.map(SlotList::of));
-        let target = (self.cx.io).call_back(Box::new(|reply| {
-            then(match sizes::read(reply) {
-                Some(sizes) => GroupSizes::Known(sizes),
-                None if reply == sizes::COUNTING => GroupSizes::Counting,
-                None => GroupSizes::Unknown,
-            })
-        }));
+        let target = (self.cx.io).call_back(Box::new(|reply| then(GroupSizes::of_reply(reply))));
         self.send(&Invocation::internal(args.as_args(), 0), group, target);
     }
 

@@ -131,25 +131,42 @@ impl Worker {
         true
     }
 
-    /// The leader at `place` is to log `entry`. Commands wait while it waits for transactions.
+    /// The leader at `place` is to log `entry`.
     pub(super) fn close_for_split(&mut self, place: usize, entry: RegroupEntry) {
-        let waits = waits_for_transactions(&entry);
         self.splits.drain_us = (2 * self.splits.drain_us).clamp(DRAIN_US_MIN, DRAIN_US_MAX);
-        let until = self.cx.refresh_monotonic().plus_us(self.splits.drain_us);
+        let ordered_at = self.cx.refresh_monotonic();
         let group = &mut self.cx.groups[place];
         group.standing.splitting = Some(Box::new(Splitting {
             entry,
             term: group.replica.term(),
             based_on: group.replica.epoch(),
-            until,
+            ordered_at,
+            until: None,
             is_proposed: false,
         }));
+        self.begin_drain(place);
+        self.cx.note_splitting(place);
+        self.cx.flush_wanted = true;
+    }
+
+    /// Makes new commands wait for the split at `place`, while that waits for transactions. It first lets the long commands finish
+    /// that were running when it was ordered: they would lose their locks and run again. Later ones cannot delay it.
+    fn begin_drain(&mut self, place: usize) {
+        let until = self.cx.refresh_monotonic().plus_us(self.splits.drain_us);
+        let group = &mut self.cx.groups[place];
+        let Some(splitting) = (group.standing.splitting.as_ref()).filter(|it| it.until.is_none())
+        else {
+            return;
+        };
+        let waits = waits_for_transactions(&splitting.entry);
+        if waits && group.has_long_command(splitting.ordered_at) {
+            return;
+        }
+        (group.standing.splitting.iter_mut()).for_each(|it| it.until = Some(until));
         if waits && group.is_locked() {
             group.locks_mut().set_closed(true);
             steps::track_locks(self, place);
         }
-        self.cx.note_splitting(place);
-        self.cx.flush_wanted = true;
     }
 
     /// Takes the next steps of all splits. No turn may be ending.
@@ -159,6 +176,7 @@ impl Worker {
             joins::release(self, place);
             self.assign_if_reset(place);
             self.lead_join(place);
+            self.begin_drain(place);
             self.propose_split(place);
             while self.apply_split(place) {}
         }
@@ -203,14 +221,14 @@ impl Worker {
     fn propose_split(&mut self, place: usize) {
         let is_waiting = |worker: &Self| {
             let splitting = worker.cx.groups[place].standing.splitting.as_deref();
-            splitting.filter(|it| !it.is_proposed).cloned()
+            (splitting.filter(|it| it.until.is_some() && !it.is_proposed)).cloned()
         };
         let is_alone = self.cx.groups[place].standing.decides_alone;
         if is_alone && is_waiting(self).is_some() {
             // Its turn may have a part of a command, which must stay in one record with the others.
             self.flush();
         }
-        let Some(splitting) = is_waiting(self) else {
+        let Some((until, splitting)) = is_waiting(self).and_then(|it| Some((it.until?, it))) else {
             return;
         };
         let now = self.cx.refresh_monotonic();
@@ -240,7 +258,7 @@ impl Worker {
         }
         let group = &mut self.cx.groups[place];
         if !is_proposed {
-            let is_over = is_void || now >= splitting.until && !has_scripts;
+            let is_over = is_void || now >= until && !has_scripts;
             group.standing.splitting.take_if(|_| is_over);
             group
                 .locks

@@ -86,8 +86,12 @@ impl ExecHost for Worker {
         packing: &mut Packing,
         invocation: &Invocation,
         functions: &Functions,
-    ) {
-        scripts::pack(self, session, packing, invocation, functions);
+    ) -> bool {
+        scripts::pack(self, session, packing, invocation, functions)
+    }
+
+    fn has_indexes(&self) -> bool {
+        !(self.shared.search.catalog(&self.shared.topology).databases).is_empty()
     }
 
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool {

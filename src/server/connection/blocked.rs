@@ -91,6 +91,7 @@ impl Connection {
             pending,
             Pending::Steps
                 | Pending::Migrate(_)
+                | Pending::Redirect(_)
                 | Pending::UnknownScript(_)
                 | Pending::FlushWithIndexes(..)
         );
@@ -104,6 +105,7 @@ impl Connection {
             Pending::Info(args) => self.run_info(&args).await,
             Pending::Migrate(order) => self.migrate(order).await,
             Pending::UnknownScript(args) => self.call_script(&args).await,
+            Pending::Redirect(tracking) => self.redirect(tracking).await,
             Pending::Login(args) => self.log_in(&args).await,
             Pending::QueuedLogin(args) => self.check_queued_login(&args).await,
             Pending::FlushWithIndexes(database, args) => self.flush_boxed(database, args).await,

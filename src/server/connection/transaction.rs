@@ -6,14 +6,16 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
+use ringfort_control_plane::redirects::{self, Tracker};
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::notify::monitor::report_transaction;
+use ringfort_node::notify::track_through;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi::{self, ExecHost};
 use ringfort_node::txn::pause::{self, Pause, Resume};
 use ringfort_node::{
-    planted, take_states, Aside, AsideReplies, LoginRefusal, MigrateOrder, OpenConn, PausedFor,
-    Pending, QueuedLogin, ReplyMode, Session, Steps, View, Worker,
+    planted, take_states, Aside, AsideReplies, AsideTask, LoginRefusal, MigrateOrder, OpenConn,
+    PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, Tracking, View, Worker,
 };
 use ringfort_protocol::OwnedArgs;
 
@@ -52,6 +54,26 @@ impl Connection {
             scripts::run_after_fetch(worker, session, conn, &args.as_args());
         };
         self.capture_blocked(ask).await
+    }
+
+    /// Turns tracking on, if another node has the target of its REDIRECT. The future is boxed, because it would contain itself.
+    pub(super) fn redirect(
+        &mut self,
+        tracking: Box<Tracking>,
+    ) -> Pin<Box<dyn Future<Output = Vec<u8>> + '_>> {
+        Box::pin(async move {
+            let (id, conn) = (self.session.id, self.conn.key());
+            let target = tracking.redirect.expect("it has a REDIRECT");
+            let Some(relay) = redirects::open(&self.local, Tracker { id, conn }, target).await
+            else {
+                return format!("-{}\r\n", Tracking::NO_TARGET).into_bytes();
+            };
+            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                (session.tracking, session.is_changed) = (Some(tracking), true);
+                track_through(worker, session, conn, relay);
+            };
+            self.capture_blocked(ask).await
+        })
     }
 
     /// [`Self::capture_reply`], with the connection marked as blocked meanwhile.
@@ -97,7 +119,8 @@ impl Connection {
         };
         let was_blocked = self.handle.is_blocked.replace(true);
         let (mut asides, mut mode) = (AsideReplies::default(), steps.mode);
-        self.run_asides(&steps.before, &mut asides, &mut mode).await;
+        self.run_asides(&steps, &steps.before, &mut asides, &mut mode)
+            .await;
         let mut reply = Vec::new();
         if !self.has_unknown_outcome() {
             reply = match steps.paused_for.is_empty() {
@@ -111,7 +134,8 @@ impl Connection {
             self.local.want_turn();
         }
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
-            self.run_asides(&steps.after, &mut asides, &mut mode).await;
+            self.run_asides(&steps, &steps.after, &mut asides, &mut mode)
+                .await;
             self.session.database = steps.database;
             multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
         }
@@ -130,8 +154,12 @@ impl Connection {
     /// MIGRATE outside a transaction.
     pub(super) async fn migrate(&mut self, order: Box<MigrateOrder>) -> Vec<u8> {
         self.session.steps = Some(Box::new(Steps::of_migration(&self.session, order)));
-        let reply = Box::pin(self.run_steps()).await;
-        reply.strip_prefix(b"*1\r\n").unwrap_or(&reply).to_vec()
+        self.steps_boxed().await
+    }
+
+    /// Erases the future's type, which would otherwise contain itself.
+    fn steps_boxed(&mut self) -> Pin<Box<dyn Future<Output = Vec<u8>> + '_>> {
+        Box::pin(self.run_steps())
     }
 
     /// Searches and migrates whenever the commit pauses for that. Only the replies of the attempt that commits count.
@@ -211,6 +239,7 @@ impl Connection {
     /// `mode` is the connection's reply mode after EXEC.
     async fn run_asides(
         &mut self,
+        steps: &Steps,
         all: &[Aside],
         replies: &mut AsideReplies,
         mode: &mut ReplyMode,
@@ -221,14 +250,25 @@ impl Connection {
             } else if replies.has(aside) {
                 // An FT.DROPINDEX that could not delete its documents.
                 continue;
-            } else if aside.drops_indexes {
-                self.drop_indexes(aside, replies).await;
-                continue;
             }
-            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-                *mode = multi::run_aside(worker, session, conn, aside).unwrap_or(*mode);
-            };
-            replies.add(aside, self.capture_reply(ask).await);
+            match aside.task {
+                AsideTask::Run => {
+                    let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                        *mode = multi::run_aside(worker, session, conn, aside).unwrap_or(*mode);
+                    };
+                    replies.add(aside, self.capture_reply(ask).await);
+                }
+                AsideTask::DropIndexes => self.drop_indexes(aside, replies).await,
+                AsideTask::DropIndexesIfFlushed => {
+                    let flushes = {
+                        let cx = &mut self.local.worker.lock().cx;
+                        multi::flushes_of_scripts(cx, &self.conn, steps, aside)
+                    };
+                    for flush in flushes {
+                        self.drop_indexes(&flush, replies).await;
+                    }
+                }
+            }
         }
     }
 
@@ -270,7 +310,9 @@ impl Connection {
                 asked.timeout_ms = Some(0);
                 self.run_deferred(Pending::Acknowledged(asked)).await
             }
+            Some(Pending::Steps) => self.steps_boxed().await,
             Some(Pending::Info(args)) => self.run_info(&args).await,
+            Some(Pending::Redirect(tracking)) => self.redirect(tracking).await,
             Some(Pending::Login(args)) => self.log_in(&args).await,
             Some(Pending::FlushWithIndexes(database, args)) => {
                 self.flush_boxed(database, args).await

@@ -7,8 +7,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use ringfort_cluster::{GroupId, SlotSet};
+use ringfort_control_plane::replica_sizes;
 use ringfort_node::capability::Capability;
 use ringfort_node::metrics::{info_sections, DatabaseSize, GatheredInfo};
+use ringfort_node::os::tasks::join_all;
 use ringfort_node::{on_all_workers, GroupSizes, Local, Session, Worker};
 use ringfort_protocol::OwnedArgs;
 
@@ -21,7 +23,7 @@ const LEADER_TIMEOUT_WITH_REPLICAS: Duration = Duration::from_millis(250);
 /// How often the count starts over because groups were divided or joined.
 const ATTEMPTS_MAX: usize = 4;
 const UNCOUNTED: &[u8] =
-    b"-CLUSTERDOWN some keys cannot be counted, because their group has no leader\r\n";
+    b"-CLUSTERDOWN some keys cannot be counted, because no replica of their group answers\r\n";
 
 /// Has all workers publish their statistics, and returns the rest.
 ///
@@ -102,6 +104,9 @@ async fn count_keys(
             }
         }
         ask_replicas(local, &mut left, &mut total).await;
+        if asks_leaders(local) {
+            ask_other_replicas(local, &mut left, &mut total).await;
+        }
         let mut worker = local.worker.lock();
         worker.take_up_changes();
         if worker.cx.reader.map.version() == version {
@@ -165,6 +170,15 @@ async fn ask_replicas(local: &Local, left: &mut Uncounted, total: &mut Vec<Datab
             is_counting |= matches!(sizes, GroupSizes::Counting);
             add(group, sizes, left, total);
         }
+    }
+}
+
+/// Adds the groups that only other nodes have replicas of. A master has one of each group that it serves a part of.
+async fn ask_other_replicas(local: &Local, left: &mut Uncounted, total: &mut Vec<DatabaseSize>) {
+    let whole = left.iter().filter(|it| it.1.is_none()).map(|it| *it.0);
+    let fetch = async |group| (group, replica_sizes::fetch(&local.shared, group).await);
+    for (group, sizes) in join_all(whole.map(fetch)).await {
+        add(group, sizes, left, total);
     }
 }
 

@@ -95,6 +95,7 @@ pub async fn run_deferred(
         Pending::Clients(call) => settings::run_on_all_nodes(local, &call).await,
         Pending::Info(_)
         | Pending::Login(_)
+        | Pending::Redirect(_)
         | Pending::QueuedLogin(_)
         | Pending::Watch
         | Pending::Search(..)

@@ -47,7 +47,6 @@ pub struct Effect {
     pub topic: &'static str,
     pub disturbs_others: bool,
     /// Its helper must be a client of the transaction's node.
-    pub is_on_one_node: bool,
     lines: Vec<Line>,
 }
 
@@ -108,7 +107,6 @@ impl Effect {
             number,
             topic: head[0],
             disturbs_others: head.contains(&"alone"),
-            is_on_one_node: head.contains(&"one node"),
             lines: lines[1..].iter().map(|it| Line::parse(it)).collect(),
         }
     }

@@ -34,8 +34,6 @@ impl Stop {
 }
 
 pub struct Link {
-    /// The machine and the port.
-    pub address: (usize, u16),
     socket: SocketId,
     input: Vec<u8>,
     pushes: Vec<Reply>,
@@ -47,7 +45,6 @@ impl Link {
         let socket = simulation.context.connect(machine, port, None);
         (simulation.context).log(|| format!("{socket:?} to machine {machine}"));
         Self {
-            address: (machine, port),
             socket,
             input: Vec::new(),
             pushes: Vec::new(),

@@ -100,7 +100,7 @@ impl<'a> Round<'a> {
 
     fn prepare(&mut self) -> Result<(), Stop> {
         let transaction = self.transaction;
-        [OWN, OTHER].into_iter().for_each(|_| _ = self.open(None));
+        [OWN, OTHER].into_iter().for_each(|_| _ = self.open());
         if transaction.before.is_resp3 {
             self.call(OWN, "HELLO 3")?;
         }
@@ -111,7 +111,7 @@ impl<'a> Round<'a> {
             self.outside.push(reply);
         }
         for effect in transaction.effects.iter().filter(|it| it.has_helper()) {
-            let link = self.open(effect.is_on_one_node.then(|| self.links[OWN].address));
+            let link = self.open();
             self.helpers.insert(effect.number, link);
             (effect.lines(Verb::Helper)).try_for_each(|line| self.set_up(link, effect, line))?;
             for line in effect.lines(Verb::Wait) {
@@ -301,7 +301,7 @@ impl<'a> Round<'a> {
             match read {
                 Ok(values) => seen.push(values),
                 Err(Stop::Interrupted(_)) if !self.is_settled => {
-                    let link = self.open(None);
+                    let link = self.open();
                     self.links.swap(OTHER, link);
                     break;
                 }
@@ -453,9 +453,9 @@ impl<'a> Round<'a> {
         effect.fill_in(text, self.transaction.number, id)
     }
 
-    /// By default, to any node.
-    fn open(&mut self, address: Option<(usize, u16)>) -> usize {
-        let address = address.unwrap_or(self.addresses[self.rng.index(self.addresses.len())]);
+    /// Connects to any node.
+    fn open(&mut self) -> usize {
+        let address = self.addresses[self.rng.index(self.addresses.len())];
         self.links.push(Link::open(self.simulation, address));
         self.links.len() - 1
     }

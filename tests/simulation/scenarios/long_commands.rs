@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use super::support::{
-    ask, both_ways, next_reply, simulated, sleep, until, with, MoreFlags, TestCluster,
-    TestConnection,
+    ask, both_ways, exchange, next_reply, simulated, sleep, until, with, with_separate_groups,
+    MoreFlags, TestCluster, TestConnection,
 };
 use crate::clients::slow_scripts::computation;
 use crate::long_commands::TAKES_SECONDS;
@@ -145,5 +145,47 @@ fn a_follower_gets_a_snapshot_while_a_script_waits_for_its_verdict() {
 fn a_follower_of_a_cache_gets_a_snapshot_while_a_script_waits_for_its_verdict() {
     simulated(|| {
         verdict_needs_a_lagging_follower(&[("--profile", "cache"), ("--maxmemory", "64mb")])
+    });
+}
+
+/// Calls a script of several seconds on keys of the first and the last slots, and returns how long it took. `meanwhile` runs after a second.
+fn time_of_script(cluster: &TestCluster, at: usize, meanwhile: impl FnOnce()) -> u64 {
+    let script = format!(
+        "redis.call('incr', KEYS[1]) {} return redis.call('incr', KEYS[2])",
+        computation(6.0)
+    );
+    let (mut client, began) = (cluster.connect(at), now());
+    send(&mut client, &format!("EVAL \"{script}\" 2 bar foo"));
+    sleep(SECOND);
+    meanwhile();
+    assert!(next_reply(&mut client).starts_with(':'));
+    now() - began
+}
+
+/// Regression: each division took its locks, so it ran again and again while the cluster changed its shape.
+#[test]
+fn a_division_waits_for_a_long_command_between_groups_and_holds_nobody_up() {
+    with_separate_groups(|| {
+        let cluster = TestCluster::start_with(&[("--shards", "2"), ("--auto-split", "no")]);
+        until("the cluster is whole", || cluster.has_all_votes(2));
+        sleep(5 * SECOND);
+        with(|it| it.context.probe.state().long_commands.computation = Some(14 * SECOND));
+        let once = time_of_script(&cluster, 0, || {});
+        assert!((14 * SECOND..15 * SECOND).contains(&once), "{once}");
+        for at in 0..3 {
+            let took = time_of_script(&cluster, at, || {
+                let port = cluster.members[0].http_port;
+                // The shard keeps `bar`.
+                let order = format!("{{\"at\":{}}}", 8000 - at);
+                let (_, answer) = exchange(port, "POST /v1/shards/0/split", &order).unwrap();
+                assert!(answer.contains("\"done\":false"), "{answer}");
+                let began = now();
+                assert_eq!(cluster.ask(at, &["SET", "{bar}other", "1"]), "+OK");
+                assert!(now() - began < 100 * MILLISECOND);
+            });
+            assert!(took < once * 3 / 2, "{took} us instead of {once}");
+            until("it has split", || cluster.has_all_votes(3 + at as u64));
+        }
+        assert_eq!(cluster.ask(0, &["GET", "bar"]), "4");
     });
 }

@@ -1,12 +1,13 @@
 //! On the plain port, CLIENT and INFO treat the cluster as one server.
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
 
 use ringfort_cluster::sim::Shape;
 
 use super::support::{
-    ask, both_ways, connect_to, next_reply, simulated, sleep, until, with, with_six_machines,
-    TestCluster, TestConnection,
+    ask, both_ways, connect_to, next_reply, simulated, sleep, until, whole, with,
+    with_six_machines, TestCluster, TestConnection,
 };
 use crate::plan::{MILLISECOND, SECOND};
 
@@ -103,6 +104,151 @@ fn info_counts_the_keys_of_all_nodes() {
             let expected = format!("db0:keys={},expires={},", 3 * (number + 1), number + 1);
             assert!(info.contains(&expected), "{expected} in {info}");
         }
+    });
+}
+
+#[test]
+fn info_counts_a_group_without_a_leader_at_the_replica_of_another_node() {
+    with_six_machines(|| {
+        let (cluster, _) = TestCluster::start_four(&[]);
+        for number in 0..200 {
+            assert_eq!(cluster.ask(0, &["SET", &format!("k{number}"), "1"]), "+OK");
+        }
+        sleep(SECOND);
+        // Some group is left with only its replica on node 3.
+        (1..3).for_each(|at| cluster.kill(at));
+        for words in [&["INFO"][..], &["INFO", "keyspace"], &["INFO"]] {
+            let info = cluster.ask(0, words);
+            assert!(info.contains("db0:keys=200,"), "{info}");
+        }
+    });
+}
+
+/// A script started again with each cursor of a plain call, so the scan never ended.
+#[test]
+fn a_scan_ends_if_scripts_and_plain_calls_take_turns() {
+    both_ways(|| {
+        let (cluster, ..) = with_leader();
+        let mut client = cluster.connect(0);
+        let keys = BTreeSet::from_iter((0..3000).map(|it| format!("k{it}")));
+        for key in &keys {
+            assert_eq!(ask(&mut client, &["SET", key, "1"]), "+OK");
+        }
+        let script = ["EVAL", "return redis.call('scan', ARGV[1])", "0"];
+        for first in 0..2 {
+            let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+            let mut calls = [&script[..], &["SCAN"]]
+                .into_iter()
+                .cycle()
+                .skip(first)
+                .take(400);
+            loop {
+                let call = calls.next().expect("the scan ends");
+                let page = whole(&mut client, &[call, &[&cursor]].concat());
+                let mut words = page
+                    .split(' ')
+                    .map(String::from)
+                    .filter(|it| !it.starts_with('*'));
+                cursor = words.next().unwrap();
+                found.extend(words);
+                if cursor == "0" {
+                    break;
+                }
+            }
+            assert_eq!(found, keys);
+        }
+    });
+}
+
+#[test]
+fn a_flush_in_a_script_drops_the_indexes_of_its_database() {
+    both_ways(|| {
+        let (cluster, _, follower) = with_leader();
+        let mut client = cluster.connect(follower);
+        let library =
+            "#!lua name=l\nredis.register_function('f', function() redis.call('flushdb') end)";
+        assert_eq!(ask(&mut client, &["FUNCTION", "LOAD", library]), "l");
+        // Returns the reply to the last command.
+        let mut call = |lines: &str| {
+            let replies = lines
+                .split("; ")
+                .map(|it| whole(&mut client, &Vec::from_iter(it.split(' '))));
+            Vec::from_iter(replies).pop().unwrap()
+        };
+        let create = "FT.CREATE idx SCHEMA t TEXT";
+        // The commands, their last reply, and the databases that keep their index and key.
+        let cases: [(&str, &str, &[u8]); 9] = [
+            ("EVAL return(redis.call('flushdb')) 0", "+OK", &[1]),
+            ("EVAL redis.call('FLUSHALL')return{7} 1 k", "*1 :7", &[]),
+            (
+                "EVAL redis.call('select',1)redis.call('flushdb') 0",
+                "$-1",
+                &[0],
+            ),
+            ("EVAL return(redis.call(ARGV[1])) 0 flushdb", "+OK", &[1]),
+            ("EVAL return('flushdb') 0", "flushdb", &[0, 1]),
+            ("FCALL f 0", "$-1", &[1]),
+            ("MULTI; FCALL f 0; ECHO x; EXEC", "*2 $-1 x", &[1]),
+            ("WATCH k; INCR k; MULTI; FCALL f 0; EXEC", "*-1", &[0, 1]),
+            (
+                "WATCH k; INCR k; EVAL return('flushdb') 0; MULTI; EXEC",
+                "*-1",
+                &[0, 1],
+            ),
+        ];
+        for (commands, reply, kept) in cases {
+            let prepare =
+                format!("FLUSHALL; SELECT 1; SET k 1; {create}; SELECT 0; SET k 1; {create}");
+            assert_eq!(call(&prepare), "+OK");
+            assert_eq!(call(commands), reply, "{commands}");
+            for database in [1, 0] {
+                let is_kept = kept.contains(&database);
+                let keys = call(&format!("SELECT {database}; DBSIZE"));
+                let indexes = call("FT._LIST");
+                let left = (keys == ":1", indexes.contains("idx"));
+                assert_eq!(left, (is_kept, is_kept), "{commands} in {database}");
+            }
+        }
+    });
+}
+
+#[test]
+fn invalidations_are_redirected_to_a_client_of_another_node_or_the_loss_is_noticed() {
+    simulated(|| {
+        let (cluster, leader, follower) = with_leader();
+        let mut tracker = cluster.connect(leader);
+        let unknown = ask(&mut tracker, &["CLIENT", "TRACKING", "ON", "REDIRECT", "7"]);
+        assert!(unknown.ends_with("does not exist"), "{unknown}");
+        let change = |tracker: &mut TestConnection| {
+            ask(tracker, &["GET", "k"]);
+            assert_eq!(cluster.ask(leader, &["SET", "k", "1"]), "+OK");
+        };
+        let redirect = |tracker: &mut TestConnection| {
+            let mut target = cluster.connect(follower);
+            let id = ask(&mut target, &["CLIENT", "ID"]);
+            whole(&mut target, &["SUBSCRIBE", "__redis__:invalidate"]);
+            let reply = ask(tracker, &["CLIENT", "TRACKING", "ON", "REDIRECT", &id[1..]]);
+            assert_eq!(
+                (&*reply, ask(tracker, &["CLIENT", "GETREDIR"])),
+                ("+OK", id)
+            );
+            change(tracker);
+            let heard = [(); 5].map(|()| next_reply(&mut target)).join(" ");
+            assert_eq!(heard, "*3 message __redis__:invalidate *1 k");
+            target
+        };
+        drop(redirect(&mut tracker));
+        sleep(SECOND);
+        change(&mut tracker);
+        sleep(SECOND);
+        let info = whole(&mut tracker, &["CLIENT", "TRACKINGINFO"]);
+        assert!(info.contains("broken_redirect"), "{info}");
+
+        let _target = redirect(&mut tracker);
+        cluster.pause(follower);
+        change(&mut tracker);
+        sleep(3 * SECOND);
+        assert_eq!(tracker.0.read(&mut [0]).ok(), Some(0));
     });
 }
 

@@ -52,12 +52,20 @@ fn run_command(stack: Stack) -> Result<(), Raise> {
     match done {
         Ok(()) => {
             // SAFETY: pushing a reply runs no Lua code, and does not access the script.
-            replies::push(stack, &unsafe { running() }.buffers.reply);
+            let reply = &mut unsafe { running() }.buffers.reply;
+            replies::push(stack, reply);
+            // The script may return all of it, which would be a third copy.
+            if reply.capacity() > REPLY_BYTES_KEPT {
+                *reply = Vec::new();
+            }
         }
         Err(error) => stack.push_error_reply(error.text().as_bytes()),
     }
     Ok(())
 }
+
+/// A larger buffer for replies is freed after each call.
+const REPLY_BYTES_KEPT: usize = 4 << 20;
 
 /// Spans have 32 bits. The rest is for numbers.
 const ARGUMENT_BYTES_MAX: usize = u32::MAX as usize - (1 << 20);

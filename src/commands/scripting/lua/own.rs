@@ -81,6 +81,8 @@ pub fn run(
 
 /// The first semantics version with SCAN and RANDOMKEY in the scripts of a group that has all keys.
 const WALKS_SINCE: u16 = 9;
+/// Before this semantics version, a SCAN with a cursor from outside of scripts started again.
+const LAST_PAGES_SINCE: u16 = 12;
 
 /// Whether a call is a SCAN or RANDOMKEY that [`walk`] answers.
 pub fn is_walk(databases: &Databases, command: &Registered, call: &Call) -> bool {
@@ -98,7 +100,8 @@ pub fn walk(
 ) -> Result<i64, CommandError> {
     let keyspace = databases.keyspace(call.database);
     if command.command.spread == Spread::Cursor {
-        let range = (cursor_in_order(call)?, CURSOR_END);
+        let restart = (call.semantics < LAST_PAGES_SINCE).then_some(0);
+        let range = (cursor_in_order(call)?.or(restart), CURSOR_END);
         return scan_in_order(keyspace, range, |next| next, call, reply)
             .map(|(keys, _)| keys as i64);
     }

@@ -12,8 +12,8 @@ use ringfort_protocol::OwnedArgs;
 
 use super::names::display_name;
 use super::{invalid, unavailable, OperatorResult};
+use crate::calls::CallError;
 use crate::metadata::settings::{await_effect, effect_timeout};
-use crate::service::rpc::CallError;
 use crate::service::ControlPlane;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,7 +14,7 @@ use ringfort_node::monotonic_clock;
 use tokio::time::{sleep, Instant};
 
 use super::{invalid, no_leader, unavailable, unknown_outcome, OperatorResult};
-use crate::service::rpc::CallError;
+use crate::calls::CallError;
 use crate::service::ControlPlane;
 use crate::wire::{Attempt, ControlRequest, Response};
 

@@ -20,7 +20,7 @@ use tokio::time::{sleep, Instant};
 use self::compare::{is_incomplete, is_marker_lost, note_skipped, should_retry, verified, view};
 use self::compare::{Progress, ReplicaCheck};
 use super::{conflict, find_shard, unavailable, OperatorResult};
-use crate::service::rpc::CallError;
+use crate::calls::CallError;
 use crate::service::{ControlPlane, GroupQueryError};
 use crate::wire::{ControlRequest, Response};
 

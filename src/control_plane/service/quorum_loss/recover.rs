@@ -18,9 +18,9 @@ use ringfort_node::os::tasks::{join_all, poll_until};
 use ringfort_node::recovery::named;
 use tokio::time::{sleep, Instant};
 
+use crate::calls::CallError;
 use crate::service::admin::names::{find_node, find_removed};
 use crate::service::admin::{conflict, invalid, no_leader, OperatorResult};
-use crate::service::rpc::CallError;
 use crate::service::ControlPlane;
 use crate::wire::{ControlRequest, Response};
 

@@ -2,7 +2,7 @@
 //! [`TrackingAction`]s.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
@@ -13,7 +13,7 @@ use ringfort_store::Rng;
 
 use super::script_reads::RecentChanges;
 use super::table::{Invalidation, Invalidations, ReplyProgress, TrackingTable};
-use super::{KeyChanges, Trackers};
+use super::{KeyChanges, Relay, Trackers};
 use crate::clients::Clients;
 use crate::metrics::stats::TrackingGauges;
 use crate::notify::pubsub::interests::SubscribedWorker;
@@ -50,6 +50,8 @@ pub struct Caches {
     all_since: Option<u64>,
     /// Kept once a tracking client has called a script.
     recent: Option<RecentChanges>,
+    /// By the id of the tracking client.
+    relays: RefCell<BTreeMap<u64, Relay>>,
     actions: RefCell<VecDeque<TrackingAction>>,
 }
 
@@ -63,6 +65,7 @@ impl Caches {
             has_new_client: Cell::new(false),
             all_since: None,
             recent: None,
+            relays: RefCell::default(),
             actions: RefCell::default(),
         }
     }
@@ -93,6 +96,11 @@ impl Caches {
 
     /// See [`ringfort_commands::Host::track`].
     pub fn track(&self, session: &Session) {
+        let target = session.tracking.as_ref().and_then(|it| it.redirect);
+        let mut relays = self.relays.borrow_mut();
+        if (relays.get(&session.id)).is_some_and(|it| Some(it.target) != target) {
+            relays.remove(&session.id);
+        }
         let client = self.clients.get(session.id);
         if let Some((conn, client)) = client.as_ref().and_then(|it| it.conn()).zip(client) {
             client.set_broken_redirect(false);
@@ -102,8 +110,13 @@ impl Caches {
         }
     }
 
+    pub(in crate::notify) fn add_relay(&mut self, client: u64, relay: Relay) {
+        self.relays.get_mut().insert(client, relay);
+    }
+
     /// Removes a client whose connection is closing.
     pub fn remove(&mut self, client: u64) {
+        self.relays.get_mut().remove(&client);
         let table = self.table.get_mut();
         if table.clients.contains_key(&client) {
             table.remove(client);
@@ -266,19 +279,29 @@ impl Caches {
         let Some(id) = tracker.redirect else {
             return push_to_own(&|| message(Proto::Resp3, invalidation));
         };
-        let other = self.clients.get(id);
-        let Some((conn, other)) = other.as_ref().and_then(|it| it.conn()).zip(other) else {
+        let is_sent = match self.relays.borrow().get(&client) {
+            Some(relay) => relay.push(invalidation),
+            None => self.send_redirected(id, invalidation),
+        };
+        if !is_sent {
             if let Some(own) = self.clients.get(client) {
                 own.set_broken_redirect(true);
             }
-            return push_to_own(&|| {
-                format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{id}\r\n").into()
-            });
+            push_to_own(&|| format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{id}\r\n").into());
+        }
+    }
+
+    /// Sends an invalidation, unless it is empty, to the target of a REDIRECT. Returns false if this node has no such client.
+    pub fn send_redirected(&self, target: u64, invalidation: &Invalidation) -> bool {
+        let other = self.clients.get(target);
+        let Some((conn, other)) = other.as_ref().and_then(|it| it.conn()).zip(other) else {
+            return false;
         };
-        if other.proto() == Proto::Resp3 || other.hears_channels() {
+        if !invalidation.is_empty() && (other.proto() == Proto::Resp3 || other.hears_channels()) {
             let message = message(other.proto(), invalidation);
             self.act(TrackingAction::Push(other.worker, conn, message));
         }
+        true
     }
 }
 

@@ -25,7 +25,7 @@ type Key = Box<[u8]>;
 pub type Invalidations = Vec<(u64, Invalidation)>;
 
 /// Invalidates these keys, or all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct Invalidation {
     pub keys: BTreeSet<Key>,
     pub all: bool,
@@ -42,11 +42,11 @@ impl Invalidation {
         Self { keys, all: false }
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty() && !self.all
     }
 
-    fn merge(&mut self, other: &Invalidation) {
+    pub(super) fn merge(&mut self, other: &Invalidation) {
         self.keys.extend(other.keys.iter().cloned());
         if self.all || other.all || self.keys.len() > REPEATED_KEYS_MAX {
             *self = Self::ALL;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use ringfort_node::search::serve::Ready;
 use ringfort_node::search::{InTransaction, SharedDocument, Unindexed};
 use ringfort_node::txn::pause::Resume;
-use ringfort_node::{Aside, CommandError, Local, SearchView, Session, Shared, Steps};
+use ringfort_node::{Aside, AsideTask, CommandError, Local, SearchView, Session, Shared, Steps};
 use ringfort_protocol::OwnedArgs;
 use ringfort_search::{Catalog, Clock, Definition, Result, RESULTS_MAX};
 
@@ -186,7 +186,7 @@ impl Place<'_> {
     /// Notes what an aside will do to the definitions.
     async fn foresee(&self, local: &Local, session: &Session, aside: &Aside) {
         let name = aside.args.as_args().at(0);
-        if aside.drops_indexes {
+        if aside.task == AsideTask::DropIndexes {
             self.note_change(aside.database, &aside.args);
         } else if (CHANGES.iter()).any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
             // If it fails, it notes nothing.
