@@ -66,7 +66,7 @@ def _full_disk(bench, durability):
         expect(client.call("GET", "fill:0") is not None, "GET is not served")
         expect_alive(server)
         wait_until(lambda: http_get(server, "/readyz")[0] == 503, 5, "/readyz is not 503")
-        expect_text(http_get(server, "/readyz")[1], "refused", "full")
+        expect_text(http_get(server, "/readyz")[1], "not ready: this node refuses writes", "full")
         expect(http_get(server, "/healthz")[0] == 200, "/healthz is not 200")
         for command in [("INCR", "n"), ("DEL", "fill:0"), ("RPUSH", "l", "a")]:
             try:

@@ -67,7 +67,9 @@ impl ReadyAnswer {
             ServingState::Ready => "ready".into(),
             ServingState::Waiting(reason) => reason.clone(),
             ServingState::Loading => "loading: reading snapshot and log from disk".into(),
-            ServingState::WritesRefused(reason) => format!("writes are refused: {reason}"),
+            ServingState::WritesRefused(reason) => {
+                format!("not ready: this node refuses writes: {reason}")
+            }
             ServingState::Stopping => "stopping".into(),
         };
         let is_ready = *state == ServingState::Ready;
