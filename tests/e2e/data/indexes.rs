@@ -84,6 +84,9 @@ fn a_cut_over_waits_for_a_substitute_even_after_a_restart_of_the_import() {
     follower.kill().expect("it ran");
     follower.wait().expect("it ends");
     let follower = start(&import);
+    // A cut-over is refused for what the import lacks so far, so it must have read the drop again.
+    old.write(&["SET resumed 1"]);
+    until(&mut client, "GET resumed", "1");
     let text = end(start(&cut_over), 1);
     assert!(text.contains("'odd'") && !text.contains("brief"), "{text}");
     assert_eq!(ask(&mut client, "FT.CREATE odd SCHEMA f TEXT"), "+OK");

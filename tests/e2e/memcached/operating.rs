@@ -1,7 +1,7 @@
 //! Key listings, discovery and delayed flushes, on three nodes.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{BufRead, Read, Write};
 
 use super::{ask, line, Both};
 use crate::support::cluster::{ask as ask_redis, until, TestCluster};
@@ -180,6 +180,19 @@ fn a_delayed_flush_outlasts_the_node_that_took_it() {
 fn a_flush_at_a_past_time_precedes_the_next_request() {
     let both = Both::start(&["--maxclients", "1"]);
     let mut client = both.connect();
+    until(
+        "the probe of the node's start has left the only place",
+        || {
+            let mut answer = String::new();
+            let asked = client.0.get_mut().write_all(b"mn\r\n");
+            let is_served =
+                asked.and(client.0.read_line(&mut answer)).is_ok() && answer == "MN\r\n";
+            if !is_served {
+                client = both.connect();
+            }
+            is_served
+        },
+    );
     for _ in 0..3 {
         assert_eq!(ask(&mut client, "set old 0 0 1\r\n1\r\n"), "STORED");
         let requests = "flush_all 1000000000\r\nmg old\r\nms new 1\r\n1\r\n";
