@@ -12,8 +12,8 @@ use crate::{for_each_key, Call, Flags};
 
 /// A library function or command that does this much work is followed by a check, like [`INSTRUCTIONS_PER_CHECK`](super::limits) instructions.
 const WORK_PER_CHECK: i64 = 200_000;
-/// The work of an element that a command reads.
-const READ_ELEMENT_WORK: i64 = 4;
+/// The work of an element that a command reads, and may have to sort.
+const READ_ELEMENT_WORK: i64 = 8;
 /// The same before [`SLOW_STEPS_COUNTED_SINCE`].
 const OLD_READ_ELEMENT_WORK: i64 = 2;
 /// The work of one that it writes.
