@@ -1,8 +1,6 @@
 //! Validates JSON text (RFC 8259) and rewrites it in canonical form. Error messages are those of Redis.
 
-use std::ops::Deref;
-
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 use super::text::{needs_escape, push_escaped, SHORT_ESCAPES};
 use super::{FloatType, Json, Number, BYTES_MAX, DEPTH_MAX};

@@ -46,7 +46,6 @@ pub struct Effect {
     /// A transaction has at most one effect of a topic.
     pub topic: &'static str,
     pub disturbs_others: bool,
-    /// Its helper must be a client of the transaction's node.
     lines: Vec<Line>,
 }
 
