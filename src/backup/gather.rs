@@ -9,6 +9,9 @@
 //! A shard that splits off meanwhile needs a snapshot only if its parent's was taken after the split.
 //! Otherwise a restore gets it by replaying the parent's log.
 
+mod full_backup;
+mod rounds;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -23,18 +26,17 @@ use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_wire::FeedSum;
 
 use super::feeds::{
-    feeds_of, positions, read_feed, retired_in, shards_in, ClusterClock, Heard, Nodes, ReadFeed,
-    RetiredGroups, SeenEntries,
+    read_feed, shards_in, ClusterClock, Heard, Nodes, ReadFeed, RetiredGroups, SeenEntries,
 };
-use super::format::{claim, GroupBackup, Manifest, ReplayedGroup};
+use super::format::{claim, GroupBackup};
 use super::freshness::{Freshness, Verdict};
-use super::lease::{Activity, StoreLease};
+use super::lease::StoreLease;
 use super::log_writer::LogWriter;
 use super::prune::{self, PruneOrder};
 use super::resume::resumable;
 use super::snapshots::{fetch, FetchLimit, SnapshotToFetch};
 use super::sources::Sources;
-use super::spans::{Checkpoint, SpanRecord};
+use super::spans::SpanRecord;
 use super::transfer::lock;
 use super::{private, BackupError, BackupStore, LogSpan};
 
@@ -411,117 +413,6 @@ impl Gathering<'_> {
         let _ = self.prune_orders.send(order);
     }
 
-    /// Postpones it while pruning removes pieces.
-    fn begin_backup(&mut self, tell: &mut dyn FnMut(&BackupEvent)) -> Result<(), BackupError> {
-        let lease = StoreLease::acquire(self.store, Activity::Backup, self.clock.now_ms())?;
-        let was_waiting = std::mem::replace(&mut self.waits_for_pruning, lease.is_none());
-        let Some(lease) = lease else {
-            // While the log is being shipped, the delay costs nothing.
-            if !was_waiting && self.span.is_none() {
-                let text = "waiting for another process to finish pruning (up to five minutes if it was killed)";
-                tell(&BackupEvent::Warning(text.into()));
-            }
-            self.next_backup = Some(Instant::now() + BACKUP_RETRY_AFTER);
-            return Ok(());
-        };
-        self.next_backup = None;
-        // Older versions prune every file that was begun before the oldest backup.
-        self.log.close_all()?;
-        let missing = self.sources.groups();
-        let wanted = missing
-            .iter()
-            .map(|group| self.sources.snapshot_of(*group, self.founding, self.set));
-        lock(self.queue).extend(wanted);
-        self.running = Some(Running {
-            lease,
-            began_ms: self.clock.now_ms(),
-            log_bytes: self.log.written_bytes(),
-            missing,
-            retired: self.sources.retired.clone(),
-            reported_retired: self.sources.reported_retired.clone(),
-            groups: Vec::new(),
-            written_bytes: 0,
-        });
-        Ok(())
-    }
-
-    /// Abandons the snapshots so far, if this one has failed because its group has left the node. The snapshots of other
-    /// groups may lack its keys, or need its transaction records. Their stored pieces are not written again.
-    fn start_over(
-        &mut self,
-        failed: &SnapshotToFetch,
-        error: BackupError,
-        read: &dyn Fn(ReadFeed),
-    ) -> Result<(), BackupError> {
-        let Ok(starts) = self.nodes.begin() else {
-            return Err(error);
-        };
-        let mut held = feeds_of(&starts)
-            .filter(|(start, _)| start.node == failed.node)
-            .flat_map(|(start, feed)| positions(start, feed));
-        let has_left = starts.iter().any(|it| it.node == failed.node)
-            && held.all(|(group, _)| group != failed.group);
-        let is_retired = retired_in(&starts).contains(&failed.group);
-        self.restarts += 1;
-        if !(has_left || is_retired) || self.restarts > RESTARTS_MAX {
-            return Err(error);
-        }
-        lock(self.queue).clear();
-        (self.set, self.running) = (self.set + 1, None);
-        self.next_backup = Some(Instant::now() + BACKUP_RETRY_AFTER);
-        self.follow_replicas(&starts, read)
-    }
-
-    /// Requests the snapshots of groups whose keys are no longer in the snapshot of their parent, or of a join's source.
-    fn fetch_children(&mut self) {
-        let Some(running) = &mut self.running else {
-            return;
-        };
-        let fetched = running.groups.iter();
-        let fetched: BTreeMap<_, _> = fetched.map(|it| (GroupId(it.group), it.from)).collect();
-        for (child, split) in &self.sources.splits {
-            let is_needed = fetched.get(&split.parent) >= Some(&split.index.0);
-            if is_needed
-                && self.sources.is_followed(*child)
-                && !fetched.contains_key(child)
-                && running.missing.insert(*child)
-            {
-                lock(self.queue).push_back(self.sources.snapshot_of(
-                    *child,
-                    self.founding,
-                    self.set,
-                ));
-                if let Some(round) = &mut self.round {
-                    round.ends_backup = false;
-                }
-            }
-        }
-        if !running.missing.is_empty() {
-            return;
-        }
-        // The snapshot of a join's source may be from after it has given up its keys.
-        let start = |group| {
-            fetched.get(&group).copied().or(self
-                .sources
-                .splits
-                .get(&group)
-                .map(|it| it.index.0)
-                .filter(|_| self.sources.is_followed(group)))
-        };
-        for (target, index) in self.sources.joins.beyond_replay(start) {
-            if self.sources.is_followed(target) && running.missing.insert(target) {
-                let wanted = self.sources.snapshot_of(target, self.founding, self.set);
-                lock(self.queue).push_back(SnapshotToFetch {
-                    from: wanted.from.max(index),
-                    ..wanted
-                });
-                self.round
-                    .iter_mut()
-                    .for_each(|round| round.ends_backup = false);
-            }
-        }
-    }
-
     /// Entries are written to the log unchanged. A restore verifies their checksums.
     fn take_entries(
         &mut self,
@@ -613,195 +504,6 @@ impl Gathering<'_> {
             self.sources.try_other_feeds(starts, stalled, read)?;
         }
         Ok(())
-    }
-
-    /// Asks all nodes how far they are, and follows the replicas that have moved.
-    fn ask(
-        &mut self,
-        before: Option<(BTreeMap<GroupId, u64>, u64)>,
-        ends_backup: bool,
-        read: &dyn Fn(ReadFeed),
-    ) -> Result<(), BackupError> {
-        let (confirmed, starts) = (self.nodes.confirm()?, self.nodes.begin()?);
-        self.follow_replicas(&starts, read)?;
-        let verdict = self
-            .freshness
-            .judge(&confirmed, self.sources.changing_groups())?;
-        self.sources
-            .note_confirmed(confirmed.groups.iter().flatten())?;
-        match verdict {
-            Verdict::Accepted => self.warning = None,
-            Verdict::Overdue(why) if self.follow.is_none() => {
-                return Err(BackupError::Unconfirmed(why))
-            }
-            // The log can go on without a gap once the groups have leaders again.
-            Verdict::Overdue(why) => {
-                self.warning = Some(why);
-                return self.ask_later(&starts, read);
-            }
-            Verdict::AskAgain => return self.ask_later(&starts, read),
-        }
-        let clock_ms = starts
-            .iter()
-            .map(|start| start.clock_ms)
-            .max()
-            .unwrap_or_default();
-        self.clock = ClusterClock::showing(clock_ms);
-        self.next_check = Instant::now() + CHECK_EVERY;
-        self.round = Some(Round {
-            wanted: self.sources.applied.clone(),
-            clock_ms,
-            before,
-            asked_at: Instant::now(),
-            ends_backup,
-        });
-        Ok(())
-    }
-
-    /// Gives up the round. The other groups' logs go on meanwhile.
-    fn ask_later(
-        &mut self,
-        starts: &[BackupStart],
-        read: &dyn Fn(ReadFeed),
-    ) -> Result<(), BackupError> {
-        self.next_round = Instant::now() + CHECK_EVERY;
-        self.replace_stalled(starts, read)
-    }
-
-    /// Whether the log has all that the nodes had when they were asked. Behind the second question a backup is done.
-    fn check_round(
-        &mut self,
-        read: &dyn Fn(ReadFeed),
-    ) -> Result<Option<BackupReport>, BackupError> {
-        let Some(round) = &mut self.round else {
-            return Ok(None);
-        };
-        round
-            .wanted
-            .retain(|group, _| !self.sources.retired.contains(group));
-        let lacks = |(group, wanted): &(&GroupId, &u64)| {
-            self.sources
-                .last
-                .get(group)
-                .is_none_or(|last| last < wanted)
-        };
-        if let Some((group, _)) = round.wanted.iter().find(lacks) {
-            let is_late = (self.resumed.as_ref()).is_some_and(|(_, until)| *until < Instant::now());
-            return match is_late || round.asked_at.elapsed() > SILENCE_MAX {
-                true => Err(BackupError::Nodes(format!(
-                    "timed out waiting for the log of group {}",
-                    group.0
-                ))),
-                false => Ok(None),
-            };
-        }
-        let Some(round) = self.round.take() else {
-            return Ok(None);
-        };
-        let Some((until, moment_ms)) = round.before else {
-            self.ask(
-                Some((round.wanted, round.clock_ms)),
-                round.ends_backup,
-                read,
-            )?;
-            return Ok(None);
-        };
-        self.next_round = Instant::now() + ROUND_EVERY;
-        self.resumed = None;
-        let last = self.sources.last.iter();
-        let checkpoint = Checkpoint {
-            at_ms: moment_ms,
-            reached: last.map(|(id, last)| (id.0, *last)).collect(),
-            last_file: self.log.newest_file(),
-        };
-        self.log.flush(Some(checkpoint.clone()), self.span)?;
-        let done = match self.running.take_if(|_| round.ends_backup) {
-            Some(running) => Some(self.end_backup(running, &until, moment_ms)?),
-            None => None,
-        };
-        if let Some(span) = &mut self.span {
-            span.until_ms = moment_ms;
-            let mut record = SpanRecord::new(span.from_ms, checkpoint);
-            record.history = self.freshness.history;
-            record.terms = self
-                .sources
-                .terms
-                .iter()
-                .map(|(id, term)| (id.0, *term))
-                .collect();
-            record.write(self.store)?;
-        }
-        if let Some(follow) = self.follow.filter(|_| done.is_some()) {
-            self.order_pruning(follow, moment_ms);
-        }
-        Ok(done)
-    }
-
-    fn end_backup(
-        &mut self,
-        mut running: Running,
-        until: &BTreeMap<GroupId, u64>,
-        moment_ms: u64,
-    ) -> Result<BackupReport, BackupError> {
-        // The manifest makes these files durable. Rewriting one would put that at risk.
-        self.log.close_all()?;
-        let mut manifest =
-            Manifest::new(&self.version, (running.began_ms, moment_ms), self.databases);
-        manifest.groups = running.groups;
-        manifest.groups.sort_by_key(|group| group.group);
-        for group in &mut manifest.groups {
-            let reached = until
-                .get(&GroupId(group.group))
-                .copied()
-                .unwrap_or_default();
-            // A group that was retired meanwhile is needed up to its end.
-            let ended = self
-                .sources
-                .last
-                .get(&GroupId(group.group))
-                .filter(|_| self.sources.retired.contains(&GroupId(group.group)));
-            group.until = reached.max(group.from).max(ended.copied().unwrap_or(0));
-            group.logged = self.sources.last.get(&GroupId(group.group)).copied();
-        }
-        let others = self.sources.last.iter();
-        let others = others.filter(|(group, _)| {
-            manifest.snapshot_of(**group).is_none()
-                && !running.retired.contains(group)
-                && !running.reported_retired.contains(group)
-        });
-        let replayed = others.map(|(group, logged)| ReplayedGroup {
-            group: group.0,
-            until: until.get(group).copied().or(self
-                .sources
-                .retired
-                .contains(group)
-                .then_some(*logged)),
-            logged: *logged,
-        });
-        manifest.replayed = replayed.collect();
-        let retired = running.retired.iter().map(|it| it.0);
-        manifest.retired = retired.filter(|it| *it < self.founding).collect();
-        manifest.stale = self.freshness.stale.iter().map(|it| it.0).collect();
-        manifest.choose_format(self.founding, self.sources.shares_groups);
-        manifest.last_file = self.log.newest_file();
-        running.lease.renew(self.clock.now_ms())?;
-        manifest.write(self.store)?;
-        self.restarts = 0;
-        if let Some(follow) = self.follow {
-            self.next_backup = Some(Instant::now() + follow.every);
-            self.span.get_or_insert(LogSpan {
-                from_ms: moment_ms,
-                until_ms: moment_ms,
-            });
-        }
-        let view = manifest.view();
-        Ok(BackupReport {
-            moment_ms,
-            keys: view.keys,
-            bytes: view.bytes,
-            is_stale: view.stale,
-            written_bytes: running.written_bytes + self.log.written_bytes() - running.log_bytes,
-        })
     }
 }
 

@@ -13,6 +13,7 @@ use ringfort_node::changefeed::split_record::SplitRecord;
 
 use super::super::{survey, DirectoryStore, LogRead};
 use super::*;
+use crate::format::Manifest;
 
 /// The numbers by which nodes name these groups.
 const META: u32 = 1;

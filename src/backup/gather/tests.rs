@@ -13,6 +13,7 @@ use ringfort_node::changefeed::feed_wire::put_entry;
 
 use super::super::{DirectoryStore, LogRead};
 use super::*;
+use crate::format::Manifest;
 
 const RUN: u64 = 7;
 
