@@ -1,4 +1,4 @@
-"""The run behind scripts/abuse.sh: all checks of the abuse_* files in scripts/lib, in this order."""
+"""The run behind scripts/run abuse: all checks of the abuse_* files in scripts/lib, in this order."""
 
 import os
 import random

@@ -1,4 +1,4 @@
-"""The measurements behind scripts/bench.sh: what they are, how they are taken, how they are judged.
+"""The measurements behind scripts/run bench: what they are, how they are taken, how they are judged.
 
 The yardstick is CPU time of the server's process per operation: requests per second depend on the
 client, which on a small machine competes with the server. Both servers run at the same time, one of

@@ -1,4 +1,4 @@
-"""The crash test behind scripts/crash.sh: what the clients write, and what must be there afterwards.
+"""The crash test behind scripts/run crash: what the clients write, and what must be there afterwards.
 
 Each client owns its keys and writes growing counters into them, in pipelined batches. For every key it
 knows the last counter that was sent and the last that was acknowledged: after a restart the key must

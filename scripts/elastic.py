@@ -1,4 +1,4 @@
-"""The run behind scripts/elastic.sh: a cluster that grows and shrinks under an even load, and the verdict on what the clients felt."""
+"""The run behind scripts/run elastic: a cluster that grows and shrinks under an even load, and the verdict on what the clients felt."""
 
 import argparse
 import http.client

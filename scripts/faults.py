@@ -1,4 +1,4 @@
-"""The fault run behind scripts/faults.sh: a cluster, clients, faults one after the other, and the verdict on what the clients saw."""
+"""The fault run behind scripts/run faults: a cluster, clients, faults one after the other, and the verdict on what the clients saw."""
 
 import argparse
 import os

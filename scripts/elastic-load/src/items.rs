@@ -14,7 +14,7 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 
-/// As redis-benchmark and `scripts/bench.sh` have them.
+/// As redis-benchmark and `scripts/run bench` have them.
 const CONNECTIONS: u64 = 50;
 const KEYS: u64 = 100_000;
 const VALUE: [u8; 64] = [b'x'; 64];

@@ -1,4 +1,4 @@
-//! The load of `scripts/elastic.sh`: a cluster-aware client that tries again, an even stream of commands whatever the answers, and a record
+//! The load of `scripts/run elastic`: a cluster-aware client that tries again, an even stream of commands whatever the answers, and a record
 //! of what it felt and saw. Takes its orders from stdin, one a line, and answers with lines of JSON; `scripts/lib/elastic_load.py` speaks with it.
 //!
 //! | order | |

@@ -1,6 +1,6 @@
 //! What no server with a log can do without: it reads requests, finds their ends, writes what changes something into the log, and answers. It keeps
 //! no data: a GET gets 64 bytes of nothing. It treats its sockets as ringfort does: it waits for a moment where few have asked, writes one record
-//! a turn, and sends all replies in one call. `scripts/bench.sh --peers` shows by it how much of a server's time is the system's.
+//! a turn, and sends all replies in one call. `scripts/run bench --peers` shows by it how much of a server's time is the system's.
 //!
 //!     least-server PORT LOG
 
