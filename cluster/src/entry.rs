@@ -46,6 +46,10 @@ pub const RELEASED_SEMANTICS: [(&str, u16); 6] = [
 /// Such entries have key versions and sessions, but not the behavior of Redis 8.8, and must be applied in the same way forever.
 pub const SEMANTICS_TRANSITIONAL: u16 = 6;
 
+/// The oldest semantics version under which a node writes entries and serves clients: that of the oldest release that may run beside
+/// this one. Older entries are only applied.
+pub const SEMANTICS_SERVED_MIN: u16 = 11;
+
 /// The semantics version that every release supports.
 pub const SEMANTICS_FIRST: u16 = 1;
 

@@ -149,6 +149,13 @@ pub struct Topology {
 }
 
 impl Topology {
+    /// Whether it is still as a release before [`SEMANTICS_SERVED_MIN`](crate::entry::SEMANTICS_SERVED_MIN) has left it. No client is
+    /// served until the meta leader has raised its version.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        self.is_formed() && self.semantics < crate::entry::SEMANTICS_SERVED_MIN.into()
+    }
+
     /// Whether the cluster has been created.
     #[must_use]
     pub fn is_formed(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Reads whose replies are too large to be built at once (docs/design.md, "Large replies travel in parts").
+//! Reads whose replies are too large to be built at once (docs/design/values.md, "Large replies travel in parts").
 //!
 //! Such a read is *held*: it keeps a snapshot of its keys, from which any range of its reply can be written later. A [`Reference`] takes
 //! the reply's place. A reply with references is an *outline*. References are RESP elements, so the replies of groups and the commands

@@ -3,6 +3,7 @@
 pub mod announce;
 pub mod bootstrap;
 pub mod links;
+pub mod old_data;
 pub mod restart;
 pub mod shutdown;
 pub mod survey;

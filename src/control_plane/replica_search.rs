@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::{GroupId, SlotSet};
-use ringfort_node::capability::Capability;
 use ringfort_node::peer::{self, DialTarget, CONTROL_BYTES_MAX};
 use ringfort_node::search::serve::answer_as_replica;
 use ringfort_node::search::{CursorAnswer, CursorRequest, Outcome, ReplicaRequest, Request};
@@ -20,11 +19,8 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_millis(5);
 
 pub(crate) const OVERLOADED: &str = "too many searches are running";
 
-/// The other nodes that are up and have a replica of the group, if they can be asked.
+/// The other nodes that are up and have a replica of the group.
 pub fn other_replicas(shared: &Shared, group: GroupId) -> Vec<Node> {
-    if !Capability::REPLICA_SEARCH.is_in(shared.topology.semantics()) {
-        return Vec::new();
-    }
     let (topology, view) = (shared.topology.current(), shared.view.current());
     let is_up = |it: &Node| {
         view.node(it.id.to_string().as_bytes())

@@ -17,7 +17,6 @@ use ringfort_controller::{
 };
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
-use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::notify::tracking::Invalidation;
 use ringfort_node::reply::held::PartRequest;
@@ -28,6 +27,7 @@ use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
 /// The layout of a [`ReportAnswer`].
 const SCHEMA: u16 = 1;
 
+// Releases before 0.6.0 also sent 11, 16, and 2 as a request.
 const BOOTSTRAP: u8 = 1;
 const REPORT: u8 = 2;
 const ORDER: u8 = 3;
@@ -38,12 +38,10 @@ const OPERATE: u8 = 7;
 const DIGEST: u8 = 8;
 const RECOVER: u8 = 9;
 const CLOCK: u8 = 10;
-const BACKUP: u8 = 11;
 const FEED: u8 = 12;
 const HEAL: u8 = 13;
 const SCRIPTS: u8 = 14;
 const FITNESS: u8 = 15;
-const REPORT_WITH_TRAFFIC: u8 = 16;
 const REPORT_WITH_USAGE: u8 = 17;
 const RESERVE: u8 = 24;
 const SHORT_REPORT: u8 = 20;
@@ -63,9 +61,9 @@ const OPERATE_BYTES_MAX: usize = 2 << 20;
 pub enum ControlRequest {
     /// Joining, forming or rejoining a cluster.
     Bootstrap(BootstrapMessage),
-    /// A node's heartbeat to the meta leader. Sending its traffic and usage requires semantics version 8.
-    Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
-    /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 8.
+    /// A node's heartbeat to the meta leader.
+    Report(Box<NodeReport>, Option<Traffic>, Box<NodeUsage>),
+    /// A [`ControlRequest::Report`] without what its receiver knows.
     ShortReport(ShortReport, Box<ControlRequest>),
     /// For the leader of a group.
     Order(Order),
@@ -75,30 +73,27 @@ pub enum ControlRequest {
     Suspects(SuspectsRequest),
     /// An admin request from another node.
     Operate(Box<OperatorRequest>),
-    /// The same for a change that may be sent again. Answered by [`Response::Operate`]. Requires semantics version 11.
+    /// The same for a change that may be sent again. Answered by [`Response::Operate`].
     Change(Attempt, Box<OperatorRequest>),
     /// About the digest of the receiver's replica of a shard.
     Digest(DigestRequest),
     /// Forced recovery of groups that have permanently lost their quorum.
     Recover(RecoverRequest),
     /// Reads the meta leader's clock, and carries the sender's last measured offset from it.
-    /// Requires semantics version 3.
     Clock(Option<ClockReading>),
-    /// Sent only by older nodes, for their continuous backup.
-    Backup(BackupRequest),
     /// What the node has applied, and its snapshots.
     Feed(FeedRequest),
-    /// About leases and restarts of the meta group. Requires semantics version 8.
+    /// About leases and restarts of the meta group.
     Heal(HealRequest),
-    /// For the receiver's script cache. Requires semantics version 8.
+    /// For the receiver's script cache.
     Scripts(ScriptRequest),
-    /// Whether the receiver can be the Sentinel master. Requires semantics version 8.
+    /// Whether the receiver can be the Sentinel master.
     Fitness,
-    /// The room that the receiver must keep free for incoming replicas. Requires semantics version 8.
+    /// The room that the receiver must keep free for incoming replicas.
     Reserve(Vec<Reservation>),
-    /// For the receiver's search index. Requires semantics version 10.
+    /// For the receiver's search index.
     Search(ReplicaRequest),
-    /// For a search cursor that the receiver has. Requires semantics version 10.
+    /// For a search cursor that the receiver has.
     Cursor(Box<CursorRequest>),
     /// About metadata leases. Requires semantics version 12.
     Lease(LeaseRequest),
@@ -127,7 +122,6 @@ pub enum Response {
     Digest(DigestAnswer),
     Recover(RecoverAnswer),
     Clock(ClockAnswer),
-    Backup(BackupResponse),
     Feed(FeedResponse),
     Heal(HealAnswer),
     Scripts(ScriptPage),
@@ -256,12 +250,7 @@ impl ControlRequest {
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
             Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
-            Self::Report(report, None, None) => tagged(REPORT, &report.encode()?),
-            Self::Report(report, Some(traffic), None) => {
-                let parts = [codec::encode(traffic)?, report.encode()?];
-                tagged(REPORT_WITH_TRAFFIC, &parts.concat())
-            }
-            Self::Report(report, traffic, Some(usage)) => {
+            Self::Report(report, traffic, usage) => {
                 let parts = (traffic, report.encode()?, usage.encode()?);
                 tagged(REPORT_WITH_USAGE, &codec::encode(&parts)?)
             }
@@ -274,7 +263,6 @@ impl ControlRequest {
             Self::Suspects(request) => tagged(SUSPECTS, &request.encode()?),
             Self::Recover(request) => tagged(RECOVER, &request.encode()?),
             Self::Clock(told) => tagged(CLOCK, &codec::encode(told)?),
-            Self::Backup(request) => tagged(BACKUP, &codec::encode(request)?),
             Self::Operate(request) => tagged(OPERATE, admin_request(&request.to_json()?)?),
             Self::Change(attempt, request) => {
                 let parts = [codec::encode(attempt)?, request.to_json()?];
@@ -300,21 +288,12 @@ impl ControlRequest {
         let (kind, rest) = kind_of(bytes)?;
         Ok(match kind {
             BOOTSTRAP => Self::Bootstrap(BootstrapMessage::decode(rest)?),
-            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None, None),
-            REPORT_WITH_TRAFFIC => {
-                let (traffic, length) = codec::decode_prefix::<Traffic>(rest)?;
-                Self::Report(
-                    Box::new(NodeReport::decode(&rest[length..])?),
-                    Some(traffic),
-                    None,
-                )
-            }
             REPORT_WITH_USAGE => {
                 // Later versions can append further parts.
                 let ((traffic, report, usage), _) =
                     codec::decode_prefix::<(_, Vec<u8>, Vec<u8>)>(rest)?;
                 let (report, usage) = (NodeReport::decode(&report)?, NodeUsage::decode(&usage)?);
-                Self::Report(Box::new(report), traffic, Some(Box::new(usage)))
+                Self::Report(Box::new(report), traffic, Box::new(usage))
             }
             SHORT_REPORT => {
                 let (short, length) = codec::decode_prefix::<ShortReport>(rest)?;
@@ -328,7 +307,6 @@ impl ControlRequest {
             SUSPECTS => Self::Suspects(SuspectsRequest::decode(rest)?),
             RECOVER => Self::Recover(RecoverRequest::decode(rest)?),
             CLOCK => Self::Clock(codec::decode(rest)?),
-            BACKUP => Self::Backup(codec::decode(rest)?),
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealRequest::decode(rest)?),
@@ -384,7 +362,6 @@ impl Response {
             Self::Suspects(answer) => tagged(SUSPECTS, &answer.encode()?),
             Self::Recover(answer) => tagged(RECOVER, &answer.encode()?),
             Self::Clock(answer) => tagged(CLOCK, &codec::encode(answer)?),
-            Self::Backup(answer) => tagged(BACKUP, &codec::encode(answer)?),
             Self::Operate(answer) => tagged(OPERATE, &answer.to_json()?),
             Self::Digest(answer) => tagged(DIGEST, &answer.encode()),
             Self::Feed(answer) => tagged(FEED, &codec::encode(answer)?),
@@ -419,7 +396,6 @@ impl Response {
             SUSPECTS => Self::Suspects(SuspectsAnswer::decode(rest)?),
             RECOVER => Self::Recover(RecoverAnswer::decode(rest)?),
             CLOCK => Self::Clock(codec::decode(rest)?),
-            BACKUP => Self::Backup(codec::decode(rest)?),
             OPERATE => Self::Operate(Box::new(OperatorAnswer::from_json(rest)?)),
             DIGEST => Self::Digest(DigestAnswer::decode(rest)?),
             FEED => Self::Feed(codec::decode(rest)?),

@@ -354,6 +354,9 @@ impl Bootstrap {
         if about.node.id == me || self.phase != Phase::Looking {
             return;
         }
+        if about.node.is_too_old() {
+            return self.fail(BootstrapError::OldPeer(about.node.peer_address()));
+        }
         self.peers.heard(about, now);
         if about.cluster_id.is_some() {
             return;

@@ -5,9 +5,6 @@ use super::{GroupReport, GroupUsage, NodeReport, NodeUsage};
 use bincode::{Decode, Encode};
 use ringfort_cluster::types::GroupId;
 
-/// The first semantics version in which reports may be shortened.
-pub const DELTAS_SINCE: u32 = 8;
-
 /// Accompanies a report whose lists hold only the groups that have changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReportDelta {

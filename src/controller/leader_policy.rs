@@ -5,14 +5,10 @@ use super::cluster_writes::ClusterWrites;
 use super::writer::{ClusterTraffic, Traffic, WriterState, WriterTracker};
 use super::Controller;
 use crate::placement::{masters_of_groups, LeaderPreference};
-use ringfort_cluster::topology::MASTERS_SINCE;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::types::Monotonic;
 use ringfort_cluster::{Epoch, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The first semantics version in which nodes report their traffic and a [`LeaderPolicy`] applies.
-pub const LEADER_POLICY_SINCE: u32 = 8;
 
 /// The operator's settings for leaders. The default spreads them by weight.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -86,10 +82,7 @@ impl Controller {
     }
 
     pub(super) fn update_leader_preference(&mut self, now: Monotonic, topology: &Topology) {
-        let policy = match topology.semantics >= LEADER_POLICY_SINCE {
-            true => self.leaders.policy.clone(),
-            false => LeaderPolicy::default(),
-        };
+        let policy = self.leaders.policy.clone();
         let unfit = self.followers_only(topology, now);
         let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
         let traffic = self.traffic(now);
@@ -107,10 +100,7 @@ impl Controller {
         let state = &mut self.leaders;
         let may_lead = |node| follows && eligible.contains(&node);
         state.tracker.update(&traffic, may_lead, now);
-        match follows
-            && zone.is_empty()
-            && topology.semantics >= MASTERS_SINCE.into()
-            && state.tracker.preferred().is_none_or(|it| !it.attracts)
+        match follows && zone.is_empty() && state.tracker.preferred().is_none_or(|it| !it.attracts)
         {
             true => state.cluster_writes.update(&traffic, now),
             false => state.cluster_writes = ClusterWrites::default(),

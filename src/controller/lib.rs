@@ -28,15 +28,16 @@ pub mod ring;
 mod skew;
 mod split_policy;
 mod under_way;
+mod upgrade;
 mod usage;
 mod vacancies;
 mod weights;
 mod writer;
 
 pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
-pub use delta::{ReportDelta, ReportLists, DELTAS_SINCE};
+pub use delta::{ReportDelta, ReportLists};
 pub use disk_room::group_bytes_max;
-pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
+pub use leader_policy::{LeaderPolicy, LeaderReasons};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use regroup::{JoinStage, RegroupProgress};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
@@ -45,7 +46,7 @@ pub use split_policy::{
     splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardShares, ShardStats,
     SplitPolicy, SplitRules, SplitStep, WantedSample,
 };
-pub use usage::{DatabaseBytes, DiskUsage, GroupLoad, GroupUsage, NodeUsage, USAGE_SINCE};
+pub use usage::{DatabaseBytes, DiskUsage, GroupLoad, GroupUsage, NodeUsage};
 pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
@@ -306,9 +307,13 @@ impl Controller {
         };
         self.under_way.forget(now, &self.limits, &decided.seen);
         let usage = decided.measured.usage.as_ref();
-        let regroup = self.regroup_actions(now, topology, &decided.seen, usage);
+        let first = match topology.is_too_old() {
+            true => self.presume_upgrades(now, since, topology),
+            false => self.regroup_actions(now, topology, &decided.seen, usage),
+        };
         let begin = |action: &&ControllerAction| self.under_way.begin(action, now, &self.limits);
-        let actions = regroup.iter().chain(&decided.actions);
+        let is_due = |it: &&ControllerAction| !topology.is_too_old() || upgrade::is_step(it);
+        let actions = first.iter().chain(&decided.actions).filter(is_due);
         let actions = actions.filter(begin).cloned().collect();
         if decided.is_even && self.rebalancing.take().is_some() {
             return actions;
@@ -384,7 +389,7 @@ impl Controller {
         let mut actions: Vec<ControllerAction> =
             observed_changes.map(ControllerAction::Propose).collect();
         actions.extend(strangers(topology, &seen).map(ControllerAction::Propose));
-        actions.extend(newer_semantics(topology).map(ControllerAction::Propose));
+        actions.extend(upgrade::newer_semantics(topology).map(ControllerAction::Propose));
         actions.extend(
             measured
                 .weights
@@ -547,13 +552,6 @@ impl Controller {
         }
         commands.into_iter()
     }
-}
-
-/// Raises the semantics version as soon as every node supports a newer one.
-fn newer_semantics(topology: &Topology) -> Option<MetaCommand> {
-    let known = topology.nodes.values().map(|node| node.semantics);
-    let semantics = known.min()?;
-    (semantics > topology.semantics).then_some(MetaCommand::RaiseSemantics { semantics })
 }
 
 /// A restarted meta group may have forgotten the last ids that it allocated. Members with such ids are recorded as

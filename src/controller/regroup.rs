@@ -5,7 +5,7 @@ use super::{Controller, ControllerAction, Order, Seen, Task};
 use crate::placement::{awaits_room, destinations, halve, next_join, Usage};
 use bincode::{Decode, Encode};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::topology::{DesiredPlacement, Topology, FORGETTING_SINCE, SHARING_SINCE};
+use ringfort_cluster::topology::{DesiredPlacement, Topology};
 use ringfort_cluster::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use ringfort_cluster::{timers, MapVersion, NodeId, Regroup};
 use std::collections::{BTreeMap, BTreeSet};
@@ -292,8 +292,7 @@ impl Controller {
     ) -> Option<MetaCommand> {
         let workers = self.regroup.workers.as_ref()?;
         if topology.sharing.is_none() {
-            return (topology.semantics >= SHARING_SINCE.into())
-                .then_some(MetaCommand::ShareGroups);
+            return Some(MetaCommand::ShareGroups);
         }
         let is_recent = |(epoch, at)| epoch == topology.epoch && now.since_us(at) < SEARCH_US;
         let rest_us = if topology.is_fully_replicated() {
@@ -340,9 +339,7 @@ impl Controller {
     /// A source is forgotten only after every node with data has dropped it, because a restart may need its files.
     fn forget_changes(&self, topology: &Topology) -> Option<MetaCommand> {
         let kept = self.limits.changes_kept;
-        if topology.sharing.as_ref()?.changes.len() < 2 * kept as usize
-            || topology.semantics < FORGETTING_SINCE.into()
-        {
+        if topology.sharing.as_ref()?.changes.len() < 2 * kept as usize {
             return None;
         }
         let mut held = BTreeSet::new();

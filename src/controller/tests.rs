@@ -579,6 +579,32 @@ fn what_is_beyond_its_bounds_is_not_read() {
 }
 
 #[test]
+fn old_data_is_raised_without_a_dead_node_and_nothing_else_is_done_before() {
+    let mut topology = cluster(3);
+    topology.semantics = 3;
+    topology.nodes.values_mut().for_each(|it| it.semantics = 3);
+    let limits = ControllerLimits::default();
+    let (down_ms, mut controller) = (limits.node_down_after_us / 1000, Controller::new(limits));
+    let mut raised_at = None;
+    for ms in (0..2 * down_ms).step_by(100) {
+        controller.heard(leads_all(&topology), at(ms));
+        controller.heard(report(2, vec![]), at(ms));
+        let actions = controller.tick(at(ms), &topology);
+        assert!(actions.iter().all(crate::upgrade::is_step), "{actions:?}");
+        apply(&mut topology, actions);
+        if !topology.is_too_old() {
+            raised_at = Some(ms);
+            break;
+        }
+    }
+    assert!(raised_at > Some(down_ms), "{raised_at:?}");
+    assert_eq!(topology.semantics, 11);
+    let mut node = topology.nodes[&NodeId(3)].clone();
+    node.semantics = 3;
+    assert!(topology.apply(&MetaCommand::Update { node }).is_err());
+}
+
+#[test]
 fn newer_semantics_are_used_once_every_node_knows_them() {
     let mut topology = cluster(2);
     let newest = topology.semantics;

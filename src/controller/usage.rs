@@ -1,4 +1,4 @@
-//! The limits, sizes and load that a node adds to its report from semantics version 8 on. Does not interpret them.
+//! The limits, sizes and load that a node adds to its report. Does not interpret them.
 
 use super::{
     decode, encode, Controller, ControllerMessageError, RegroupProgress, GROUPS_OF_REPORT_MAX,
@@ -7,9 +7,6 @@ use bincode::{Decode, Encode};
 use ringfort_cluster::types::{GroupId, Monotonic};
 use ringfort_cluster::NodeId;
 use std::collections::BTreeMap;
-
-/// The first semantics version in which nodes report their [`NodeUsage`].
-pub const USAGE_SINCE: u32 = ringfort_cluster::SPLITS_SINCE as u32;
 
 /// What a node has room for, and what its replicas use. Their sizes are in its
 /// [`GroupReport`](super::GroupReport)s.

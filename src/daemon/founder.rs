@@ -42,7 +42,7 @@ impl Founder {
         let mut has_leader = false;
         while shared.lifecycle.shutdown_requested().is_none() {
             has_leader = has_leader || sync_with_leader(shared).await;
-            // Groups start without their voters only if a founder runs an older version. If they had them, `replicas` may have
+            // Groups start without their voters only if a release before 0.3.0 has founded them. If they had them, `replicas` may have
             // been raised since, and placement cannot add voters before this node reports its groups.
             let missing = match shared.topology.is_founding() || self.has_voters(shared) {
                 _ if !has_leader => "the meta group has no leader",

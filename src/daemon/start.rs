@@ -10,6 +10,7 @@ use ringfort_cluster::topology::{Node as Described, Topology};
 use ringfort_control_plane::lifecycle::bootstrap::{
     form, node_at, setup, Announcing, Formation, FormationError, Formed,
 };
+use ringfort_control_plane::lifecycle::old_data;
 use ringfort_control_plane::{
     announce, await_links, await_safe_stop, catch_up, configured_login, configured_users,
     hand_over, load_initial_users, report_lost_replicas, serve_status, sync_with_leader,
@@ -99,13 +100,14 @@ pub fn serve(
         addresses_of(ports.clients.as_ref()),
         cluster_addresses.clone(),
     )?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(check_for_old_peers(&startup, &ports))?;
     durability_change::check_standalone(&startup)?;
     let mut directory = recovery::open_directory(&startup)?;
     // After the data directory, which may contain it.
     let unix = crate::ports::unix_socket(&startup)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
     let mut signals = runtime.block_on(async { signals.map_or_else(StopSignals::catch, Ok) })?;
     let known = directory.topology()?;
     let stored = known.as_ref().map(StoredUsers::of).unwrap_or_default();
@@ -219,6 +221,13 @@ pub fn serve(
                 catch_up(&shared, started).await;
             });
         }
+        match signals.unless_caught(old_data::await_raise(&shared)).await {
+            Some(raised) => raised.map_err(|error| Rejected(error.to_string()))?,
+            None => return Ok(()),
+        }
+        if shared.topology.current().is_too_old() {
+            return Ok(());
+        }
         if let Some(founder) = founder {
             if signals.unless_caught(founder.wait_for_cluster(&shared)).await != Some(true) {
                 return Ok(());
@@ -329,6 +338,19 @@ pub fn serve(
         Some(failure) if failure.is_rejection => Err(Rejected(failure.reason).into()),
         Some(failure) => Err(failure.reason.into()),
     }
+}
+
+/// Fails, before the data directory is changed, if its cluster still has a node of a release that cannot run beside this one.
+async fn check_for_old_peers(startup: &Startup, ports: &ReservedPorts) -> Result<(), AnyError> {
+    let stored = recovery::peek(startup).filter(|it| it.1.is_too_old());
+    let Some((me, topology)) = stored.filter(|_| !ports.peers.is_empty()) else {
+        return Ok(());
+    };
+    let security = security(&startup.cluster, &ports.peer_addresses()?)?;
+    let home = Arc::new(LocalNode::new(me, security, PeerTiming::default()));
+    home.set_cluster(topology.cluster_id);
+    let checked = old_data::check_peers(&home, me, &topology).await;
+    checked.map_err(|error| Rejected(error.to_string()).into())
 }
 
 /// Caps `maxclients` by the open-file limit, so that the log always gets a descriptor.

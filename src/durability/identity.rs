@@ -49,6 +49,12 @@ pub fn node_identity(
     }
 }
 
+/// The id that a directory has, if any. Unlike [`node_identity`], it writes nothing.
+pub fn stored_identity(disk: &SharedDisk, dir: &Path, marker: Option<&Marker>) -> Option<NodeId> {
+    let own = read(disk, &dir.join(NAME)).ok()?;
+    own.or(marker.map(|it| it.node_id))
+}
+
 fn read(disk: &SharedDisk, path: &Path) -> Result<Option<NodeId>, DirectoryError> {
     let file = match disk.open(path) {
         Ok(file) => file,

@@ -22,7 +22,7 @@ mod worker;
 
 pub use disk::{Disk, DiskFile, DiskLock, SharedDisk, SharedFile};
 pub use huge_page::HugePage;
-pub use identity::node_identity;
+pub use identity::{node_identity, stored_identity};
 pub use marker::{
     boot_id, lock_directory, DirectoryError, DurabilityMode, LastStop, Marker, MARKER_NAME,
 };

@@ -49,7 +49,7 @@ mod worker;
 use std::sync::Arc;
 
 use ringfort_cluster::entry::SEMANTICS_FIRST;
-use ringfort_cluster::topology::{Leaders, Topology};
+use ringfort_cluster::topology::Topology;
 use ringfort_settings::{Durability, LiveView, Settings};
 
 pub use clients::{Client, ConnectionPermit, OpenConn};
@@ -138,7 +138,6 @@ impl LoadedNode {
         let nobody = Default::default();
         let view = membership::view::of_topology(
             known,
-            &Leaders::default(),
             loaded.node_id,
             &nobody,
             &nobody,

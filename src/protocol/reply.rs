@@ -153,7 +153,7 @@ impl<'a> Reply<'a> {
     }
 
     /// The largest number of elements that was expected or counted. It must be about the same on all replicas and in all
-    /// versions, because it decides whether a script needs a verdict (docs/design.md, "A long script needs a verdict").
+    /// versions, because it decides whether a script needs a verdict (docs/design/scripts.md, "A long script needs a verdict").
     #[inline]
     pub fn work(&self) -> usize {
         self.work.get()

@@ -23,7 +23,7 @@ pub enum Arrival {
     Moved(Box<MovedClient>),
 }
 
-/// The port that a client connected to (docs/design.md, "Two ports, two kinds of clients").
+/// The port that a client connected to (docs/design/requests.md, "Two ports, two kinds of clients").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// The whole cluster as one Redis.

@@ -1,5 +1,5 @@
 //! A group's sessions: the replies of the writes that other nodes have forwarded, until those nodes
-//! confirm that they have them (docs/design.md, "A write is applied exactly once"). Knows no
+//! confirm that they have them (docs/design/writes.md, "A write is applied exactly once"). Knows no
 //! commands.
 //!
 //! Which writes are recorded depends on the log alone. Their replies may differ between replicas,

@@ -690,7 +690,7 @@ impl Plan {
                 ..plan.kernel
             },
             // A failover takes longer than the shortest wait. A slow snapshot can hold back writes
-            // for the whole of a split (docs/design.md).
+            // for the whole of a split (docs/design/groups.md).
             settings: plan
                 .settings
                 .clone()

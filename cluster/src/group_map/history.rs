@@ -1,4 +1,4 @@
-//! What a group map knows of its earlier versions, and how it forgets them (docs/design.md, "Forgotten groups"). Questions
+//! What a group map knows of its earlier versions, and how it forgets them (docs/design/groups.md, "Forgotten groups"). Questions
 //! about a forgotten version get the answer that is safe whatever has happened.
 
 use super::{Group, GroupMap, Regroup, Table, RESERVED_IDS};

@@ -1,5 +1,5 @@
 //! When each group last restarted empty. Such a group knows nothing of earlier writes and
-//! transactions, so its answers about them prove nothing (docs/design.md, "A group that restarts
+//! transactions, so its answers about them prove nothing (docs/design/failures.md, "A group that restarts
 //! empty"). The epochs are stored among the cluster's settings.
 
 use super::MetaError;

@@ -1,4 +1,4 @@
-//! Lets a group with two voters go on without one of them (docs/design.md, "Two replicas").
+//! Lets a group with two voters go on without one of them (docs/design/failures.md, "Two replicas").
 //!
 //! While the meta group *excludes* one voter of a pair, the other one is a quorum of that pair. The leader uses this only to demote
 //! the excluded voter. `raft` knows nothing of it: it is given that voter's vote, and the commit index is advanced from outside.

@@ -1,4 +1,4 @@
-//! Read leases, which let followers answer linearizable reads (docs/design.md, "Local reads").
+//! Read leases, which let followers answer linearizable reads (docs/design/reads.md, "Local reads").
 //!
 //! The leader commits no entry that a lease holder lacks, and no other leader is elected while a
 //! lease lasts (invariant 13). A holder's log therefore has every write that anyone can have seen.

@@ -1,4 +1,4 @@
-//! The stored layout: the nodes and the master that every slot is to have (docs/design.md, "One layout"). A group has only one
+//! The stored layout: the nodes and the master that every slot is to have (docs/design/groups.md, "One layout"). A group has only one
 //! desired placement, so the groups follow the layout one division at a time.
 
 use super::{DesiredPlacement, Topology, REPLICAS_MAX};

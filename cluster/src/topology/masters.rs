@@ -1,4 +1,4 @@
-//! The node that cluster clients see as the master of each slot (docs/design.md, "The slot map"). The layout names it. Without one it
+//! The node that cluster clients see as the master of each slot (docs/design/requests.md, "The slot map"). The layout names it. Without one it
 //! follows from the desired placements, as in semantics version 10. Neither an election nor a division or join changes it.
 
 use super::Topology;

@@ -1,6 +1,6 @@
 //! The cluster's record of a node. Liveness is not part of it, because that is observed rather than agreed on.
 
-use crate::entry::SEMANTICS_VERSION;
+use crate::entry::{SEMANTICS_SERVED_MIN, SEMANTICS_VERSION};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -94,6 +94,12 @@ pub enum NodeError {
 }
 
 impl Node {
+    /// Whether it runs a release that cannot be in a cluster with this one.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        self.semantics < SEMANTICS_SERVED_MIN.into()
+    }
+
     /// A node that runs this version, with no zone and the default weight.
     #[must_use]
     pub fn new(id: NodeId, host: impl Into<String>, ports: NodePorts) -> Self {

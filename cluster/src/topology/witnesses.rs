@@ -1,5 +1,5 @@
 //! Which sets of nodes can renew each other's metadata leases without the meta leader: any majority of the nodes that they know
-//! (docs/design.md, "Users and functions are leased").
+//! (docs/design/metadata.md, "Users and functions are leased").
 
 use super::Topology;
 use crate::meta::{MetaCommand, MetadataKey};

@@ -1,5 +1,5 @@
 //! The nodes that cluster clients are shown. A node with a `cluster-replica-port` appears twice: as a master, and at that port
-//! as its own replica, because clients keep one role per address (docs/design.md, "The slot map").
+//! as its own replica, because clients keep one role per address (docs/design/requests.md, "The slot map").
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
 //! The cluster as cluster-aware clients see it: the master of each slot, and its address. Plain data, which the
-//! node collects (docs/design.md, "The slot map").
+//! node collects (docs/design/requests.md, "The slot map").
 
 /// How many slots there are, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;

@@ -213,7 +213,7 @@ mod tests {
                 ("fetch", None),
                 ("READ", Some("GET")),
                 ("ping", Some("PING")),
-                ("RF.KILL", None),
+                ("RF.EVICT", None),
             ] {
                 assert_eq!(found(names, name), command, "{name}");
             }
@@ -256,8 +256,8 @@ mod tests {
                 "No such command in rename-command: 'GET'",
             ),
             (
-                &[("RF.KILL", "x")],
-                "No such command in rename-command: 'RF.KILL'",
+                &[("RF.EVICT", "x")],
+                "No such command in rename-command: 'RF.EVICT'",
             ),
         ] {
             assert_eq!(names(pairs).err().unwrap(), error);

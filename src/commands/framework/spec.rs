@@ -1,5 +1,5 @@
 //! The vocabulary in which a command is declared. Everything that the server knows of a command follows from one
-//! [`Command`] (docs/design.md, "A command is declared once").
+//! [`Command`] (docs/design/requests.md, "A command is declared once").
 
 mod arg;
 
@@ -254,8 +254,6 @@ pub enum Merge {
     InKeyOrder,
     /// Arrays are joined (KEYS).
     Concat,
-    /// The nodes' replies to SCRIPT KILL: success if any node killed a script, otherwise the reason why none did.
-    Killed,
     /// Hexadecimal simple strings of 40 digits are combined by wrapping addition (DEBUG DIGEST).
     AddHex,
 }

@@ -49,15 +49,12 @@ impl RecordedCommand {
         self.is_timeless
     }
 
-    /// The command as an effect on `key`, given the wall-clock time at which it ran. None if that
-    /// needs RF.AT, and the cluster does not have it yet.
-    pub fn into_effect(mut self, key: &[u8], now: Timestamp, has_at: bool) -> Option<OwnedArgs> {
-        if has_at {
-            let (mut time, seed) = (itoa::Buffer::new(), self.seed.to_le_bytes());
-            let time = time.format(now.0).as_bytes();
-            self.args.extend_front([&b"RF.AT"[..], key, time, &seed]);
-        }
-        (has_at || self.is_timeless).then_some(self.args)
+    /// The command as an effect on `key`, given the wall-clock time at which it ran.
+    pub fn into_effect(mut self, key: &[u8], now: Timestamp) -> OwnedArgs {
+        let (mut time, seed) = (itoa::Buffer::new(), self.seed.to_le_bytes());
+        let time = time.format(now.0).as_bytes();
+        self.args.extend_front([&b"RF.AT"[..], key, time, &seed]);
+        self.args
     }
 }
 

@@ -1,4 +1,4 @@
-//! The commands with which a large write reaches its group in parts (docs/design.md, "Large values travel in parts").
+//! The commands with which a large write reaches its group in parts (docs/design/values.md, "Large values travel in parts").
 //!
 //! ```text
 //! RF.UPLOAD key id offset total bytes    appends to an upload

@@ -1,5 +1,5 @@
 //! Records the writes of a script that a leader applies, so that its followers can repeat them without running Lua
-//! (docs/design.md, "A script runs once").
+//! (docs/design/scripts.md, "A script runs once").
 //!
 //! ```text
 //! effects   write ...

@@ -2,7 +2,6 @@
 
 use crate::{Call, CommandError, CommandResult, Host, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
-use ringfort_store::Databases;
 
 use super::cache::{parse_sha, Scripts, Sha};
 use super::{busy, eval};
@@ -119,16 +118,6 @@ pub fn kill(_: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let functions = call.is_word(0, "FUNCTION");
     busy::kill(functions).map_err(CommandError::new)?;
     reply.ok();
-    Ok(())
-}
-
-/// RF.KILL: the same, sent to every group before semantics version 11. A failure is a status reply and not an error, because another node may
-/// succeed.
-pub fn kill_here(_: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
-    match busy::kill(call.is_word(1, "FUNCTION")) {
-        Ok(()) => reply.ok(),
-        Err(text) => reply.simple(text),
-    }
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 //! Runs a command whose scripts can be stopped after they have written, because their writes can be undone or discarded
-//! (docs/design.md, "A long script needs a verdict").
+//! (docs/design/scripts.md, "A long script needs a verdict").
 //!
 //! *Work* estimates the time and memory that scripts take, in Lua instructions. It depends only on the log. The two limits
 //! are part of the semantics version, and the factor between them allows for small differences in the estimate.

@@ -1,7 +1,7 @@
 //! Declarations of EVAL and its variants, and of SCRIPT.
 
 use crate::framework::spec::{
-    Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
+    Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::help::HELP;
 
@@ -130,18 +130,6 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::INTERNAL),
         run: Run::Databases(supervised::answers::answered),
         semantics: supervised::answers::ANSWERS_SINCE,
-        ..Command::BASE
-    },
-    Command {
-        name: "RF.KILL",
-        since: "7.2.0",
-        family: CommandFamily::Server,
-        complexity: "O(1)",
-        summary: "Kills the scripts or functions of a node.",
-        arity: Arity::Exact(2),
-        flags: Flags::READONLY.and(Flags::INTERNAL),
-        run: Run::View(script::kill_here),
-        spread: Spread::Everywhere(Merge::Killed),
         ..Command::BASE
     },
     Command {

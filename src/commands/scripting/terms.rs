@@ -26,9 +26,6 @@ const INSTRUCTIONS_ONCE: i64 = 100_000_000;
 /// The first semantics version in which scripts may run long, with garbage collection while they run.
 const LONG_SCRIPTS_SINCE: u16 = 3;
 
-/// The first semantics version with restricted users and renamed commands.
-const USERS: u16 = 3;
-
 /// The prefix of the caller field.
 const BY: &[u8] = b" by:";
 /// The separator before the caller's permissions.
@@ -190,15 +187,6 @@ impl<'a> Terms<'a> {
     pub(super) fn databases_in(list: &[u8]) -> Vec<u16> {
         let number = |digits| u16::try_from(ringfort_store::canonical_int(digits)?).ok();
         list.split(|it| *it == b',').filter_map(number).collect()
-    }
-
-    /// Whether every node of a cluster with these semantics can read terms.
-    pub fn are_known(self, semantics: u16) -> bool {
-        let since = match self.rights.or(self.names) {
-            Some(_) => USERS,
-            None => LONG_SCRIPTS_SINCE,
-        };
-        semantics >= since
     }
 
     pub fn encode(self) -> Vec<u8> {

@@ -10,9 +10,7 @@ use ringfort_node::auth::cluster_password::{
     counts_for_default, differ, is_of_interest, keeps_default, PublishedPassword,
 };
 use ringfort_node::auth::http_login::Users;
-use ringfort_node::capability::Capability;
 use ringfort_node::membership::attributes::NodeAttribute;
-use ringfort_node::membership::shared_settings::not_yet;
 use ringfort_node::NodeHandle;
 use ringfort_node::{settings, wall_clock, Shared};
 use ringfort_settings::{Named, PasswordHash};
@@ -20,12 +18,11 @@ use ringfort_settings::{Named, PasswordHash};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Publishes attributes that differ from the topology, forever, so a failed attempt is retried.
-/// Waits while nodes of a version without attributes are in the cluster.
 pub async fn announce(shared: Arc<Shared>) {
     let mut password = OwnPassword::default();
     loop {
         let topology = shared.topology.current();
-        if topology.is_formed() && not_yet(&topology).is_none() {
+        if topology.is_formed() {
             let mut set = changed_numbers(&shared, &topology);
             set.extend(shared.roster().unpublished());
             set.extend(password.changed_attribute(&shared, &topology).await);
@@ -66,19 +63,16 @@ fn changed_numbers(shared: &Shared, topology: &Topology) -> Vec<Named> {
         ),
     ];
     let startup = shared.settings.startup();
-    let ports = |attributes: [NodeAttribute; 2], ports: [u16; 2], capability: Capability| {
-        let pairs = attributes.into_iter().zip(ports.map(i64::from));
-        pairs.filter(move |_| capability.is_in(topology.semantics))
+    let ports = |attributes: [NodeAttribute; 2], ports: [u16; 2]| {
+        attributes.into_iter().zip(ports.map(i64::from))
     };
     let replica_ports = ports(
         NodeAttribute::REPLICA_PORTS,
         startup.cluster.announced_replica_ports,
-        Capability::REPLICA_PORTS,
     );
     let memcached_ports = ports(
         NodeAttribute::MEMCACHED_PORTS,
         [startup.memcached_port, startup.tls.memcached_port],
-        Capability::MEMCACHED_PORTS,
     );
     let me = shared.node_id();
     let is_new =

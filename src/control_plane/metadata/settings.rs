@@ -10,11 +10,11 @@ use ringfort_node::api::{FlushStep, OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::delayed_flush;
 use ringfort_node::membership::live_import;
-use ringfort_node::membership::shared_settings::{new_password, not_yet};
+use ringfort_node::membership::shared_settings::new_password;
 use ringfort_node::ClusterClientCall;
 use ringfort_node::{on_all_workers, Local, NodeHandle, Shared, Worker};
 use ringfort_protocol::OwnedArgs;
-use ringfort_settings::{find, Named};
+use ringfort_settings::Named;
 
 use super::functions::submit;
 use super::users;
@@ -25,21 +25,10 @@ const EFFECT_POLL: Duration = Duration::from_millis(1);
 
 /// Stores `shared` in the cluster, applies the rest of the command locally, and returns the reply.
 pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u8> {
-    let topology = local.shared.topology.current();
-    if let Some(refusal) = not_yet(&topology) {
-        return format!("-{refusal}\r\n").into_bytes();
-    }
     let mut reply = b"+OK\r\n".to_vec();
     if !shared.is_empty() {
-        let is_shared = |(name, _): &Named| find(name).is_some_and(|row| row.is_shared());
         let (set, unset) = (shared.clone(), Vec::new());
-        // Older nodes support only the first request, and only for shared settings.
-        let request = match !Capability::CLUSTER_VALUES.is_in(topology.semantics)
-            && set.iter().all(is_shared)
-        {
-            true => OperatorRequest::Settings { set },
-            false => OperatorRequest::Configure { set, unset },
-        };
+        let request = OperatorRequest::Configure { set, unset };
         reply = submit(&local.shared, request, "the settings").await;
     }
     if let Some(password) = new_password(&args.as_args()).filter(|_| !reply.starts_with(b"-")) {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ringfort_cluster::{Monotonic, NodeId, Term};
 use ringfort_controller::{ClockReading, Controller, CLOCKS_MIN};
-use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::{sleep_period, spawn_local};
 use ringfort_node::raft::meta;
 use ringfort_node::{measure_wall_clock, wall_clock_us};
@@ -54,10 +53,7 @@ impl ControlPlane {
     pub(super) async fn clock_loop(self: Rc<Self>) {
         let (check, mut last) = (&self.shared.clock_check, None);
         let topology = self.topology();
-        check.set_pending(
-            topology.nodes.len() >= CLOCKS_MIN
-                && Capability::CLOCK_READINGS.is_in(topology.semantics),
-        );
+        check.set_pending(topology.nodes.len() >= CLOCKS_MIN);
         drop(topology);
         let shared = self.shared.clone();
         spawn_local(async move {
@@ -109,7 +105,6 @@ impl ControlPlane {
     async fn compare_with_leader(&self, last: &mut Option<Measurement>, wall_ahead_ms: i64) {
         let topology = self.topology();
         let leader = self.leader().and_then(|id| topology.nodes.get(&id));
-        let leader = leader.filter(|leader| Capability::CLOCK_READINGS.is_in(leader.semantics));
         let Some(leader) = leader.map(|leader| leader.id) else {
             return;
         };

@@ -58,7 +58,7 @@ impl ControlPlane {
         short: &ShortReport,
         mut request: ControlRequest,
     ) -> Response {
-        let ControlRequest::Report(report, _, Some(usage), ..) = &mut request else {
+        let ControlRequest::Report(report, _, usage, ..) = &mut request else {
             return Response::Refused("the request is not a report".into());
         };
         let topology = self.topology();
@@ -98,7 +98,7 @@ impl ControlPlane {
                 Response::Refused(format!("node {from} sent the report of another node"))
             }
             Request::Report(report, traffic, usage) => {
-                self.handle_report(*report, traffic, usage.map(|it| *it))
+                self.handle_report(*report, traffic, Some(*usage))
             }
             Request::ShortReport(..) => Response::Refused("the request is not a report".into()),
             Request::Order(order) if order.to != self.me() => {
@@ -116,12 +116,6 @@ impl ControlPlane {
             }
             Request::Change(attempt, request) => {
                 Response::Operate(Box::new(self.answer_here(&request, Some(attempt)).await))
-            }
-            Request::Backup(request) => {
-                self.handle_blocking(move |node| {
-                    Response::Backup(request.answer(node, &node.backups))
-                })
-                .await
             }
             Request::Heal(request) => Response::Heal(self.handle_heal(from, request).await),
             Request::Clock(reading) => self.handle_clock(from, reading),

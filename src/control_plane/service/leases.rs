@@ -1,4 +1,4 @@
-//! Renews and grants metadata leases, and waits for them after a change of users or functions (docs/design.md, "Users and
+//! Renews and grants metadata leases, and waits for them after a change of users or functions (docs/design/metadata.md, "Users and
 //! functions are leased").
 
 use std::cell::{Cell, RefCell};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_controller::{NodeReport, ReportLists};
-use ringfort_node::capability::Capability;
 use ringfort_node::monotonic_clock;
 
 use super::ControlPlane;
@@ -67,17 +66,14 @@ impl ControlPlane {
 
     async fn send_report(&self, reporter: &mut Reporter) {
         let (report, sent_at) = (self.own_report(), monotonic_clock());
-        let semantics = self.topology().semantics;
-        let traffic = (Capability::TRAFFIC_REPORTS.is_in(semantics)).then(|| self.traffic.get());
-        let usage =
-            (Capability::USAGE_REPORTS.is_in(semantics)).then(|| self.usage.borrow().clone());
+        let (traffic, usage) = (self.traffic.get(), self.usage.borrow().clone());
         if self.is_leader() {
             if self.has_meta_lease() {
                 self.note_accepted(sent_at);
             }
-            return self.accept_report(report, traffic, usage);
+            return self.accept_report(report, Some(traffic), Some(usage));
         }
-        let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));
+        let request = ControlRequest::Report(Box::new(report), Some(traffic), Box::new(usage));
         let mut candidates = self.report_candidates(reporter.rotation);
         reporter.rotation = reporter.rotation.wrapping_add(ATTEMPTS_MAX - 1);
         for _ in 0..ATTEMPTS_MAX {
@@ -118,13 +114,11 @@ impl ControlPlane {
         whole: &ControlRequest,
         reporter: &mut Reporter,
     ) -> Result<Response, CallError> {
-        let may_shorten = Capability::DELTA_REPORTS.is_in(self.topology().semantics)
-            && self.leader() == Some(node);
+        let may_shorten = self.leader() == Some(node);
         let mut last = reporter.last.take().filter(|last| last.leader == node);
         loop {
             let mut request = whole.clone();
-            let (true, ControlRequest::Report(report, _, Some(usage), ..)) =
-                (may_shorten, &mut request)
+            let (true, ControlRequest::Report(report, _, usage)) = (may_shorten, &mut request)
             else {
                 return self
                     .call_at(node, address, &encode(whole)?, REPORT_TIMEOUT)

@@ -6,7 +6,6 @@ use ringfort_cluster::heal::HealRequest;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
-use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::join_bounded;
 use ringfort_node::peer::{ask, ask_repeatable, stay_connected, Channel, DialTarget};
 
@@ -79,19 +78,15 @@ impl ControlPlane {
         }
     }
 
-    /// Sends an admin request to every other node, and returns the results in node id order. Only
-    /// nodes with the capability `needs` are asked. `limit` applies to each node.
+    /// Sends an admin request to every other node, and returns the results in node id order.
+    /// `limit` applies to each node.
     pub(super) async fn broadcast(
         &self,
         request: OperatorRequest,
-        needs: Capability,
         limit: Duration,
     ) -> Vec<(Node, Result<OperatorAnswer, String>)> {
         let control = &ControlRequest::Operate(Box::new(request));
         let call = async |node: &Node| {
-            if !needs.is_in(node.semantics) {
-                return Err("it runs an older version".into());
-            }
             // Do not wait for a node that is disconnected and known to be down.
             if !self.has_link(node.id) && self.down.borrow().contains(&node.id) {
                 return Err("it is down".into());

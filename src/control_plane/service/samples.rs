@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ringfort_cluster::ShardId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SampledKey};
-use ringfort_node::capability::Capability;
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
@@ -29,7 +28,7 @@ impl ControlPlane {
         let mut keys = self.sample_own_requests(slots.clone()).await;
         let slots = (*slots.start(), *slots.end());
         let request = OperatorRequest::SampleRequests { slots };
-        let answers = self.broadcast(request, Capability::SHARD_SPLITS, REQUESTS_TIMEOUT);
+        let answers = self.broadcast(request, REQUESTS_TIMEOUT);
         for (node, answer) in answers.await {
             match answer {
                 Ok(OperatorAnswer::Sample(more)) => keys.extend(more),

@@ -158,9 +158,6 @@ impl ControlPlane {
     /// A member that can take over from the master. A draining one is the last resort, and only if
     /// the change `is_urgent`.
     pub(super) async fn successor(&self, roster: &Roster, is_urgent: bool) -> Option<NodeId> {
-        if !roster.is_shared() {
-            return None;
-        }
         let master = roster.master().map(|master| master.id);
         let is_eligible = |it: &Member| Some(it.id) != master && (is_urgent || !it.is_draining);
         let mut candidates: Vec<Member> = roster.members().filter(is_eligible).collect();

@@ -1,4 +1,4 @@
-//! Publishes the slot map for cluster clients (docs/design.md, "The slot map").
+//! Publishes the slot map for cluster clients (docs/design/requests.md, "The slot map").
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -29,17 +29,12 @@ impl ControlPlane {
         if !topology.is_formed() {
             return;
         }
-        let (leaders, down, unfit) = (
-            self.leaders.borrow(),
-            self.down.borrow(),
-            self.unfit_masters(&topology),
-        );
+        let (down, unfit) = (self.down.borrow(), self.unfit_masters(&topology));
         self.shared.links.set_down(&down);
         let standbys = self.shared.shown_maps.standbys(&topology);
-        let mut next = view::of_topology(&topology, &leaders, self.me(), &down, &unfit, &standbys);
+        let mut next = view::of_topology(&topology, self.me(), &down, &unfit, &standbys);
         let (shown, due) = (self.shared.view.current(), self.slot_map_changes_at.take());
-        let is_change =
-            Capability::SLOT_MASTERS.is_in(topology.semantics) && !next.has_masters_of(&shown);
+        let is_change = !next.has_masters_of(&shown);
         if is_change && due.is_none_or(|it| Instant::now() < it) {
             self.slot_map_changes_at
                 .set(due.or(Some(Instant::now() + SWITCH_DELAY)));

@@ -53,9 +53,7 @@ fn requests() -> Vec<ControlRequest> {
             group: GroupId(1),
             bytes: vec![(ringfort_controller::placement::Resource::Quota(3), 9)],
         }]),
-        ControlRequest::Report(report.clone(), None, None),
-        ControlRequest::Report(report.clone(), Some(traffic), None),
-        ControlRequest::Report(report, Some(traffic), Some(Box::new(usage))),
+        ControlRequest::Report(report, Some(traffic), Box::new(usage)),
         ControlRequest::Order(Order {
             to: NodeId(1),
             group: GroupId(1),

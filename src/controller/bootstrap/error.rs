@@ -18,6 +18,11 @@ pub enum BootstrapError {
         "this node has already agreed to bootstrap a cluster with node {0}; start it with its previous --join, or with an empty --dir"
     )]
     Pledged(NodeId),
+    #[error(
+        "the node at {0} runs a release before 0.6.0, which cannot be in a cluster with this one. Stop all nodes before you start them \
+         with this release, or upgrade them to 0.6.0 first"
+    )]
+    OldPeer(String),
     #[error("--join lists {0} addresses; the limit is {max}", max = super::JOIN_MAX)]
     TooManyAddresses(usize),
 }

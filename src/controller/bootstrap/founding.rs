@@ -10,7 +10,7 @@ use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot_set::SlotBounds;
 use ringfort_cluster::topology::{
     ClusterId, DesiredPlacement, GroupPlacement, Members, Node, PlacedReplica, Sharing, Topology,
-    META_GROUP, SHARING_SINCE,
+    META_GROUP,
 };
 use ringfort_cluster::types::{Epoch, GroupId, ReplicaId};
 use ringfort_cluster::NodeId;
@@ -19,9 +19,6 @@ use std::collections::BTreeMap;
 
 /// The epoch of an initial topology. Every change raises it.
 pub const INITIAL_EPOCH: Epoch = Epoch(1);
-
-/// The first semantics version whose nodes can start replicas from an initial topology that another node has computed.
-const COFOUNDER_SEMANTICS: u32 = 8;
 
 /// What a node must store, durably, to become a founder.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,8 +30,6 @@ pub enum Founding {
 }
 
 /// The topology with which `initiator` and `others` begin a cluster.
-///
-/// If one of them runs an older version, every group begins on the initiator alone, and placement adds the other replicas.
 ///
 /// # Errors
 /// An invalid node, or an invalid number of shards or replicas.
@@ -59,20 +54,17 @@ pub fn initial_topology(
             node: node.clone(),
         })?;
     }
-    if !others.is_empty() && topology.semantics >= COFOUNDER_SEMANTICS {
+    if !others.is_empty() {
         place_groups(&mut topology)?;
     }
     topology.epoch = INITIAL_EPOCH;
     Ok(topology)
 }
 
-/// Lets the shards of an initial topology share groups, if all founders support that. Shards with the same nodes get one
+/// Lets the shards of an initial topology share groups. Shards with the same nodes get one
 /// group for each of the `workers`.
 pub fn share_groups(topology: &mut Topology, workers: u16) {
-    let Some(shards) = topology
-        .shard_map()
-        .filter(|_| topology.semantics >= SHARING_SINCE.into())
-    else {
+    let Some(shards) = topology.shard_map() else {
         return;
     };
     let mut sets: Vec<(DesiredPlacement, Vec<SlotBounds>)> = Vec::new();
@@ -290,19 +282,6 @@ mod tests {
         }
         assert!(has_voters_for(&topology, 2) && !has_voters_for(&topology, 3));
         assert_eq!(initial_replicas(&topology, NodeId(1)).len(), 9);
-    }
-
-    #[test]
-    fn with_an_older_founder_groups_begin_on_the_initiator_under_the_older_semantics() {
-        let mut three = nodes(3);
-        three[2].semantics = 3;
-        let topology = founded(8, 3, &three);
-        assert_eq!((topology.semantics, topology.nodes.len()), (3, 3));
-        for (_, place) in topology.places() {
-            assert_eq!(*place, GroupPlacement::beginning_on(NodeId(1)));
-        }
-        assert!(initial_replicas(&topology, NodeId(2)).is_empty());
-        assert!(!has_voters_for(&topology, 3));
     }
 
     #[test]

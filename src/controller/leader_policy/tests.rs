@@ -37,7 +37,6 @@ impl World {
         for (id, zone) in (1..).zip(zones) {
             let node = Node {
                 zone: (*zone).into(),
-                semantics: LEADER_POLICY_SINCE,
                 ..node(id)
             };
             let command = match id {
@@ -54,7 +53,6 @@ impl World {
             };
             topology.apply(&command).unwrap();
         }
-        topology.semantics = LEADER_POLICY_SINCE;
         let leaders = place_groups(&mut topology);
         let mut world = Self {
             topology,
@@ -427,13 +425,12 @@ fn a_restarted_writer_without_clients_gets_nothing_back_but_its_share() {
 
 #[test]
 fn a_node_that_is_unfit_to_lead_is_not_the_writer() {
-    let causes: [fn(&mut World); 6] = [
+    let causes: [fn(&mut World); 5] = [
         |world| world.down = [A].into(),
         |world| world.full_disks = [A].into(),
         |world| world.far_clocks = [A].into(),
         |world| world.topology.nodes.get_mut(&A).unwrap().draining = true,
         |world| world.policy.follow_writes = false,
-        |world| world.topology.semantics = LEADER_POLICY_SINCE - 1,
     ];
     for (number, cause) in causes.iter().enumerate() {
         let mut world = World::gathered();

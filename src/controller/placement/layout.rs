@@ -1,4 +1,4 @@
-//! Computes the desired layout: the nodes and the master of every shard, and so the groups and their leaders (docs/design.md,
+//! Computes the desired layout: the nodes and the master of every shard, and so the groups and their leaders (docs/design/groups.md,
 //! "One layout"). Placement and `ringfort plan` both use it.
 //!
 //! [`propose`](super::propose) finds the least moves that balance the nodes. `search` trades a few more for fewer groups and

@@ -2,7 +2,7 @@
 
 use super::Measure;
 use crate::{Controller, LedGroup};
-use ringfort_cluster::slot::{ShardMap, SPLITS_SINCE};
+use ringfort_cluster::slot::ShardMap;
 use ringfort_cluster::topology::ShardPart;
 use ringfort_cluster::topology::{GroupPlacement, Topology};
 use ringfort_cluster::types::{Monotonic, ShardId, Term};
@@ -56,10 +56,10 @@ impl ShardStats {
 }
 
 impl Controller {
-    /// `None` until all nodes can split.
+    /// `None` until the version of old data has been raised.
     #[must_use]
     pub fn split_stats(&self, now: Monotonic, topology: &Topology) -> Option<ClusterStats> {
-        if topology.semantics < u32::from(SPLITS_SINCE) {
+        if topology.is_too_old() {
             return None;
         }
         let given_up = self.given_up(now, topology);

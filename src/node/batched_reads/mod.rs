@@ -1,5 +1,5 @@
 //! Reads of groups that have no replica on this node. A turn's reads go to each node as one batch, which that node answers at once, as a
-//! leader or under a read lease (docs/design.md, "Batched reads").
+//! leader or under a read lease (docs/design/reads.md, "Batched reads").
 //!
 //! A batched read is only an attempt, and is never retried here. It is *withdrawn* if it is refused or late, or if its connection sends
 //! anything else for its slot. It then takes the general path as if it had just arrived, and its answer in the batch is ignored.
@@ -18,7 +18,6 @@ use ringfort_commands::{for_each_key, Registered, Spread};
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::Rng;
 
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::forward::ForwardHost;
 use crate::metrics::paths::Path;
@@ -283,8 +282,7 @@ pub(crate) fn tick(host: &mut impl BatchHost) {
     let budget = MemoryBudgets::of(cx.live.maxmemory_bytes)
         .per_worker(cx.reader.workers)
         .replies;
-    this.bytes_max =
-        usize::from(cx.has(Capability::BATCHED_READS)) * IN_FLIGHT_BYTES_MAX.min(budget) as usize;
+    this.bytes_max = IN_FLIGHT_BYTES_MAX.min(budget) as usize;
     // Otherwise a high estimate could keep out the reads that would correct it.
     this.batches.count_replies(1, 0);
     this.batches.by_node.retain(|it| !it.1.is_empty());

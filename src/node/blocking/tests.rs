@@ -16,7 +16,7 @@ use ringfort_protocol::OwnedArgs;
 
 pub fn start() -> (tempfile::TempDir, Alone) {
     let dir = tempfile::tempdir().unwrap();
-    let alone = Alone::with_two_upgraded_groups(dir.path());
+    let alone = Alone::with_two_groups(dir.path(), "everysec");
     (dir, alone)
 }
 

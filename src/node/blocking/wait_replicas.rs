@@ -8,7 +8,6 @@ use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{log_syncs, BlockingHost};
-use crate::capability::Capability;
 use crate::context::Dispatcher;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -77,8 +76,7 @@ pub fn query(
         // The client may have disconnected.
         let _ = results.send((group, ReplicationStatus::read(reply)));
     }));
-    let args = previous
-        .args(syncs && Capability::SYNC_ON_REQUEST.is_in(worker.cx().shared.topology.semantics()));
+    let args = previous.args(syncs);
     worker.send(&Invocation::internal(args.as_args(), 0), group, target);
     worker.cx_mut().flush_wanted = true;
 }

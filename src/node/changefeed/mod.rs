@@ -6,7 +6,6 @@ pub(crate) mod feed_memory;
 pub mod feed_rpc;
 pub mod feed_wire;
 pub mod image;
-pub mod legacy_rpc;
 pub mod psync;
 pub mod replicaof;
 pub mod saved_config;

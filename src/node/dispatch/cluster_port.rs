@@ -53,7 +53,7 @@ impl NodeState {
 
 impl ViewReader {
     /// Sets the coverage of a command on all keys, or returns its error. A client sends it to the masters of a map that may be
-    /// outdated (docs/design.md, "The slot map").
+    /// outdated (docs/design/requests.md, "The slot map").
     pub(crate) fn refusal_for_all_keys(
         &mut self,
         shared: &NodeState,

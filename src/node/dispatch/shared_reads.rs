@@ -305,7 +305,7 @@ impl ReadingThread {
     #[inline(always)]
     pub(crate) fn rewritten(&self, write: &Invocation) -> Option<CommandLine<OwnedArgs>> {
         let (live, shared) = (&self.live, &self.shared);
-        rewritten(live, &shared.topology, &shared.compression, &write.line)
+        rewritten(live, &shared.compression, &write.line)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

@@ -1,4 +1,4 @@
-//! Keeps a read that follows a forwarded write on this node (docs/design.md, "Order within one
+//! Keeps a read that follows a forwarded write on this node (docs/design/writes.md, "Order within one
 //! group"). Only an RF.ANCHOR goes to the leader, and the read runs when the local replica applies it.
 
 use ringfort_cluster::GroupId;
@@ -6,7 +6,6 @@ use ringfort_commands::internal::sessions::{is_loggable_read, ANCHOR};
 use ringfort_protocol::OwnedArgs;
 
 use super::ForwardHost;
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::metrics::paths::Path;
 use crate::reply::io::Forwarded;
@@ -62,7 +61,6 @@ fn may_anchor(cx: &Context, call: &Invocation, group: GroupId) -> bool {
     replica.holds_read_lease(cx.monotonic())
         && !cx.events.misses
         && cx.log.write_error.is_none()
-        && cx.has(Capability::ANCHORS)
         && cx.allows(Path::AnchoredRead)
         && cx.io.anchored.has_room()
 }

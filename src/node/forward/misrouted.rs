@@ -5,7 +5,7 @@ use ringfort_commands::internal::exclusive::{version_and_slots, LOCK_ALL};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::transactions::packed::holds_scripts;
-use ringfort_commands::{for_each_key, registry, Merge, Spread};
+use ringfort_commands::{for_each_key, registry, Spread};
 use ringfort_store::canonical_int;
 
 use crate::context::Context;
@@ -80,9 +80,8 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
             }
             return has_others && !has_own;
         }
-        (_, Spread::Everywhere(merge), Waiter::Part { map_version, .. }) => {
-            let is_unchanged = (cx.reader.map).is_unchanged_since(group, map_version);
-            return !is_unchanged && merge != Merge::Killed;
+        (_, Spread::Everywhere(_), Waiter::Part { map_version, .. }) => {
+            return !(cx.reader.map).is_unchanged_since(group, map_version);
         }
         _ => _ = for_each_key(command, args, |at, _| visit(args.at(at))),
     }

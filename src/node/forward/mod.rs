@@ -1,4 +1,4 @@
-//! Forwards commands to the node that leads their group (docs/design.md, "A write is applied
+//! Forwards commands to the node that leads their group (docs/design/writes.md, "A write is applied
 //! exactly once").
 //!
 //! `retry` decides whether a command is sent, held, retried or answered UNKNOWN, and this file
@@ -13,11 +13,8 @@ mod large_appends;
 pub(crate) mod misrouted;
 mod origins;
 pub(crate) mod peer_outbox;
-mod previous_leader;
 mod retry;
 pub mod shutdown;
-#[cfg(test)]
-mod tests;
 pub(crate) mod unblock;
 pub(crate) mod wire;
 
@@ -27,7 +24,6 @@ use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_protocol::OwnedArgs;
 
-use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::membership::lease::Need;
 use crate::membership::Passage;
@@ -107,14 +103,6 @@ impl ForwardView for LinkContext<'_> {
 
     fn wait_clock(&self) -> Monotonic {
         self.cx.wait_clock()
-    }
-
-    fn has_sessions(&self) -> bool {
-        self.cx.has(Capability::SESSIONS)
-    }
-
-    fn has_long_commands(&self) -> bool {
-        self.cx.has(Capability::KEY_NAMES)
     }
 
     fn leads(&self, group: GroupId) -> bool {
@@ -420,13 +408,7 @@ fn run_actions(worker: &mut impl ForwardHost) {
                 answer_blocked(worker, target, &reason.reply(target.proto));
             }
             // Without a link, the other node cancels the command when it sees the disconnect.
-            ForwardAction::SendUnblock(to, mut unblock) => {
-                if !worker.cx().has(Capability::TIMEOUT_IF_EMPTY) {
-                    unblock.reason = unblock
-                        .reason
-                        .unconditional()
-                        .unwrap_or(UnblockReason::Timeout);
-                }
+            ForwardAction::SendUnblock(to, unblock) => {
                 if let Some(peers) = worker.forwarding().1.to(to) {
                     peers.push_own_frame(to, |frame| put_unblock(frame, unblock));
                 }

@@ -15,7 +15,6 @@ use super::wire::{
     put_eviction, put_notifications, put_reply, put_reply_head, ForwardOutcome, GapMarker,
     Notification, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
-use crate::capability::Capability;
 use crate::peer::WorkerLinks;
 use crate::peer::{Channel, Payload, SendError, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 use crate::reply::pieces::ReplyPieces;
@@ -82,8 +81,6 @@ pub struct PeerOutbox {
     waiting_bytes_max: usize,
     /// A Raft link with a larger backlog gets no more entries. A Forward link takes half as much.
     link_bytes_max: usize,
-    /// The semantics version that all nodes know.
-    pub semantics: u16,
 }
 
 impl PeerOutbox {
@@ -101,7 +98,6 @@ impl PeerOutbox {
             lost: Vec::new(),
             waiting_bytes_max,
             link_bytes_max: ENTRIES_BACKLOG_BYTES_MAX,
-            semantics: 0,
         }
     }
 
@@ -229,7 +225,7 @@ impl PeerOutbox {
             return false;
         }
         let to = &mut self.nodes[at];
-        if to.large.takes(group, message) && Capability::FRAGMENTS.is_in(self.semantics) {
+        if to.large.takes(group, message) {
             to.is_urgent |= !to.raft.is_empty();
             return to.large.add((group, epoch), message, self.link_bytes_max);
         }

@@ -15,8 +15,8 @@
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
-//! condition 19 u8 | length u32 | a `ConditionReport` in bincode, from semantics version 9 on
-//! sync      20 u8 | length u32 | a `SyncMessage` in bincode, from semantics version 10 on
+//! condition 19 u8 | length u32 | a `ConditionReport` in bincode
+//! sync      20 u8 | length u32 | a `SyncMessage` in bincode
 //! ```
 //!
 //! Numbers are little-endian, and [`wide`] ones take two or six bytes.
@@ -68,8 +68,6 @@ const SYNC: u8 = 20;
 const UNTOUCHED: u8 = 1;
 /// The effects of a script take several arguments for each of its keys.
 const ARGS_MAX: usize = 32 << 20;
-/// The limit of nodes before semantics version 9.
-const OLD_ARGS_MAX: usize = 1 << 20;
 
 /// An upper bound on the fixed fields of a record or a notification.
 pub const RECORD_HEAD_BYTES: usize = 64;
@@ -90,13 +88,8 @@ pub fn command_bytes(args: &Args) -> usize {
     RECORD_HEAD_BYTES + 4 * args.len() + args.payload_bytes()
 }
 
-pub fn is_command_too_large(args: &Args, has_long_commands: bool) -> bool {
-    let args_max = if has_long_commands {
-        ARGS_MAX
-    } else {
-        OLD_ARGS_MAX
-    };
-    args.len() > args_max || command_bytes(args) > RECORD_BYTES_MAX
+pub fn is_command_too_large(args: &Args) -> bool {
+    args.len() > ARGS_MAX || command_bytes(args) > RECORD_BYTES_MAX
 }
 
 #[derive(Debug, PartialEq)]

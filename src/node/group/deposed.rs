@@ -11,7 +11,6 @@ use ringfort_store::{Databases, Limits};
 
 use super::pending::Commands;
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
-use crate::capability::Capability;
 use crate::reply::collector::NEWER;
 use crate::reply::io::Forwarded;
 use crate::request::line::CommandLine;
@@ -53,7 +52,7 @@ fn each_command<'a>(
 impl GroupReplica {
     /// Whether commands survive a loss of leadership.
     fn resubmits(&self) -> bool {
-        Capability::SESSIONS.is_in(self.semantics) && self.meta.is_none()
+        self.meta.is_none()
     }
 
     /// Whether new commands must wait, because earlier ones may yet have to be sent again.

@@ -1,4 +1,4 @@
-//! A group's part in a join (docs/design.md, "Joins"): the source's frozen keys, and their way to the target.
+//! A group's part in a join (docs/design/groups.md, "Joins"): the source's frozen keys, and their way to the target.
 
 use ringfort_cluster::entry::{Ownership, RegroupEntry};
 use ringfort_cluster::replica::Message;

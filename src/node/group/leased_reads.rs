@@ -1,4 +1,4 @@
-//! A follower's linearizable reads (docs/design.md, "Local reads"): whether it wants a read lease,
+//! A follower's linearizable reads (docs/design/reads.md, "Local reads"): whether it wants a read lease,
 //! and which keys it may answer under one.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};

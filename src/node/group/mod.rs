@@ -181,8 +181,8 @@ pub struct GroupReplica {
     commits: commits::RecentCommits,
     late_replies: late_replies::LateReplies,
     split: split::SplitState,
-    /// The semantics version and `decides_alone` when eviction last set the access rules.
-    pub(crate) access_rules_for: Option<(u16, bool)>,
+    /// `decides_alone` when eviction last set the access rules.
+    pub(crate) access_rules_for: Option<bool>,
 }
 
 impl GroupReplica {

@@ -9,7 +9,6 @@ use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Sessions, Timestamp, WriteId, WriteRun};
 
 use super::GroupReplica;
-use crate::capability::Capability;
 use crate::request::target::ReplyTo;
 
 /// The last RF.ONCE of the entry being built.
@@ -56,8 +55,6 @@ impl GroupReplica {
 
     fn open_run(&mut self, first: WriteId, is_resp3: bool) -> Result<OpenRun, CommandError> {
         const NAME: u32 = ONCE.len() as u32;
-        // Its sender knows that all nodes are upgraded, even if this one has not heard.
-        self.use_semantics(Capability::SESSIONS.semantics());
         let run = WriteRun {
             count: 0,
             is_resp3,

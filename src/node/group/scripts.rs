@@ -1,5 +1,5 @@
 //! Applies a logged script. The leader runs it and records its effects. A follower applies these if it has received them,
-//! and otherwise runs the script too (docs/design.md, "A script runs once").
+//! and otherwise runs the script too (docs/design/scripts.md, "A script runs once").
 //!
 //! ```text
 //! the effects of an entry   script ...

@@ -1,4 +1,4 @@
-//! A group's slots, and what the entries that change them do to its data (docs/design.md, "Divisions").
+//! A group's slots, and what the entries that change them do to its data (docs/design/groups.md, "Divisions").
 
 use std::sync::Arc;
 

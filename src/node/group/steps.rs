@@ -20,7 +20,6 @@ use super::locks::{
 };
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
-use crate::capability::Capability;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -304,8 +303,7 @@ impl GroupReplica {
             None => values(data, call),
         };
         let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
-        let fence = Some(self.databases.fence())
-            .filter(|it| *it > 0 && Capability::RESERVATIONS.is_in(call.semantics));
+        let fence = Some(self.databases.fence()).filter(|it| *it > 0);
         LockReply {
             values,
             stamps,

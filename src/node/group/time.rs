@@ -156,8 +156,8 @@ impl GroupReplica {
                 .any(|it| it.len_with_deadline() + it.len_with_field_deadline() > 0)
     }
 
-    /// For clusters with nodes that lack RF.WALL: follows a forward step at once, so that absolute
-    /// expiry times are kept.
+    /// Follows a forward step at once, as a replica does when it applies RF.WALL.
+    #[cfg(test)]
     pub fn follow_clock_forward(&mut self, wall_ahead_ms: i64) {
         let by_wall = wall_ahead_ms.saturating_sub(self.databases.wall_ahead_ms());
         self.set_ahead_ms(self.ahead_ms.max(by_wall));

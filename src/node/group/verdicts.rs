@@ -1,4 +1,4 @@
-//! Applies a command whose scripts may run long (docs/design.md, "A long script needs a verdict").
+//! Applies a command whose scripts may run long (docs/design/scripts.md, "A long script needs a verdict").
 //!
 //! Every replica runs it with an undo log. If it turns out to be long, or asks what only its leader may answer, the replica takes its writes back and pauses, until a later
 //! entry says whether it counts.
@@ -298,9 +298,8 @@ impl GroupReplica {
                 .iter()
                 .any(|it| it.command.may_log_scripts && runs(it))
         };
-        Capability::VERDICTS.is_in(self.semantics)
-            && (self.paused.as_ref().is_some_and(|it| it.has_scripts)
-                || self.in_flight.iter().any(has_scripts))
+        self.paused.as_ref().is_some_and(|it| it.has_scripts)
+            || self.in_flight.iter().any(has_scripts)
     }
 
     /// The verdict that this replica has yet to log, if it still leads in the term of the paused entry.

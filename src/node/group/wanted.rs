@@ -7,9 +7,6 @@
 //!                     stamps of database 0 only; * for those of all databases
 //! !~0                 the copies do not count as uses of the keys, and come with their access history
 //! ```
-//!
-//! An older node does not understand these and returns no values. Its reply lacks [`MARK`], so the
-//! coordinator then requests whole values.
 
 use ringfort_commands::Further;
 use ringfort_store::{Hash, Limits, Timestamp, ValueRef};
@@ -29,7 +26,7 @@ pub struct WantedParts<'a> {
     fields: Vec<&'a [u8]>,
 }
 
-/// What a step asks for, once all nodes know it. It precedes the rest of the request.
+/// What a step asks for. It precedes the rest of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     /// For this many keys, the last ones, placeholders are returned.
@@ -108,18 +105,6 @@ pub fn read_bare(word: &[u8]) -> Option<&[u8]> {
     word.strip_prefix(BARE)
 }
 
-/// The plain database of a request for partial values. None if `word` is plain already.
-pub fn plain(word: &[u8]) -> Option<Vec<u8>> {
-    let database = read_bare(word).map(<[u8]>::to_vec);
-    database
-        .or_else(|| WantedParts::read(word).map(|wanted| wanted.database.to_string().into_bytes()))
-}
-
-/// Whether a reply honours such a request. The mark follows the clock and the number of forms.
-pub fn is_answer(values: &[u8]) -> bool {
-    values.get(12) == Some(&MARK)
-}
-
 impl<'a> WantedParts<'a> {
     /// None if whole values or no values are wanted.
     pub fn read(word: &'a [u8]) -> Option<Self> {
@@ -191,7 +176,6 @@ mod tests {
                 };
                 assert_eq!((wanted.database, wanted.strings), (7, strings));
                 assert_eq!(wanted.fields, further.fields);
-                assert_eq!(plain(&word), Some(b"7".to_vec()));
             }
         }
         for other in [
@@ -208,7 +192,6 @@ mod tests {
         ] {
             assert!(WantedParts::read(other.as_bytes()).is_none(), "{other}");
         }
-        assert_eq!(plain(&bare("*")), Some(b"*".to_vec()));
         for (without_values, bytes_max, stamped) in [
             (0, 0, None),
             (7, 0, None),

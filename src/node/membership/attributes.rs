@@ -24,13 +24,13 @@ pub enum NodeAttribute {
     PeerCertificateEnd,
     /// The hash of the `requirepass` that the node was started with.
     Password,
-    /// The node's [`SentinelPorts`]. Requires semantics version 8.
+    /// The node's [`SentinelPorts`].
     SentinelPorts,
-    /// The port at which the node is listed as a replica, or 0. Requires `Capability::REPLICA_PORTS`.
+    /// The port at which the node is listed as a replica, or 0.
     ReplicaPort,
     /// The same with TLS.
     TlsReplicaPort,
-    /// The port for memcached clients, or 0. Requires `Capability::MEMCACHED_PORTS`.
+    /// The port for memcached clients, or 0.
     MemcachedPort,
     /// The same with TLS.
     TlsMemcachedPort,

@@ -1,4 +1,4 @@
-//! The state of memcached's `flush_all` with a delay (docs/design.md, "A delayed flush"). It is stored among the cluster's
+//! The state of memcached's `flush_all` with a delay (docs/design/transactions.md, "A delayed flush"). It is stored among the cluster's
 //! settings, so it outlasts the node that took the order. Runs no flush itself.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,5 +1,5 @@
 //! This node's metadata lease, and what clients may do without it. While the node holds it, no change of users or functions that
-//! it lacks has been acknowledged (docs/design.md, "Users and functions are leased"). The control plane renews it.
+//! it lacks has been acknowledged (docs/design/metadata.md, "Users and functions are leased"). The control plane renews it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;

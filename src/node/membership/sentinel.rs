@@ -10,7 +10,6 @@ use ringfort_cluster::{Epoch, NodeId};
 use ringfort_settings::{Named, SentinelPorts};
 
 use super::attributes::NodeAttribute;
-use crate::capability::Capability;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
 
@@ -78,10 +77,7 @@ impl Roster {
     /// The chosen master, which may be down. `None` before the first choice, or if that node is no
     /// longer a member.
     pub fn master(&self) -> Option<Member> {
-        match self.is_shared() {
-            true => self.member(self.choice()?.0),
-            false => self.own(),
-        }
+        self.member(self.choice()?.0)
     }
 
     /// Grows with each change of the master.
@@ -100,13 +96,8 @@ impl Roster {
 
     /// This node's attribute, if the topology lacks it or has an outdated one.
     pub fn unpublished(&self) -> Option<Named> {
-        let is_new = self.is_shared() && self.published(self.me) != self.own_ports;
+        let is_new = self.published(self.me) != self.own_ports;
         is_new.then(|| NodeAttribute::SentinelPorts.named(self.me, self.own_ports.to_text()))
-    }
-
-    /// Whether all nodes support a common choice.
-    pub fn is_shared(&self) -> bool {
-        Capability::SHARED_SENTINEL.is_in(self.topology.semantics)
     }
 
     fn choice(&self) -> Option<(NodeId, u64)> {
@@ -144,7 +135,7 @@ pub enum Fitness {
     Leaderless,
     /// It fails `/readyz`, or has no Sentinel port.
     Unfit,
-    /// It serves, but another node would do better. Sent only from semantics version 9 on.
+    /// It serves, but another node would do better.
     Impaired,
 }
 
@@ -219,18 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn beside_older_nodes_a_node_names_itself_and_publishes_nothing() {
-        let mut topology = two_nodes();
-        topology.semantics = u32::from(Capability::SHARED_SENTINEL.semantics()) - 1;
-        let roster = roster(&topology, 2, PORTS);
-        assert_eq!(roster.master().unwrap().id, NodeId(2));
-        assert_eq!(roster.unpublished(), None);
-    }
-
-    #[test]
     fn a_master_that_returns_without_a_sentinel_port_is_no_longer_named() {
         let mut topology = two_nodes();
-        topology.semantics = u32::from(Capability::SHARED_SENTINEL.semantics());
         let publish = |topology: &mut Topology, ports| {
             let attribute = roster(topology, 2, ports).unpublished().unwrap();
             topology.apply(&keep(&attribute).unwrap()).unwrap();

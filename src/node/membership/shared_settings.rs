@@ -8,15 +8,6 @@ pub use ringfort_commands::new_password;
 use ringfort_settings::{find, revision_name, Named};
 
 use super::attributes::is_attribute;
-use crate::capability::Capability;
-
-/// The error reply if the cluster is too old for cluster-wide settings.
-pub fn not_yet(topology: &Topology) -> Option<&'static str> {
-    let is_early = !Capability::SHARED_SETTINGS.is_in(topology.semantics);
-    is_early.then_some(
-        "ERR CONFIG SET of a cluster-wide setting has to wait until all nodes run this version",
-    )
-}
 
 /// The command that stores a shared setting, a node attribute, the mode of a live import or the time of a delayed flush; `None` for anything else.
 pub fn keep(named: &Named) -> Option<MetaCommand> {

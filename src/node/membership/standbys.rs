@@ -1,4 +1,4 @@
-//! The nodes that cluster clients see as replicas, because some client may hold a slot map without them (docs/design.md, "The slot
+//! The nodes that cluster clients see as replicas, because some client may hold a slot map without them (docs/design/requests.md, "The slot
 //! map"). Each node publishes what it has left out of the maps that it has sent, and the longest list counts.
 
 use std::sync::Mutex;

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use ringfort_cluster::entry::SEMANTICS_VERSION;
+use ringfort_cluster::entry::{SEMANTICS_SERVED_MIN, SEMANTICS_VERSION};
 use ringfort_cluster::topology::{Node, NodePorts, Topology, PEER_PORT_NONE};
 use ringfort_cluster::{Epoch, GroupId, MapVersion, MetaError, NodeId, ReplicaId};
 use tokio::sync::Notify;
@@ -285,10 +285,11 @@ impl TopologyCell {
     }
 }
 
-/// The semantics version that all nodes of a topology and this binary support.
+/// The semantics version that all nodes of a topology and this binary support. Nodes below [`SEMANTICS_SERVED_MIN`] do not count: they
+/// are stopped, and one that returns refuses the new entries.
 pub(crate) fn semantics_of(topology: &Topology) -> u16 {
     let semantics = u16::try_from(topology.semantics).unwrap_or(SEMANTICS_VERSION);
-    semantics.min(SEMANTICS_VERSION)
+    semantics.clamp(SEMANTICS_SERVED_MIN, SEMANTICS_VERSION)
 }
 
 /// The other nodes and their peer addresses.

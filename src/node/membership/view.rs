@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringfort_cluster::topology::{Leaders, Node, Topology};
+use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
 
 use ringfort_commands::cluster::{view::Roles, RedisClusterView, SlotRange, ViewNode};
@@ -31,42 +31,26 @@ impl ViewCell {
     }
 }
 
-/// Maps every slot to its master, without holes (docs/design.md, "The slot map"). The nodes that are `down` or `unfit` get slots only if no other node can,
+/// Maps every slot to its master, without holes (docs/design/requests.md, "The slot map"). The nodes that are `down` or `unfit` get slots only if no other node can,
 /// and `standbys` only in their place.
 pub fn of_topology(
     topology: &Topology,
-    leaders: &Leaders,
     me: NodeId,
     down: &BTreeSet<NodeId>,
     unfit: &BTreeSet<NodeId>,
     standbys: &[NodeId],
 ) -> RedisClusterView {
     let mut ranges: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
-    if Capability::SLOT_MASTERS.is_in(topology.semantics) {
-        for ((first, last), node) in
-            topology.acting_masters(standbys, |it| !down.contains(&it) && !unfit.contains(&it))
-        {
-            let member = Some(node)
-                .filter(|it| topology.nodes.contains_key(it))
-                .or(topology.nodes.keys().next().copied());
-            ranges
-                .entry(member.unwrap_or(me))
-                .or_default()
-                .push(SlotRange { first, last });
-        }
-    } else if let Some(map) = topology.shard_map() {
-        for (shard, group) in map.iter().zip(topology.groups_of_shards()) {
-            // If no leader is known, any node will do: it redirects the client.
-            let any = || topology.nodes.keys().next().copied();
-            let leader = leaders.leader(topology, group).or_else(any);
-            if let (Some(leader), Some(range)) = (leader, map.range(shard)) {
-                let (first, last) = (*range.start(), *range.end());
-                ranges
-                    .entry(leader)
-                    .or_default()
-                    .push(SlotRange { first, last });
-            }
-        }
+    for ((first, last), node) in
+        topology.acting_masters(standbys, |it| !down.contains(&it) && !unfit.contains(&it))
+    {
+        let member = Some(node)
+            .filter(|it| topology.nodes.contains_key(it))
+            .or(topology.nodes.keys().next().copied());
+        ranges
+            .entry(member.unwrap_or(me))
+            .or_default()
+            .push(SlotRange { first, last });
     }
     let roles = roles(topology, me, &ranges, down, standbys);
     let shown = |node: &Node| ViewNode {
@@ -147,8 +131,8 @@ mod tests {
     use std::net::IpAddr;
 
     use super::*;
-    use ringfort_cluster::topology::{ClusterId, NodePorts};
-    use ringfort_cluster::{GroupId, MetaCommand, Term};
+    use ringfort_cluster::topology::ClusterId;
+    use ringfort_cluster::MetaCommand;
     use ringfort_settings::Builder;
 
     fn view(epoch: u64) -> RedisClusterView {
@@ -197,14 +181,7 @@ mod tests {
             node,
         };
         topology.apply(&init).unwrap();
-        let view = of_topology(
-            &topology,
-            &Leaders::default(),
-            NodeId(7),
-            &[].into(),
-            &[].into(),
-            &[],
-        );
+        let view = of_topology(&topology, NodeId(7), &[].into(), &[].into(), &[]);
         assert!((0..ringfort_cluster::SLOTS).all(|slot| view.owns(slot)));
         let own = view.own().unwrap();
         assert_eq!(own.id, NodeId(7).to_string());
@@ -213,60 +190,6 @@ mod tests {
             (own.port, own.plain_port, own.peer_port),
             (7379, 6379, 16379)
         );
-    }
-
-    fn three_nodes() -> Topology {
-        let node = |id: u128| Node::new(NodeId(id), format!("h{id}"), NodePorts::default());
-        let mut topology = Topology::default();
-        let init = MetaCommand::Init {
-            cluster_id: ClusterId(1),
-            shards: 4,
-            replicas: 3,
-            node: node(1),
-        };
-        topology.apply(&init).unwrap();
-        for id in [2, 3] {
-            let (cluster_id, node) = (None, node(id));
-            topology
-                .apply(&MetaCommand::Join { cluster_id, node })
-                .unwrap();
-        }
-        topology
-    }
-
-    fn slots_led(view: &RedisClusterView, id: u128) -> usize {
-        let id = NodeId(id).to_string();
-        view.slots(|node| node.id == id)
-    }
-
-    #[test]
-    fn during_an_upgrade_the_view_shows_the_leaders_without_a_hole() {
-        let topology = Topology {
-            semantics: 9,
-            ..three_nodes()
-        };
-        let mut leaders = Leaders::default();
-        let view = |leaders: &Leaders, down: &[u128]| {
-            let down = down.iter().copied().map(NodeId).collect();
-            of_topology(&topology, leaders, NodeId(2), &down, &down, &[])
-        };
-        let before = view(&leaders, &[]);
-        assert_eq!(
-            (slots_led(&before, 1), before.epoch),
-            (16_384, topology.epoch.0)
-        );
-        leaders.heard(&topology, GroupId(1), Term(3), NodeId(2));
-        leaders.heard(&topology, GroupId(3), Term(3), NodeId(3));
-        // A node that is gone leads nothing; the shard goes back to its first voter.
-        leaders.heard(&topology, GroupId(2), Term(9), NodeId(77));
-        let view = view(&leaders, &[3]);
-        assert_eq!(view.slots(|_| true), 16_384);
-        assert_eq!([1, 2, 3].map(|id| slots_led(&view, id)), [8192, 4096, 4096]);
-        assert!(view.owns(4096) && !view.owns(0));
-        let third = view.node(NodeId(3).to_string().as_bytes()).unwrap();
-        assert!(!third.is_up, "it keeps its slots until another leads them");
-        let ports = (third.plain_port, third.port, third.peer_port);
-        assert_eq!(ports, (6379, 7379, 16379));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! keys, and `driver.rs` does the IO.
 //!
 //! A node near a limit chooses victims among all its replicas, and asks their leaders to evict
-//! them. The removals are log entries (invariant 3). See docs/design.md, "Eviction".
+//! them. The removals are log entries (invariant 3). See docs/design/values.md, "Eviction".
 
 pub(crate) mod driver;
 mod history;
@@ -28,7 +28,6 @@ use ringfort_controller::placement::{Reservation, Resource};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 
-use crate::capability::Capability;
 use crate::group::GroupReplica;
 use history::HistoryFetch;
 use limit::MemoryLimit;
@@ -290,9 +289,8 @@ impl Evictor {
 
     /// Sets how a group records accesses. That changes slowly, with the age of the data.
     pub fn set_access_rules(&self, group: &mut GroupReplica) {
-        let is_supported = Capability::EVICTION.is_in(group.semantics());
         let is_replicated = !group.standing.decides_alone;
-        group.access_rules_for = Some((group.semantics(), group.standing.decides_alone));
+        group.access_rules_for = Some(group.standing.decides_alone);
         group.databases.set_access_rules(|database| {
             let Some(live) = &self.live else {
                 return AccessRules::default();
@@ -305,7 +303,7 @@ impl Evictor {
             let period_log2 = pools.map(|pool| pool.period_log2).min();
             // Databases with different policies are compared by idle time.
             let is_compared = self.pools.len() > 1 && period_log2.is_some();
-            let is_exchanged = is_supported && (policy::uses_history(policy) || is_compared);
+            let is_exchanged = policy::uses_history(policy) || is_compared;
             AccessRules {
                 counting: policy::counting(policy),
                 lfu_log_factor: live.lfu_log_factor,
@@ -317,10 +315,10 @@ impl Evictor {
         });
     }
 
-    /// Sets the rules again if the group's semantics or replication has changed. Doing so on every
+    /// Sets the rules again if the group's replication has changed. Doing so on every
     /// cycle would visit all databases.
     fn refresh_access_rules(&self, group: &mut GroupReplica) {
-        if group.access_rules_for != Some((group.semantics(), group.standing.decides_alone)) {
+        if group.access_rules_for != Some(group.standing.decides_alone) {
             self.set_access_rules(group);
         }
     }

@@ -18,7 +18,6 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
 use super::copy_run::EndedRun;
-use crate::capability::Capability;
 use crate::group::image::{put_held, WORDS_BYTES};
 use crate::memory::eviction::driver::ReadOfCopy;
 use crate::reply::io::Gathered;
@@ -185,13 +184,11 @@ impl ScratchDatabases {
         })
     }
 
-    /// The outcome of a command that has run at the wall-clock time `now`. All nodes know the
-    /// semantics version `semantics`.
+    /// The outcome of a command that has run at the wall-clock time `now`.
     pub(crate) fn outcome(
         mut self,
         run: EndedRun,
         now: Timestamp,
-        semantics: u16,
         group_of: impl Fn(&[u8]) -> GroupId,
     ) -> GatheredOutcome {
         let (recorded, mut outcome) = (run.writes, GatheredOutcome::without_effects(run.reply));
@@ -219,15 +216,12 @@ impl ScratchDatabases {
             let commands =
                 commands.filter(|it| keeps_version || self.are_cheaper(it, database, key, now));
             let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
-            let commands = commands.and_then(|commands| {
-                let has_at = Capability::KEY_VERSIONS.is_in(semantics);
-                let commands = commands
-                    .into_iter()
-                    .map(|it| it.into_effect(key, now, has_at));
-                commands.collect::<Option<Vec<OwnedArgs>>>()
-            });
             if let Some(commands) = commands {
-                outcome.effects.extend(commands.into_iter().map(effect));
+                outcome.effects.extend(
+                    commands
+                        .into_iter()
+                        .map(|it| effect(it.into_effect(key, now))),
+                );
                 if keeps_version {
                     // They cannot create the key or change its expiry time.
                     continue;
@@ -246,7 +240,7 @@ impl ScratchDatabases {
                 continue;
             }
             let source = self.take_source(database, key, now, &group_of);
-            if let Some(source) = source.filter(|_| Capability::KEY_VERSIONS.is_in(semantics)) {
+            if let Some(source) = source {
                 // It precedes the effect that removes or replaces the source.
                 outcome
                     .effects

@@ -180,7 +180,7 @@ fn accept(
     now: Timestamp,
 ) -> GatheredOutcome {
     count(cx, invocation, &mut table, &run.reply);
-    table.outcome(run, now, cx.semantics(), |key| cx.group_of(key))
+    table.outcome(run, now, |key| cx.group_of(key))
 }
 
 /// Hits and misses reflect what the command looked up, not what was gathered for it.

@@ -18,7 +18,6 @@ use ringfort_store::canonical_int;
 use super::cost::has_many_keys;
 use super::spread::split_and_join;
 use super::{many_keys, stream_reads, MultiKeyHost};
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
 use crate::reply::io::Forwarded;
@@ -33,7 +32,7 @@ const TRIES_MAX: u8 = 8;
 /// Whether a command that is split across groups has to run this way.
 #[inline]
 pub(crate) fn applies_to(cx: &Context, command: &Registered) -> bool {
-    cx.turn.is_distributed && is_covered(command) && cx.has(Capability::KEY_VERSIONS)
+    cx.turn.is_distributed && is_covered(command)
 }
 
 fn is_covered(command: &Registered) -> bool {
@@ -157,7 +156,7 @@ pub(crate) fn unwrap<'a>(
     if group.is_unwritten_since(index as u64, keys) {
         return Some(Invocation { line, ..*call });
     }
-    let is_conflict = group.knows_commits_since(index as u64) && cx.has(Capability::READ_CONFLICTS);
+    let is_conflict = group.knows_commits_since(index as u64);
     let cause = if is_conflict { WRITTEN } else { "" };
     let refusal = format!("{NEWER}{} {}{cause}\r\n", group.id, group.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());

@@ -101,7 +101,6 @@ pub(crate) fn needs_all_locks(cx: &Context, call: &Invocation) -> bool {
             || cx.has(Capability::SLOT_LISTS) && groups_for(cx, call.caller).len() > 1)
         && !frees_log
         && cx.reader.fine_map.sole().is_none()
-        && cx.has(Capability::EXCLUSIVE_TRANSACTIONS)
 }
 
 /// Runs the command on every group.

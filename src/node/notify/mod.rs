@@ -203,10 +203,7 @@ fn report_gap(worker: &mut impl NotifyHost, to: Receiver) -> bool {
         Receiver::Worker(_) => return false,
     };
     let topology = &links.cx.shared.topology;
-    if !Capability::GAP_REPORTS.is_in(topology.semantics())
-        || !topology.current().nodes.contains_key(&node)
-        || planted!(GapNotReported)
-    {
+    if !topology.current().nodes.contains_key(&node) || planted!(GapNotReported) {
         gap.remove();
         return true;
     }

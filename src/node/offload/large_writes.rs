@@ -36,7 +36,6 @@ pub(crate) fn admit(
     let key = args.at(command.single_key?);
     let is_uploaded = is_uploadable(command)
         && key.len() <= UPLOADED_KEY_BYTES_MAX
-        && cx.has(Capability::UPLOADS)
         && cx.has(Capability::since(command.command.semantics))
         && cx.shared.topology.current().nodes.len() > 1;
     let most_bytes = args.payload_bytes() / 8 * 7;

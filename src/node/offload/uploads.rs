@@ -1,4 +1,4 @@
-//! Sends a large write to a replicated group in parts, between which other commands pass (docs/design.md, "Large values travel in
+//! Sends a large write to a replicated group in parts, between which other commands pass (docs/design/values.md, "Large values travel in
 //! parts"). Runs on the worker of the write's connection, which has no other command in flight.
 
 use std::collections::BTreeMap;

@@ -50,9 +50,18 @@ pub(crate) fn scaled<T: From<u16> + std::ops::Div<Output = T>>(bytes: T) -> T {
     bytes
 }
 
-/// Whether the simulator makes this node coordinate all transactions by two-phase commit.
+#[cfg(test)]
+thread_local! {
+    pub(crate) static FORCES_TWO_PHASE_COMMIT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Whether a test or the simulator makes this node coordinate all transactions by two-phase commit.
 #[inline(always)]
 pub(crate) fn forces_two_phase_commit() -> bool {
+    #[cfg(test)]
+    if FORCES_TWO_PHASE_COMMIT.get() {
+        return true;
+    }
     #[cfg(feature = "testing")]
     if simulated::with(|machine| machine.forces_two_phase_commit.get()) == Some(true) {
         return true;

@@ -242,7 +242,7 @@ pub(crate) fn boot_id() -> String {
 }
 
 /// Aborts after a disk failure. Every acknowledged write is in the log, and continuing could
-/// acknowledge one that is not (docs/design.md, "Disks").
+/// acknowledge one that is not (docs/design/versions.md, "Disks").
 pub fn stop_the_process(error: &dyn std::fmt::Display) -> ! {
     tracing::error!(%error, "fatal error; aborting to avoid acknowledging writes that are not logged");
     std::process::abort()

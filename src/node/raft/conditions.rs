@@ -7,7 +7,6 @@ use ringfort_cluster::{codec, timers, Monotonic, NodeId};
 
 use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
 use super::{liveness, RaftParts};
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::membership::impairment::{DelayBudget, Impairment, Impairments};
 
@@ -147,7 +146,7 @@ pub(crate) fn tick(mut parts: RaftParts) {
     if shared.clock_check.is_far() {
         shared.impairments.note(Impairment::ClockSkew, now);
     }
-    if parts.cx.number == 0 && Capability::IMPAIRMENTS.is_in(shared.topology.semantics()) {
+    if parts.cx.number == 0 {
         check_links(&mut parts, now);
         report_impairment(&mut parts, now);
     }
@@ -194,7 +193,7 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
 /// With three replicas, a group can instead be led from a node that both ends of a bad link reach.
 fn needs_relays(cx: &Context) -> bool {
     let topology = cx.shared.topology.current();
-    topology.replicas < 3 && Capability::PAIRS.is_in(topology.semantics)
+    topology.replicas < 3
 }
 
 /// A peer that shares no group with this node, or has never been reached, does not fall silent. It may still need a relay.

@@ -1,5 +1,5 @@
 //! A worker's part in groups with two voters: tells their replicas about exclusions and about the other nodes, and passes their
-//! requests to the control plane. The rules are in `ringfort_cluster` (docs/design.md, "Two replicas").
+//! requests to the control plane. The rules are in `ringfort_cluster` (docs/design/failures.md, "Two replicas").
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use ringfort_cluster::{Epoch, GroupId, NodeId};
 use ringfort_controller::{Order, Task};
 
 use super::{liveness, meta, RaftParts};
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::group::GroupReplica;
 use crate::os::reached;
@@ -34,9 +33,7 @@ impl KnownExclusions {
 /// Whether the group has a pair of voters, of which one may be excluded.
 #[inline]
 pub(super) fn has_pair(group: &GroupReplica) -> bool {
-    group.membership.paired().next().is_some()
-        && group.meta.is_none()
-        && Capability::PAIRS.is_in(group.semantics())
+    group.membership.paired().next().is_some() && group.meta.is_none()
 }
 
 /// Follows the tick of a replica that [has a pair](has_pair). Returns whether it may have work.

@@ -6,7 +6,6 @@ use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::Monotonic;
 
 use super::RaftParts;
-use crate::capability::Capability;
 use crate::group::GroupReplica;
 
 /// Idle groups are searched for reads at most this often while leases are kept anyway.
@@ -40,10 +39,7 @@ pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
         readers.expected_until = now.plus(timers::READ_LEASES_IDLE);
     }
     // A node that is about to stop must not leave writes waiting for it.
-    let is_useful = now < readers.expected_until
-        && cx.live.local_reads
-        && raft.handover.is_none()
-        && cx.has(Capability::READ_LEASES);
+    let is_useful = now < readers.expected_until && cx.live.local_reads && raft.handover.is_none();
     if std::mem::replace(&mut readers.want_leases, is_useful) != is_useful {
         cx.active.wake_all();
     }

@@ -5,7 +5,6 @@ use ringfort_cluster::replica::support::{Beat, Peer};
 use ringfort_cluster::{Monotonic, NodeId};
 
 use super::{is_replicated, RaftDriver, RaftParts};
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::os::clock::steady_at;
 
@@ -54,10 +53,7 @@ impl RaftDriver {
     /// Has the replica at `place` offer ties, if it leads.
     pub(super) fn fortify(&mut self, cx: &mut Context, place: usize) {
         let group = &cx.groups[place];
-        if !group.standing.leads
-            || !Capability::SUPPORTS.is_in(group.semantics())
-            || !self.may_tie(cx, place)
-        {
+        if !group.standing.leads || !self.may_tie(cx, place) {
             return;
         }
         let (group, links) = (&mut cx.groups[place], &cx.shared.links);

@@ -10,7 +10,8 @@ use ringfort_controller::bootstrap::{
     initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
 };
 use ringfort_durability::{
-    lock_directory, node_identity, DiskLock, Marker, PersistentNodeState, SharedDisk, StateKeeper,
+    lock_directory, node_identity, stored_identity, DiskLock, Marker, PersistentNodeState,
+    SharedDisk, StateKeeper,
 };
 use ringfort_settings::{Durability, Startup};
 
@@ -75,6 +76,16 @@ pub(super) fn open_directory_on(
         directory.begin_run(startup)?;
     }
     Ok(directory)
+}
+
+/// The node of a directory and its topology, read without changing anything. `None` if there are none, or if they are damaged, which
+/// [`open_directory`] then reports.
+pub fn peek(startup: &Startup) -> Option<(NodeId, Topology)> {
+    let (disk, dir) = (crate::os::disk(), &startup.dir);
+    let marker = Marker::read(&disk, dir).ok().flatten();
+    let node_id = stored_identity(&disk, dir, marker.as_ref())?;
+    let (keeper, _) = StateKeeper::open(&disk, dir, node_id).ok()?;
+    Some((node_id, newest_topology(&keeper.state()).ok()??))
 }
 
 /// Opens `cluster-state`, which must exist if the `last` run's marker says so.

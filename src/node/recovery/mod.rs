@@ -43,7 +43,7 @@ use snapshots::RecoveredSnapshots;
 
 pub use children::ChildDisposition;
 pub(crate) use directory::random_seed;
-pub use directory::{found, found_alone, hash_seed, open_directory, Directory};
+pub use directory::{found, found_alone, hash_seed, open_directory, peek, Directory};
 pub use disk::NodeStorage;
 pub(crate) use disk_space::snapshot_reserve;
 pub use disk_space::SnapshotSize;

@@ -1,4 +1,4 @@
-//! Reads that wait for a position in the log (docs/design.md, "Order within one group").
+//! Reads that wait for a position in the log (docs/design/writes.md, "Order within one group").
 //!
 //! `forward/anchors.rs` adds them, and the local replica takes them when it applies their anchor.
 

@@ -334,17 +334,6 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
             reply.int(numbers?.into_iter().fold(0, i64::wrapping_add));
         }
         Join::Merge(Merge::Ok) => reply.ok(),
-        Join::Merge(Merge::Killed) => {
-            let outcomes = ["+OK", "+UNKILLABLE ", "+BUSY ", "+NOTBUSY "];
-            let mut found = outcomes
-                .iter()
-                .filter_map(|it| parts().find(|part| part.starts_with(it.as_bytes())));
-            let line = std::str::from_utf8(found.next()?).ok()?.trim_end();
-            match line {
-                "+OK" => reply.ok(),
-                why_not => reply.error(&why_not[1..]),
-            }
-        }
         Join::Merge(Merge::AddHex) => {
             let numbers: Option<Vec<_>> = parts().map(hex).collect();
             let sum = numbers?.into_iter().fold([0u8; 20], add);

@@ -1,5 +1,5 @@
 //! The identity of a forwarded command, and the replies with which a leader tells the sender that it
-//! has to find out the outcome (docs/design.md, "A write is applied exactly once").
+//! has to find out the outcome (docs/design/writes.md, "A write is applied exactly once").
 
 use ringfort_cluster::slot::SLOTS;
 use ringfort_cluster::{GroupId, GroupMap};

@@ -7,15 +7,12 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::Live;
 
 use super::line::CommandLine;
-use crate::capability::Capability;
-use crate::membership::topology::TopologyCell;
 
 /// The command that runs instead of a client's, if there is one and all nodes know it. It has the
 /// same keys.
 #[inline(always)]
 pub(crate) fn rewritten(
     live: &Live,
-    topology: &TopologyCell,
     outcomes: &CompressionOutcomes,
     line: &CommandLine<Args>,
 ) -> Option<CommandLine<OwnedArgs>> {
@@ -23,14 +20,11 @@ pub(crate) fn rewritten(
     if !command.takes_memory {
         return None;
     }
-    let is_known = |it: Capability| it.is_in(topology.semantics());
     let args = match live.compression_bytes_min {
         _ if command.single_key.is_none() && command.command.more_keys.is_some() => {
-            sort_as_read(command, args).filter(|_| is_known(Capability::SORT_AS_READ))
+            sort_as_read(command, args)
         }
-        Some(bytes_min)
-            if args.payload_bytes() >= bytes_min && is_known(Capability::COMPRESSION) =>
-        {
+        Some(bytes_min) if args.payload_bytes() >= bytes_min => {
             compressed(command, args, bytes_min, outcomes)
         }
         _ => None,

@@ -1,5 +1,5 @@
 //! Scripts that call KEYS or SCAN: the script runs again in a transaction that locks all groups and lists the matching keys. While
-//! older nodes cannot do that, the groups list them beforehand.
+//! a node runs 0.6.0, the groups list those of a SCAN beforehand.
 
 use ringfort_cluster::SlotSet;
 use ringfort_commands::{scripting, Merge};
@@ -30,11 +30,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
     let block = wanted.block(estimated_keys(cx, wanted.database));
-    let needed = match block {
-        scripting::CursorBlock::ALL => Capability::EXCLUSIVE_TRANSACTIONS,
-        _ => Capability::PARTIAL_LISTINGS,
-    };
-    if cx.has(needed) {
+    if block == scripting::CursorBlock::ALL || cx.has(Capability::PARTIAL_LISTINGS) {
         return match wanted.under_lock(&args.as_args(), block) {
             Some(args) => with_listed_keys(host, args, target, then),
             None => then(host, Err(format!("-{TOO_MANY_KEYS}\r\n").into_bytes())),
@@ -72,12 +68,8 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     spread::send_parts(host, &invocation, parts, join, callback);
 }
 
-/// The size of a database, extrapolated from this worker's replicas. 0 if it has none, or if some
-/// node can list only whole databases.
+/// The size of a database, extrapolated from this worker's replicas. 0 if it has none.
 fn estimated_keys(cx: &Context, database: u16) -> u64 {
-    if !cx.has(Capability::KEY_NAMES) {
-        return 0;
-    }
     let (mut keys, mut slots) = (0, 0);
     for &group in cx.reader.map.serving() {
         if let Some(place) = cx.held_place(group) {

@@ -283,8 +283,7 @@ fn prepare(
         && (cx.reader.fine_map.sole().is_some()
             || !script.names_its_keys
             || cx.reader.names.is_some());
-    let names_caller =
-        (may_flush || rights.is_some()) && Capability::SCRIPT_CALLERS.is_in(semantics);
+    let names_caller = may_flush || rights.is_some();
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());
     // With rename-command, the text does not show which commands it calls.
@@ -307,35 +306,17 @@ fn prepare(
         names,
         ..default
     };
-    let are_known = terms.are_known(semantics);
-    if !are_known && (rights.is_some() || names.is_some()) {
-        return Err(CommandError::new(match rights {
-            Some(_) => {
-                "ERR users with ACL restrictions cannot run scripts until all nodes are upgraded"
-            }
-            None => "ERR scripts cannot run with rename-command until all nodes are upgraded",
-        }));
-    }
     // A script that finds its keys runs on this worker, where its digest is enough.
     if !may_find || script.names_its_keys {
         script.put_text(&invocation.args);
     }
-    let is_default = if are_known {
-        terms == default
-    } else {
-        has_room
-    };
-    if is_default {
+    if terms == default {
         return Ok(script);
     }
     let own = script.args.take();
     let args = own.as_ref().map_or(invocation.args, OwnedArgs::as_args);
-    if are_known {
-        script.may_be_put_off = terms.may_be_put_off && !terms.on_copies;
-        script.lay_down(terms, &args);
-    } else {
-        script.args = Some(scripting::carefully(&args));
-    }
+    script.may_be_put_off = terms.may_be_put_off && !terms.on_copies;
+    script.lay_down(terms, &args);
     Ok(script)
 }
 

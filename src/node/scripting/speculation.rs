@@ -9,29 +9,25 @@
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS, UNKILLABLE};
+use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS};
 use ringfort_commands::scripting::supervised::answers::{answering_node, set_answering_node};
 use ringfort_commands::scripting::{
     as_a_whole, try_out, Borrower, Loan, ScriptTask, SpeculationData, SpeculationOutcome,
-    SpeculativeRun, Terms,
+    SpeculativeRun,
 };
-use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge, Pending};
-use ringfort_protocol::OwnedArgs;
+use ringfort_commands::{for_each_key, tally, Call, CommandError, Pending};
 use ringfort_store::Timestamp;
 
 use super::ScriptHost;
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::context::LocalRead;
 use crate::forward::misrouted::is_misrouted;
 use crate::multikey::scratch::empty_databases;
-use crate::multikey::spread;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::identity::{group_of_request, SKIPPED};
-use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::state::execution::Occupancy;
 use crate::txn::driver;
 use crate::txn::offload::{Work, Worked};
 
@@ -220,33 +216,11 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
     spawned.err().map(|error| Worked::Ran(Err(error)))
 }
 
-/// The task for a SCRIPT KILL or FUNCTION KILL that found nothing here, if other nodes can be asked while scripts occupy them.
+/// The task for a SCRIPT KILL or FUNCTION KILL that found nothing here, if there are other nodes to ask.
 #[cold]
 pub(crate) fn kill_task(cx: &Context, call: &Invocation) -> Option<Pending> {
     let has_others = cx.shared.topology.current().nodes.len() > 1;
     let functions = call.command.full_name == "function|kill";
-    (has_others && !call.caller.is_cluster && cx.has(Capability::VERDICTS))
+    (has_others && !call.caller.is_cluster)
         .then_some(Pending::Scripts(ScriptTask::Kill { functions }))
-}
-
-/// Passes such a command on to the leaders of older nodes. Returns false if there is no other node to try.
-#[cold]
-pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> bool {
-    let (cx, invocation) = (host.cx(), &call.invocation);
-    let leads_all = (cx.reader.map.serving().iter()).all(|it| cx.shared.leadership.leads(*it));
-    let is_supported = Terms::of(cx.semantics()).are_known(cx.semantics());
-    if leads_all || invocation.caller.is_cluster || !is_supported {
-        return false;
-    }
-    // Such a node would answer only when its script has ended.
-    let (executions, now) = (&cx.shared.executions, cx.monotonic());
-    if (executions.others(now).iter()).any(|it| executions.occupancy(*it, now) != Occupancy::Free) {
-        host.cx_mut()
-            .answer_error(call.conn, call.wanted, UNKILLABLE);
-        return true;
-    }
-    let args = OwnedArgs::new([b"RF.KILL", invocation.args.at(0)]);
-    let kill = call.with_args(args.as_args());
-    spread::everywhere(host, &kill, Merge::Killed);
-    true
 }

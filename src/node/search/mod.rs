@@ -1,4 +1,4 @@
-//! Search on a node (docs/design.md, "Search"). A worker's replicas feed its indexes (`feed.rs`, `local_index.rs`), which
+//! Search on a node (docs/design/metadata.md, "Search"). A worker's replicas feed its indexes (`feed.rs`, `local_index.rs`), which
 //! answer for a group once its replica has every acknowledged write (`serve.rs`). Nothing here is logged.
 
 mod feed;
@@ -20,7 +20,6 @@ use ringfort_store::Timestamp;
 use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
-use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::membership::topology::{semantics_of, TopologyCell};
 use crate::membership::versioned::Versioned;
@@ -120,12 +119,8 @@ impl NodeSearch {
     }
 
     /// For the rows of one search.
-    pub fn account(&self, maxmemory_bytes: u64, topology: &TopologyCell) -> Arc<Account> {
-        // While release 5137c27e is in the cluster, an aggregation needs all its matches.
-        let budget_bytes = match Capability::STREAMED_SEARCH.is_in(topology.semantics()) {
-            true => MemoryBudgets::of(maxmemory_bytes).searches as usize,
-            false => usize::MAX,
-        };
+    pub fn account(&self, maxmemory_bytes: u64) -> Arc<Account> {
+        let budget_bytes = MemoryBudgets::of(maxmemory_bytes).searches as usize;
         self.memory.account(budget_bytes, maxmemory_bytes as usize)
     }
 
@@ -278,7 +273,7 @@ impl WorkerSearch {
         else {
             return;
         };
-        let memory = (self.node).account(cx.live.maxmemory_bytes, &cx.shared.topology);
+        let memory = (self.node).account(cx.live.maxmemory_bytes);
         let (node, now) = (self.node.clone(), cx.now());
         let is_due = cursors.has_idle(now) || cursors.exceed(&memory);
         drop(cursors);

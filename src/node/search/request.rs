@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::capability::Capability;
 use bincode::config::{standard, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
 use ringfort_cluster::{GroupId, SlotSet};
@@ -105,7 +104,11 @@ impl ReplicaRequest {
         Self {
             group,
             database: request.database,
-            wire: WireRequest::encode(request, slots, Capability::REPLICA_SEARCH.semantics()),
+            wire: WireRequest::encode(
+                request,
+                slots,
+                ringfort_cluster::entry::SEMANTICS_SERVED_MIN,
+            ),
         }
     }
 }

@@ -189,9 +189,7 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
         query: None,
         rights: wire.rights,
         deadline: Instant::now() + wire.timeout,
-        memory: search
-            .node
-            .account(cx.live.maxmemory_bytes, &cx.shared.topology),
+        memory: search.node.account(cx.live.maxmemory_bytes),
         transaction,
     });
     let (node, asked) = (search.node.clone(), request.clone());

@@ -1,5 +1,5 @@
 //! Knows which workers are occupied by a long command, on this node and on others. Such a worker is silent, but has not failed
-//! (docs/design.md, "A busy worker keeps its leaderships").
+//! (docs/design/failures.md, "A busy worker keeps its leaderships").
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -29,7 +29,6 @@ use ringfort_settings::Settings;
 
 use crate::api::AdminQueue;
 use crate::auth::users::{NodeUsers, UserSources};
-use crate::capability::Capability;
 use crate::clients::{ClientPause, Clients, ConnectionPermit};
 use crate::membership::clock_check::ClockCheck;
 use crate::membership::exclusion_requests::ExclusionRequests;
@@ -306,10 +305,8 @@ impl NodeState {
         )
     }
 
-    /// Whether there are other nodes, and all of them share their scripts.
+    /// Whether there are other nodes to share scripts with.
     pub fn shares_scripts(&self) -> bool {
-        Capability::SHARED_SCRIPTS.is_in(self.topology.semantics())
-            && self.home.get().is_some()
-            && self.topology.current().nodes.len() > 1
+        self.home.get().is_some() && self.topology.current().nodes.len() > 1
     }
 }

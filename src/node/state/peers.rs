@@ -6,7 +6,6 @@ use std::time::Duration;
 use ringfort_cluster::NodeId;
 
 use super::NodeState;
-use crate::capability::Capability;
 use crate::membership::impairment::{avoided, Impairment};
 use crate::os::clock::monotonic_clock;
 
@@ -18,12 +17,9 @@ const UNREACHED_WAIT: Duration = Duration::from_millis(250);
 const UNSTEADY_WAIT: Duration = Duration::from_secs(1);
 
 impl NodeState {
-    /// This node's worst impairment. Beside older nodes only clock skew counts: their controller
-    /// knows no other reason, and would hand every leadership back.
+    /// This node's worst impairment.
     pub fn impairment(&self) -> Option<Impairment> {
-        match Capability::IMPAIRMENTS.is_in(self.topology.semantics())
-            && !planted!(ImpairedNodeKeepsLeading)
-        {
+        match !planted!(ImpairedNodeKeepsLeading) {
             true => self.impairments.own(monotonic_clock()),
             false => self.clock_check.is_far().then_some(Impairment::ClockSkew),
         }

@@ -17,7 +17,7 @@ use ringfort_settings::Builder;
 
 use super::{
     described_node, recovery, Client, LoadedNode, OpenConn, ParsedRequest, PartStop, PipelinePart,
-    Shared, StartError, Worker, WorkerParts,
+    Shared, StartError, Worker,
 };
 use crate::metrics::report::Identity;
 use crate::reply::outbox::Outbox;
@@ -178,31 +178,15 @@ const TWO_GROUPS: [(&str, &str); 2] = [("shards", "2"), ("share-groups", "no")];
 impl Alone {
     /// Starts from the contents of `dir`, with default settings, so one group has all keys.
     pub fn start(dir: &Path, durability: &str) -> Self {
-        Self::load(dir, durability, &[], Worker::start)
+        Self::load(dir, durability, &[])
     }
 
-    /// The same with two groups of one shard each. New groups have the first semantics version until a test
-    /// raises it.
+    /// The same with two groups of one shard each.
     pub fn with_two_groups(dir: &Path, durability: &str) -> Self {
-        Self::load(
-            dir,
-            durability,
-            &TWO_GROUPS,
-            Worker::start_at_stored_semantics,
-        )
+        Self::load(dir, durability, &TWO_GROUPS)
     }
 
-    /// [`Alone::with_two_groups`] at the newest semantics version.
-    pub fn with_two_upgraded_groups(dir: &Path) -> Self {
-        Self::load(dir, "everysec", &TWO_GROUPS, Worker::start)
-    }
-
-    fn load(
-        dir: &Path,
-        durability: &str,
-        more: &[(&str, &str)],
-        start: fn(WorkerParts) -> Worker,
-    ) -> Self {
+    fn load(dir: &Path, durability: &str, more: &[(&str, &str)]) -> Self {
         let flags = [
             ("dir", dir.to_str().unwrap()),
             ("threads", "2"),
@@ -220,7 +204,7 @@ impl Alone {
         shared.topology.lease.waive();
         let mut node = LoadedNode::load_alone(shared).unwrap();
         let parts = node.take_parts().remove(0);
-        let worker = start(parts);
+        let worker = Worker::start(parts);
         Self { worker, node }
     }
 

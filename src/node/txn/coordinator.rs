@@ -6,8 +6,8 @@
 //! - It runs on copies from this node's replicas, and each group later checks the key versions.
 //! - It runs on keys that their leaders have locked (`locking`), or with all groups locked (`exclusive`).
 //!
-//! It then commits with one round of log entries (`parallel`). Large transactions, and all of them
-//! until every node knows RF.STAGE, use two rounds (`two_phase`). One that runs writes which other
+//! It then commits with one round of log entries (`parallel`). Large transactions
+//! use two rounds (`two_phase`). One that runs writes which other
 //! nodes have delegated records their replies in the step that commits it (`sealing`).
 
 mod exclusive;
@@ -212,8 +212,6 @@ pub struct Coordinator {
     /// If many participants turn out to be only read, they are released before the others stage.
     /// That takes another round trip, and saves three log entries for each of them.
     pub releases_readers: bool,
-    /// All leaders know reservations.
-    pub may_reserve: bool,
     /// The highest ticket of its reservations.
     ticket: Ticket,
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
@@ -246,7 +244,6 @@ impl Coordinator {
             participants,
             protocol,
             releases_readers: false,
-            may_reserve: false,
             ticket: Ticket::NONE,
             ran_at: Timestamp(0),
             sealed_at: None,
@@ -353,7 +350,7 @@ impl Coordinator {
             // Clients of other nodes send their next requests meanwhile, and join the waiting batch.
             // Otherwise they would take turns with its clients, at half the throughput.
             Stage::Finishing if self.sealed_at.is_some() => true,
-            // A step waits for locks that are about to end, unless its leader is of an old version.
+            // A step waits for locks that are about to end.
             Stage::Finishing => self.protocol == Protocol::TwoPhase,
             _ => true,
         }

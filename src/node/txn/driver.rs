@@ -1,47 +1,49 @@
 //! Runs the coordinators of one worker: sends their steps, executes their commands, retries them,
 //! and replies to their clients.
 
+mod execution;
+mod sending;
+mod verdict;
+
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
-use ringfort_commands::internal::exclusive::{listed_database, DatabaseWrite};
+use ringfort_commands::internal::exclusive::DatabaseWrite;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
-use ringfort_commands::scripting::supervised::answers::{answering_node, set_answering_node};
 use ringfort_commands::scripting::KeyPredictor;
 use ringfort_commands::transactions::confined::{NO_ROOM, UNDONE};
 use ringfort_commands::transactions::on_copies::Pages;
-use ringfort_commands::{tally, CommandError};
-use ringfort_protocol::replies::ReplyReader;
+use ringfort_commands::CommandError;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::TransactionId;
 
 use super::batches::Batches;
 use super::contention::Contention;
-use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
-use super::local_copy::{self, LocalCopies};
-use super::offload::{is_heavy, Inputs, Work, Worked};
+use super::coordinator::{Coordinator, CoordinatorAction, Step};
+use super::local_copy::LocalCopies;
+use super::offload::{Inputs, Work, Worked};
 use super::orphans::Orphans;
 use super::pause::{Paused, UNFINISHED};
 use super::request::{Claim, TransactionRequest};
-use super::run_locked::{execute_locked, lock_more, take_listed};
+use super::run_locked::take_listed;
 use super::steps::LargeStep;
-use super::{plan, steps, timing, TxnHost};
-use crate::capability::Capability;
+use super::{plan, timing, TxnHost};
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
-use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scan::pages::ListedPages;
-use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
 use crate::os::reached;
 use crate::os::region::free;
-use crate::reply::io::{Forwarded, Gathered};
-use crate::request::identity::{IN_DOUBT, SKIPPED};
-use crate::request::line::CommandLine;
-use crate::request::target::{ReplyTo, Waiter};
+use crate::reply::io::Gathered;
+use crate::request::identity::SKIPPED;
+use crate::request::target::Waiter;
+use execution::{execute, take_worked};
+use sending::send_steps;
+pub(super) use sending::{renew_locks, send_forgets};
+use verdict::{after_abort, fail_members, respond};
 
 /// Attempts that may fail for another reason than a conflict before the client gets TRYAGAIN: in
 /// all, and once the time that a command waits for a leader is over.
@@ -185,9 +187,6 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     if request.callers().iter().any(is_stranded) {
         let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
         return fail_members(request, reply, is_stranded).carry_out(host);
-    }
-    if request.has_found_too_many(cx) {
-        return respond(host, request, format!("-{TOO_MANY_KEYS}\r\n").as_bytes());
     }
     let (coordinator, steps) = plan::start(transactions, cx, id, &mut request);
     run(host, coordinator, Some(request), steps);
@@ -358,244 +357,6 @@ fn end_confined(host: &mut impl TxnHost, mut request: TransactionRequest, reply:
     respond(host, request, own.unwrap_or(reply));
 }
 
-fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
-    let now = host.cx().monotonic();
-    for (at, args) in steps {
-        let Some(running) = host.transactions().running.get_mut(&number) else {
-            return;
-        };
-        let name = args.as_args().at(0);
-        let group = running.coordinator.participants[at].group;
-        let cost = running.coordinator.cost(at, &args.as_args());
-        let mut values = Vec::new();
-        if name == b"RF.COMMIT" || name == b"RF.STAGE" {
-            // Not for RF.SEAL: it may be a second copy.
-            running.commit_sent_at = now;
-        }
-        if name == b"RF.COMMIT" || name == b"RF.FINISH" {
-            // Only these steps apply effects.
-            values = running.outputs.remove(&group).unwrap_or_default();
-        } else if name == b"RF.RELEASE" {
-            // Drop the shared values, so that the next writer need not copy them.
-            running.drop_values();
-        }
-        let request = running.request.as_ref();
-        let part = at as u16;
-        let target = ReplyTo {
-            waiter: Waiter::Transaction { number, part },
-            ..request.map_or(ReplyTo::NOBODY, |request| request.target)
-        };
-        let forwarded = request.filter(|_| running.coordinator.is_forwarded());
-        let listed = listed_database(&args.as_args());
-        let database = forwarded
-            .map(|request| request.database)
-            .or(listed)
-            .unwrap_or(0);
-        let target = ReplyTo {
-            worker: host.cx().number,
-            ..target
-        };
-        if name == COPY {
-            local_copy::start(host, group, args, target);
-            continue;
-        } else if name == b"RF.FORGET" {
-            host.transactions()
-                .forgets
-                .entry(group)
-                .or_default()
-                .push(args);
-            continue;
-        } else if name == b"RF.FINISH" || name == b"RF.STAGE" || name == b"RF.COMMIT" {
-            send_forgets(host, group);
-        }
-        let step = Forwarded {
-            group,
-            database,
-            target,
-            line: CommandLine::of(args),
-        };
-        steps::send(host, step, values, cost);
-    }
-}
-
-/// Sends the RF.FORGET steps that wait for a group. If one is lost, its record becomes an orphan.
-pub(super) fn send_forgets(host: &mut impl TxnHost, group: GroupId) {
-    for args in host
-        .transactions()
-        .forgets
-        .remove(&group)
-        .unwrap_or_default()
-    {
-        send_without_reply(host, group, args);
-    }
-}
-
-/// Renews the locks of the transactions that are taking long. To be called once per cycle.
-pub(super) fn renew_locks(host: &mut impl TxnHost) {
-    let mut steps = Vec::new();
-    for running in host.transactions().running.values_mut() {
-        running.renews_in -= 1;
-        if running.renews_in == 0 {
-            running.renews_in = timers::cycles(timers::LOCK_RENEWAL);
-            steps.append(&mut running.coordinator.renewals());
-        }
-    }
-    if host.cx().has(Capability::LOCK_RENEWALS) {
-        for (group, args) in steps {
-            send_without_reply(host, group, args);
-        }
-    }
-}
-
-fn send_without_reply(host: &mut impl TxnHost, group: GroupId, args: OwnedArgs) {
-    host.hand_over(Forwarded {
-        group,
-        database: 0,
-        target: ReplyTo::NOBODY,
-        line: CommandLine::of(args),
-    });
-}
-
-/// What becomes of a request whose attempt has ended without a reply.
-struct Verdict {
-    /// With its reply.
-    failed: Option<(TransactionRequest, Vec<u8>)>,
-    retried: Option<TransactionRequest>,
-}
-
-fn after_abort(
-    cx: &Context,
-    contention: &mut Contention,
-    attempt: &RunningTransaction,
-    mut request: TransactionRequest,
-    action: CoordinatorAction,
-) -> Verdict {
-    let fail = |request, reply: &[u8]| Verdict {
-        failed: Some((request, reply.to_vec())),
-        retried: None,
-    };
-    let (now, coordinator) = (cx.monotonic(), &attempt.coordinator);
-    match action {
-        CoordinatorAction::Failed(reply) => {
-            let failed = coordinator.participants.iter().filter(|it| it.has_failed);
-            let failed: Vec<GroupId> = failed.map(|it| it.group).collect();
-            return fail_members(request, reply, |it| {
-                (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.group_of(key)))
-            });
-        }
-        // Their senders send them again, unless they have given them up.
-        CoordinatorAction::Settled => {
-            return fail_members(request, SKIPPED.to_vec(), |it| it.seal_tag().is_some());
-        }
-        CoordinatorAction::Unknown => return fail(request, UNKNOWN),
-        CoordinatorAction::RetryIfRecent
-            if now.since(attempt.commit_sent_at) >= timers::OUTCOME_KNOWN =>
-        {
-            return fail(request, UNKNOWN);
-        }
-        CoordinatorAction::Watched => {
-            let mut reply = Vec::new();
-            Reply::new(&mut reply, request.target.proto).null_array();
-            return fail(request, &reply);
-        }
-        CoordinatorAction::OneByOne => request = request.one_by_one(),
-        // A conflict means that another write has made progress. The retry queues for its locks.
-        _ if contention.note(cx, &mut request, coordinator)
-            && request.conflicts < CONFLICTS_MAX =>
-        {
-            request.conflicts += 1;
-            cx.io.stats.transaction_conflicts.add(1);
-            // Extra keys must be locked in group order too, together with the others.
-            request.keys.extend(coordinator.extra_keys());
-            request.keys.sort_unstable();
-            request.keys.dedup();
-        }
-        _ if request.attempt >= ATTEMPTS_MAX
-            || cx.wait_clock() >= request.retry_until && request.attempt >= LATE_ATTEMPTS_MAX =>
-        {
-            return fail(request, TOO_OFTEN);
-        }
-        _ => {
-            request.lacks_replica |= coordinator.lacks_replica();
-            request.attempt += 1;
-        }
-    }
-    request.needs_locks = true;
-    Verdict {
-        failed: None,
-        retried: Some(request),
-    }
-}
-
-/// Fails a request. Those members of a batch that are not hit run again.
-fn fail_members(
-    mut request: TransactionRequest,
-    reply: Vec<u8>,
-    is_hit: impl Fn(&TransactionRequest) -> bool + Copy,
-) -> Verdict {
-    let mut retried = None;
-    if request.members.iter().any(is_hit) {
-        let others;
-        (request.members, others) = request.members.drain(..).partition::<Vec<_>, _>(is_hit);
-        retried = (!others.is_empty()).then(|| TransactionRequest::batch(others));
-    }
-    let failed = Some((request, reply));
-    Verdict { failed, retried }
-}
-
-impl Verdict {
-    fn carry_out(self, host: &mut impl TxnHost) {
-        if let Some((request, reply)) = self.failed {
-            respond(host, request, &reply);
-        }
-        let Some(mut request) = self.retried else {
-            return;
-        };
-        if !request.wants_listing() {
-            return begin(host, request);
-        }
-        let (args, target) = (OwnedArgs::copy_of(&request.args.as_args()), request.target);
-        host.resolve_key_listings(args, target, move |host, args| match args {
-            Ok(args) => {
-                request.set_args(args);
-                request.note_listings(host.cx().semantics());
-                begin(host, request);
-            }
-            Err(error) => respond(host, request, &error),
-        });
-    }
-}
-
-/// Replies to every client of a request, and starts the request that was queued after it.
-fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8]) {
-    let io = &mut host.cx_mut().io;
-    timing::log_if_slow(io, &request);
-    let next = request.take_next();
-    let mut replies = ReplyReader::new(reply);
-    let is_split = request.is_packed_batch() && replies.array().is_some();
-    for caller in request.callers() {
-        if reply == UNKNOWN && caller.seal_tag().is_some() {
-            io.complete(caller.target, IN_DOUBT);
-            continue;
-        }
-        if is_split {
-            // The errors among these were counted when the commands ran.
-            let own = caller.take_reply(&mut replies);
-            io.complete_with(caller.target, own.unwrap_or_else(|| UNREADABLE.to_vec()));
-            continue;
-        }
-        if let Some(error) = reply.strip_prefix(b"-").filter(|_| reply != MISROUTED) {
-            io.stats.error_reply_in(request.database, error);
-        }
-        io.complete(caller.target, reply);
-    }
-    let bytes = request.payload_bytes() + request.keys.len() * FREE_KEY_COST_BYTES;
-    free((request.line, request.keys), bytes);
-    if let Some(next) = next {
-        begin(host, next);
-    }
-}
-
 /// Takes a transaction out of the table while `act` needs both it and the host.
 pub(super) fn with_request<H: TxnHost>(
     host: &mut H,
@@ -610,110 +371,6 @@ pub(super) fn with_request<H: TxnHost>(
     running.request = request;
     host.transactions().running.insert(number, running);
     steps.unwrap_or_default()
-}
-
-/// Runs the command, now that all its values have arrived.
-fn execute(
-    host: &mut impl TxnHost,
-    number: u32,
-    running: &mut RunningTransaction,
-    request: &mut TransactionRequest,
-) -> Vec<Step> {
-    // Its effects are assigned to groups by the current map.
-    let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
-    let version = std::mem::replace(&mut coordinator.map_version, map.version());
-    let mut groups = coordinator.participants.iter().map(|it| it.group);
-    if !groups.all(|group| map.is_unchanged_since(group, version)) {
-        return coordinator.give_up(CoordinatorAction::Retry);
-    }
-    let replies = running.coordinator.take_values();
-    running.inputs.encoded.extend(replies);
-    if !is_heavy(request, &running.inputs, running.listed.len()) {
-        if let Some(steps) = execute_locked(host, running, request) {
-            return steps;
-        }
-    }
-    match running.coordinator.protocol {
-        // Too much work to risk on keys that may change meanwhile.
-        Protocol::Optimistic => return running.coordinator.give_up(CoordinatorAction::Retry),
-        _ if request.is_packed_batch() && request.runs_scripts => {
-            return running.coordinator.give_up(CoordinatorAction::OneByOne);
-        }
-        _ => running.coordinator.protocol = Protocol::TwoPhase,
-    }
-    let cx = host.cx_mut();
-    let new = || {
-        Box::new(Work::new(
-            request,
-            empty_databases(cx, request.only_database),
-            cx.reader.map.clone(),
-        ))
-    };
-    let mut work = running.work.take().unwrap_or_else(new);
-    work.add(std::mem::take(&mut running.inputs), cx.wall());
-    (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
-    (work.semantics, work.reply_limits) = (cx.semantics(), cx.io.reply_limits);
-    work.held_reads = (cx.has(Capability::HELD_READS)).then(|| cx.io.held_reads.clone());
-    if let Some(totals) = &running.coordinator.key_totals {
-        work.set_uncopied(totals.clone(), running.uncopied_names(request));
-    }
-    work.pages = running.pages(cx);
-    running.renews_in = (running.renews_in).min(timers::cycles(timers::LONG_COMMAND));
-    let worked = start(host, number, work);
-    worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
-}
-
-/// Runs `work` and returns its result, or hands it to another thread, which calls [`on_worked`].
-fn start<H: TxnHost>(host: &mut H, number: u32, work: Box<Work>) -> Option<Worked> {
-    if work.script().is_some() {
-        return host.start_slow_script(number, work);
-    }
-    if work.is_light() {
-        return Some(work.run(None));
-    }
-    let (shared, worker) = (host.cx().shared.clone(), host.cx().number);
-    let logged_from_ns = host.cx().io.slow.logged_from_ns();
-    let node = answering_node();
-    host.transactions().pool().submit(Box::new(move || {
-        set_answering_node(node);
-        tally::keep_slower_than(logged_from_ns);
-        let worked = work.run(None);
-        shared.task_as(worker, move |host: &mut H| on_worked(host, number, worked));
-    }));
-    None
-}
-
-fn take_worked(
-    host: &mut impl TxnHost,
-    running: &mut RunningTransaction,
-    request: &mut TransactionRequest,
-    worked: Worked,
-) -> Vec<Step> {
-    match worked {
-        Worked::NeedsExtra(work, extra) => {
-            running.work = Some(work);
-            running.coordinator.lock_extra(extra)
-        }
-        Worked::Ran(ran) => {
-            if let Ok(ran) = &ran {
-                timing::count_work(&mut host.cx_mut().io, request, ran);
-            }
-            running.executed(request, ran.map(|ran| (ran.outcome, ran.effects)))
-        }
-        Worked::Pauses(ran, inputs) => {
-            running.inputs = inputs;
-            take_worked(host, running, request, Worked::Ran(Ok(ran)))
-        }
-        Worked::Wants(wanted, inputs) => {
-            let (transactions, cx) = host.transactions_and_cx();
-            running.inputs = inputs;
-            let steps = lock_more(transactions, cx, running, request, &wanted);
-            let bytes = wanted.len() * FREE_KEY_COST_BYTES;
-            free(wanted, bytes);
-            steps
-        }
-        Worked::Unreadable => running.fail(UNREADABLE.to_vec()),
-    }
 }
 
 impl RunningTransaction {

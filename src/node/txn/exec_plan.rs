@@ -122,7 +122,7 @@ pub(super) fn plan(
     }
     // Only a coordinator learns which databases its scripts flush.
     let may_flush = |it: &PlacedAside| it.aside.task == AsideTask::DropIndexesIfFlushed;
-    if plan.asides.iter().any(may_flush) && host.cx().has(Capability::EXCLUSIVE_TRANSACTIONS) {
+    if plan.asides.iter().any(may_flush) {
         plan.packing.lock_all_groups(database);
     }
     let (mut before, mut after) = plan.contents.divide(plan.asides)?;
@@ -461,12 +461,9 @@ fn uses_keys(command: &Registered) -> bool {
 
 /// Whether a command on whole databases can be part of the commit, which then locks all groups.
 fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
-    let capability = match command.command.spread {
-        Spread::Cursor | Spread::Draw => Capability::PARTIAL_LISTINGS,
-        _ => Capability::EXCLUSIVE_TRANSACTIONS,
-    };
+    let lists_a_part = matches!(command.command.spread, Spread::Cursor | Spread::Draw);
     (covers_databases(command.command) || lists_names(command.command))
-        && cx.has(capability)
+        && (!lists_a_part || cx.has(Capability::PARTIAL_LISTINGS))
         && reach != Reach::OwnSlotsAside
         // A flush is the way out of a full log, whose reserve has no room for a transaction.
         && (cx.log.write_error.is_none() || !command.is_write)

@@ -75,7 +75,7 @@ fn plan_offloaded<H: TxnHost>(
     let (transactions, cx) = host.transactions_and_cx();
     let id = driver::new_id(cx);
     cx.io.hold_next(&target);
-    let (cluster, until, semantics) = (Cluster::of(cx), cx.wait_deadline(), cx.semantics());
+    let (cluster, until) = (Cluster::of(cx), cx.wait_deadline());
     let (shared, worker) = (cx.shared.clone(), cx.number);
     transactions.pool().submit(Box::new(move || {
         let Some((line, database)) = build() else {
@@ -83,7 +83,7 @@ fn plan_offloaded<H: TxnHost>(
         };
         let mut request = TransactionRequest::owning(line, database, target, until);
         request.own_slots = own_slots;
-        request.note_listings(semantics);
+        request.note_listings();
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());
         }

@@ -131,7 +131,7 @@ pub(crate) fn queue(
         let line = CommandLine::expecting(command, *args);
         // SORT stays as it is: its permissions are checked again by its name.
         let (live, shared) = (&host.cx().live, &host.cx().shared);
-        let form = rewritten(live, &shared.topology, &shared.compression, &line);
+        let form = rewritten(live, &shared.compression, &line);
         let pushed = match form.filter(|form| form.command.is_write) {
             Some(form) => queue.push(form.command, &form.args.as_args()),
             None => queue.push(command, args),

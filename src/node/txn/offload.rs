@@ -152,8 +152,6 @@ pub struct Work {
     call: SharedCall,
     now: Timestamp,
     pub(super) seed: u64,
-    /// The semantics version that all nodes know.
-    pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
     pub(super) reply_limits: ReplyLimits,
     /// `None` until all nodes understand outlines.
@@ -229,7 +227,6 @@ impl Work {
             },
             now,
             seed: 0,
-            semantics: 0,
             event_filter: EventFilter::default(),
             reply_limits: ReplyLimits::default(),
             held_reads: None,
@@ -348,7 +345,7 @@ impl Work {
         };
         let group_of = |key: &[u8]| self.map.group_of_key(key);
         let mut outcome = match ran {
-            CopyRun::Ended(run) => scratch.outcome(run, self.now, self.semantics, group_of),
+            CopyRun::Ended(run) => scratch.outcome(run, self.now, group_of),
             CopyRun::Failed(error) => fail(error),
             CopyRun::Wants(wanted) => return Err(wanted),
             // Only a script that runs alone is handed over, and it is not deferred again.

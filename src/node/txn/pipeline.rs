@@ -11,7 +11,6 @@ use ringfort_store::hash_key;
 
 use super::request::{is_batchable, weight, TransactionRequest};
 use super::{contention, TxnHost};
-use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::metrics::paths::Path;
@@ -119,12 +118,10 @@ pub(crate) fn takes(
         }
     };
     let is_slow = scripts.is_slow || may_take_long(cx, invocation, &footprint.slots);
-    // Without key versions, a transaction would fetch the whole values of plain commands.
-    let may_be_transaction = plan == Plan::Atomic || cx.has(Capability::KEY_VERSIONS);
     let deferred = Deferred {
         seq: at.next,
         is_plain_read: plan != Plan::Atomic && !invocation.command.is_write,
-        is_batchable: !is_slow && may_be_transaction && is_batchable(cx, invocation),
+        is_batchable: !is_slow && is_batchable(invocation),
         footprint,
         command: DeferredCommand {
             is_slow,

@@ -29,10 +29,8 @@ const FOUND_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone)]
 pub(super) struct Cluster {
     pub map: GroupMap,
-    /// All nodes know key versions and parallel commit.
-    pub has_versions: bool,
-    /// All nodes know [`wanted::Bounds`].
-    pub has_bounds: bool,
+    /// Parallel commit may be used.
+    pub may_stage: bool,
     /// All nodes know [`wanted::Bounds::is_untouched`].
     pub has_untouched: bool,
     /// All nodes can report their sizes in full.
@@ -43,10 +41,9 @@ impl Cluster {
     pub fn of(cx: &Context) -> Self {
         Self {
             map: cx.reader.map.clone(),
-            has_bounds: cx.has(Capability::KEY_NAMES),
             has_untouched: cx.has(Capability::UNTOUCHED_COPIES),
             has_sizes: cx.has(Capability::KEYSPACE_SIZES),
-            has_versions: cx.has(Capability::KEY_VERSIONS) && !crate::os::forces_two_phase_commit(),
+            may_stage: !crate::os::forces_two_phase_commit(),
         }
     }
 }
@@ -84,7 +81,7 @@ pub(super) fn start(
             let is_optimistic = request.may_run_unlocked()
                 && cx.allows(Path::Optimistic)
                 && (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.group));
-            let protocol = match cluster.has_versions {
+            let protocol = match cluster.may_stage {
                 true if request.has_found_many() => Protocol::TwoPhase,
                 true if is_optimistic => Protocol::Optimistic,
                 true => Protocol::Parallel,
@@ -99,12 +96,11 @@ pub(super) fn start(
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers =
         request.names_unwritten_keys() && sealed_at.is_none() && cx.allows(Path::ReleasedReaders);
-    coordinator.may_reserve |= cx.has(Capability::RESERVATIONS);
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
     let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
     let expects_conflict = cx.allows(Path::QueuedMset)
         && (transactions.contention).expects_conflict(request, cx.monotonic());
-    let waits_for_all = coordinator.may_reserve && has_failed_twice || expects_conflict;
+    let waits_for_all = has_failed_twice || expects_conflict;
     for (path, is_taken) in [
         (Path::Transaction, true),
         (
@@ -137,7 +133,6 @@ fn confine(
     let is_plausible = request.runs_scripts
         && request.may_run_unlocked()
         && !request.is_exclusive
-        && cx.has(Capability::CONFINED_SCRIPTS)
         && cx.allows(Path::ConfinedScript)
         && (named_keys(&request.invocation()).iter()).all(|it| cx.group_of(it) == group)
         && request
@@ -157,7 +152,7 @@ fn by_commands(
     if request.is_blind_write() {
         return Some(of_blind_write(cluster, id, request));
     }
-    if !cluster.has_versions || request.runs_scripts || has_many_keys(&call) {
+    if !cluster.may_stage || request.runs_scripts || has_many_keys(&call) {
         return None;
     }
     let split = split_exec(&call, |key| cx.group_of(key))?;
@@ -188,7 +183,7 @@ fn of_blind_write(
     let parts = split(&request.invocation(), |key| cluster.map.group_of_key(key));
     let is_small =
         |(_, args): &(GroupId, OwnedArgs)| args.as_args().payload_bytes() <= STAGE_BYTES_MAX;
-    let protocol = match cluster.has_versions && parts.iter().all(is_small) {
+    let protocol = match cluster.may_stage && parts.iter().all(is_small) {
         true => Protocol::Parallel,
         false => Protocol::TwoPhase,
     };
@@ -206,12 +201,12 @@ pub(super) fn two_phase(
     request: &TransactionRequest,
     has_replica: impl Fn(GroupId) -> bool,
 ) -> Coordinator {
-    let old = Cluster {
-        has_versions: false,
+    let in_two_phases = Cluster {
+        may_stage: false,
         ..cluster.clone()
     };
     match request.is_blind_write() {
-        true => of_blind_write(old, id, request),
+        true => of_blind_write(in_two_phases, id, request),
         false => {
             let (map, has_sizes) = (cluster.map.clone(), cluster.has_sizes);
             let participants = locks(
@@ -257,9 +252,9 @@ fn locks<'a>(
 ) -> Vec<Participant> {
     let database = (request.only_database).map_or("*".into(), |it| it.to_string());
     let group_of = |key: &[u8]| cluster.map.group_of_key(key);
-    let has_replica = |group| cluster.has_versions && has_replica(group);
+    let has_replica = |group| cluster.may_stage && has_replica(group);
     let mut by_group: BTreeMap<GroupId, (Participant, Vec<_>)> = BTreeMap::new();
-    let with_values = request.keys_with_values().filter(|_| cluster.has_bounds);
+    let with_values = request.keys_with_values();
     let needs_value = |key: &&[u8]| {
         with_values
             .as_ref()
@@ -285,7 +280,7 @@ fn locks<'a>(
         let lock = by_group.get_mut(&group_of(guard.key));
         lock.into_iter().for_each(|(_, guards)| guards.push(guard));
     }
-    let bytes_max = match cluster.has_bounds && request.reads_many_values() {
+    let bytes_max = match request.reads_many_values() {
         true => FOUND_BYTES_MAX / by_group.len().max(1),
         false => 0,
     };
@@ -295,11 +290,8 @@ fn locks<'a>(
         .map(|(group, (mut participant, guards))| {
             participant.bounds.bytes_max = bytes_max;
             participant.bounds.is_untouched = is_untouched;
-            participant.bounds.stamped = request.only_database.filter(|_| cluster.has_bounds);
-            // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
-            if cluster.has_versions || !guards.is_empty() {
-                participant.lock_options = LockOptions::encode(has_replica(group), &guards);
-            }
+            participant.bounds.stamped = request.only_database;
+            participant.lock_options = LockOptions::encode(has_replica(group), &guards);
             participant
         });
     participants.collect()

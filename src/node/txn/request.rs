@@ -131,9 +131,9 @@ impl TransactionRequest {
 
     /// Does not copy the arguments.
     pub(super) fn of(cx: &Context, call: Forwarded, retry_until: Monotonic) -> Self {
-        let is_batchable = is_batchable(cx, &call.invocation());
+        let is_batchable = is_batchable(&call.invocation());
         let mut request = Self::owning(call.line, call.database, call.target, retry_until);
-        request.note_listings(cx.semantics());
+        request.note_listings();
         request.is_batchable = is_batchable;
         if is_batchable && !request.is_blind_write() {
             let args = request.line.args.as_args();
@@ -418,10 +418,8 @@ impl TransactionRequest {
             return CoordinatorAction::Failed(NOT_UPGRADED.to_vec());
         } else if keys.all_groups && self.is_packed_batch() {
             return CoordinatorAction::OneByOne;
-        } else if keys.all_groups && cx.has(Capability::EXCLUSIVE_TRANSACTIONS) {
+        } else if keys.all_groups {
             (self.is_exclusive, self.only_database) = (true, None);
-        } else if keys.all_groups && keys.is_empty() {
-            return CoordinatorAction::Failed(NOT_UPGRADED.to_vec());
         } else if keys.other_databases {
             self.only_database = None;
         } else if keys.is_empty() {
@@ -488,8 +486,8 @@ impl TransactionRequest {
     }
 
     /// Makes it exclusive if its scripts list keys.
-    pub(super) fn note_listings(&mut self, semantics: u16) {
-        if self.runs_scripts && lists_database(semantics, &self.args.as_args()) {
+    pub(super) fn note_listings(&mut self) {
+        if self.runs_scripts && lists_database(&self.args.as_args()) {
             (self.is_exclusive, self.only_database) = (true, None);
         }
     }
@@ -545,11 +543,6 @@ impl TransactionRequest {
         self.found_keys() > BATCHED_ARGS_MAX
     }
 
-    /// Whether it has more undeclared keys than nodes of older versions can be asked for.
-    pub(super) fn has_found_too_many(&self, cx: &Context) -> bool {
-        !cx.has(Capability::KEY_NAMES) && self.found_keys() > FOUND_VALUES_MAX as usize
-    }
-
     /// The keys whose values are needed, sorted. None if that is all of them.
     pub(super) fn keys_with_values(&self) -> Option<Vec<&[u8]>> {
         let args = self.args.as_args();
@@ -598,9 +591,8 @@ pub(super) fn slots_of_call(cx: &Context, call: &Invocation) -> Option<SlotSet> 
 }
 
 /// Whether the scripts of a call list keys, for which all groups are locked.
-fn lists_database(semantics: u16, args: &Args) -> bool {
-    Capability::EXCLUSIVE_TRANSACTIONS.is_in(semantics)
-        && scripting::locked_listings(args).next().is_some()
+fn lists_database(args: &Args) -> bool {
+    scripting::locked_listings(args).next().is_some()
 }
 
 fn runs_scripts(command: &Registered, args: &Args) -> bool {
@@ -620,12 +612,10 @@ pub(super) fn weight(call: &Invocation) -> usize {
 }
 
 /// Whether a command behaves within an RF.EXEC as it does alone, and is small.
-pub(super) fn is_batchable(cx: &Context, call: &Invocation) -> bool {
+pub(super) fn is_batchable(call: &Invocation) -> bool {
     let (command, args) = (call.command.command, &call.args);
-    let locks_all_groups = || {
-        is_exclusive(command, args)
-            || runs_scripts(call.command, args) && lists_database(cx.semantics(), args)
-    };
+    let locks_all_groups =
+        || is_exclusive(command, args) || runs_scripts(call.command, args) && lists_database(args);
     args.len() <= BATCHED_ARGS_MAX
         && args.payload_bytes() <= BATCHED_BYTES_MAX
         && !locks_all_groups()

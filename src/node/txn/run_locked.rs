@@ -20,7 +20,6 @@ use super::offload::{effects_by_group, keep_covered, Inputs};
 use super::request::TransactionRequest;
 use super::timing::time_run;
 use super::{plan, TxnHost};
-use crate::capability::Capability;
 use crate::context::Context;
 use crate::metrics::paths::Path;
 use crate::multikey::gather::TOO_MANY_KEYS;
@@ -58,7 +57,7 @@ pub(super) fn execute_locked(
     }
     if request.runs_scripts && !std::mem::replace(&mut running.has_predicted, true) {
         let keys = predict_keys(&transactions.predictor, request, &values).into();
-        if can_lock_more(cx, &keys) && cx.allows(Path::PredictedKeys) {
+        if can_lock_more(&keys) && cx.allows(Path::PredictedKeys) {
             cx.count(Path::PredictedKeys);
             running.inputs = Inputs::of(values, now);
             return Some(lock_more(transactions, cx, running, request, &keys));
@@ -159,12 +158,9 @@ fn predict_keys(
     keys
 }
 
-/// Whether all nodes can add locks to a transaction, and no keys have to be listed or fetched again first.
-fn can_lock_more(cx: &Context, keys: &WantedKeys) -> bool {
-    cx.has(Capability::LOCK_MORE)
-        && !keys.is_empty()
-        && !keys.needs_restart()
-        && !keys.iter().any(scripting::is_stand_in)
+/// Whether there are keys to add to the locks, and none have to be listed or fetched again first.
+fn can_lock_more(keys: &WantedKeys) -> bool {
+    !keys.is_empty() && !keys.needs_restart() && !keys.iter().any(scripting::is_stand_in)
 }
 
 /// Locks a script's undeclared keys in addition to the others if possible, or else starts over.
@@ -179,7 +175,7 @@ pub(super) fn lock_more(
     let is_retry = action == CoordinatorAction::Retry;
     let needs_locks =
         running.coordinator.protocol == Protocol::Optimistic && request.has_found_many();
-    if !is_retry || needs_locks || request.has_found_too_many(cx) || !can_lock_more(cx, wanted) {
+    if !is_retry || needs_locks || !can_lock_more(wanted) {
         running.drop_values();
         return running.coordinator.give_up(action);
     }

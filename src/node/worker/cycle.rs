@@ -1,6 +1,5 @@
 //! A worker's periodic work: settings, clocks, expiry and statistics.
 
-use crate::capability::Capability;
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 use crate::group::GroupReplica;
@@ -193,11 +192,8 @@ impl Worker {
                 continue;
             };
             let number = group.id;
-            if group.meta.is_some() {
-                // The meta group has no TTLs.
-            } else if !Capability::WALL_OFFSET.is_in(group.semantics()) {
-                group.follow_clock_forward(ahead_ms);
-            } else if may_note {
+            // The meta group has no TTLs.
+            if group.meta.is_none() && may_note {
                 self.propose_own(&wall_args(noted), 0, number);
             }
         }

@@ -6,7 +6,6 @@ use ringfort_cluster::{codec, GroupId, MapVersion, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
-use crate::capability::Capability;
 use crate::context::Dispatcher;
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::forward::wire::{records, ForwardRecord, Unblock};
@@ -91,10 +90,7 @@ fn on_record(
             let may_stay = |it: &Forwarded| {
                 it.command.may_wait || it.command.command.flags.has(Flags::PROTOCOL)
             };
-            if command.as_ref().is_some_and(may_stay)
-                && worker.cx.has(Capability::SUPPORTS)
-                && !planted!(SilentNodeKeepsWaiters)
-            {
+            if command.as_ref().is_some_and(may_stay) && !planted!(SilentNodeKeepsWaiters) {
                 worker.raft.watch.add(as_peer(from));
             }
             match command {

@@ -1,4 +1,4 @@
-//! Moves the keys of a join's source to its target, and ends the source (docs/design.md, "Joins"). `splits` logs and
+//! Moves the keys of a join's source to its target, and ends the source (docs/design/groups.md, "Joins"). `splits` logs and
 //! applies the entries.
 
 use ringfort_cluster::entry::RegroupEntry;

@@ -242,9 +242,8 @@ impl Worker {
 
     /// Starts the replicas and applies the settings. The worker is then ready to serve.
     pub fn start(parts: WorkerParts) -> Self {
-        let mut worker = Self::start_at_stored_semantics(parts);
-        // Clients can arrive before the first tick applies the topology. Under an older version
-        // they would get weaker guarantees: MGET, for one, would not be atomic.
+        let mut worker = Self::start_replicas(parts);
+        // Clients can arrive before the first tick applies the topology.
         let topology = worker.cx.shared.topology.current();
         crate::raft::topology::adopt_semantics(&mut worker, &topology);
         worker.flush();
@@ -252,7 +251,7 @@ impl Worker {
     }
 
     /// Leaves each group at the semantics version of its snapshot and log.
-    pub(crate) fn start_at_stored_semantics(parts: WorkerParts) -> Self {
+    fn start_replicas(parts: WorkerParts) -> Self {
         let mut worker = Self::new(parts);
         worker.cx.io.map_version = worker.cx.reader.map.version();
         let reader = worker.cx.reader.clone();

@@ -84,8 +84,6 @@ impl Worker {
             session.pending = speculation::kill_task(&self.cx, &call.invocation);
             if session.pending.is_some() {
                 out.clear();
-            } else if speculation::kill_elsewhere(self, call) {
-                return self.cx.io.buffers.give_back(out);
             }
         }
         self.cx.io.count(command, &args, &out, call.conn.key());

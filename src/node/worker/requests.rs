@@ -181,7 +181,7 @@ impl Worker {
                 wanted,
             };
             let (live, shared) = (&self.cx.live, &self.cx.shared);
-            match rewritten(live, &shared.topology, &shared.compression, &line) {
+            match rewritten(live, &shared.compression, &line) {
                 None => self.run_admitted(session, &call, prepared),
                 Some(form) => self.run_rewritten(session, call, prepared, form),
             }
@@ -334,29 +334,6 @@ impl Worker {
 mod tests {
     use super::*;
     use crate::testing::{Alone, FakeClient};
-    use ringfort_cluster::topology::Topology;
-    use std::sync::Arc;
-
-    #[test]
-    fn what_old_nodes_do_not_know_is_refused_until_there_are_none() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut alone = Alone::start(dir.path(), "none");
-        let worker = &mut alone.worker;
-        let mut caller = FakeClient::of(worker);
-        let mut ask_under = |semantics: u16| {
-            let mut topology = Topology::clone(&worker.cx.shared.topology.current());
-            topology.epoch = topology.epoch.next();
-            topology.semantics = semantics.into();
-            assert!(worker.cx.shared.topology.offer(Arc::new(topology)));
-            caller.send_part(worker, &["PFADD h a"]);
-            worker.flush();
-            caller.heard(worker)
-        };
-        let refusal = ask_under(1);
-        assert!(refusal.starts_with("-ERR 'pfadd' has to wait"), "{refusal}");
-        assert_eq!(ask_under(3), ":1 ");
-        alone.stop();
-    }
 
     #[test]
     fn a_write_pause_holds_what_redis_would_replicate() {

@@ -1,4 +1,4 @@
-//! Takes a worker's groups through the changes of their slots (docs/design.md, "Divisions" and "Joins").
+//! Takes a worker's groups through the changes of their slots (docs/design/groups.md, "Divisions" and "Joins").
 //!
 //! The leader logs the split when no transaction is in progress. Every replica delays the committed
 //! entry until its keys are sorted and the child has a place. It then applies the entry and

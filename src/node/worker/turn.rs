@@ -1,5 +1,5 @@
 //! The end of a turn: proposes one entry per group, writes them as one log record, applies what is
-//! committed, and sends replies and messages (docs/design.md, "One entry per group and turn").
+//! committed, and sends replies and messages (docs/design/requests.md, "One entry per group and turn").
 
 use super::{forward, Worker};
 use crate::forward::peer_outbox::PeerOutbox;
@@ -293,7 +293,6 @@ impl Worker {
         let Some(peers) = &mut self.peers else {
             return;
         };
-        peers.semantics = self.cx.semantics();
         for node in peers.flush(now) {
             forward::on_node_lost(self, node);
         }

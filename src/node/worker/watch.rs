@@ -1,4 +1,4 @@
-//! The second step of WATCH: gives the keys that it has found missing a tombstone (docs/design.md, "Key versions").
+//! The second step of WATCH: gives the keys that it has found missing a tombstone (docs/design/transactions.md, "Key versions").
 
 use ringfort_cluster::slot_of;
 use ringfort_commands::transactions::guards::{lacks_tombstone, TOMBSTONE};

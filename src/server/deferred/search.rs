@@ -276,7 +276,7 @@ impl<'a> Search<'a> {
         let shared = &self.local.shared;
         shared
             .search
-            .account(shared.settings.live().maxmemory_bytes, &shared.topology)
+            .account(shared.settings.live().maxmemory_bytes)
     }
 
     fn request(

@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use ringfort_control_plane::metadata::functions::submit;
-use ringfort_control_plane::service::NO_SUCCESSOR;
 use ringfort_node::api::OperatorRequest;
 use ringfort_node::auth::http_login::may_run;
 use ringfort_node::auth::users::{apply_permissions, confirm_login};
@@ -268,10 +267,7 @@ impl<'a> SentinelClient<'a> {
         } else if !self.has_lease {
             return self.reply().error(NO_LEASE);
         }
-        let reply = match shared.roster().is_shared() {
-            true => submit(shared, OperatorRequest::SwitchMaster, "the roles").await,
-            false => NO_SUCCESSOR.to_vec(),
-        };
+        let reply = submit(shared, OperatorRequest::SwitchMaster, "the roles").await;
         self.out.extend(reply);
     }
 }

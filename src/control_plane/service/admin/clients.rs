@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
-use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::poll_until;
 use ringfort_node::peer::CONTROL_BYTES_MAX;
 use ringfort_protocol::OwnedArgs;
@@ -30,7 +29,7 @@ impl ControlPlane {
         let command = command.to_vec();
         let request = OperatorRequest::NodeClients { command };
         let timeout = NODE_TIMEOUT + effect_timeout(&args);
-        let answers = self.broadcast(request, Capability::CLUSTER_VALUES, timeout);
+        let answers = self.broadcast(request, timeout);
         let mut replies = Vec::new();
         for (node, answer) in answers.await {
             let reply = answer.and_then(|answer| match answer {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ringfort_cluster::topology::REPLICAS_MAX;
 use ringfort_cluster::Epoch;
 use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
-use ringfort_node::capability::Capability;
 use ringfort_node::health::config_view::{config_view, node_settings};
 use ringfort_settings::{find_live, glob, Named};
 
@@ -29,7 +28,7 @@ impl ControlPlane {
                 false => find_live(pattern).map_err(not_found)?.name,
             };
         let request = OperatorRequest::NodeSettings;
-        let answers = self.broadcast(request, Capability::CLUSTER_VALUES, NODE_TIMEOUT);
+        let answers = self.broadcast(request, NODE_TIMEOUT);
         let others = (answers.await.into_iter()).map(|(node, answer)| match answer {
             Ok(OperatorAnswer::NodeSettings(settings)) => (node, Some(settings)),
             _ => (node, None),
@@ -50,11 +49,6 @@ impl ControlPlane {
         }
         let checked = self.shared.settings.check_for_cluster(set, unset);
         let (set, unset) = checked.map_err(invalid)?;
-        if !Capability::CLUSTER_VALUES.is_in(self.topology().semantics) {
-            return Err(conflict(
-                "settings can be changed for the whole cluster only when all of its nodes run this version",
-            ));
-        }
         match (&set[..], &unset[..]) {
             ([], []) => Err(invalid("name at least one setting")),
             ([(name, password)], []) if name == PASSWORD => self.set_password(password).await,
@@ -75,11 +69,6 @@ impl ControlPlane {
             .filter(|it| (1..=REPLICAS_MAX).contains(it));
         let count = count
             .ok_or_else(|| invalid(format!("setting 'replicas' must be 1 to {REPLICAS_MAX}")))?;
-        if !Capability::PAIRS.is_in(self.topology().semantics) {
-            return Err(conflict(
-                "the number of replicas can be changed only when all nodes run this version",
-            ));
-        }
         Ok(self
             .ask_leader(&OperatorRequest::SetReplicas { count })
             .await)

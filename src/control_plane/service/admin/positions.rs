@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, PositionsView};
-use ringfort_node::capability::Capability;
 use ringfort_node::Worker;
 
 use crate::service::ControlPlane;
@@ -12,14 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlPlane {
     pub(super) async fn positions(&self) -> PositionsView {
-        if !Capability::POSITIONS.is_in(self.topology().semantics) {
-            return PositionsView::default();
-        }
-        let others = self.broadcast(
-            OperatorRequest::NodePositions,
-            Capability::POSITIONS,
-            TIMEOUT,
-        );
+        let others = self.broadcast(OperatorRequest::NodePositions, TIMEOUT);
         let (mut all, others) = tokio::join!(self.own_positions(), others);
         for (_, answer) in others {
             if let Ok(OperatorAnswer::Positions(theirs)) = answer {

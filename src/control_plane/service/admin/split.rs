@@ -8,7 +8,6 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{ShardId, Slot, Split, SLOTS};
 use ringfort_controller::{middle_slot, Skew};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SplitView};
-use ringfort_node::capability::Capability;
 use tokio::time::{sleep, Instant};
 
 use super::{conflict, find_shard, invalid, unknown_outcome, OperatorResult};
@@ -16,8 +15,8 @@ use crate::service::ControlPlane;
 
 /// How long a request waits for the end of its split. The split continues after that.
 const END_WAIT: Duration = Duration::from_secs(10);
-/// How long the topology of a new cluster may lag behind the version of its nodes.
-const SEMANTICS_WAIT: Duration = Duration::from_secs(3);
+/// How long the leader waits for its topology to show a split that it has begun.
+const VIEW_WAIT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(20);
 /// A smaller shard is divided by slots: its few keys say little about those to come.
 const SAMPLED_BYTES_MIN: u64 = 1 << 20;
@@ -25,12 +24,6 @@ const SAMPLED_BYTES_MIN: u64 = 1 << 20;
 impl ControlPlane {
     /// Runs on the node that received the request, which then routes by the new slot map.
     pub(super) async fn split(&self, shard: u32, at: Option<u16>) -> OperatorResult {
-        let supports = |semantics: u32| Capability::SHARD_SPLITS.is_in(semantics);
-        let topology = self.topology();
-        if !topology.nodes.values().all(|node| supports(node.semantics)) {
-            return Err(conflict(MetaError::SplitsUnsupported.to_string()));
-        }
-        (self.await_topology(SEMANTICS_WAIT, |it| supports(it.semantics))).await;
         let request = OperatorRequest::Split { shard, at };
         let mut answer = self.ask_leader(&request).await;
         if let OperatorAnswer::Split(split) = &mut answer {
@@ -57,7 +50,7 @@ impl ControlPlane {
         if self.commit(&begin).await?.changed {
             tracing::info!(shard, %at, reason = "requested", "splitting a shard");
         }
-        (self.await_topology(SEMANTICS_WAIT, |it| view(it, split).is_some())).await;
+        (self.await_topology(VIEW_WAIT, |it| view(it, split).is_some())).await;
         let view = view(&self.topology(), split).map(OperatorAnswer::Split);
         view.ok_or_else(|| unknown_outcome("the split is not in the topology yet"))
     }

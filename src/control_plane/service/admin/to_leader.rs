@@ -9,7 +9,6 @@ use std::time::Duration;
 use ringfort_cluster::topology::ChangeId;
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, Refusal};
-use ringfort_node::capability::Capability;
 use ringfort_node::monotonic_clock;
 use tokio::time::{sleep, Instant};
 
@@ -90,7 +89,7 @@ impl ControlPlane {
 
     fn first_attempt(&self, request: &OperatorRequest) -> Option<Attempt> {
         let topology = self.topology();
-        (leaves_receipt(request) && Capability::RECEIPTS.is_in(topology.semantics)).then(|| {
+        leaves_receipt(request).then(|| {
             Attempt {
                 id: ChangeId {
                     // Every `RandomState` has its own keys.

@@ -1,4 +1,4 @@
-//! Sends this node's requests for exclusions to the meta leader, and proposes those of all nodes there (docs/design.md, "Two replicas").
+//! Sends this node's requests for exclusions to the meta leader, and proposes those of all nodes there (docs/design/failures.md, "Two replicas").
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

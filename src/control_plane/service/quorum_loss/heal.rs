@@ -12,7 +12,6 @@ use ringfort_cluster::heal::{CheckIn, HealAnswer, HealRequest, MetaStatus, Reset
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{timers, Epoch, GroupId, NodeId, ObservedClock};
-use ringfort_node::capability::Capability;
 use ringfort_node::os::tasks::{join_all, sleep_period, spawn_local};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
@@ -90,7 +89,7 @@ impl ControlPlane {
                     || last.follows < topology.epoch
                     || topology.has_short_leases()
             });
-            if !is_wanted || !is_due || !Capability::NODE_LEASES.is_in(topology.semantics) {
+            if !is_wanted || !is_due {
                 continue;
             }
             let mut check_in = self.own_check_in().await;

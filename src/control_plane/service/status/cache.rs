@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use ringfort_node::api::{CacheView, KeySurveyView, OperatorAnswer, OperatorRequest};
-use ringfort_node::capability::Capability;
 use ringfort_node::Worker;
 
 use crate::service::admin::names::display_name;
@@ -49,7 +48,7 @@ impl ControlPlane {
         expected: fn(OperatorAnswer) -> Option<T>,
     ) -> (Vec<T>, Vec<String>) {
         let (mut parts, mut missing) = (Vec::new(), Vec::new());
-        let answers = self.broadcast(request, Capability::CACHE_FIGURES, NODE_TIMEOUT);
+        let answers = self.broadcast(request, NODE_TIMEOUT);
         for (node, answer) in answers.await {
             match answer.and_then(|it| expected(it).ok_or_else(|| "unexpected response".into())) {
                 Ok(part) => parts.push(part),

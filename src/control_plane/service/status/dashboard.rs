@@ -5,8 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_node::api::{DashboardView, NodeActivity, OperatorAnswer, OperatorRequest};
-use ringfort_node::capability::Capability;
+use ringfort_node::api::{NodeActivity, OperatorAnswer, OperatorRequest};
 use tokio::sync::Notify;
 use tokio::time::{timeout, Instant};
 
@@ -47,23 +46,7 @@ impl ClusterActivity {
 
 impl ControlPlane {
     pub(crate) async fn dashboard(&self) -> OperatorAnswer {
-        let topology = self.topology();
-        let leader = self.leader().and_then(|id| topology.nodes.get(&id));
-        if leader.is_none_or(|leader| Capability::DASHBOARD.is_in(leader.semantics)) {
-            return self.ask_leader(&OperatorRequest::Dashboard).await;
-        }
-        // An older leader can provide everything but the activity.
-        let cluster = match self.ask_leader(&OperatorRequest::Cluster).await {
-            OperatorAnswer::Cluster(cluster) => *cluster,
-            other => return other,
-        };
-        match self.all_shards().await {
-            OperatorAnswer::Shards(shards) => {
-                let view = DashboardView::new(cluster, &shards, NodeActivity::default());
-                OperatorAnswer::Dashboard(Box::new(view))
-            }
-            other => other,
-        }
+        self.ask_leader(&OperatorRequest::Dashboard).await
     }
 
     pub(crate) async fn dashboard_as_leader(&self) -> OperatorResult {
@@ -93,11 +76,7 @@ impl ControlPlane {
         loop {
             self.activity.wanted.notified().await;
             let mut nodes = vec![self.own_activity().await];
-            let answers = self.broadcast(
-                OperatorRequest::Activity,
-                Capability::DASHBOARD,
-                NODE_TIMEOUT,
-            );
+            let answers = self.broadcast(OperatorRequest::Activity, NODE_TIMEOUT);
             for (node, answer) in answers.await {
                 match answer {
                     Ok(OperatorAnswer::Activity(activity)) => nodes.push(activity),

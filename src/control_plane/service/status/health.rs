@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ringfort_cluster::topology::Node;
 use ringfort_node::api::HealthReport;
-use ringfort_node::capability::Capability;
 use ringfort_node::health::{health_report, HealthMonitor};
 use ringfort_node::os::tasks::{join_bounded, sleep_period};
 use ringfort_node::peer::{fetch_health, DialTarget, ProbeError};
@@ -100,11 +99,7 @@ async fn probe(shared: &Shared, node: &Node) -> HealthProbe {
     let view = shared.view.current();
     let known = view.node(node.id.to_string().as_bytes());
     let is_up = known.is_some_and(|known| known.is_up) && shared.links.has(node.id);
-    let Some(home) = shared
-        .home
-        .get()
-        .filter(|_| Capability::HEALTH_REPORTS.is_in(node.semantics))
-    else {
+    let Some(home) = shared.home.get() else {
         return HealthProbe::NoReport { is_up };
     };
     let target = DialTarget {

@@ -3,7 +3,6 @@
 
 use ringfort_cluster::topology::Node;
 use ringfort_node::api::{ClusterView, NodeState};
-use ringfort_node::capability::Capability;
 
 use super::health::HealthProbe;
 use crate::service::admin::names::display_name;
@@ -22,9 +21,6 @@ pub(super) fn find(probes: &[(Node, HealthProbe)], view: &ClusterView) -> Vec<(S
         let id = node.id.to_string();
         up.clone().find(|it| it.id == id)?;
         let state = match probe {
-            HealthProbe::NoReport { .. } if !Capability::HEALTH_REPORTS.is_in(node.semantics) => {
-                return None
-            }
             HealthProbe::NoReport { .. } => "is starting",
             HealthProbe::Failed(_) => "does not respond",
             HealthProbe::Report(report) if !report.is_serving => "is starting or stopping",
@@ -53,7 +49,7 @@ mod tests {
     use super::*;
 
     /// Whether `status --check` passes for node 1. The report of node 2 is 700 ms old.
-    fn passes(probe: HealthProbe, semantics: u32) -> bool {
+    fn passes(probe: HealthProbe) -> bool {
         let view_of = |(id, silent_ms)| NodeView {
             id: NodeId(id).to_string(),
             silent_ms: Some(silent_ms),
@@ -63,10 +59,7 @@ mod tests {
             nodes: [(1, 10), (2, 700)].map(view_of).into(),
             ..ClusterView::default()
         };
-        let node = Node {
-            semantics,
-            ..Node::new(NodeId(1), "host", NodePorts::default())
-        };
+        let node = Node::new(NodeId(1), "host", NodePorts::default());
         find(&[(node, probe)], &view).is_empty()
     }
 
@@ -80,13 +73,12 @@ mod tests {
                 is_first_run,
                 ..HealthReport::default()
             };
-            passes(HealthProbe::Report(Box::new(report)), 9)
+            passes(HealthProbe::Report(Box::new(report)))
         };
         assert!(!serving(Some(1_700), 1, false) && serving(Some(1_701), 1, false));
         assert!(!serving(None, 1, false) && serving(None, 2, false));
         assert!(serving(Some(5), 0, true), "there are no earlier reports");
-        assert!(!passes(HealthProbe::Report(Box::default()), 9));
-        assert!(!passes(HealthProbe::NoReport { is_up: true }, 8));
-        assert!(passes(HealthProbe::NoReport { is_up: true }, 3));
+        assert!(!passes(HealthProbe::Report(Box::default())));
+        assert!(!passes(HealthProbe::NoReport { is_up: true }));
     }
 }

@@ -60,6 +60,12 @@ impl Forwarding {
         })
     }
 
+    /// Whether commands of the group are in flight to a node other than `leader`.
+    fn has_sent_elsewhere(&self, group: GroupId, leader: Option<NodeId>) -> bool {
+        let mut sent = self.sent.values();
+        sent.any(|sent| sent.held.group() == group && Some(sent.to) != leader)
+    }
+
     /// `leader` is the group's new leader, as far as is known.
     pub(super) fn doubt_previous_leader(
         &mut self,
@@ -124,7 +130,7 @@ impl Forwarding {
             return false;
         }
         doubt.needs_fence |= wanted.is_empty();
-        if doubt.request.is_none() && self.previous_leaders.ticks >= doubt.retry_at {
+        if doubt.request.is_none() && self.ticks >= doubt.retry_at {
             self.settle(group, wanted, view);
         }
         true
@@ -186,7 +192,7 @@ impl Forwarding {
         let Some((fence, outcomes)) = read_settlement(reply) else {
             // A leader with a full disk still serves reads, so the fence alone must not hold them.
             doubt.needs_fence &= !reply.starts_with(b"-MISCONF");
-            doubt.retry_at = self.previous_leaders.ticks + 1;
+            doubt.retry_at = self.ticks + 1;
             self.doubts.insert(group, doubt);
             return;
         };
@@ -213,7 +219,7 @@ impl Forwarding {
     /// Asks other replicas who leads the groups that have no local replica and a silent leader. A
     /// paused or unreachable node keeps its links for longer than an election takes.
     pub(super) fn probe_silent_leaders(&mut self, view: &impl ForwardView) {
-        let ticks = self.previous_leaders.ticks;
+        let ticks = self.ticks;
         let is_silent = |sent: &&Sent| {
             ticks >= sent.tick + SILENT_TICKS
                 && (!sent.held.may_block() || ticks.is_multiple_of(BLOCKED_PROBE_TICKS))

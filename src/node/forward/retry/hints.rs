@@ -49,7 +49,7 @@ impl Forwarding {
             let refused_at = replicas.iter().position(|it| Some(it.1) == refused_by);
             let (last, first) = replicas.split_at(refused_at.map_or(0, |at| at + 1));
             let usable = first.iter().chain(last).map(|it| it.1).filter(is_usable);
-            let ticks = self.previous_leaders.ticks;
+            let ticks = self.ticks;
             usable.min_by_key(|node| self.avoided.get(node).is_some_and(|until| ticks < *until))
         })
     }
@@ -67,7 +67,7 @@ impl Forwarding {
     pub(super) fn replace_silent_leader(&mut self, group: GroupId, leader: NodeId) {
         let silent = self.hints.entry(group).or_default().leader.replace(leader);
         if let Some(silent) = silent.filter(|it| *it != leader) {
-            let ticks = self.previous_leaders.ticks;
+            let ticks = self.ticks;
             self.avoided.retain(|_, until| ticks < *until);
             self.avoided.insert(silent, ticks + AVOIDED_TICKS);
         }
@@ -96,11 +96,10 @@ impl Forwarding {
         held.renew_wait(at, leader, view);
         let hint = self.hints.entry(group).or_default();
         (hint.refused_by, hint.awaits_refusal_since) = (Some(to), None);
-        hint.refused = (held.number, self.previous_leaders.ticks);
+        hint.refused = (held.number, self.ticks);
         hint.leader = leader.filter(|leader| *leader != to);
         // With a local replica, `on_leader_change` triggers the retry instead of the hint.
         self.needs_retry |= hint.leader.is_some() && view.remote_replicas(group).is_some();
-        self.needs_retry |= self.previous_leaders.is_awaited(group);
         *self.refusals.entry(group).or_default() += 1;
         // Hold the group even if this command was unblocked: more refusals are in flight.
         self.held.entry(group).or_default();
@@ -113,7 +112,7 @@ impl Forwarding {
     }
 
     pub(super) fn count_retry(&mut self, group: GroupId) -> bool {
-        let tick = self.previous_leaders.ticks;
+        let tick = self.ticks;
         let retries = &mut self.hints.entry(group).or_default().retries;
         *retries = (tick, if retries.0 == tick { retries.1 + 1 } else { 1 });
         retries.1 <= REDIRECTS_PER_TICK
@@ -124,10 +123,7 @@ impl Forwarding {
     /// These need not come. A leader that closes for a moment returns the commands that wait for locks, but goes on with
     /// a delegated transaction. That may in turn need one of the held commands, so the wait ends with a settlement.
     pub(super) fn awaits_refusals(&mut self, group: GroupId, view: &impl ForwardView) -> bool {
-        let (is_expected, ticks) = (
-            self.expects_refusals(group, view),
-            self.previous_leaders.ticks,
-        );
+        let (is_expected, ticks) = (self.expects_refusals(group, view), self.ticks);
         let Some(hint) = self.hints.get_mut(&group) else {
             return is_expected;
         };
@@ -136,7 +132,6 @@ impl Forwarding {
         if since
             .take_if(|it| ticks >= *it + timers::ticks(timers::REFUSALS_OVER))
             .is_some()
-            && view.has_sessions()
         {
             self.doubt(group, view);
         }
@@ -167,7 +162,7 @@ impl Forwarding {
             hint.refused_by == Some(sent.to)
                 && !sent.held.command.command.may_wait
                 && sent.held.number < number
-                && self.previous_leaders.ticks >= tick + REFUSAL_TICKS
+                && self.ticks >= tick + REFUSAL_TICKS
         })
     }
 }

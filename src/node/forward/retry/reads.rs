@@ -87,7 +87,7 @@ impl Forwarding {
             let command = &read.held.command;
             let words = command.args.as_args().from(0);
             let args = OwnedArgs::new([READ.as_bytes()].into_iter().chain(words));
-            if is_command_too_large(&args.as_args(), false) || planted!(ReadNotLogged) {
+            if is_command_too_large(&args.as_args()) || planted!(ReadNotLogged) {
                 continue;
             }
             read.record = Some(copy.id().sequence);

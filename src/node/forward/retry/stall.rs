@@ -36,7 +36,7 @@ impl Forwarding {
     /// stalling still makes progress.
     #[inline]
     pub(super) fn may_send(&self, held: &mut Held, view: &impl ForwardView) -> bool {
-        let ticks = self.previous_leaders.ticks;
+        let ticks = self.ticks;
         if held.may_block() && (ticks < self.stall.over_at || self.stall.is_late(view.now())) {
             held.not_before.get_or_insert(ticks + DELAY_TICKS);
         }

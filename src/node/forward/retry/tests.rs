@@ -1,7 +1,9 @@
-//! Single decisions of a sender with a session. `forward/tests.rs` has the randomized model.
+//! Single decisions of a sender. The simulator covers their combinations.
+
+use ringfort_cluster::ReplicaId;
 
 use super::*;
-use crate::request::identity::tag_of_request;
+use crate::request::identity::{tag_of_request, SKIPPED};
 use crate::request::target::{Seq, Waiter};
 
 const LEADER: NodeId = NodeId(2);
@@ -24,10 +26,6 @@ impl ForwardView for View {
 
     fn wait_us(&self) -> u64 {
         2_000_000
-    }
-
-    fn has_sessions(&self) -> bool {
-        true
     }
 
     fn leads(&self, _: GroupId) -> bool {

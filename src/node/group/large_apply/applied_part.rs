@@ -1,5 +1,5 @@
 //! Lets a snapshot end within an entry that waits for a verdict. The verdict may need the vote of a follower that has no
-//! usable log, so the leader cannot wait for the end of the entry (docs/design.md, "A long script needs a verdict").
+//! usable log, so the leader cannot wait for the end of the entry (docs/design/scripts.md, "A long script needs a verdict").
 
 use bytes::Bytes;
 use ringfort_cluster::replica::EntryKind;

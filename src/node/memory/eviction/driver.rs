@@ -8,7 +8,6 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, AccessReport};
 
 use super::{Body, EvictionHost, EvictionMessage, Evictor};
-use crate::capability::Capability;
 use crate::context::{Context, Dispatcher};
 use crate::forward::peer_outbox::PeerOutbox;
 use crate::group::GroupReplica;
@@ -43,11 +42,10 @@ impl EvictionHost for Replicas<'_> {
     fn reaches_leader(&self, place: usize) -> bool {
         let (Self(cx, peers), group) = (self, self.group(place));
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
-        let may_send = Capability::EVICTION.is_in(group.semantics());
         // The meta group has no keys.
         cx.reader.map.knows(group.id)
             && group.frozen_for().is_none()
-            && (group.leads() || may_send && group.leader_node().is_some_and(is_linked))
+            && (group.leads() || group.leader_node().is_some_and(is_linked))
     }
 }
 
@@ -119,7 +117,7 @@ fn evict(host: &mut impl MemoryHost) {
         let (_, cx, peers) = host.eviction_parts();
         let group = &cx.groups[cx.place(request.group)];
         if let (Body::Evict(victims), true) = (&request.body, group.leads()) {
-            let commands = victims.commands(group);
+            let commands = victims.commands();
             propose(host, &commands, request.database, request.group);
         } else if planted!(EvictionNotForwarded) {
             continue;

@@ -1,4 +1,4 @@
-//! Eviction messages between nodes (semantics version 8 and later). They may be lost.
+//! Eviction messages between nodes. They may be lost.
 //!
 //! ```text
 //! reads     1 u8 | group wide | database u16 | n x ( hash u64 | access 5 bytes )
@@ -14,7 +14,6 @@ use ringfort_commands::evict_args;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
 
-use crate::capability::Capability;
 use crate::forward::codec::{put_sized, take_array, take_sized};
 use crate::group::GroupReplica;
 
@@ -94,11 +93,11 @@ impl EvictionMessage {
             }
             Body::Evict(_) if !group.leads() => {}
             Body::Evict(victims) if victims.flags & SPARES_USED == 0 => {
-                response.commands = victims.commands(group);
+                response.commands = victims.commands();
             }
             Body::Evict(victims) => {
                 let confirmed = keyspace.confirm_victims(victims.iter(), clock);
-                response.commands = victims.commands_for(confirmed.into_iter(), group);
+                response.commands = victims.commands_for(confirmed.into_iter());
             }
             Body::FetchHistory(from) => {
                 let (reports, next) = keyspace.access_reports_from(*from, PAGE_KEYS);
@@ -177,21 +176,14 @@ impl Victims {
     }
 
     /// The commands that evict all victims, without checking whether they were used since.
-    pub fn commands(&self, group: &GroupReplica) -> Vec<OwnedArgs> {
-        self.commands_for(self.iter().map(|(key, _)| key), group)
+    pub fn commands(&self) -> Vec<OwnedArgs> {
+        self.commands_for(self.iter().map(|(key, _)| key))
     }
 
-    fn commands_for<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a [u8]>,
-        of: &GroupReplica,
-    ) -> Vec<OwnedArgs> {
+    fn commands_for<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<OwnedArgs> {
         let mut keys = keys.peekable();
-        if Capability::EVICTION.is_in(of.semantics()) && keys.peek().is_some() {
-            return vec![evict_args(self.flags & WITH_TTL_ONLY != 0, keys)];
-        }
-        let remove = |key| OwnedArgs::new([&b"RF.REMOVE"[..], key]);
-        keys.map(remove).collect()
+        let has_keys = keys.peek().is_some();
+        Vec::from_iter(has_keys.then(|| evict_args(self.flags & WITH_TTL_ONLY != 0, keys)))
     }
 }
 

@@ -32,9 +32,6 @@ impl Cache {
         };
         cache.configure("maxmemory", &LIMIT_BYTES.to_string());
         cache.configure("maxmemory-policy", policy);
-        for group in &mut cache.worker().cx.groups {
-            group.use_semantics(Capability::EVICTION.semantics());
-        }
         cache
     }
 

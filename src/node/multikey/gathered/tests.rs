@@ -58,7 +58,7 @@ fn gather(group: &mut TestGroup, words: &[&str], gives: bool) -> (String, Vec<Ke
         error.write(&mut Reply::new(&mut reply, Proto::Resp2));
         return (String::from_utf8(reply).expect("text"), Vec::new());
     }
-    let outcome = table.outcome(ended(writes, reply), now, group.semantics, |_| GroupId(0));
+    let outcome = table.outcome(ended(writes, reply), now, |_| GroupId(0));
     for (_, value) in outcome.values.into_iter().filter(|_| gives) {
         let keyspace = group.databases.keyspace_mut(0);
         keyspace.give(value.key, value.held);
@@ -177,9 +177,7 @@ fn a_small_change_has_small_effects() {
         });
         result.expect("it fits");
         let effects = table
-            .outcome(ended(writes, reply), group.now, group.semantics, |_| {
-                GroupId(0)
-            })
+            .outcome(ended(writes, reply), group.now, |_| GroupId(0))
             .effects;
         let bytes = effects
             .iter()
@@ -264,9 +262,7 @@ fn consumer_groups_of_an_expiring_stream_change_without_a_new_version_or_a_reviv
             let reply = &mut Reply::new(&mut out, Proto::Resp2);
             run_on(&mut table.databases, invocation.command, call, reply)
         });
-        let mut outcome = table.outcome(ended(writes, Vec::new()), now, group.semantics, |_| {
-            GroupId(0)
-        });
+        let mut outcome = table.outcome(ended(writes, Vec::new()), now, |_| GroupId(0));
         outcome.allow_for_expiry();
         let effects = Effects::new(outcome.effects.into_iter().map(|it| it.1).collect());
         let commit = commit_args(TransactionId([1; 16]), &[], Receipts(&[]), effects);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::testing::{key_in, Alone, FakeClient};
 use ringfort_cluster::GroupId;
-use ringfort_commands::{Call, Host};
+use ringfort_commands::Host;
 
 /// Takes a job from one list and puts it into another.
 const MOVE: &str =
@@ -20,9 +20,6 @@ impl Client {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::with_two_groups(dir.path(), "everysec");
-        for group in &mut alone.worker.cx.groups {
-            group.use_semantics(Call::SEMANTICS_NEWEST);
-        }
         let caller = FakeClient::of(&mut alone.worker);
         Self {
             alone,

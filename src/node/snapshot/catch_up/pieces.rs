@@ -1,4 +1,4 @@
-//! Has a large group divided before it is transferred (docs/design.md, "Catch-up in pieces").
+//! Has a large group divided before it is transferred (docs/design/groups.md, "Catch-up in pieces").
 
 use ringfort_cluster::{GroupId, Slot};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::testing::{key_in, FakeClient};
-use crate::txn::tests::worker::{start_shared, start_upgraded};
+use crate::txn::tests::worker::{start_shared, start_two_phase};
 use crate::Worker;
 use ringfort_cluster::GroupId;
 use ringfort_commands::acl::User;
@@ -67,8 +67,8 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
 fn batch_scripts(is_upgraded: bool) {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = match is_upgraded {
-        true => start_upgraded(dir.path()),
-        false => start_shared(dir.path()),
+        true => start_shared(dir.path()),
+        false => start_two_phase(dir.path()),
     };
     let worker = &mut alone.worker;
     let [key, other] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
@@ -113,41 +113,27 @@ fn batch_scripts(is_upgraded: bool) {
 /// Regression: a script released all its locks and started over for its new keys, in every call.
 #[test]
 fn undeclared_keys_are_added_to_the_locks_and_predicted_next_time() {
-    // Older nodes cannot add locks, so with them the script starts over.
-    for (semantics, attempts) in [(2, [2, 4, 5, 6]), (3, [1, 2, 3, 4])] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut alone = start_shared(dir.path());
-        let worker = &mut alone.worker;
-        for group in &mut worker.cx.groups {
-            group.use_semantics(semantics);
-        }
-        let mut caller = FakeClient::of(worker);
-        let mut turns = Vec::new();
-        for (number, begun) in attempts.into_iter().enumerate() {
-            let key = format!("job:{number}");
-            caller.send(worker, &["EVAL", COUNT, "1", &key, ":all"]);
-            turns.push(finish(worker));
-            assert_eq!(caller.heard(worker), ":1 ");
-            assert_eq!(worker.transactions.last_number, begun, "call {number}");
-        }
-        assert!(turns[0] > turns[3], "{turns:?}");
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = start_two_phase(dir.path());
+    let worker = &mut alone.worker;
+    let mut caller = FakeClient::of(worker);
+    let mut turns = Vec::new();
+    for (number, begun) in (1..=4).enumerate() {
+        let key = format!("job:{number}");
+        caller.send(worker, &["EVAL", COUNT, "1", &key, ":all"]);
+        turns.push(finish(worker));
+        assert_eq!(caller.heard(worker), ":1 ");
+        assert_eq!(worker.transactions.last_number, begun, "call {number}");
     }
-}
-
-/// Lets the groups add locks to a transaction.
-fn allow_adding_locks(worker: &mut Worker) {
-    for group in &mut worker.cx.groups {
-        group.use_semantics(3);
-    }
+    assert!(turns[0] > turns[3], "{turns:?}");
 }
 
 /// Regression: a script that created a key ran twice: to find the key, and with its empty value.
 #[test]
 fn a_script_that_makes_a_new_key_runs_once() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
-    allow_adding_locks(worker);
     let mut listener = FakeClient::of(worker);
     listener.send(worker, &["SUBSCRIBE", "news"]);
     listener.heard(worker);
@@ -181,9 +167,8 @@ fn keys_derived_from_list_elements_are_predicted() {
     const NEXT: &str = "local id = redis.call('rpoplpush', KEYS[1], KEYS[2])
         return redis.call('append', ARGV[1] .. id, '!')";
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
-    allow_adding_locks(worker);
     let mut caller = FakeClient::of(worker);
     for id in 10..18 {
         caller.send(worker, &["LPUSH", "wait", &id.to_string()]);
@@ -216,7 +201,7 @@ fn keys_derived_from_list_elements_are_predicted() {
 fn slow_script_leaves_its_batch_but_keeps_its_position() {
     const LONG: &str = "for at = 1, 3000000 do end return redis.call('incr', KEYS[1] .. ':all')";
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
     let key = key_in(worker, GroupId(0));
     let mut caller = FakeClient::of(worker);
@@ -236,9 +221,8 @@ fn slow_script_leaves_its_batch_but_keeps_its_position() {
 #[test]
 fn scripts_in_a_batch_have_the_rights_of_their_own_callers() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
-    allow_adding_locks(worker);
     let key = key_in(worker, GroupId(0));
     let [mut limited, mut free] = [(); 2].map(|()| FakeClient::of(worker));
     let rules = format!("on nopass ~{key} +eval +incr");

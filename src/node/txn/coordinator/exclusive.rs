@@ -77,7 +77,6 @@ impl Coordinator {
         // Exclusive transactions queue here, instead of each taking some groups and starting over.
         self.participants[0].is_contended = true;
         (self.protocol, self.key_totals) = (Protocol::TwoPhase, Some(Vec::new()));
-        self.may_reserve = true;
     }
 
     pub(super) fn is_exclusive(&self) -> bool {

@@ -19,7 +19,6 @@ use ringfort_protocol::OwnedArgs;
 use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
 use crate::group::locks::TAKEN;
 use crate::group::values::LockReply;
-use crate::group::wanted;
 
 /// The name of a step that the driver runs on a local replica. It has the arguments of RF.LOCK,
 /// with the leader's stamps, if any, in place of the mode.
@@ -62,10 +61,7 @@ impl Coordinator {
             let participant = &self.participants[at];
             !participant.is_locked && (participant.is_contended || at == 0 && locks_decider)
         };
-        let first = (0..self.participants.len()).filter(is_first);
-        let first: Vec<usize> = first
-            .take(if self.may_reserve { usize::MAX } else { 1 })
-            .collect();
+        let first: Vec<usize> = (0..self.participants.len()).filter(is_first).collect();
         if self.must_reserve(&first) {
             return self.reserve(first, |it, at, mode| it.step(at, b"RF.LOCK", mode));
         } else if !first.is_empty() {
@@ -128,9 +124,6 @@ impl Coordinator {
         match granted {
             Some(_) if self.failure.is_some() => self.participants[at].is_copying = false,
             Some(reply) if reply.omits_values() => return vec![self.step(at, COPY, reply.stamps)],
-            Some(reply) if self.falls_back_to_whole_values(at, reply.values) => {
-                return vec![self.fetch(at)];
-            }
             Some(reply) => {
                 self.participants[at].store(&reply, self.protocol != Protocol::TwoPhase);
                 if let Some(step) = self.lock_next_extra() {
@@ -194,22 +187,6 @@ impl Coordinator {
             }
         }
         self.fetch_keys()
-    }
-
-    /// Whether a leader of an older version did not understand a request for partial values. The
-    /// participant's lock then asks for whole values, and has to be sent again.
-    fn falls_back_to_whole_values(&mut self, at: usize, values: &[u8]) -> bool {
-        let participant = &mut self.participants[at];
-        let lock = participant.lock.as_args();
-        let database = lock.get(0).and_then(wanted::plain);
-        let is_ignored = participant.fetched == 0 && !wanted::is_answer(values);
-        let Some(database) = database.filter(|_| is_ignored) else {
-            return false;
-        };
-        participant.lock = OwnedArgs::new(std::iter::once(&database[..]).chain(lock.from(1)));
-        // RF.LOCK is idempotent, so the same mode is sent again.
-        participant.is_locked = false;
-        true
     }
 
     /// Takes the values that have arrived since the last call.

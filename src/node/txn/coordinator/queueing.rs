@@ -44,8 +44,7 @@ impl Coordinator {
     pub(super) fn lock_mode(&self, at: usize) -> Vec<u8> {
         let participant = &self.participants[at];
         match participant.is_contended || participant.is_reserved {
-            true if self.may_reserve => self.ticket.mode(),
-            true => b"WAIT".to_vec(),
+            true => self.ticket.mode(),
             false => b"TRY".to_vec(),
         }
     }

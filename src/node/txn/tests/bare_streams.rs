@@ -1,7 +1,7 @@
 //! Scripts that read no stream entries get large streams without them. Whatever a script does, its
 //! reply and its effects must be the same as with the entries.
 
-use super::worker::{start_shared, start_upgraded};
+use super::worker::{start_shared, start_two_phase};
 use crate::group::values::{read, values};
 use crate::group::wanted;
 use crate::testing::{key_in, Alone, FakeClient};
@@ -152,7 +152,7 @@ fn scripts_behave_the_same_on_bare_streams() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     // A node that decides alone always runs scripts on whole values.
     let mut alone = Alone::with_two_groups(dirs[0].path(), "everysec");
-    let mut shared = start_shared(dirs[1].path());
+    let mut shared = start_two_phase(dirs[1].path());
     for in_transaction in [false, true] {
         for script in SCRIPTS {
             let expected = outcome(&mut alone.worker, script, in_transaction);
@@ -166,7 +166,7 @@ fn scripts_behave_the_same_on_bare_streams() {
 #[test]
 fn script_that_reads_entries_gets_them_at_once_next_time() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let [events, other] = fill(worker, &mut caller);
@@ -195,7 +195,7 @@ fn script_that_reads_entries_gets_them_at_once_next_time() {
 #[test]
 fn script_of_one_group_gets_the_entries_after_its_batch_is_split() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let mut caller = FakeClient::of(worker);
     let [events, other] = fill(worker, &mut caller);

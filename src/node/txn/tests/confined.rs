@@ -2,7 +2,7 @@
 
 use ringfort_cluster::GroupId;
 
-use super::worker::start_upgraded;
+use super::worker::start_shared;
 use crate::testing::{key_in, FakeClient};
 use crate::txn::batches::tests::finish;
 use crate::Worker;
@@ -20,7 +20,7 @@ fn ask(worker: &mut Worker, client: &mut FakeClient, words: &[&str]) -> String {
 #[test]
 fn a_script_runs_in_its_group_until_it_needs_another() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let [own, foreign] = [0, 1].map(|it| key_in(worker, GroupId(it)));
     let beside = format!("{{{own}}}:beside");
@@ -64,7 +64,7 @@ fn a_script_runs_in_its_group_until_it_needs_another() {
 #[test]
 fn a_pipeline_keeps_its_order_when_a_later_script_leaves_the_group() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let [own, foreign] = [0, 1].map(|it| key_in(worker, GroupId(it)));
     let mut client = FakeClient::of(worker);
@@ -82,7 +82,7 @@ fn a_pipeline_keeps_its_order_when_a_later_script_leaves_the_group() {
 #[test]
 fn a_batch_with_keys_of_another_group_runs_on_copies() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let [own, foreign] = [0, 1].map(|it| key_in(worker, GroupId(it)));
     let mut client = FakeClient::of(worker);
@@ -98,7 +98,7 @@ fn a_batch_with_keys_of_another_group_runs_on_copies() {
 #[test]
 fn a_script_that_lists_keys_sees_all_groups() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let [own, foreign] = [0, 1].map(|it| key_in(worker, GroupId(it)));
     let mut client = FakeClient::of(worker);

@@ -9,13 +9,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::{
-    for_each_key, registry, Call, CommandFamily, Flags, Registered, Run, Spread,
-};
+use ringfort_commands::{for_each_key, registry, CommandFamily, Flags, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::OwnedArgs;
 
-use super::worker::start_shared;
+use super::worker::start_two_phase;
 use crate::multikey::gathered::named_keys;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
@@ -140,9 +138,6 @@ impl Node {
     fn start(start: fn(&Path) -> Alone, settings: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = start(dir.path());
-        for group in &mut alone.worker.cx.groups {
-            group.use_semantics(Call::SEMANTICS_NEWEST);
-        }
         alone.worker.cx.shared.settings.set(settings).unwrap();
         alone.worker.take_up_changes();
         let client = FakeClient::of(&mut alone.worker);
@@ -173,12 +168,7 @@ impl Node {
 
     fn delegate(&mut self, call: &Line) {
         let (worker, client) = (&mut self.alone.worker, &self.client);
-        let form = rewritten(
-            &worker.cx.live,
-            &worker.cx.shared.topology,
-            &Default::default(),
-            &call.borrowed(),
-        );
+        let form = rewritten(&worker.cx.live, &Default::default(), &call.borrowed());
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
         let call = ClientCall::of(&client.session, &client.conn, args.as_args());
@@ -272,8 +262,8 @@ fn compare_with_a_single_node(route: Route) {
     let mut reference = Node::start(|dir| Alone::start(dir, "none"), &[]);
     let is_deferred = matches!(route, Route::Deferred | Route::Batched);
     let ways = [
-        (start_shared as fn(&Path) -> Alone, "two groups", "no"),
-        (start_shared, "two groups", "yes"),
+        (start_two_phase as fn(&Path) -> Alone, "two groups", "no"),
+        (start_two_phase, "two groups", "yes"),
         (start_one_group, "one group", "no"),
         (start_one_group, "one group", "yes"),
     ];
@@ -311,13 +301,8 @@ fn compare_with_a_single_node(route: Route) {
         }
         let cx = &nodes[1].alone.worker.cx;
         has_compressed |= (calls.iter()).any(|it| {
-            rewritten(
-                &cx.live,
-                &cx.shared.topology,
-                &Default::default(),
-                &it.borrowed(),
-            )
-            .is_some_and(|it| it.command.is_write)
+            rewritten(&cx.live, &Default::default(), &it.borrowed())
+                .is_some_and(|it| it.command.is_write)
         });
     }
     assert!(

@@ -62,7 +62,7 @@ fn contents(worker: &mut Worker, client: &mut FakeClient) -> String {
 fn transactions_and_scripts_give_the_results_of_their_commands_in_one_group() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut one = Alone::start(dirs[0].path(), "everysec");
-    let mut two = Alone::with_two_upgraded_groups(dirs[1].path());
+    let mut two = Alone::with_two_groups(dirs[1].path(), "everysec");
     let (one, two, rng) = (&mut one.worker, &mut two.worker, &mut Rng::new(1));
     let (reference, client) = (&mut FakeClient::of(one), &mut FakeClient::of(two));
     for round in 0..200 {
@@ -101,7 +101,7 @@ fn transactions_and_scripts_give_the_results_of_their_commands_in_one_group() {
 #[test]
 fn a_swap_neither_changes_nor_locks_anything_while_a_group_has_no_leader() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut swapper, mut reader] = [(); 2].map(|()| FakeClient::of(worker));
     let key = key_in(worker, GroupId(0));
@@ -116,7 +116,7 @@ fn a_swap_neither_changes_nor_locks_anything_while_a_group_has_no_leader() {
 #[test]
 fn a_new_leader_locks_all_keys_of_a_prepared_swap() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut swapper, mut reader] = [(); 2].map(|()| FakeClient::of(worker));
     let key = key_in(worker, GroupId(0));
@@ -136,7 +136,7 @@ fn a_new_leader_locks_all_keys_of_a_prepared_swap() {
 #[test]
 fn a_flush_is_answered_when_all_groups_have_applied_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let (mut client, key) = (FakeClient::of(worker), key_in(worker, GroupId(0)));
     assert_eq!(ask(worker, &mut client, &["SET", &key, "old"]), "+OK ");
@@ -151,7 +151,7 @@ fn keys_in_a_transaction_never_sees_half_of_a_rename() {
     let multi: &[&[&str]] = &[&["MULTI"], &["KEYS", "*"], &["EXEC"]];
     let both: &[&[&str]] = &[&["MULTI"], script[0], &["KEYS", "*"], &["EXEC"]];
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut lister, mut renamer] = [(); 2].map(|()| FakeClient::of(worker));
     let mut keys = [0, 1].map(|it| key_in(worker, GroupId(it)));
@@ -177,7 +177,7 @@ fn keys_in_a_transaction_never_sees_half_of_a_rename() {
 #[test]
 fn a_key_that_has_expired_and_is_set_again_counts_once() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let client = &mut FakeClient::of(worker);
     ask_line(worker, client, "SET key old PX 1");
@@ -193,7 +193,7 @@ fn a_key_that_has_expired_and_is_set_again_counts_once() {
 #[test]
 fn a_group_does_not_freeze_between_the_lock_and_the_prepare_of_a_flush() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_upgraded_groups(dir.path());
+    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     FakeClient::of(worker).send(worker, &["FLUSHDB"]);
     assert!((0..50).any(|_| {

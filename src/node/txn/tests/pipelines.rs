@@ -3,7 +3,7 @@
 
 use ringfort_cluster::GroupId;
 
-use super::worker::start_upgraded;
+use super::worker::start_shared;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
 use crate::txn::pipeline;
@@ -19,7 +19,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let alone = start_upgraded(dir.path());
+        let alone = start_shared(dir.path());
         let tags = [0, 1]
             .map(GroupId)
             .map(|group| format!("{{{}}}", key_in(&alone.worker, group)));

@@ -10,7 +10,7 @@ use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effe
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Timestamp, TransactionId, WriteId};
 
-use super::worker::{run_turns, start_upgraded};
+use super::worker::{run_turns, start_shared};
 use crate::context::Dispatcher;
 use crate::forward::inbound;
 use crate::reply::io::Forwarded;
@@ -34,7 +34,7 @@ fn restart_group_1(worker: &Worker, epoch: u64) {
 /// Group 0 has its part of an MSET, whose coordinator has died. Returns what GET then finds there.
 fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let (key, mut client) = (key_in(worker, GroupId(0)), FakeClient::of(worker));
     client.send(worker, &["SET", &key, "old"]);
@@ -90,7 +90,7 @@ fn keys_are_deleted_only_if_the_outcome_was_lost_in_a_restart() {
 #[test]
 fn a_transaction_from_before_a_restart_releases_the_locks_that_it_took_after_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut client = FakeClient::of(worker);
@@ -137,7 +137,7 @@ fn has_keys(worker: &Worker, group: usize) -> bool {
 fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
     for is_replaced in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = start_upgraded(dir.path());
+        let mut alone = start_shared(dir.path());
         let worker = &mut alone.worker;
         let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
         let args = ["RF.DELEGATE", "MSETNX", &keys[0], "old", &keys[1], "old"];
@@ -159,7 +159,7 @@ fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
 fn a_write_from_another_worker_is_refused_if_its_group_has_restarted_meanwhile() {
     for (known_restart, is_applied) in [(0, false), (5, true)] {
         let dir = tempfile::tempdir().unwrap();
-        let mut alone = start_upgraded(dir.path());
+        let mut alone = start_shared(dir.path());
         let worker = &mut alone.worker;
         let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, GroupId(1)), "old"]));
         restart_group_1(worker, 5);

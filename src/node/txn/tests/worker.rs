@@ -11,7 +11,6 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::Worker;
-use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{TransactionId, TxnRecord};
 
@@ -143,13 +142,10 @@ pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
     alone
 }
 
-/// The same, once all nodes know parallel commit.
-pub(crate) fn start_upgraded(dir: &std::path::Path) -> Alone {
-    let mut alone = start_shared(dir);
-    for group in &mut alone.worker.cx.groups {
-        group.use_semantics(Call::SEMANTICS_NEWEST);
-    }
-    alone
+/// The same, and this thread commits all transactions in two phases, like large ones.
+pub(crate) fn start_two_phase(dir: &std::path::Path) -> Alone {
+    crate::os::FORCES_TWO_PHASE_COMMIT.set(true);
+    start_shared(dir)
 }
 
 pub(crate) fn run_turns(worker: &mut Worker, turns: usize) {
@@ -161,7 +157,7 @@ pub(crate) fn run_turns(worker: &mut Worker, turns: usize) {
 #[test]
 fn concurrent_msets_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_upgraded(dir.path());
+    let mut alone = start_shared(dir.path());
     let worker = &mut alone.worker;
     let [first, second] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
     let mut callers = [FakeClient::of(worker), FakeClient::of(worker)];

@@ -265,10 +265,8 @@ impl Search<'_> {
                     })
                     .await?,
                 )
-            } else if Capability::STREAMED_SEARCH.is_in(shared.topology.semantics()) {
-                replica_search::ask_cursor(shared, node, request, self.deadline(None)).await
             } else {
-                continue;
+                replica_search::ask_cursor(shared, node, request, self.deadline(None)).await
             };
             match answer {
                 Some(CursorAnswer::NotFound) => {}

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringfort_node::capability::Capability;
 use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_protocol::Reply;
 use ringfort_search::{
@@ -89,9 +88,6 @@ impl Search<'_> {
 
     /// The result of this pass, or of one that needs less memory.
     pub(super) async fn find(&self, query: &Arc<Query>, mut pass: Pass) -> Result<Table> {
-        if !Capability::STREAMED_SEARCH.is_in(self.local.shared.topology.semantics()) {
-            pass = Pass::Unreduced;
-        }
         loop {
             let smaller = match &pass {
                 Pass::Whole if query.has_deferrable_fields() => Some(Pass::Outline),
