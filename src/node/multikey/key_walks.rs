@@ -67,7 +67,7 @@ fn run_slice(cx: &mut Context) -> Vec<(KeyWalk, bool)> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Alone, FakeClient};
+    use crate::testing::{settle, Alone, FakeClient};
 
     /// Regression: KEYS stalled all clients until every key of the node was read.
     #[test]
@@ -114,6 +114,8 @@ mod tests {
         caller.send(worker, &["KEYS", "*"]);
         worker.flush();
         other.send(worker, &["FLUSHALL"]);
+        settle(worker);
+        assert_eq!(other.heard(worker), "+OK ");
         other.send(worker, &["SET", "new", "v"]);
         worker.flush();
         while super::step(worker) {}

@@ -1,8 +1,13 @@
 //! COPY between groups.
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{timers, GroupId};
+use ringfort_commands::wall_args;
 
+use crate::context::Dispatcher;
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
 use crate::testing::{key_in, settle, Alone, FakeClient};
+use crate::txn::orphans;
 
 #[test]
 fn a_copy_in_another_group_equals_its_source() {
@@ -10,7 +15,10 @@ fn a_copy_in_another_group_equals_its_source() {
     let mut alone = Alone::with_two_groups(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [from, to] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
-    worker.cx.groups[1].databases.set_wall_ahead_ms(-5_000);
+    let offset = wall_args(-5_000);
+    let offset = Invocation::internal(offset.as_args(), 0);
+    worker.send(&offset, GroupId(1), ReplyTo::NOBODY);
+    settle(worker);
     let at = (worker.cx.wall().0 + 100_000).to_string();
     let mut caller = FakeClient::of(worker);
     let mut ask = |words: &[&str]| {
@@ -45,6 +53,12 @@ fn a_copy_in_another_group_equals_its_source() {
     let mut again = Alone::with_two_groups(dir.path(), "everysec");
     let mut reader = FakeClient::of(&mut again.worker);
     reader.send(&mut again.worker, &["SMEMBERS", &to]);
+    // A stop can leave the last transaction to be finished as an orphan.
+    again.worker.cx.active.wake_all();
+    for _ in 0..timers::cycles(timers::PREPARED_ORPHAN) + 1 {
+        orphans::recover(&mut again.worker);
+        settle(&mut again.worker);
+    }
     assert_eq!(reader.heard(&mut again.worker), "*2 $1 1 $1 2 ");
     again.stop();
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::metrics::paths::Path;
 use crate::testing::{key_in, FakeClient};
 use crate::txn::tests::worker::{start_shared, start_two_phase};
 use crate::Worker;
@@ -64,9 +65,9 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
     [false, true].into_iter().for_each(batch_scripts);
 }
 
-fn batch_scripts(is_upgraded: bool) {
+fn batch_scripts(is_parallel: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = match is_upgraded {
+    let mut alone = match is_parallel {
         true => start_shared(dir.path()),
         false => start_two_phase(dir.path()),
     };
@@ -93,13 +94,12 @@ fn batch_scripts(is_upgraded: bool) {
     );
     callers[2].send(worker, &["EVAL", COUNT, "1", &other, ":all"]);
     worker.flush();
-    // With key versions, the script on the other key may be done within this turn.
+    // With parallel commit, the script on the other key may be done within this turn.
     let early = callers[2].heard(worker);
     let begun = worker.transactions.running.len() + usize::from(!early.is_empty());
     assert_eq!(begun, 2, "keys of their own are no reason to wait");
     callers[0].send(worker, &["GET", &key]);
-    // The GET is deferred. Without key versions it cannot join a batch, so its connection waits for the reply.
-    assert_eq!(callers[0].has_to_wait(), !is_upgraded);
+    assert!(!callers[0].has_to_wait(), "the GET joins a batch");
     finish(worker);
     assert_eq!(callers[0].heard(worker), ":1 :2 :3 $1 4 ");
     let heard = callers[1].heard(worker);
@@ -116,6 +116,7 @@ fn undeclared_keys_are_added_to_the_locks_and_predicted_next_time() {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = start_two_phase(dir.path());
     let worker = &mut alone.worker;
+    worker.cx.shared.shortcuts.set(Path::ConfinedScript, false);
     let mut caller = FakeClient::of(worker);
     let mut turns = Vec::new();
     for (number, begun) in (1..=4).enumerate() {

@@ -1,8 +1,7 @@
 //! Waits for the locks of the contended groups, at all of them at once.
 //!
 //! With more than one such group, that takes a round of [reservations](crate::group::locks::reservations) first. No lock is held
-//! during that round, so its cost overlaps with the transactions ahead. Until all leaders know reservations, the groups are waited
-//! for one by one in ascending order.
+//! during that round, so its cost overlaps with the transactions ahead.
 
 use ringfort_protocol::replies::integer;
 

@@ -6,13 +6,12 @@ use crate::group::values::{read, values};
 use crate::group::wanted;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
-use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol};
 use crate::Worker;
 use ringfort_cluster::GroupId;
 use ringfort_commands::testing::TestGroup;
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Proto};
-use ringfort_store::{Timestamp, TransactionId, ValueRef};
+use ringfort_store::{Timestamp, ValueRef};
 
 const ENTRIES: usize = 350;
 
@@ -51,21 +50,6 @@ fn bare_stream_is_much_smaller_than_the_whole() {
     group.run("XTRIM events MAXLEN 10");
     let (_, found) = read(&answer(&group, &wanted::bare("0"))).unwrap();
     assert!(!found[0].held.value.as_value_ref().is_bare(), "it is short");
-}
-
-#[test]
-fn old_leader_is_asked_for_whole_values() {
-    let args = lock(&wanted::bare("*"));
-    let part = Participant::new(GroupId(0), OwnedArgs::new(args.as_args().from(3)));
-    let mut coordinator = Coordinator::new(TransactionId([7; 16]), vec![part], Protocol::TwoPhase);
-    let (_, asked) = coordinator.begin().remove(0);
-    assert_eq!(asked.as_args().at(3), b"~*");
-    // A clock, and no values.
-    let nothing = [&b"$12\r\n"[..], &[1; 8], &[0; 4], b"\r\n"].concat();
-    let (_, asked) = coordinator.on_reply(0, &nothing).remove(0);
-    assert!(asked.as_args().from(0).eq(lock(b"*").as_args().from(0)));
-    assert!(coordinator.on_reply(0, &nothing).is_empty());
-    assert_eq!(coordinator.take_action(), Some(CoordinatorAction::Execute));
 }
 
 /// A stream in one group, and a counter in the other.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, Monotonic};
 
+use crate::group::locks::reservations::{Ticket, RESERVE};
 use crate::group::locks::{caller_of, Locks, LOST, TAKEN};
 use crate::group::values::{read, values};
 use crate::request::invocation::Invocation;
@@ -51,6 +52,13 @@ struct InFlight {
     part: usize,
     group: usize,
     args: OwnedArgs,
+}
+
+impl InFlight {
+    fn has_ticket(&self) -> bool {
+        let args = self.args.as_args();
+        args.at(0) == b"RF.LOCK" && args.at(2).starts_with(&Ticket(1).mode())
+    }
 }
 
 struct Model {
@@ -197,6 +205,11 @@ impl Model {
             }
             return;
         }
+        // In place of the tickets' order, a transaction gets the locks that it waits for in the order of their groups.
+        let is_earlier = |it: &InFlight| it.of == of && it.group < group && it.has_ticket();
+        if sent.has_ticket() && self.sent.iter().any(is_earlier) {
+            return self.sent.push(sent);
+        }
         let args = &sent.args;
         let is_write = registry()
             .find(args.as_args().at(0))
@@ -238,6 +251,7 @@ impl Model {
         let invocation = Invocation::internal(args, 0);
         let refused = |text: &str| Some(format!("-{text}\r\n").into_bytes());
         match args.at(0) {
+            b"RF.LOCK" if args.at(2).starts_with(RESERVE) => return Some(b":1\r\n".to_vec()),
             b"RF.LOCK" => {
                 if !locks.try_lock(&invocation, id, &CALLER, Monotonic(0)) {
                     return if args.at(2) == b"TRY" {

@@ -276,12 +276,15 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
             object.contains(&format!(" encoding:{encoding} serializedlength:")),
             "{object}"
         );
+        // As in data of a release without key versions, where the state includes a fingerprint.
+        for group in &mut worker.cx.groups {
+            group.databases.keyspace_mut(0).use_version(0);
+        }
         let mut watching = FakeClient::of(worker);
         watching.send(worker, &["WATCH", key]);
         watching.heard(worker);
         multi::fetch_watched(worker, &watching.session, &watching.conn);
         assert_eq!(watching.heard(worker), "", "WATCH {key}");
-        // The group has no versions yet, so the state includes a fingerprint.
         let state = answer(worker, &mut watching);
         assert!(state.starts_with("*1 $29 V"), "{state:?}");
     }

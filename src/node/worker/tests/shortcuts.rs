@@ -66,16 +66,18 @@ fn play(
 #[test]
 #[ignore = "slow"]
 fn shortcuts_give_the_replies_and_the_data_of_the_general_paths() {
-    for (start, seed) in [Alone::start, Alone::with_two_groups]
-        .into_iter()
-        .flat_map(|it| (1..=4).map(move |seed| (it, seed)))
+    let starts: [fn(&std::path::Path, &str) -> Alone; 2] = [Alone::start, Alone::with_two_groups];
+    let between_groups = [None, Some(Path::Optimistic)];
+    for ((start, further), seed) in
+        (starts.into_iter().zip(between_groups)).flat_map(|it| (1..=4).map(move |seed| (it, seed)))
     {
         let (fast, with) = play(start, seed, true);
         let (general, without) = play(start, seed, false);
         for (fast, general) in fast.iter().zip(&general) {
             assert_eq!(fast, general, "seed {seed}");
         }
-        assert_eq!(with, [Path::LocalRead, Path::LocalKeys, Path::NoOpWrite]);
+        let taken = [Path::LocalRead, Path::LocalKeys, Path::NoOpWrite];
+        assert_eq!(with, Vec::from_iter(taken.into_iter().chain(further)));
         assert_eq!(without, []);
     }
 }

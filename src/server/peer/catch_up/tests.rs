@@ -292,9 +292,11 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
             leader.write(0..KEYS);
             leader.add_learner();
             until("the snapshot", || follower.keys() == KEYS).await;
-            leader.write(KEYS..KEYS + 10);
-            until("the log", || follower.keys() == KEYS + 10).await;
-            until("all of it", || follower.applied() == leader.applied()).await;
+            // This changes their versions. New keys would be recorded by hashes, whose seed these two nodes do not share.
+            let before = leader.applied();
+            leader.write(0..10);
+            until("the write", || leader.applied() > before).await;
+            until("the log", || follower.applied() == leader.applied()).await;
             let digest = |fixture: &Fixture| {
                 let worker = fixture.local.worker.lock();
                 worker.cx.groups[0].databases.digest()
