@@ -1,7 +1,8 @@
 //! Reads whose replies are too large to be built at once (docs/design/values.md, "Large replies travel in parts").
 //!
 //! Such a read is *held*: it keeps a snapshot of its keys, from which any range of its reply can be written later. A [`Reference`] takes
-//! the reply's place. A reply with references is an *outline*. References are RESP elements, so the replies of groups and the commands
+//! the reply's place. A reply with references, or with the [notes](crate::scripting::flushes) of scripts, is an *outline*.
+//! References are RESP elements, so the replies of groups and the commands
 //! of a transaction are merged and split as usual.
 
 use std::cell::{Cell, RefCell};
@@ -10,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ringfort_protocol::replies::{Frame, ReplyReader};
-use ringfort_protocol::{Args, OwnedArgs, Reply, ReplyLimit, ReplyPart};
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit, ReplyPart};
 use ringfort_store::{Databases, Keyspace, Value};
 
 use crate::framework::run_on::run_on;
@@ -21,10 +22,11 @@ use crate::{for_each_key, Call, CommandError, CommandResult, Flags, Registered, 
 pub const HELD_READS_SINCE: u16 = 12;
 
 /// No command can begin an element with this type byte.
+const INTERNAL: &[u8] = b"@RF.";
 const PREFIX: &str = "@RF.HELD ";
 /// A reply up to this size is not held, because a reference would save little.
 const SHORT_BYTES: usize = 256;
-/// Nor is one up to this size that needs a snapshot of its own: the store would copy its value for that.
+/// One up to this size gets no snapshot of its own, for which the store would copy its value anyway.
 const COPIED_BYTES: usize = 16 << 10;
 /// The approximate size of an empty snapshot.
 const SNAPSHOT_BYTES: usize = 2 << 10;
@@ -66,36 +68,65 @@ impl Reference {
     }
 }
 
-/// The references in a reply, each with its position.
-pub fn references(reply: &[u8]) -> impl Iterator<Item = (Range<usize>, Reference)> + '_ {
+/// The positions of the references and notes in a reply.
+fn internal_lines(reply: &[u8]) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut reader = ReplyReader::new(reply);
     std::iter::from_fn(move || loop {
         let start = reply.len() - reader.rest().len();
-        if reader.frame().ok()? == Frame::Unknown {
-            let line = start..reply.len() - reader.rest().len();
-            return Some((line.clone(), Reference::parse(&reply[line])?));
+        if reader.frame().ok()? == Frame::Unknown && reply[start..].starts_with(INTERNAL) {
+            return Some(start..reply.len() - reader.rest().len());
         }
     })
 }
 
-/// Whether a reply has references.
-#[inline]
-pub fn is_outline(reply: &[u8]) -> bool {
-    // No reference is shorter.
-    matches!(reply.first(), Some(b'@' | b'*'))
-        && reply.len() >= PREFIX.len() + 9
-        && has_reference(reply)
+/// The references in a reply, each with its position.
+pub fn references(reply: &[u8]) -> impl Iterator<Item = (Range<usize>, Reference)> + '_ {
+    internal_lines(reply).filter_map(|it| Some((it.clone(), Reference::parse(&reply[it])?)))
 }
 
-fn has_reference(reply: &[u8]) -> bool {
+/// Whether a reply has references or notes.
+#[inline]
+pub fn is_outline(reply: &[u8]) -> bool {
+    // None is shorter.
+    matches!(reply.first(), Some(b'@' | b'*'))
+        && reply.len() >= PREFIX.len() + 9
+        && has_internal_line(reply)
+}
+
+fn has_internal_line(reply: &[u8]) -> bool {
     use memchr::memmem::Finder;
-    static FINDER: std::sync::LazyLock<Finder> = std::sync::LazyLock::new(|| Finder::new(PREFIX));
+    static FINDER: std::sync::LazyLock<Finder> = std::sync::LazyLock::new(|| Finder::new(INTERNAL));
     // The search is faster than parsing, but also finds the prefix within values.
-    FINDER.find(reply).is_some() && references(reply).next().is_some()
+    FINDER.find(reply).is_some() && internal_lines(reply).next().is_some()
+}
+
+/// What a [`Reference`] stands for.
+pub enum HeldRead {
+    Snapshot(Box<SnapshotRead>),
+    /// A reply that had to be built. It is sent in parts all the same, so that no node copies it.
+    Built(Vec<u8>),
+}
+
+impl HeldRead {
+    /// The size of its reply.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Snapshot(read) => read.bytes,
+            Self::Built(reply) => reply.len(),
+        }
+    }
+
+    /// A range of its reply. For a snapshot, each call runs the whole command, but copies only that range.
+    pub fn part(&self, range: Range<usize>) -> Vec<u8> {
+        match self {
+            Self::Snapshot(read) => read.write(range).bytes,
+            Self::Built(reply) => reply[range].to_vec(),
+        }
+    }
 }
 
 /// A read with a snapshot of its keys.
-pub struct HeldRead {
+pub struct SnapshotRead {
     keyspace: Arc<Keyspace>,
     run: fn(&Keyspace, &Call, &mut Reply) -> CommandResult,
     args: OwnedArgs,
@@ -104,15 +135,10 @@ pub struct HeldRead {
     /// How much of the handler's reply precedes what the reference stands for.
     skipped_bytes: usize,
     /// The size of what it stands for.
-    pub bytes: usize,
+    bytes: usize,
 }
 
-impl HeldRead {
-    /// A range of its reply. Each call runs the whole command, but copies only that range.
-    pub fn part(&self, range: Range<usize>) -> Vec<u8> {
-        self.write(range).bytes
-    }
-
+impl SnapshotRead {
     fn write(&self, range: Range<usize>) -> ReplyPart {
         let (args, skipped) = (self.args.as_args(), self.skipped_bytes);
         let call = Call { args, ..self.call };
@@ -202,6 +228,19 @@ impl Holding {
         (self.built_bytes.saturating_sub(reply.mark())).max(bytes_min.min(self.built_bytes))
     }
 
+    /// Counts memory for the reads of a transaction, unless they have reached their limit.
+    fn reserve(&self, bytes: usize) -> CommandResult {
+        let all = HELD.with_borrow_mut(|held| {
+            let held = held.get_or_insert_default();
+            held.snapshot_bytes += bytes;
+            held.snapshot_bytes
+        });
+        match all <= self.snapshot_bytes_max {
+            true => Ok(()),
+            false => Err(CommandError::new(ReplyLimit::NODE_ERROR)),
+        }
+    }
+
     #[cold]
     fn write_outline(
         &self,
@@ -213,7 +252,7 @@ impl Holding {
         let Run::Read(run) = command.command.run else {
             unreachable!("only reads are held")
         };
-        let read_with = |args, skipped_bytes| HeldRead {
+        let read_with = |args, skipped_bytes| SnapshotRead {
             keyspace: keyspace.clone(),
             run,
             args,
@@ -236,7 +275,7 @@ impl Holding {
         }
     }
 
-    fn hold(&self, read: HeldRead, reply: &mut Reply) {
+    fn hold(&self, read: SnapshotRead, reply: &mut Reply) {
         let start = read.write(0..SHORT_BYTES);
         let bytes = start.reply_bytes - read.skipped_bytes;
         // Nodes recognize errors and nulls.
@@ -244,7 +283,25 @@ impl Holding {
         if is_short || start.bytes.starts_with(b"-") && bytes <= SHORT_BYTES {
             return reply.raw(&start.bytes);
         }
-        let (node, token) = (self.node, self.token);
+        self.refer_to(
+            HeldRead::Snapshot(Box::new(SnapshotRead { bytes, ..read })),
+            reply,
+        );
+    }
+
+    /// Replaces the reply of a script with a reference, if it is large. Returns what that refers to.
+    pub fn keep(self, reply: &mut Vec<u8>) -> Vec<HeldRead> {
+        let is_large = reply.len() > self.built_bytes.max(SHORT_BYTES);
+        // Nodes recognize errors and markers.
+        if !is_large || matches!(reply[0], b'-' | 0) || is_outline(reply) {
+            return Vec::new();
+        }
+        let built = HeldRead::Built(std::mem::take(reply));
+        self.during(|| self.refer_to(built, &mut Reply::new(reply, Proto::Resp2)))
+    }
+
+    fn refer_to(&self, read: HeldRead, reply: &mut Reply) {
+        let (node, token, bytes) = (self.node, self.token, read.bytes());
         HELD.with_borrow_mut(|held| {
             let reads = &mut held.get_or_insert_default().reads;
             let index = reads.len() as u32;
@@ -255,7 +312,7 @@ impl Holding {
                 bytes,
             }
             .write(reply);
-            reads.push(HeldRead { bytes, ..read });
+            reads.push(read);
         });
     }
 }
@@ -321,23 +378,34 @@ pub(crate) fn run_or_hold(
     let Some(holding) = Holding::of(command) else {
         return run_on(databases, command, call, reply);
     };
-    let room = holding.room(reply, COPIED_BYTES);
-    reply
-        .within(room, |reply| run_on(databases, command, call, reply))
-        .unwrap_or_else(|| {
+    let (room, mark) = (holding.room(reply, COPIED_BYTES), reply.mark());
+    let result = reply.within(room, |reply| run_on(databases, command, call, reply));
+    let is_beyond = || mark > holding.built_bytes && reply.mark() - mark > SHORT_BYTES;
+    match result {
+        // The values of an MGET may have to be merged with those of other groups.
+        Some(Ok(()))
+            if is_beyond()
+                && command.command.spread == Spread::Together
+                && !reply.is_too_large() =>
+        {
+            let built = reply.since(mark).to_vec();
+            holding.reserve(built.len())?;
+            reply.rewind(mark);
+            holding.refer_to(HeldRead::Built(built), reply);
+        }
+        Some(result) => result?,
+        None => {
             let mut keys = Vec::new();
             for_each_key(command.command, &call.args, |at, _| keys.push(call.arg(at)));
+            holding.reserve(SNAPSHOT_BYTES)?;
             let snapshot = HELD.with_borrow_mut(|held| {
                 let held = held.get_or_insert_default();
-                held.snapshot_bytes += SNAPSHOT_BYTES;
-                (held.snapshot_bytes <= holding.snapshot_bytes_max).then(|| {
-                    databases.snapshot(call.database, &keys, call.now, |it| held.count(it))
-                })
+                databases.snapshot(call.database, &keys, call.now, |it| held.count(it))
             });
-            let snapshot = snapshot.ok_or(CommandError::new(ReplyLimit::NODE_ERROR))?;
             holding.write_outline(&Arc::new(snapshot), command, call, reply);
-            Ok(())
-        })
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub mod effects;
 mod eval;
 mod fcall;
 mod finding;
+pub mod flushes;
 mod functions;
 mod key_predictor;
 mod listing;
@@ -27,7 +28,7 @@ mod texts;
 mod wanted_keys;
 
 pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
-pub use eval::{find_script, PreparedEval, WhenFull};
+pub use eval::{find_script, keep_script, PreparedEval, WhenFull};
 pub use fcall::as_asked;
 pub(crate) use finding::misses;
 pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
@@ -66,7 +67,7 @@ pub fn was_put_off(args: &Args) -> bool {
     Terms::on_copies(args).is_some_and(|terms| !terms.may_be_put_off)
 }
 
-/// Resolves the code that a call runs, before the node routes it. A new script is added to the node's cache.
+/// Resolves the code that a call runs, before the node routes it. With `keeps`, a new script is added to the node's cache.
 ///
 /// # Errors
 /// If the call is invalid, or its script or function is unknown or does not compile.
@@ -74,10 +75,11 @@ pub fn prepare(
     command: &'static Registered,
     args: &Args,
     (scripts, functions): (&Scripts, &Functions),
+    keeps: bool,
 ) -> Result<PreparedEval, CommandError> {
     match command.command.name.starts_with("FCALL") {
         true => fcall::prepare(command, args, functions),
-        false => eval::prepare(command, args, scripts),
+        false => eval::prepare(command, args, scripts, keeps),
     }
 }
 

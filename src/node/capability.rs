@@ -80,6 +80,8 @@ impl Capability {
     pub const SCRIPT_QUOTAS: Self = Self::since(12);
     /// A coordinator knows the reply of a full leader to that command.
     pub const NO_ROOM_REPLIES: Self = Self::since(12);
+    /// The verdict of a long script has its effects.
+    pub const EFFECTS_IN_VERDICTS: Self = Self::since(12);
     /// Scripts can call commands about the node.
     pub const SCRIPT_ANSWERS: Self = Self::since(supervised::answers::ANSWERS_SINCE);
     /// The node that runs a script reports its reads to a caller that tracks them.

@@ -81,6 +81,7 @@ pub use worker::Worker;
 pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
+pub use ringfort_commands::scripting::{flushes::take_notes, keep_script};
 pub use ringfort_commands::transactions::migration::DumpedKey;
 pub use ringfort_commands::transactions::pauses::View;
 pub use ringfort_commands::transactions::searches::SearchView;

@@ -62,6 +62,8 @@ pub struct PreparedEval {
     /// Whether it uses only the keys that its caller declares.
     pub names_its_keys: bool,
     pub mentions: Mentions,
+    /// The node's cache lacks it until [`keep_script`] is called.
+    pub is_uncached: bool,
     /// Whether its terms allow deferring it. Its connection must then wait for the reply.
     pub may_be_put_off: bool,
     /// The script's digest; `None` for a function.
@@ -99,6 +101,7 @@ impl PreparedEval {
             may_loop: true,
             names_its_keys: true,
             mentions: Mentions::default(),
+            is_uncached: false,
             may_be_put_off: false,
             sha: None,
             text: None,
@@ -149,7 +152,7 @@ impl PreparedEval {
     }
 }
 
-/// Resolves and compiles a call's script before the node routes it, and adds it to the node's cache. If the call names
+/// Resolves and compiles a call's script before the node routes it. With `keeps`, adds it to the node's cache. If the call names
 /// it by digest, the caller must still insert the text ([`PreparedEval::put_text`]).
 ///
 /// # Errors
@@ -158,6 +161,7 @@ pub fn prepare(
     command: &'static Registered,
     args: &Args,
     scripts: &Scripts,
+    keeps: bool,
 ) -> Result<PreparedEval, CommandError> {
     key_count(args, CommandError::NotAnInteger)?;
     let found = match command.command.name.starts_with("EVALSHA") {
@@ -169,9 +173,13 @@ pub fn prepare(
             Some(found) => lua.compile_kept(found),
             None => lua.compile_new(args.at(1)),
         };
-        compiled.map(|compiled| (lua.note(&compiled, scripts.epoch()), compiled))
+        compiled.map(|it| {
+            let epoch = scripts.epoch();
+            let is_uncached = !(keeps || lua.is_noted(&it, epoch) || scripts.contains(&it.sha));
+            (!is_uncached && lua.note(&it, epoch), is_uncached, it)
+        })
     });
-    let (is_new, compiled) = noted.map_err(CommandError::new)?;
+    let (is_new, is_uncached, compiled) = noted.map_err(CommandError::new)?;
     if is_new && found.is_none() {
         scripts.insert(compiled.sha, compiled.body.clone(), ScriptOrigin::Run);
     }
@@ -182,10 +190,18 @@ pub fn prepare(
         may_loop,
         names_its_keys,
         mentions: compiled.mentions,
+        is_uncached,
         sha: Some(sha),
         text: found.map(|body| ScriptText { sha, body }),
         ..prepared
     })
+}
+
+/// Adds the script of an EVAL to the node's cache, unless it does not compile.
+pub fn keep_script(body: &[u8], scripts: &Scripts) {
+    if let Ok(compiled) = lua::with(|lua| lua.compile_new(body)) {
+        scripts.insert(compiled.sha, compiled.body, ScriptOrigin::Run);
+    }
 }
 
 /// A call's script, compiled for this thread. `None` for a function, and if the script is unknown or does not compile.

@@ -329,6 +329,11 @@ impl Lua {
         self.noted.insert(compiled.function)
     }
 
+    /// Whether [`Lua::note`] has been called for a script in this epoch.
+    pub fn is_noted(&self, compiled: &Compiled, epoch: u64) -> bool {
+        self.epoch == epoch && self.noted.contains(&compiled.function)
+    }
+
     fn forget(&mut self) {
         self.noted.clear();
         self.placed.clear();
@@ -419,6 +424,12 @@ impl Lua {
                 tally::go_back_to(before);
                 running.published.clear();
             }
+        }
+        if matches!(
+            running.excess,
+            None | Some(Excess::Instructions | Excess::Memory)
+        ) {
+            running.flushed.write(reply, mark);
         }
         if let Some(reads) = running.reads.take() {
             reads.report(&running.call.args, running.found_keys);

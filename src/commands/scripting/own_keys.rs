@@ -239,20 +239,9 @@ pub struct Mentions {
     pub node: bool,
     /// Commands that list, count or flush all keys.
     pub all_keys: bool,
-    /// FLUSHALL or FLUSHDB, by name.
-    flush: bool,
-}
-
-fn is_flush(word: &[u8]) -> bool {
-    word.eq_ignore_ascii_case(b"FLUSHALL") || word.eq_ignore_ascii_case(b"FLUSHDB")
 }
 
 impl Mentions {
-    /// Whether the script or the arguments of its call name a flush.
-    pub fn may_flush(self, call: &Args) -> bool {
-        self.all_keys && (self.flush || call.from(3).any(is_flush))
-    }
-
     pub fn of(body: &[u8]) -> Self {
         use Token::{Sign, Text, Word};
         let (tokens, mut found) = (tokens(body).unwrap_or_default(), Self::default());
@@ -271,7 +260,6 @@ impl Mentions {
                 },
                 _ => continue,
             };
-            found.flush |= matches!(tokens[at], Text(name) if is_flush(name));
             found.node |= node;
             found.all_keys |= all_keys;
         }

@@ -136,6 +136,7 @@ pub(super) fn script_ended(work: i64, error: Option<String>) {
 ///
 /// ```text
 /// RF.VERDICT index position error [answers]
+/// RF.VERDICT index position "" "" effects
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
@@ -147,13 +148,18 @@ pub struct Verdict {
     pub error: String,
     /// The [`answers`] that its scripts have got, if they have asked.
     pub answers: Option<Vec<u8>>,
+    /// Or else the [`effects`](super::effects) of its script, so that neither followers nor a replay have to run that.
+    pub effects: Option<Vec<u8>>,
 }
 
 impl Verdict {
     pub fn to_args(&self) -> OwnedArgs {
         let (index, position) = (self.index.to_string(), self.position.to_string());
         let mut args = OwnedArgs::new([VERDICT, &index, &position, &self.error]);
-        args.extend(&self.answers);
+        match &self.effects {
+            Some(effects) => args.extend([&[][..], effects]),
+            None => args.extend(&self.answers),
+        }
         args
     }
 
@@ -165,7 +171,8 @@ impl Verdict {
             index: number(1)?,
             position: number(2)?,
             error: String::from_utf8_lossy(args.get(3)?).into_owned(),
-            answers: args.get(4).map(<[u8]>::to_vec),
+            answers: args.get(4).filter(|_| args.len() == 5).map(<[u8]>::to_vec),
+            effects: args.get(5).map(<[u8]>::to_vec),
         })
     }
 }

@@ -616,14 +616,6 @@ impl Packing {
         (self.may_find_keys, self.writes) = (true, true);
     }
 
-    /// Makes the transaction lock all groups and run on copies. Its reply gets one more element, at the end.
-    pub fn lock_all_groups(&mut self, database: u16) {
-        let args = OwnedArgs::new(["DBSIZE"]);
-        let command = registry().find(b"DBSIZE").expect("the table has it");
-        self.uncounted();
-        self.command_on_copies(database, command, &args.as_args());
-    }
-
     /// `words` are its name and arguments.
     pub fn command(
         &mut self,

@@ -8,9 +8,8 @@ use ringfort_protocol::OwnedArgs;
 use super::migration;
 use super::packed::{Packed, Packing};
 use crate::framework::session::ReplyMode;
-use crate::internal::exclusive::DatabaseWrite;
 use crate::monitor::Report;
-use crate::{MigrateOrder, Session};
+use crate::{MigrateOrder, Session, Topic};
 
 /// What the connection has to run for an EXEC, in this order. Nothing in `after` runs unless `commit` has succeeded.
 #[derive(Clone, Debug)]
@@ -27,8 +26,8 @@ pub struct Steps {
     pub changes_before: bool,
     /// Whether commands on keys follow a CLIENT TRACKING, which does not cover them.
     pub has_untracked_keys: bool,
-    /// The flushes of commands other than scripts.
-    pub flushes: Vec<DatabaseWrite>,
+    /// The subscriptions that `before` adds on trial. They end again if `commit` fails.
+    pub on_trial: Vec<(Topic, Vec<u8>)>,
     /// The number of elements in the reply.
     pub replies: usize,
     /// It has one command, which the client has sent without MULTI.
@@ -64,8 +63,8 @@ pub enum AsideTask {
     Run,
     /// It is a flush. The commit removes the keys, and only the search indexes are left to drop.
     DropIndexes,
-    /// It is a script in the commit. The same is left for the flushes that it turns out to make.
-    DropIndexesIfFlushed,
+    /// It is an EVAL in the commit, whose script is left to be cached.
+    KeepScript,
 }
 
 /// The replies of the asides that have run, by place.
@@ -102,7 +101,7 @@ impl Steps {
             after: Vec::new(),
             changes_before: false,
             has_untracked_keys: false,
-            flushes: Vec::new(),
+            on_trial: Vec::new(),
             replies: 1,
             is_bare: true,
             database: session.database,
@@ -158,7 +157,7 @@ mod tests {
             after: Vec::new(),
             changes_before,
             has_untracked_keys: false,
-            flushes: Vec::new(),
+            on_trial: Vec::new(),
             replies: 3,
             is_bare: false,
             database: 0,

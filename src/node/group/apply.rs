@@ -5,6 +5,7 @@ use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Batch, LogEntry, Stamp, Term};
 use ringfort_commands::events::run_write;
+use ringfort_commands::held_reads::is_outline;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::internal::uploads;
@@ -26,8 +27,8 @@ use crate::capability::Capability;
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
 
-/// A session records the reply of a transaction up to this size, so all replicas have to build that much.
-const RECORDED_EXEC_BYTES_MAX: usize = 4 << 20;
+/// A session records the reply of a transaction or script up to this size, so all replicas have to build that much.
+pub(super) const RECORDED_EXEC_BYTES_MAX: usize = 4 << 20;
 
 /// An entry that is being applied.
 struct Applying<'a> {
@@ -270,6 +271,7 @@ impl GroupReplica {
                     Err(undecided) => return Some((at, Hindrance::Script(undecided))),
                 };
                 let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
+                self.hold_script_reply(pending.command, &call);
                 self.finish_write(pending, &args, run, applying, replies);
                 continue;
             }
@@ -384,12 +386,32 @@ impl GroupReplica {
             self.held.is_some() || self.scratch.len() > RECORDED_EXEC_BYTES_MAX;
     }
 
+    /// The same for the reply in `scratch`, of a command with scripts.
+    fn hold_script_reply(&mut self, command: &Registered, call: &Call) {
+        if !Capability::HELD_READS.is_in(call.semantics) {
+            return;
+        }
+        self.is_scratch_incomplete |= self.scratch.len() > RECORDED_EXEC_BYTES_MAX;
+        let Some(limits) = self.reply_limits else {
+            return;
+        };
+        let mut reads = Vec::new();
+        let is_recorded = self.databases.sessions.run().is_some() && !self.is_scratch_incomplete;
+        if command.is_writing_script && !is_recorded {
+            reads = (limits.holding(call.seed, false, ReplyLimit::NONE)).keep(&mut self.scratch);
+        }
+        self.held = is_outline(&self.scratch).then(|| Box::new((call.seed, reads)));
+    }
+
     /// Only the node that answers builds a reply, unless a session records it. All replicas must record the same, so none stops
     /// below the size that a session takes.
     #[inline(always)]
     pub(super) fn limit_of_write(&self, command: &Registered, call: &Call) -> ReplyLimit {
         let limit = self.limit_of_reply(command, call);
         match self.databases.sessions.run() {
+            Some(_) if command.may_log_scripts && Capability::HELD_READS.is_in(call.semantics) => {
+                limit.at_least(RECORDED_EXEC_BYTES_MAX)
+            }
             Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
             None => limit,
         }

@@ -14,6 +14,7 @@ use ringfort_commands::scripting::{effects, with_code, with_script, PUT_OFF};
 use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 
+use super::apply::RECORDED_EXEC_BYTES_MAX;
 use super::verdicts::{ScriptCommand, Undecided};
 use super::{GroupReplica, PendingCommand, ReplySink};
 use crate::capability::Capability;
@@ -51,7 +52,7 @@ impl GroupReplica {
                 .map(|()| None);
         }
         // The replica that has proposed it must also publish its messages and count its commands.
-        if !command.is_local && command.decided.is_none() && self.apply_effects(call).is_some() {
+        if !command.is_local && command.decided.is_none() && self.apply_received(call).is_some() {
             return Ok(None);
         }
         let whole = with_script(&call.args, &self.databases);
@@ -65,7 +66,7 @@ impl GroupReplica {
         })
     }
 
-    /// Runs the command. Returns its writes, if the followers are to get them.
+    /// Runs the command. Returns its effects, if the followers are to get them.
     pub(super) fn run_recorded(
         &mut self,
         pending: &PendingCommand,
@@ -77,58 +78,67 @@ impl GroupReplica {
             && pending.command.is_writing_script
             && Capability::SCRIPT_EFFECTS.is_in(call.semantics)
         {
-            // They would come with a reply that a session must not record.
-            return effects::record(run).filter(|_| !self.is_scratch_incomplete);
+            let writes = effects::record(run);
+            // The nodes of 0.6.0 would record another reply.
+            let is_same =
+                Capability::HELD_READS.is_in(call.semantics) || !self.is_scratch_incomplete;
+            return writes
+                .filter(|_| is_same)
+                .map(|it| self.effects_of(call, &it));
         }
         run();
         None
     }
 
-    /// The script's reply must be in `scratch`.
-    pub(super) fn add_effects(&mut self, seed: u64, writes: Option<Vec<u8>>) {
-        let Some(writes) = writes.as_deref() else {
-            return;
-        };
-        let is_recorded = self.databases.sessions.run().is_some();
+    /// The effects of the script that has just run. They lack a reply that no session records.
+    fn effects_of(&self, call: &Call, writes: &[u8]) -> Vec<u8> {
+        let is_too_long = Capability::HELD_READS.is_in(call.semantics)
+            && (self.is_scratch_incomplete || self.scratch.len() > RECORDED_EXEC_BYTES_MAX);
+        let is_recorded = self.databases.sessions.run().is_some() && !is_too_long;
         let reply = if is_recorded { &self.scratch[..] } else { &[] };
+        let length = |part: &[u8]| (part.len() as u32).to_le_bytes();
+        [
+            &call.seed.to_le_bytes()[..],
+            &length(writes),
+            writes,
+            &length(reply),
+            reply,
+        ]
+        .concat()
+    }
+
+    /// Adds those of a script to the effects of the entry.
+    pub(super) fn add_effects(&mut self, effects: Option<Vec<u8>>) {
         let out = &mut self.effects.recorded;
-        if out.len() + writes.len() + reply.len() <= EFFECTS_BYTES_MAX {
-            out.extend(seed.to_le_bytes());
-            for part in [writes, reply] {
-                out.extend((part.len() as u32).to_le_bytes());
-                out.extend_from_slice(part);
-            }
+        match effects.filter(|it| out.len() + it.len() <= EFFECTS_BYTES_MAX) {
+            Some(effects) if out.is_empty() => *out = effects,
+            Some(effects) => out.extend(effects),
+            None => {}
         }
     }
 
+    /// The followers run the entry's scripts so far by themselves, because it waits for a verdict.
+    pub(super) fn forget_effects(&mut self) {
+        self.effects.recorded.clear();
+    }
+
     /// `None` if the next effects are not those of this call. Nothing is changed then.
-    fn apply_effects(&mut self, call: &Call) -> Option<()> {
-        let next = self.effects.received.front_mut();
-        let (_, all) = next.filter(|it| it.0 == self.applied.0.next())?;
+    fn apply_received(&mut self, call: &Call) -> Option<()> {
+        let next = self.effects.received.front();
+        let all = next.filter(|it| it.0 == self.applied.0.next())?.1.clone();
+        let rest = self.apply_effects(&all, call)?;
+        self.effects.received[0].1 = all.slice_ref(rest);
+        Some(())
+    }
+
+    /// Applies the first effects in `all`, if they are those of this call. Returns the others.
+    pub(super) fn apply_effects<'a>(&mut self, all: &'a [u8], call: &Call) -> Option<&'a [u8]> {
         let (writes, rest) = split_sized(all.strip_prefix(&call.seed.to_le_bytes())?)?;
         let (reply, rest) = split_sized(rest)?;
         effects::apply(writes, &mut self.databases, call, &mut self.scratch).then_some(())?;
         reply.clone_into(&mut self.scratch);
-        *all = all.slice_ref(rest);
         reached("scripts applied by their effects", 1);
-        Some(())
-    }
-
-    /// Applies the effects of a script that has waited for its verdict. They follow those of scripts that have run here.
-    pub(super) fn apply_later_effects(&mut self, call: &Call) -> bool {
-        let next = self.effects.received.front_mut();
-        if let Some((_, all)) = next.filter(|it| it.0 == self.applied.0.next()) {
-            let after_one = |it: &&[u8]| -> Option<usize> {
-                let (_, rest) = split_sized(it.get(size_of::<u64>()..)?)?;
-                Some(split_sized(rest)?.1.len())
-            };
-            let mut rests =
-                std::iter::successors(Some(&all[..]), |it| Some(&it[it.len() - after_one(it)?..]));
-            if let Some(own) = rests.find(|it| it.starts_with(&call.seed.to_le_bytes())) {
-                *all = all.slice_ref(own);
-            }
-        }
-        self.apply_effects(call).is_some()
+        Some(rest)
     }
 
     /// Keeps the effects of the committed entry at `index` until it is applied.

@@ -28,6 +28,9 @@ const INTERRUPTED: &str =
 /// The same for a script that has waited only for its answers.
 const UNANSWERED: &str = "TRYAGAIN the leader changed while the script ran; it has changed nothing";
 
+/// A verdict has no larger effects. Every replica then runs the script.
+const EFFECTS_BYTES_MAX: usize = 1 << 20;
+
 /// A command that waits for its verdict.
 pub(super) struct Undecided {
     /// The number of commands before it in its entry.
@@ -45,6 +48,8 @@ pub(super) struct Undecided {
     error: Option<String>,
     /// What its scripts have been told: from the verdict, or from its run on the replica that has proposed it.
     answers: Option<Vec<u8>>,
+    /// Its effects, likewise.
+    effects: Option<Vec<u8>>,
 }
 
 /// The results of a command that has run to its end, while they are hidden.
@@ -53,7 +58,6 @@ struct Finished {
     /// The other replicas have applied it without waiting for a verdict.
     is_certain: bool,
     reply: Vec<u8>,
-    effects: Option<Vec<u8>>,
     events: KeyEvents,
     propagation: Vec<u8>,
     messages: Vec<Said>,
@@ -130,7 +134,8 @@ impl Undecided {
                 if let Some(found) =
                     Verdict::of(args).filter(|it| is_its(it) && self.error.is_none())
                 {
-                    (self.error, self.answers) = (Some(found.error), found.answers);
+                    self.error = Some(found.error);
+                    (self.answers, self.effects) = (found.answers, found.effects);
                 }
             });
         }
@@ -157,7 +162,7 @@ impl GroupReplica {
         debug_assert!(!self.databases.is_recording_undo());
         if !Capability::VERDICTS.is_in(call.semantics) || self.verdicts.are_settled {
             let effects = self.run_recorded(pending, call);
-            self.add_effects(call.seed, effects);
+            self.add_effects(effects);
             return Ok(());
         }
         let runner = match command.is_proposer {
@@ -174,10 +179,15 @@ impl GroupReplica {
         let undo = self.databases.end_undo();
         let is_long = matches!(ending, Ending::Long { .. });
         if ending == Ending::Short || is_long && planted!(LongScriptUnconfirmed) {
-            self.add_effects(call.seed, effects);
+            self.add_effects(effects);
             return Ok(());
         }
         let messages = scripting::take_published_after(earlier_messages);
+        let fits = |it: &Vec<u8>| {
+            it.len() <= EFFECTS_BYTES_MAX && Capability::EFFECTS_IN_VERDICTS.is_in(call.semantics)
+        };
+        let effects = effects.filter(|it| is_long && fits(it));
+        self.forget_effects();
         let (mut undo, call) = (undo.unwrap_or_default(), replies.suspend_call());
         let is_certain = ending == Ending::Long { is_certain: true };
         let answers = match &mut ending {
@@ -198,8 +208,6 @@ impl GroupReplica {
                     undo,
                     is_certain,
                     reply: std::mem::take(&mut self.scratch),
-                    // A follower must read the answers from the verdict, for its change feeds.
-                    effects: effects.filter(|_| answers.is_none()),
                     events,
                     propagation,
                     messages,
@@ -218,6 +226,7 @@ impl GroupReplica {
             searched: Index::ZERO,
             error: None,
             answers,
+            effects,
         }))
     }
 
@@ -240,15 +249,14 @@ impl GroupReplica {
                 replies.heard(is_local.then_some(pending), run.events);
                 scripting::keep_published(run.messages);
                 self.scratch = run.reply;
-                self.add_effects(call.seed, run.effects);
                 error.clear();
             }
-            None if error.is_empty() => match &answers {
-                Some(answers) => {
+            None if error.is_empty() => match (&answers, decided.effects) {
+                (Some(answers), _) => {
                     _ = with_answers(answers, || self.run_write(pending, call, usize::MAX))
                 }
-                None if !is_local && self.apply_later_effects(call) => {}
-                None => _ = self.run_write(pending, call, usize::MAX),
+                (_, Some(it)) if !is_local && self.apply_effects(&it, call).is_some() => {}
+                _ => _ = self.run_write(pending, call, usize::MAX),
             },
             _ => {
                 reached("scripts skipped", 1);
@@ -264,6 +272,7 @@ impl GroupReplica {
                 index,
                 position,
                 answers: answers.filter(|_| error.is_empty()),
+                effects: None,
                 error,
             });
         }
@@ -311,6 +320,7 @@ impl GroupReplica {
             position: undecided.position,
             error: undecided.unproposed.clone().filter(|_| leads)?,
             answers: undecided.answers.clone(),
+            effects: undecided.effects.clone(),
         };
         let semantics = self.semantics;
         Some(move |clock_ms| {
@@ -348,6 +358,7 @@ impl GroupReplica {
                     let verdict = Verdict {
                         error,
                         answers,
+                        effects: None,
                         ..*verdict
                     };
                     push(&mut new, database, &verdict.to_args().as_args());

@@ -83,6 +83,9 @@ pub(crate) fn run(
         _ if reply == PUT_OFF => repeat(CopyRun::Slow),
         _ => {
             if let Some(held) = held {
+                if command.command.is_scripting() {
+                    reads = limits.holding(call.seed, false, limit).keep(&mut reply);
+                }
                 held.add(call.seed, reads, limits.buffer_bytes());
             }
             CopyRun::Ended(EndedRun {

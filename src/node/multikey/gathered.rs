@@ -103,8 +103,6 @@ pub struct Notifications {
     pub messages: Vec<Said>,
     /// See [`Gathered::access`].
     pub reads: Vec<ReadOfCopy>,
-    /// For its connection, which drops the search indexes.
-    pub flushes: Vec<DatabaseWrite>,
 }
 
 impl Notifications {
@@ -197,7 +195,6 @@ impl ScratchDatabases {
             reads: self.reads(now, &group_of),
             events: self.databases.take_key_events(None).events,
             messages: run.messages,
-            flushes: recorded.databases.clone(),
         };
         for write in recorded.databases {
             self.follow(write);

@@ -54,6 +54,10 @@ struct Buffered {
 
 impl Buffered {
     fn append(&mut self, range: &HeldRange, buffer_bytes: usize, out: &mut Vec<u8>) -> Option<()> {
+        if let HeldRead::Built(reply) = &self.read {
+            out.extend_from_slice(reply.get(range.start..range.end)?);
+            return Some(());
+        }
         let mut at = range.start;
         while at < range.end {
             if !(self.start..self.start + self.buffer.len()).contains(&at) {
@@ -71,7 +75,7 @@ impl Buffered {
     fn fill(&mut self, range: Range<usize>, buffer_bytes: usize) {
         self.clear();
         let room = buffer_bytes.saturating_sub(self.all_bytes.load(Relaxed)) / 2;
-        let end = (range.start.saturating_add(room).max(range.end)).min(self.read.bytes);
+        let end = (range.start.saturating_add(room).max(range.end)).min(self.read.bytes());
         self.start = range.start;
         let range = range.start.min(end)..end;
         self.all_bytes.fetch_add(range.len(), Relaxed);
@@ -128,7 +132,7 @@ impl HeldReads {
                 Some((read, buffer_bytes)) => {
                     let mut read = read.locked();
                     read.append(range, buffer_bytes, &mut out)?;
-                    if range.end == read.read.bytes {
+                    if range.end == read.read.bytes() {
                         self.remove(range);
                     }
                 }

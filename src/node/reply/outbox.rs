@@ -3,6 +3,7 @@
 
 use ringfort_cluster::Monotonic;
 use ringfort_commands::scripting::ScriptText;
+use ringfort_protocol::replies::ReplyReader;
 use ringfort_store::word;
 
 use slab::Slab;
@@ -133,8 +134,6 @@ pub struct Outbox {
     keeps_messages: bool,
     /// The client writes EVAL and FCALL in lower case, as SLOWLOG must show them. The form in which they run has lost that.
     pub(crate) has_lower_case_scripts: bool,
-    /// The flushes and swaps of its last transaction that had any.
-    pub(crate) flushes: Vec<ringfort_commands::internal::exclusive::DatabaseWrite>,
 }
 
 impl Outbox {
@@ -179,6 +178,13 @@ impl Outbox {
         if !self.held.is_empty() {
             self.release_messages();
         }
+    }
+
+    /// Drops the held push messages that `keeps` refuses.
+    pub(crate) fn retain_messages(&mut self, keeps: impl Fn(&[u8]) -> bool) {
+        let mut reader = ReplyReader::new(&self.held);
+        let kept = std::iter::from_fn(|| reader.value()).filter(|it| keeps(it));
+        self.held = Vec::from_iter(kept).concat();
     }
 
     /// The sequence number that the next reservation will get.

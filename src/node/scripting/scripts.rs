@@ -23,24 +23,22 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::plan::Plan;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ReplyTo;
-use crate::txn::multi::{is_script, run_script_in_steps, script_to_fetch, ExecHost, OOM};
+use crate::txn::multi::{is_script, script_to_fetch, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 
 /// When a slow script may be interrupted and moved to another thread ([`super::speculation`]).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Defer {
     Never,
+    /// Never, and the script is cached only after the commit.
+    InTransaction,
     BeforeItWrites,
     /// It works on copies of its values.
     Always,
 }
 
 /// Runs a call of EVAL, FCALL or one of their variants.
-pub(crate) fn run(
-    host: &mut (impl ScriptHost + ExecHost),
-    session: &mut Session,
-    call: &ClientCall,
-) {
+pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCall) {
     let invocation = &call.invocation;
     let plan = planner::by_keys(host.cx(), invocation);
     let defer = match plan {
@@ -51,9 +49,6 @@ pub(crate) fn run(
     };
     let functions = host.functions();
     let mut prepared = prepare(host, session, invocation, &functions, defer);
-    if (prepared.as_ref()).is_ok_and(|it| may_flush(it, invocation)) && host.has_indexes() {
-        return run_script_in_steps(host, session, call);
-    }
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
     let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, plan));
     let mut call = *call;
@@ -101,10 +96,6 @@ pub(crate) fn run(
         }
         plan => host.execute(call, plan),
     }
-}
-
-fn may_flush(script: &PreparedEval, call: &Invocation) -> bool {
-    script.is_write && script.mentions.may_flush(&call.args)
 }
 
 /// Whether a call of a script has no slot.
@@ -183,7 +174,7 @@ fn run_with_undeclared_keys(
     gather::run(host, &call.with_args(args));
 }
 
-/// Adds a script to an EXEC, with its body, or the error that it fails with. Returns whether it may flush.
+/// Adds a script to an EXEC, with its body, or the error that it fails with. Returns whether the node's cache lacks it.
 pub(crate) fn pack(
     host: &mut impl ScriptHost,
     session: &Session,
@@ -191,7 +182,7 @@ pub(crate) fn pack(
     invocation: &Invocation,
     functions: &Functions,
 ) -> bool {
-    match prepare(host, session, invocation, functions, Defer::Never) {
+    match prepare(host, session, invocation, functions, Defer::InTransaction) {
         Ok(script) => {
             if finds_keys(host, invocation, &script) {
                 packing.may_find_keys();
@@ -199,7 +190,7 @@ pub(crate) fn pack(
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
             let command = invocation.with_args(args).command;
             packing.command(session.database, command, args.from(0));
-            may_flush(&script, invocation)
+            script.is_uncached
         }
         Err(error) => {
             let (stats, id) = (&host.cx().io.stats, invocation.command.id);
@@ -230,8 +221,8 @@ pub(crate) fn misses_code(
 /// Runs a call that [`misses_code`] held back, whether its code is known now or not. The connection
 /// has no pending replies.
 pub fn run_after_fetch(
-    host: &mut (impl ScriptHost + ExecHost),
-    session: &mut Session,
+    host: &mut impl ScriptHost,
+    session: &Session,
     conn: &OpenConn,
     args: &Args,
 ) {
@@ -249,7 +240,8 @@ fn prepare(
     defer: Defer,
 ) -> Result<PreparedEval, CommandError> {
     let known = (&*host.cx().shared.scripts, functions);
-    let mut script = scripting::prepare(invocation.command, &invocation.args, known)?;
+    let keeps = defer != Defer::InTransaction;
+    let mut script = scripting::prepare(invocation.command, &invocation.args, known, keeps)?;
     if script.no_cluster && invocation.caller.is_cluster {
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
         return Err(CommandError::new(text));
@@ -299,7 +291,7 @@ fn prepare(
         full_databases: full_databases.as_deref(),
         caller: caller.as_deref(),
         reader: reader_of(cx, session),
-        may_be_put_off: defer != Defer::Never && script.may_loop,
+        may_be_put_off: matches!(defer, Defer::BeforeItWrites | Defer::Always) && script.may_loop,
         on_copies: defer == Defer::Always && script.may_loop,
         found_keys: may_find.then_some(0),
         rights,
@@ -395,7 +387,8 @@ pub(crate) fn may_cover_all_keys(
     args: &Args,
 ) -> bool {
     let known = (&*host.cx().shared.scripts, &*host.functions());
-    let names_its_keys = scripting::prepare(command, args, known).is_ok_and(|it| it.names_its_keys);
+    let names_its_keys =
+        scripting::prepare(command, args, known, false).is_ok_and(|it| it.names_its_keys);
     !names_its_keys || host.cx().reader.names.is_some()
 }
 

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
-use ringfort_commands::internal::exclusive::DatabaseWrite;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
@@ -302,7 +301,6 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                     }
                     timing::count_blind_write(&host.cx().io, &request);
                     host.record_reads(notifications.reads, true);
-                    note_flushes(host.cx_mut(), &request, notifications.flushes);
                     respond(host, request, &reply);
                     host.cx_mut().io.note_events(notifications.events);
                     host.publish_script_messages(notifications.messages);
@@ -325,18 +323,6 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
             None if running.coordinator.is_over() => return drop(all.remove(&number)),
             None => return,
         }
-    }
-}
-
-/// A transaction that flushes has locked all groups, so its client belongs to this worker.
-fn note_flushes(cx: &mut Context, request: &TransactionRequest, flushes: Vec<DatabaseWrite>) {
-    let client = request
-        .target
-        .waiter
-        .client()
-        .filter(|_| !flushes.is_empty());
-    if let Some(outbox) = client.and_then(|it| cx.io.outbox_if_open(it.0)) {
-        outbox.flushes = flushes;
     }
 }
 

@@ -3,18 +3,18 @@
 //! An aside that uses no data runs after the commit, so it has no effect if the transaction aborts. One that reads data runs
 //! on the side of the commit on which it stands. Where no order gives the result of one step, EXEC is refused.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_commands::audit::flush_of;
-use ringfort_commands::internal::exclusive::{covers_databases, lists_names, DatabaseWrite};
+use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
 use ringfort_commands::transactions::{migration, Aside, AsideTask, PausedFor, Queue, Steps};
 use ringfort_commands::{
-    compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread,
+    compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread, Topic,
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
@@ -120,22 +120,17 @@ pub(super) fn plan(
     if (plan.unknown_login).is_some_and(|it| plan.contents.commands.any_after(it)) {
         return Err(UNKNOWN_LOGIN.into());
     }
-    // Only a coordinator learns which databases its scripts flush.
-    let may_flush = |it: &PlacedAside| it.aside.task == AsideTask::DropIndexesIfFlushed;
-    if plan.asides.iter().any(may_flush) {
-        plan.packing.lock_all_groups(database);
-    }
     let (mut before, mut after) = plan.contents.divide(plan.asides)?;
     let is_early = |it: &&PlacedAside| plan.contents.subscribes_early(it);
-    before.extend(after.drain(..after.iter().take_while(is_early).count()));
-    let mut flushes = Vec::new();
+    let changes_before = before.iter().any(|it| it.using != Use::Reads);
+    let early = Vec::from_iter(after.drain(..after.iter().take_while(is_early).count()));
+    let on_trial = new_subscriptions(host, session, &early);
+    before.extend(early);
     for flush in plan.flushes {
-        flushes.extend(DatabaseWrite::of(flush.database, &flush.args.as_args()));
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
         host.audit_flush(session, &call.invocation);
     }
-    let changes_before = before.iter().any(|it| it.using != Use::Reads);
     let [before, after] = [before, after].map(|all| all.into_iter().map(|it| it.aside).collect());
     let commit = plan.packing.take(changes_before);
     Ok(Steps {
@@ -146,13 +141,33 @@ pub(super) fn plan(
         after,
         changes_before,
         has_untracked_keys,
-        flushes,
+        on_trial,
         replies: queue.len(),
         is_bare: false,
         database,
         mode: session.replies,
         report: None,
     })
+}
+
+/// The names that these calls of SUBSCRIBE and PSUBSCRIBE add.
+fn new_subscriptions(
+    host: &impl ExecHost,
+    session: &Session,
+    calls: &[PlacedAside],
+) -> Vec<(Topic, Vec<u8>)> {
+    let mut new = Vec::new();
+    for (command, topic) in [
+        ("subscribe", Topic::Channel),
+        ("psubscribe", Topic::Pattern),
+    ] {
+        let mut calls = calls.iter().filter(|it| it.name == command).peekable();
+        let old = calls.peek().map(|_| host.subscriptions(session, topic));
+        let old: HashSet<&[u8]> = old.iter().flatten().map(|it| &**it).collect();
+        let names = calls.flat_map(|it| it.aside.args.as_args().from(1));
+        new.extend((names.filter(|it| !old.contains(it))).map(|it| (topic, it.to_vec())));
+    }
+    new
 }
 
 impl<'a> Planner<'a> {
@@ -220,10 +235,11 @@ impl<'a> Planner<'a> {
             let args = resolved.as_ref().map_or(args, OwnedArgs::as_args);
             let call = ClientCall::of(session, conn, args);
             let functions = self.code.functions.get_or_insert_with(|| host.libraries());
-            if host.pack_script(session, &mut self.packing, &call.invocation, functions)
-                && (host.has_indexes() || self.creates_indexes())
-            {
-                let task = AsideTask::DropIndexesIfFlushed;
+            let is_uncached =
+                host.pack_script(session, &mut self.packing, &call.invocation, functions);
+            if resolved.is_none() && (is_uncached || self.code.is_flushed && has_text(command)) {
+                self.code.load(args.at(1));
+                let task = AsideTask::KeepScript;
                 let (aside, using) = (Aside { task, ..aside() }, Use::NoData);
                 self.asides.push(PlacedAside { aside, name, using });
             }
@@ -373,16 +389,15 @@ impl Contents {
         }
     }
 
-    /// Whether a subscription that follows commands on keys starts before the commit. Otherwise it would miss what others publish as
-    /// soon as they see the commit. But it must not receive the messages and events of those commands.
+    /// Whether a subscription behind guards or commands on keys starts before the commit, on trial. Otherwise it would miss what others
+    /// publish right after the commit. But it must not receive the messages and events of those commands.
     fn subscribes_early(&self, it: &PlacedAside) -> bool {
         let (args, place) = (it.aside.args.as_args(), it.aside.place);
         let may_name_events = |name: &[u8]| name.first().is_some_and(|it| b"_*?[\\".contains(it));
         let may_hear_itself = self.scripts.any_before(place)
             || self.writes.any_before(place) && args.from(1).any(may_name_events);
         matches!(it.name, "subscribe" | "psubscribe")
-            && self.commands.any_before(place)
-            && !self.has_guards
+            && (self.has_guards || self.commands.any_before(place))
             && !may_hear_itself
     }
 
@@ -453,6 +468,11 @@ impl Reach {
             false => Self::OwnSlots,
         }
     }
+}
+
+/// Whether a call of a script comes with its text.
+fn has_text(command: &Registered) -> bool {
+    matches!(command.command.name, "EVAL" | "EVAL_RO")
 }
 
 fn uses_keys(command: &Registered) -> bool {
@@ -539,11 +559,8 @@ impl Code {
     }
 
     /// The call that replaces an EVALSHA for which the node's cache would give the wrong answer.
-    fn resolve(&mut self, command: &Registered, args: &Args) -> Option<OwnedArgs> {
+    fn resolve(&self, command: &Registered, args: &Args) -> Option<OwnedArgs> {
         let name = command.command.name;
-        if self.is_flushed && matches!(name, "EVAL" | "EVAL_RO") {
-            self.load(args.at(1));
-        }
         let suffix = name.strip_prefix("EVALSHA")?;
         let (name, script) = match self.loaded.get(&parse_sha(args.at(1))?) {
             Some(text) => (format!("EVAL{suffix}"), &text[..]),

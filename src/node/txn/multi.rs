@@ -3,17 +3,17 @@
 //! steps in order (`server/connection/transaction.rs`).
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfort_commands::framework::growth::grown_database;
-use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
-use ringfort_commands::transactions::{Aside, Queue, Steps, WatchFailure};
+use ringfort_commands::transactions::{Aside,  Steps, WatchFailure};
 use ringfort_commands::{
-    login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session,
+    login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session, Topic,
 };
-use ringfort_protocol::replies::strings;
+use ringfort_protocol::replies::{strings, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::canonical_int;
 
@@ -44,7 +44,7 @@ pub trait ExecHost: TxnHost {
     /// The libraries that this node knows.
     fn libraries(&self) -> Arc<Functions>;
 
-    /// Adds a script call to `packing`, with its body. `functions` are those that it may call. Returns whether it may flush.
+    /// Adds a script call to `packing`, with its body. `functions` are those that it may call. Returns whether the node's cache lacks it.
     fn pack_script(
         &mut self,
         session: &Session,
@@ -53,8 +53,11 @@ pub trait ExecHost: TxnHost {
         functions: &Functions,
     ) -> bool;
 
-    /// Whether any database has a search index.
-    fn has_indexes(&self) -> bool;
+    /// The names to which a client is subscribed.
+    fn subscriptions(&self, session: &Session, topic: Topic) -> Vec<Arc<[u8]>>;
+
+    /// Ends subscriptions without a reply.
+    fn unsubscribe(&mut self, session: &mut Session, names: &[(Topic, Vec<u8>)]);
 
     /// Whether a flush has to drop search indexes.
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool;
@@ -265,46 +268,6 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
     }
 }
 
-/// Has the connection run a script as a transaction with steps, so that a flush can drop search indexes before the reply.
-pub(crate) fn run_script_in_steps(
-    host: &mut impl ExecHost,
-    session: &mut Session,
-    call: &ClientCall,
-) {
-    let (mut queue, watched) = (Queue::default(), session.watched.take());
-    let pushed = queue.push(call.invocation.command, &call.invocation.args);
-    let steps = (pushed.map_err(|error| error.text().to_string()))
-        .and_then(|()| exec_plan::plan(host, session, call.conn, &queue));
-    session.watched = watched;
-    match steps {
-        Ok(steps) => {
-            let is_bare = true;
-            session.steps = Some(Box::new(Steps { is_bare, ..steps }));
-            (session.pending, session.wants_pending) = (Some(Pending::Steps), call.wanted);
-        }
-        Err(text) => host.cx_mut().answer_error(call.conn, call.wanted, &text),
-    }
-}
-
-/// The flushes that the scripts of a committed transaction have made, as asides in the place of `script`.
-pub fn flushes_of_scripts(
-    cx: &mut Context,
-    conn: &OpenConn,
-    steps: &Steps,
-    script: &Aside,
-) -> Vec<Aside> {
-    let flushes = cx.io.outbox(conn).flushes.iter();
-    let aside = |Effect { database, args }| Aside {
-        database,
-        args,
-        ..*script
-    };
-    (flushes
-        .filter(|it| !steps.flushes.contains(it))
-        .map(|it| aside(it.effect())))
-    .collect()
-}
-
 /// On the cluster port all keys must be in one slot of this node.
 fn misdirected(cx: &mut Context, session: &Session, commit: &Packed) -> Option<Cow<'static, str>> {
     let args = Some(commit.args.as_args()).filter(|_| session.is_cluster)?;
@@ -334,7 +297,6 @@ fn commit_call<'a>(
 
 /// Runs the commit of an EXEC with several steps, for a connection without pending replies.
 pub fn run_commit(host: &mut impl ExecHost, session: &Session, conn: &OpenConn, steps: &Steps) {
-    host.cx_mut().io.outbox(conn).flushes.clear();
     // The only group may have begun to divide while the connection waited for the earlier steps.
     let is_outdated = steps.has_scripts_for_one_group && !host.cx().io.is_one_group;
     let updated = is_outdated.then(|| steps.commit.finding_keys());
@@ -373,6 +335,19 @@ pub fn run_aside(
     host.dispatch_step(session, conn, &args, caller);
     session.database = database;
     (name == Some("client|reply")).then_some(session.replies)
+}
+
+/// Takes back the subscriptions of a transaction that has not committed, with the messages that they have received.
+pub fn end_trial(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, steps: &Steps) {
+    host.unsubscribe(session, &steps.on_trial);
+    let names = BTreeSet::from_iter(steps.on_trial.iter().map(|(topic, name)| match topic {
+        Topic::Pattern => (Some(&b"pmessage"[..]), Some(&name[..])),
+        _ => (Some(&b"message"[..]), Some(&name[..])),
+    }));
+    host.cx_mut().io.outbox(conn).retain_messages(|message| {
+        let mut reader = ReplyReader::new(message);
+        reader.frame().is_err() || !names.contains(&(reader.bulk(), reader.bulk()))
+    });
 }
 
 /// Settles the connection's tracking after the steps of a transaction that has committed.

@@ -90,8 +90,17 @@ impl ExecHost for Worker {
         scripts::pack(self, session, packing, invocation, functions)
     }
 
-    fn has_indexes(&self) -> bool {
-        !(self.shared.search.catalog(&self.shared.topology).databases).is_empty()
+    fn subscriptions(&self, session: &Session, topic: Topic) -> Vec<Arc<[u8]>> {
+        self.host.notifier.pubsub.subscriptions(session.id, topic)
+    }
+
+    fn unsubscribe(&mut self, session: &mut Session, names: &[(Topic, Vec<u8>)]) {
+        for (topic, name) in names {
+            if (self.host.notifier.pubsub).unsubscribe(session.id, *topic, name) {
+                *session.subscribed.to(*topic) -= 1;
+            }
+        }
+        crate::notify::run_actions(self);
     }
 
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool {

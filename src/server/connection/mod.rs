@@ -17,6 +17,7 @@ mod migrate;
 mod moving;
 mod opening;
 mod psync;
+mod redirect;
 mod registration;
 mod ring;
 mod stalled_readers;

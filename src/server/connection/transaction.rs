@@ -6,16 +6,15 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
-use ringfort_control_plane::redirects::{self, Tracker};
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::notify::monitor::report_transaction;
-use ringfort_node::notify::track_through;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi::{self, ExecHost};
 use ringfort_node::txn::pause::{self, Pause, Resume};
 use ringfort_node::{
-    planted, take_states, Aside, AsideReplies, AsideTask, LoginRefusal, MigrateOrder, OpenConn,
-    PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, Tracking, View, Worker,
+    keep_script, planted, take_notes, take_states, Aside, AsideReplies, AsideTask, LoginRefusal,
+    MigrateOrder, OpenConn, PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, 
+    View, Worker,
 };
 use ringfort_protocol::OwnedArgs;
 
@@ -23,9 +22,6 @@ use super::migrate::Migrations;
 use super::Connection;
 use crate::deferred::search::Searches;
 use crate::deferred::{info, search};
-
-const INDEXES_KEPT: &[u8] =
-    b"-ERR the keys were removed, but their search indexes could not be dropped: ";
 
 impl Connection {
     /// Records the state of the watched keys.
@@ -56,28 +52,8 @@ impl Connection {
         self.capture_blocked(ask).await
     }
 
-    /// Turns tracking on, if another node has the target of its REDIRECT. The future is boxed, because it would contain itself.
-    pub(super) fn redirect(
-        &mut self,
-        tracking: Box<Tracking>,
-    ) -> Pin<Box<dyn Future<Output = Vec<u8>> + '_>> {
-        Box::pin(async move {
-            let (id, conn) = (self.session.id, self.conn.key());
-            let target = tracking.redirect.expect("it has a REDIRECT");
-            let Some(relay) = redirects::open(&self.local, Tracker { id, conn }, target).await
-            else {
-                return format!("-{}\r\n", Tracking::NO_TARGET).into_bytes();
-            };
-            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
-                (session.tracking, session.is_changed) = (Some(tracking), true);
-                track_through(worker, session, conn, relay);
-            };
-            self.capture_blocked(ask).await
-        })
-    }
-
     /// [`Self::capture_reply`], with the connection marked as blocked meanwhile.
-    async fn capture_blocked(
+    pub(super) async fn capture_blocked(
         &mut self,
         ask: impl FnOnce(&mut Worker, &mut Session, &OpenConn),
     ) -> Vec<u8> {
@@ -119,8 +95,7 @@ impl Connection {
         };
         let was_blocked = self.handle.is_blocked.replace(true);
         let (mut asides, mut mode) = (AsideReplies::default(), steps.mode);
-        self.run_asides(&steps, &steps.before, &mut asides, &mut mode)
-            .await;
+        self.run_asides(&steps.before, &mut asides, &mut mode).await;
         let mut reply = Vec::new();
         if !self.has_unknown_outcome() {
             reply = match steps.paused_for.is_empty() {
@@ -134,10 +109,15 @@ impl Connection {
             self.local.want_turn();
         }
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
-            self.run_asides(&steps, &steps.after, &mut asides, &mut mode)
-                .await;
+            let mut after = [take_notes(&mut reply), steps.after.clone()].concat();
+            after.sort_by_key(|it| it.place);
+            self.run_asides(&after, &mut asides, &mut mode).await;
             self.session.database = steps.database;
             multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
+        } else if !steps.changes_before && !steps.on_trial.is_empty() {
+            let worker = &mut *self.local.worker.lock();
+            multi::end_trial(worker, &mut self.session, &self.conn, &steps);
+            self.local.want_turn();
         }
         self.handle.is_blocked.set(was_blocked);
         (self.session.replies, self.session.is_changed) = (mode, true);
@@ -239,7 +219,6 @@ impl Connection {
     /// `mode` is the connection's reply mode after EXEC.
     async fn run_asides(
         &mut self,
-        steps: &Steps,
         all: &[Aside],
         replies: &mut AsideReplies,
         mode: &mut ReplyMode,
@@ -259,27 +238,18 @@ impl Connection {
                     replies.add(aside, self.capture_reply(ask).await);
                 }
                 AsideTask::DropIndexes => self.drop_indexes(aside, replies).await,
-                AsideTask::DropIndexesIfFlushed => {
-                    let flushes = {
-                        let cx = &mut self.local.worker.lock().cx;
-                        multi::flushes_of_scripts(cx, &self.conn, steps, aside)
-                    };
-                    for flush in flushes {
-                        self.drop_indexes(&flush, replies).await;
-                    }
+                AsideTask::KeepScript => {
+                    keep_script(aside.args.as_args().at(1), &self.local.shared.scripts);
                 }
             }
         }
     }
 
     async fn drop_indexes(&mut self, flush: &Aside, replies: &mut AsideReplies) {
-        let local = &self.local;
-        if !(local.worker.lock()).drops_indexes(&self.session, &self.conn, flush) {
-            return;
-        }
-        let reply = search::change_indexes(&local.shared, flush.database, &flush.args).await;
-        if let Some(error) = reply.strip_prefix(b"-") {
-            replies.add(flush, [INDEXES_KEPT, error].concat());
+        if (self.local.worker.lock()).drops_indexes(&self.session, &self.conn, flush) {
+            if let Err(error) = search::drop_indexes(&self.local.shared, flush).await {
+                replies.add(flush, error);
+            }
         }
     }
 

@@ -10,9 +10,11 @@ use ringfort_node::held_reads::{references, Reference};
 use ringfort_node::os::{reached, reply_size};
 use ringfort_node::reply::backlog::ComingReply;
 use ringfort_node::reply::held::{HeldRange, PartRequest};
-use ringfort_node::{Local, Waiter};
+use ringfort_node::{take_notes, Local, Waiter};
 use tokio::sync::mpsc::{channel, Sender};
 use tokio::time::{timeout, Instant};
+
+use super::search;
 
 const PART_BYTES: usize = 1 << 20;
 /// How often the other nodes are told that their reads are still needed.
@@ -23,8 +25,14 @@ const RELEASED_MAX: usize = 1 << 15;
 const LOST: &[u8] =
     b"-UNKNOWN the command has run, but the node that held its reply has failed\r\n";
 
-/// Delivers the reply, and frees its reads also if the client leaves.
-pub async fn deliver(local: Local, waiter: Waiter, outline: Vec<u8>) {
+/// Delivers the reply, after the indexes that its scripts have flushed are gone. It frees its reads also if the client leaves.
+pub async fn deliver(local: Local, waiter: Waiter, mut outline: Vec<u8>) {
+    for flush in take_notes(&mut outline) {
+        if let Err(error) = search::drop_indexes(&local.shared, &flush).await {
+            local.update(|it| it.cx.io.complete_whole(waiter, error));
+            return Parts::new(&local, outline).release().await;
+        }
+    }
     let mut parts = Parts::new(&local, outline);
     let bytes = parts.left_bytes;
     let (refusal, needs_whole) = {

@@ -12,7 +12,7 @@ use ringfort_control_plane::metadata::functions::{submit, sync_with_leader};
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::search::{Outcome, Request, Work};
 use ringfort_node::Local;
-use ringfort_node::{registry, CommandError, Session, Shared};
+use ringfort_node::{registry, Aside, CommandError, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
     unknown_index, Account, Catalog, Definition, Info, Pass, Query, Result, Summary,
@@ -58,6 +58,22 @@ pub async fn change_indexes(shared: &Shared, database: u16, args: &OwnedArgs) ->
         .map(Packed)
         .collect();
     submit(shared, OperatorRequest::Indexes { command }, "the indexes").await
+}
+
+/// Drops the indexes of a flush that has removed its keys.
+///
+/// # Errors
+/// The reply for its client.
+pub async fn drop_indexes(shared: &Shared, flush: &Aside) -> std::result::Result<(), Vec<u8>> {
+    const KEPT: &[u8] =
+        b"-ERR the keys were removed, but their search indexes could not be dropped: ";
+    let indexes = shared.search.catalog(&shared.topology);
+    let is_of_all = flush.args.as_args().at(0).eq_ignore_ascii_case(b"FLUSHALL");
+    if !(indexes.databases.keys()).any(|it| is_of_all || *it == flush.database) {
+        return Ok(());
+    }
+    let reply = change_indexes(shared, flush.database, &flush.args).await;
+    (reply.strip_prefix(b"-")).map_or(Ok(()), |error| Err([KEPT, error].concat()))
 }
 
 fn written<T>(proto: Proto, write: impl FnOnce(&mut Reply) -> T) -> (Vec<u8>, T) {

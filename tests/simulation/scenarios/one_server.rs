@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 
 use ringfort_cluster::sim::Shape;
+use ringfort_commands::scripting::sha1_hex;
 
 use super::support::{
     ask, both_ways, connect_to, next_reply, simulated, sleep, until, whole, with,
@@ -177,7 +178,7 @@ fn a_flush_in_a_script_drops_the_indexes_of_its_database() {
         };
         let create = "FT.CREATE idx SCHEMA t TEXT";
         // The commands, their last reply, and the databases that keep their index and key.
-        let cases: [(&str, &str, &[u8]); 9] = [
+        let cases: [(&str, &str, &[u8]); 14] = [
             ("EVAL return(redis.call('flushdb')) 0", "+OK", &[1]),
             ("EVAL redis.call('FLUSHALL')return{7} 1 k", "*1 :7", &[]),
             (
@@ -187,6 +188,15 @@ fn a_flush_in_a_script_drops_the_indexes_of_its_database() {
             ),
             ("EVAL return(redis.call(ARGV[1])) 0 flushdb", "+OK", &[1]),
             ("EVAL return('flushdb') 0", "flushdb", &[0, 1]),
+            ("EVAL return(redis.call('flush'..'all')) 0", "+OK", &[]),
+            ("EVAL redis.call('FLUSH'..ARGV[1])return{err='NO'} 0 DB", "-NO", &[1]),
+            ("SET c flushdb; EVAL return(redis.call(redis.call('get',KEYS[1]))) 1 c", "+OK", &[1]),
+            ("MULTI; GET k; EVAL return(redis.call('flush'..'db')) 0; EXEC", "*2 1 +OK", &[1]),
+            (
+                "MULTI; EVAL redis.call('flush'..'all') 0; SET k 1; FT.CREATE idx SCHEMA t TEXT; EXEC",
+                "*3 $-1 +OK +OK",
+                &[0],
+            ),
             ("FCALL f 0", "$-1", &[1]),
             ("MULTI; FCALL f 0; ECHO x; EXEC", "*2 $-1 x", &[1]),
             ("WATCH k; INCR k; MULTI; FCALL f 0; EXEC", "*-1", &[0, 1]),
@@ -297,6 +307,9 @@ fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
         let cluster = TestCluster::start();
         for round in 0..27 {
             let (mut asker, mut server) = (cluster.connect(round % 3), cluster.connect(round / 9));
+            if round % 2 == 0 {
+                assert_eq!(ask(&mut asker, &["WATCH", "guard"]), "+OK");
+            }
             let (queue, channel) = (format!("asks:{round}"), format!("answers:{round}"));
             send(
                 &mut server,
@@ -317,5 +330,23 @@ fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
                 format!("{exec} *3 message {channel} done")
             );
         }
+    });
+}
+
+#[test]
+fn an_aborted_transaction_leaves_no_subscription_message_or_script() {
+    both_ways(|| {
+        let (cluster, leader, follower) = with_leader();
+        let (mut client, mut other) = (cluster.connect(follower), cluster.connect(leader));
+        assert_eq!(ask(&mut client, &["WATCH", "k"]), "+OK");
+        assert_eq!(ask(&mut other, &["SET", "k", "1"]), "+OK");
+        let lines = "MULTI\r\nSUBSCRIBE news\r\nPSUBSCRIBE n*\r\nEVAL return(7) 0\r\nEXEC\r\nGET k\r\n";
+        send(&mut client, lines);
+        (0..200).for_each(|_| _ = ask(&mut other, &["PUBLISH", "news", "x"]));
+        let replies = [(); 6].map(|()| next_reply(&mut client)).join(" ");
+        assert_eq!(replies, "+OK +QUEUED +QUEUED +QUEUED *-1 1");
+        assert_eq!(ask(&mut other, &["PUBLISH", "news", "x"]), ":0");
+        let sha = String::from_utf8(sha1_hex(b"return(7)").into()).unwrap();
+        assert_eq!(whole(&mut client, &["SCRIPT", "EXISTS", &sha]), "*1 :0");
     });
 }

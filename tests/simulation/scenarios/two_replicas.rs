@@ -156,8 +156,9 @@ fn is_exclusion_forgotten_in_a_power_cut() -> bool {
             .expect("nodes run")
             .exclusions()
     };
-    (0..6).any(|round| {
-        sleep(2 * SECOND + round as u64 * 170 * MILLISECOND);
+    // A power cut keeps a random part of what is not synced, and both other nodes must lose the entry.
+    (0..24).any(|round| {
+        sleep(2 * SECOND + round as u64 % 6 * 170 * MILLISECOND);
         let before = exclusions();
         let in_use = || {
             exclusions()

@@ -162,8 +162,10 @@ fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
             Err(error)
         }
     };
+    running.watch.count_reply(&call, reply.mark());
     if result.is_ok() && reply.is_too_large() {
         running.watch.count(cost(limit.bytes()));
+        running.watch.count_reply(&call, limit.bytes());
         running.excess.get_or_insert(excess);
         result = Err(CommandError::new("ERR the reply is too large"));
     }
@@ -236,6 +238,7 @@ fn run_found(
     tally::ended(started, command, &call.args, error);
     if matches!(command.command.spread, Spread::Everywhere(_)) && error.is_none() {
         tally::flushed(command, call, running.caller.as_deref());
+        running.flushed.add(command, call);
     }
     result
 }

@@ -12,6 +12,7 @@ use ringfort_store::{Databases, Rng};
 
 use super::super::busy;
 use super::super::finding;
+use super::super::flushes::Flushed;
 use super::super::terms::{ClusterPort, Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
 use super::admission::not_allowed;
@@ -120,6 +121,7 @@ pub struct RunningScript<'a> {
     pub full_databases: Vec<u16>,
     /// It has called a command that may have changed data.
     pub has_written: bool,
+    pub(in super::super) flushed: Flushed,
     /// The calling user, if its permissions are restricted.
     pub user: Option<Rc<User>>,
     /// When a read-only script first called `os.clock`.
@@ -190,6 +192,7 @@ impl<'a> RunningScript<'a> {
             is_out_of_memory: terms.is_full,
             full_databases: (terms.full_databases).map_or_else(Vec::new, Terms::databases_in),
             has_written: false,
+            flushed: Flushed::default(),
             user: terms.rights.map(acting),
             clock_origin: None,
             names: terms.names.map(names::of_script),
@@ -295,7 +298,7 @@ impl RunningScript<'_> {
 
     /// The limit for the reply of a command that it calls, and why it ends beyond that.
     pub fn limit_for_calls(&self) -> (ReplyLimit, Excess) {
-        match self.watch.reply_bytes_max() {
+        match self.watch.reply_bytes_max(self.call) {
             // The reply is charged, so with it the script would have to wait for a verdict anyway.
             Some(bytes) => (ReplyLimit::Unread(bytes), Excess::Undecided),
             None if self.call.semantics < REPLIES_LIMITED_SINCE => {

@@ -22,6 +22,8 @@ const WRITTEN_ELEMENT_WORK: i64 = 16;
 const LUA_BYTES_PER_WORK: u64 = 8;
 /// The same for the arguments of a write.
 const WRITTEN_BYTES_PER_WORK: usize = 4;
+/// The same for the reply of a command, so that a follower stops before it has read 10 MB.
+const REPLY_BYTES_PER_WORK: usize = 2;
 
 /// Not every command reports what it visits. So after this many calls, each that may be slow also counts a share of its values' sizes.
 const UNSIZED_CALLS_MAX: u32 = 32;
@@ -69,6 +71,13 @@ impl<'a> Watch<'a> {
             false if call.semantics < SLOW_STEPS_COUNTED_SINCE => elements * OLD_READ_ELEMENT_WORK,
             false => elements * READ_ELEMENT_WORK,
         };
+    }
+
+    /// Counts the size of a command's reply.
+    pub fn count_reply(&mut self, call: &Call, bytes: usize) {
+        if self.is_logged() && call.semantics >= SLOW_STEPS_COUNTED_SINCE {
+            self.extra_work += (bytes / REPLY_BYTES_PER_WORK) as i64;
+        }
     }
 
     /// Whether every replica runs the script, and its work decides if they need a verdict.
@@ -121,9 +130,12 @@ impl<'a> Watch<'a> {
     }
 
     /// The same for the reply of one command, if this replica needs a verdict for a long script.
-    pub fn reply_bytes_max(&self) -> Option<usize> {
+    pub fn reply_bytes_max(&self, call: &Call) -> Option<usize> {
         let bytes = Some(self.processed_max()).filter(|it| *it != u64::MAX)?;
-        Some(bytes as usize)
+        Some(match call.semantics >= SLOW_STEPS_COUNTED_SINCE {
+            true => (CERTAIN_WORK_MAX as usize + 1) * REPLY_BYTES_PER_WORK,
+            false => bytes as usize,
+        })
     }
 
     /// Whether the script's command is so long after this much work that no replica applies it without a verdict.

@@ -113,11 +113,7 @@ fn a_script_may_do_what_its_caller_may() {
     }
     // In a transaction too, and the next client has its own permissions.
     ask(worker, &mut client, &["MULTI"]);
-    ask(
-        worker,
-        &mut client,
-        &["EVAL", "return redis.pcall('del', 'k')", "0"],
-    );
+    run(worker, &mut client, ["del", "k"]);
     let denied = ask(worker, &mut client, &["EXEC"]);
     assert!(
         denied.starts_with("*1 -ERR ACL failure in script"),

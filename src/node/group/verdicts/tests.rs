@@ -433,3 +433,20 @@ fn replicas_and_backups_get_the_numbers_of_receivers_that_the_leader_has_seen() 
     assert!(restored.group.apply(&settled, &mut restored.recorded));
     assert!(digest(&restored) == digest(&leader));
 }
+
+/// Regression: followers and every restart ran such a script again, with two copies of what it read.
+#[test]
+fn only_the_leader_runs_a_script_that_reads_much() {
+    let mut leader = replica();
+    leader.group.standing.decides_alone = false;
+    lead(&mut leader, &[&["SETRANGE", "large", "12000000", "x"]]);
+    let script = "redis.call('incr', 'n') redis.call('set', 'k', #redis.call('get', 'large'))";
+    assert_eq!(lead(&mut leader, &[&["EVAL", script, "0"]]), 1);
+    // This script would store another value.
+    let mut entries = leader.entries.clone();
+    let mut data = entries[2].data.to_vec();
+    let at = memchr::memmem::find(&data, b"'k'").unwrap();
+    data[at + 1] = b'x';
+    entries[2].data = data.into();
+    assert!(digest(&follower_of(&entries)) == digest(&leader));
+}

@@ -118,8 +118,6 @@ fn a_transaction_that_needs_memory_is_refused_as_a_whole() {
 #[test]
 fn commands_in_multi_are_admitted_at_full_memory_as_they_are_alone() {
     let mut client = Client::new();
-    client.ask(&["MSET", "a", "1", "b", "2", "c", "3"]);
-    client.set("maxmemory", "1");
     let (delete, set) = (
         "return redis.call('del', KEYS[1])",
         "return redis.call('set', KEYS[1], 1)",
@@ -128,6 +126,12 @@ fn commands_in_multi_are_admitted_at_full_memory_as_they_are_alone() {
         format!("#!lua\n{delete}"),
         format!("#!lua flags=allow-oom\n{set}"),
     );
+    // An EXEC that caches a script has steps, which only a connection runs.
+    for script in [delete, set, &allowed] {
+        client.ask(&["EVAL", script, "1", "c"]);
+    }
+    client.ask(&["MSET", "a", "1", "b", "2", "c", "3"]);
+    client.set("maxmemory", "1");
     let mut in_multi = |call: &[&str]| {
         client.ask(&["MULTI"]);
         client.ask(call) + &client.ask(&["EXEC"])

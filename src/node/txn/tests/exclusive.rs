@@ -14,6 +14,11 @@ fn ask(worker: &mut Worker, client: &mut FakeClient, words: &[&str]) -> String {
     for _ in 0..1_000_000 {
         worker.receive();
         worker.flush();
+        // As the server does with the reply of a script that has flushed.
+        for (waiter, mut reply) in std::mem::take(&mut worker.cx.io.pending_io[0].outlines) {
+            crate::take_notes(&mut reply);
+            worker.cx.io.complete_whole(waiter, reply);
+        }
         if !worker.cx.io.is_waiting(client.conn.key()) {
             return client.heard(worker);
         }
