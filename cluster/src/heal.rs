@@ -23,9 +23,6 @@ use crate::topology::{GroupPlacement, Members, PlacedReplica};
 use crate::types::{Epoch, Index, ReplicaId, Term};
 use crate::NodeId;
 
-/// The first semantics version that supports self-healing.
-pub const HEAL_SEMANTICS: u32 = 8;
-
 /// A restarted group's first term is its first replica id times this. Ids only grow, so its leaders outrank those of
 /// the old group wherever leaders are compared by term.
 const TERMS_PER_ID: u64 = 1 << 16;

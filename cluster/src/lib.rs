@@ -11,6 +11,7 @@ pub mod heal;
 pub mod meta;
 pub mod node_id;
 mod observed;
+mod old;
 pub mod recover;
 pub mod replica;
 #[cfg(any(test, feature = "testing"))]
@@ -29,6 +30,7 @@ pub use group_map::{GroupMap, Regroup};
 pub use meta::{MetaCommand, MetaError, MetaReply};
 pub use node_id::NodeId;
 pub use observed::ObservedClock;
+pub use old::Old;
 pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,

@@ -17,7 +17,7 @@ mod restarts;
 mod split;
 
 pub use error::MetaError;
-pub use exclusions::{ExclusionRequest, PAIRS_SINCE};
+pub use exclusions::ExclusionRequest;
 pub use heal::HealCommand;
 pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 pub use resets::{Reset, ResetHistory};
@@ -111,15 +111,15 @@ pub enum MetaCommand {
         based_on: Epoch,
         items: Vec<(String, Option<Vec<u8>>)>,
     },
-    /// A step of self-healing. Proposed from [`HEAL_SEMANTICS`](crate::heal::HEAL_SEMANTICS) on.
+    /// A step of self-healing.
     Heal(HealCommand),
     /// Starts moving the slots of `shard` from `at` on into a new shard. If shards share groups, that is all. Otherwise
-    /// the shard's group is divided too, which is always completed, one at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
+    /// the shard's group is divided too, which is always completed, one at a time.
     BeginSplit { shard: ShardId, at: Slot },
     /// The parent has applied the division that creates `child`.
     EndSplit { child: GroupId },
     /// Lets shards share groups from now on. This and the following commands are proposed from
-    /// [`SHARING_SINCE`](crate::topology::SHARING_SINCE) on.
+    /// @@
     ShareGroups,
     /// Starts a division or a join, unless the group map is no longer at version `based_on`. A change that has begun is
     /// always completed, and only one is in progress at a time. The child of a division then moves to `destination`.
@@ -133,16 +133,14 @@ pub enum MetaCommand {
     /// Dissolves a group that has joined another one, and has no transaction records left.
     Retire { group: GroupId },
     /// Forgets the changes of the group map up to this version, and the sources of those joins. It stops at a source that is
-    /// not retired. Proposed from [`FORGETTING_SINCE`](crate::topology::FORGETTING_SINCE) on.
+    /// not retired.
     ForgetChanges { up_to: MapVersion },
-    /// Lets groups go on without one voter of a pair. It takes effect when it is repeated with `confirms`. Proposed from
-    /// [`PAIRS_SINCE`] on.
+    /// Lets groups go on without one voter of a pair. It takes effect when it is repeated with `confirms`.
     Exclude {
         requests: Vec<ExclusionRequest>,
         confirms: bool,
     },
-    /// [`MetaCommand::SetItems`], which also stores the receipt of a client's change, and so is never a no-op. Proposed
-    /// from [`RECEIPTS_SINCE`](crate::topology::RECEIPTS_SINCE) on.
+    /// [`MetaCommand::SetItems`], which also stores the receipt of a client's change, and so is never a no-op.
     SetItemsWithReceipt {
         map: MetadataKey,
         based_on: Epoch,
@@ -150,7 +148,7 @@ pub enum MetaCommand {
         number: u64,
         reply: Vec<u8>,
     },
-    /// Replaces the layout. Proposed from [`LAYOUT_SINCE`](crate::topology::LAYOUT_SINCE) on.
+    /// Replaces the layout.
     SetLayout(Layout),
 }
 

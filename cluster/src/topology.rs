@@ -17,18 +17,17 @@ mod witnesses;
 
 pub use check::TopologyError;
 pub(crate) use check::{metadata_fits, takes_reserve};
-pub use layout::{Layout, LayoutPart, LayoutReason, ShardPlace, LAYOUT_SINCE};
+pub use layout::{Layout, LayoutPart, LayoutReason, ShardPlace};
 pub use leaders::Leaders;
-pub use masters::MASTERS_SINCE;
 pub use node::{
     Node, NodeError, NodePorts, HOST_BYTES_MAX, PEER_PORT_NONE, VERSION_BYTES_MAX, ZONE_BYTES_MAX,
 };
 pub use place::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_GROUP_MAX,
 };
-pub use receipts::{ChangeId, ChangeState, Receipt, Receipts, RECEIPTS_SINCE};
+pub use receipts::{ChangeId, ChangeState, Receipt, Receipts};
 pub use shard_parts::ShardPart;
-pub use sharing::{PendingRegroup, Sharing, FORGETTING_SINCE, SHARING_SINCE};
+pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
 pub use survival::Survival;
 pub use witnesses::METADATA_LEASES_SINCE;
 

@@ -12,6 +12,7 @@ mod tests;
 mod update;
 mod write;
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::json::{FloatType, Json, Parsed};
 
@@ -26,7 +27,10 @@ const NO_KEY: CommandError =
 
 /// The path in an argument; the legacy root if the call has no such argument.
 fn path_at<'a>(call: &Call<'a>, index: usize) -> Result<Path<'a>, CommandError> {
-    Path::parse(call.args.get(index).unwrap_or(b"."), call.has_semantics_9())
+    Path::parse(
+        call.args.get(index).unwrap_or(b"."),
+        !call.has(Old::JsonPathsTakeAnyBlank),
+    )
 }
 
 fn parse_value(text: &[u8], reply: &Reply) -> Result<Parsed, CommandError> {

@@ -30,6 +30,8 @@ mod large_work;
 pub mod latency;
 mod lists;
 pub mod monitor;
+#[cfg(test)]
+mod old_entries;
 mod pubsub;
 mod random;
 pub mod report;
@@ -40,6 +42,7 @@ mod server;
 mod sets;
 mod several;
 pub mod slowlog;
+pub mod steps;
 pub mod streams;
 mod strings;
 pub mod tally;

@@ -2,6 +2,7 @@
 
 use super::element::write_element;
 use super::{Call, CommandError, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::{parse_i64, Reply};
 use ringfort_settings::glob;
 use ringfort_store::listpack::Element;
@@ -72,12 +73,15 @@ impl<'a> ScanOptions<'a> {
         };
         let mut at = first;
         while at < call.len() {
-            if call.is_word(at, "NOSCORES") && call.is_word(0, "ZSCAN") && call.has_semantics_11() {
+            if call.is_word(at, "NOSCORES")
+                && call.is_word(0, "ZSCAN")
+                && !call.has(Old::ZscanHasNoNoscores)
+            {
                 options.is_without_values = true;
                 at += 1;
                 continue;
             }
-            if call.is_word(at, "NOVALUES") && call.is_like_redis_8() {
+            if call.is_word(at, "NOVALUES") && !call.has(Old::HscanHasNoNovalues) {
                 if !call.is_word(0, "HSCAN") {
                     return Err(CommandError::new(
                         "ERR NOVALUES option can only be used in HSCAN",

@@ -12,8 +12,6 @@ pub const EXTENDED_SINCE: u16 = 10;
 
 /// `RF.POSITION`
 pub const POSITION: &str = "RF.POSITION";
-/// The mode of RF.LOCKALL that runs RF.POSITION for the transaction that holds the lock.
-pub const LOCKED_POSITION: &[u8] = b"POSITION";
 /// `RF.SEARCH request`
 pub const SEARCH_PART: &str = "RF.SEARCH";
 

@@ -19,6 +19,7 @@ mod remove;
 mod tests;
 mod waiting;
 
+use ringfort_cluster::Old;
 use ringfort_store::{Edit, Keyspace, Stream, WrongType};
 
 use crate::framework::spec::{Acl, Command, CommandFamily};
@@ -53,7 +54,7 @@ fn edit_metadata<'a>(
     key: &[u8],
     call: &Call,
 ) -> Result<Option<Edit<'a, Stream>>, WrongType> {
-    match call.has_semantics_11() {
+    match !call.has(Old::StreamMetadataTouches) {
         true => keyspace.edit_metadata(key, call.now),
         false => keyspace.edit(key, call.now),
     }

@@ -8,7 +8,6 @@ use super::blocking::timeout_in_ms;
 use super::{Call, CommandError, CommandResult, Host, Session};
 use crate::framework::host::Pending;
 use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags, Run};
-use crate::internal::SYNC_SINCE;
 
 const TIPS: &[&str] = &["request_policy:all_shards", "response_policy:agg_min"];
 
@@ -82,12 +81,6 @@ fn waitaof(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -
         Durability::None if local > 0 => {
             return Err(CommandError::new(
                 "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
-            ))
-        }
-        // Older nodes report what they have written, not what they have synced since.
-        Durability::None | Durability::Everysec if replicas > 0 && host.semantics() < SYNC_SINCE => {
-            return Err(CommandError::new(
-                "ERR until all nodes are upgraded, WAITAOF can wait for replicas only with --durability always",
             ))
         }
         _ => {}

@@ -76,9 +76,9 @@ fn footprint(bytes: u64, evictable_bytes: u64) -> Footprint {
 }
 
 impl Controller {
-    /// The cluster's usage now, if its nodes report it.
+    /// The cluster's usage now, unless it is still being raised from old data.
     pub fn measure(&mut self, now: Monotonic, topology: &Topology) -> Option<Usage> {
-        if !topology.has_usage() {
+        if topology.is_too_old() {
             return None;
         }
         let sources = self.sources(now, topology);

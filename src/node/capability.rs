@@ -1,7 +1,8 @@
-//! What the nodes of 0.6.0 cannot do, and how older entries differ. The node, its control plane and its server compare no semantics versions: they ask for a
+//! What the nodes of 0.6.0 cannot do. [`Old`](ringfort_cluster::Old) says how the entries of earlier releases differ.
+//! The node, its control plane and its server compare no semantics versions: they ask for a
 //! capability by its name. [Upgrade and rollback](../../docs/rollback.md) lists the version of each release.
 
-use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
+use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::topology;
 use ringfort_commands::internal::{self, exclusive};
 use ringfort_commands::scripting::supervised;
@@ -37,19 +38,6 @@ impl Capability {
 
     /// Everything that this node has.
     pub const ALL: Self = Self::since(SEMANTICS_VERSION);
-
-    // How the entries of releases before 0.6.0 are applied. Nothing that a node sends or serves depends on these.
-
-    /// The random numbers of a write do not overlap with those of the previous one.
-    pub const INDEPENDENT_SEEDS: Self = Self::since(SEMANTICS_FIRST + 1);
-    /// A write gives its keys a version.
-    pub const KEY_VERSIONS: Self = Self::since(guards::VERSIONS_SINCE);
-    /// The watch of a missing key outlasts a join.
-    pub const WATCH_ACROSS_JOINS: Self = Self::since(guards::BRANCHES_SINCE);
-    /// Followers receive the effects of a script.
-    pub const SCRIPT_EFFECTS: Self = Self::since(10);
-    /// A long script takes effect only after a verdict.
-    pub const VERDICTS: Self = Self::since(supervised::VERDICTS_SINCE);
 
     // Forwarding and reads.
 

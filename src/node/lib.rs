@@ -152,13 +152,15 @@ impl LoadedNode {
             shared.snapshots.set_size(group.id, *present);
         }
         for group in &loaded.groups {
-            shared.backups.add_group(group.file_id);
+            shared.backups.add_group(group.stored.file_id);
             // Before any worker serves, because the other workers read this.
             shared.leadership.set_alone(group.id, group.decides_alone());
             shared
                 .leadership
                 .set_holds(group.id, group.standing.is_held);
-            shared.snapshots.set_covered(group.id, group.snapshot_index);
+            shared
+                .snapshots
+                .set_covered(group.id, group.stored.snapshot_index);
         }
         let mut by_worker: Vec<Vec<group::GroupReplica>> =
             (0..workers).map(|_| Vec::new()).collect();

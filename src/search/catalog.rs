@@ -164,14 +164,9 @@ impl Catalog {
     ///
     /// # Errors
     /// Those of the command.
-    pub fn after(
-        self: &Arc<Self>,
-        semantics: u16,
-        database: u16,
-        command: &[Vec<u8>],
-    ) -> crate::Result<Arc<Self>> {
+    pub fn after(self: &Arc<Self>, database: u16, command: &[Vec<u8>]) -> crate::Result<Arc<Self>> {
         let mut stored = self.stored.clone();
-        for (key, value) in change_catalog(&self.stored, semantics, database, command)? {
+        for (key, value) in change_catalog(&self.stored, database, command)? {
             match value {
                 Some(value) => stored.insert(key, value),
                 None => stored.remove(&key),
@@ -262,9 +257,9 @@ mod tests {
     /// `FT.CREATE idx SCHEMA a TAG`, as release 5137c27e stores it.
     const RELEASED: &[u8] = b"\x04\x03idx\x06SCHEMA\x01a\x03TAG";
 
-    fn change(stored: &Stored, semantics: u16, line: &str) -> StoredItems {
+    fn change(stored: &Stored, line: &str) -> StoredItems {
         let command: Vec<Vec<u8>> = line.split(' ').map(Vec::from).collect();
-        change_catalog(stored, semantics, 0, &command).unwrap()
+        change_catalog(stored, 0, &command).unwrap()
     }
 
     fn catalog_of(value: &[u8]) -> (Stored, Arc<Catalog>) {
@@ -274,14 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_has_a_header_once_all_nodes_read_it_and_is_the_same_index_either_way() {
-        let create = |semantics| {
-            let items = change(&Stored::new(), semantics, "FT.CREATE idx SCHEMA a TAG");
-            items[0].1.clone().unwrap()
-        };
-        assert_eq!(create(9), RELEASED);
-        assert_eq!(create(10), [b"\xff\x01", RELEASED].concat());
-        let [old, new] = [9, 10].map(|it| catalog_of(&create(it)).1.find(0, b"idx").unwrap().id);
+    fn a_definition_is_the_same_index_with_and_without_its_header() {
+        let items = change(&Stored::new(), "FT.CREATE idx SCHEMA a TAG");
+        let created = items[0].1.as_deref().unwrap();
+        assert_eq!(created, [b"\xff\x01", RELEASED].concat());
+        let [old, new] = [RELEASED, created].map(|it| catalog_of(it).1.find(0, b"idx").unwrap().id);
         assert_eq!(old, new);
     }
 
@@ -299,7 +291,7 @@ mod tests {
             assert!(catalog.find(0, b"idx").is_none());
             let text = catalog.unreadable_in(0).next().unwrap().to_string();
             assert!(text.contains("'idx'") && text.contains(reason), "{text}");
-            let dropped = change(&stored, 10, "FT.DROPINDEX idx");
+            let dropped = change(&stored, "FT.DROPINDEX idx");
             assert_eq!(dropped, [("0:idx".into(), None)]);
         }
         assert!(stored_definitions(&catalog_of(&newer).0).is_err());

@@ -36,13 +36,8 @@ impl<'de, C, T: Decode<C> + Default> bincode::BorrowDecode<'de, C> for Appended<
     }
 }
 
-/// What precedes a body in a cluster at this semantics version.
-pub fn header(semantics: u16) -> &'static [u8] {
-    match semantics >= EXTENDED_SINCE {
-        true => &[MARKER, VERSION],
-        false => &[],
-    }
-}
+/// What precedes a body.
+pub const HEADER: [u8; 2] = [MARKER, VERSION];
 
 /// The body of `bytes`, with or without a header.
 ///

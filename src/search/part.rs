@@ -30,7 +30,7 @@ pub type KeyFilter<'a> = Option<&'a dyn Fn(&[u8]) -> bool>;
 /// What the parts of a query are asked for.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Pass {
-    /// Like `Whole`, but an aggregation gets all its matches. Release 5137c27e knows no other pass.
+    /// Like `Whole`, but an aggregation gets all its matches. Tests compare the others with it.
     Unreduced,
     /// The rows that can be in the result.
     Whole,

@@ -100,6 +100,7 @@ impl Sessions {
 
     /// Moves on to the next command of the run.
     pub fn advance(&mut self) {
+        assert!(self.run.count > 0, "invariant 21: a write has one identity");
         self.run.count -= 1;
         self.run.first.sequence = self.run.first.sequence.wrapping_add(1);
     }
@@ -128,6 +129,10 @@ impl Sessions {
         session.replies.extend_from_slice(reply);
         self.records += 1;
         self.reply_bytes += reply.len();
+        assert!(
+            id.sequence <= session.latest,
+            "invariant 21: a dropped session is covered by its last write"
+        );
     }
 
     /// Drops the records whose replies have arrived: those before `below`, but of blocking commands
@@ -159,11 +164,20 @@ impl Sessions {
             }
             stays
         });
+        assert_eq!(
+            from,
+            replies.len(),
+            "invariant 21: each reply has its record"
+        );
         replies.truncate(to);
         replies.shrink_to(KEPT_BYTES_MAX.max(2 * to));
         records.shrink_to((KEPT_BYTES_MAX / size_of::<Record>()).max(2 * records.len()));
         self.records -= count - records.len();
         self.reply_bytes -= from - to;
+        assert!(
+            self.records > 0 || self.reply_bytes == 0,
+            "invariant 21: no reply outlives its record"
+        );
     }
 
     /// Makes the outcomes of a session's writes up to `last` final. Returns the number that its
@@ -177,7 +191,8 @@ impl Sessions {
         let at = self.touch(last, now);
         let session = &mut self.sessions[at];
         session.fence = session.fence.max(last.sequence);
-        let session = &*session;
+        let session = &self.sessions[at];
+        assert!(!self.admits(last), "invariant 21: an outcome is final");
         let mut replies: Vec<(u64, &[u8])> =
             (session.replies().map(|(it, reply)| (it.sequence, reply))).collect();
         replies.sort_unstable_by_key(|it| it.0);
@@ -228,7 +243,9 @@ impl Sessions {
             let oldest = (0..self.sessions.len()).min_by_key(|&at| self.sessions[at].used_at);
             self.remove(oldest.expect("there are sessions"));
         }
-        let (Ok(at) | Err(at)) = self.find(id);
+        let at = self
+            .find(id)
+            .expect_err("invariant 21: a session exists once");
         self.sessions.insert(at, session);
         at
     }

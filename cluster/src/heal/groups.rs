@@ -6,8 +6,8 @@
 //! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
 use super::lease::lease_over_us;
-use super::{CheckIn, HEAL_SEMANTICS};
-use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX, PAIRS_SINCE};
+use super::CheckIn;
+use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX};
 use crate::suspects::is_majority;
 use crate::timers;
 use crate::topology::{GroupPlacement, Topology};
@@ -115,7 +115,7 @@ impl GroupResets {
         is_led: impl Fn(GroupId) -> bool,
     ) -> Vec<HealCommand> {
         let now = self.clock.read(now);
-        if topology.semantics < HEAL_SEMANTICS {
+        if topology.is_too_old() {
             return Vec::new();
         }
         self.check_ins
@@ -175,8 +175,7 @@ impl GroupResets {
     ) -> Option<HealCommand> {
         let wanted = policy.grace_us > 0 && topology.nodes.len() > 1;
         let current = topology.leases_since();
-        let short =
-            topology.replicas == 1 && policy.is_diskless && topology.semantics >= PAIRS_SINCE;
+        let short = topology.replicas == 1 && policy.is_diskless;
         if wanted && short && current.is_none() {
             return Some(HealCommand::SetShortLeases);
         }

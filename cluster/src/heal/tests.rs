@@ -53,7 +53,7 @@ fn cluster(group: GroupPlacement) -> Topology {
         epoch: Epoch(100),
         cluster_id: ClusterId(9),
         replicas: 3,
-        semantics: HEAL_SEMANTICS,
+        semantics: u32::from(crate::entry::SEMANTICS_SERVED_MIN),
         nodes: (1..=5).map(|id| (NodeId(id), node(id))).collect(),
         groups: ByGroup::from_iter([group]),
         meta: place(&[1, 2, 3], &[4, 5]),
@@ -252,7 +252,7 @@ fn nothing_with_a_disk_is_reset_by_default() {
 #[test]
 fn nothing_is_proposed_while_older_nodes_are_in_the_cluster() {
     let mut leader = Leader::new(place(&[1], &[]), TEN_SECONDS);
-    leader.topology.semantics = HEAL_SEMANTICS - 1;
+    leader.topology.semantics = u32::from(crate::entry::SEMANTICS_SERVED_MIN) - 1;
     leader.lose(&[1]);
     let before = leader.topology.clone();
     leader.run(60_000);
@@ -386,26 +386,18 @@ fn late_and_unsound_commands_change_nothing() {
 }
 
 #[test]
-fn the_topology_names_the_epoch_of_a_restart_once_all_nodes_use_it() {
-    for semantics in [8, 9] {
-        let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
-        leader.topology.semantics = semantics;
-        assert_eq!(*leader.topology.restart_epochs(), []);
-        leader.lose(&[1]);
-        leader.run(1_000).unwrap();
-        let expected = Vec::from_iter((semantics == 9).then_some(leader.topology.epoch));
-        assert_eq!(
-            leader.topology.restart_epochs(),
-            ByGroup::from_iter(expected)
-        );
-    }
+fn the_topology_names_the_epoch_of_a_restart() {
+    let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
+    assert_eq!(*leader.topology.restart_epochs(), []);
+    leader.lose(&[1]);
+    leader.run(1_000).unwrap();
+    assert_eq!(*leader.topology.restart_epochs(), [leader.topology.epoch]);
 }
 
 /// Regression: a write that the child had applied before the reset was applied again after it.
 #[test]
 fn the_child_of_a_split_in_progress_restarts_with_its_parent() {
     let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
-    leader.topology.semantics = 9;
     let (parent, at) = (GROUP, crate::Slot(8192));
     leader.topology.splitting = Some(crate::slot::Split {
         parent: parent.only_shard(),
@@ -429,7 +421,6 @@ fn date_resets(topology: &mut Topology, unix_ms: u64) -> bool {
 #[test]
 fn resets_are_recorded_with_their_time_and_survive_a_restart_of_the_meta_group() {
     let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
-    leader.topology.semantics = 9;
     let times = [1, 2].into_iter().chain((1..=7).map(|it| it * 100));
     for seconds in times {
         let voter = leader.topology.groups[0].members.voters[0];

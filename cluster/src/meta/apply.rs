@@ -9,6 +9,7 @@ use crate::topology::{
 };
 use crate::types::Epoch;
 use crate::NodeId;
+use crate::Old;
 
 /// Whether anything changed.
 pub(super) type ApplyResult = Result<bool, MetaError>;
@@ -275,8 +276,8 @@ impl Topology {
         map: MetadataKey,
         items: impl IntoIterator<Item = (&'a String, &'a Option<Vec<u8>>)>,
     ) -> ApplyResult {
-        let keeps_reserve =
-            matches!(map, MetadataKey::Settings) && self.semantics >= super::PAIRS_SINCE;
+        let keeps_reserve = matches!(map, MetadataKey::Settings)
+            && !Old::SettingsKeepNoReserve.is_in(self.semantics);
         let map = match map {
             MetadataKey::Settings => &mut self.settings,
             MetadataKey::Users => &mut self.users,

@@ -4,13 +4,12 @@ use super::apply::ApplyResult;
 use crate::replica::{Exclusion, NUMBER_MAX};
 use crate::topology::{GroupPlacement, Topology, META_GROUP};
 use crate::types::{Epoch, GroupId, ReplicaId};
+use crate::Old;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
 /// The value has `group:replica:first:last:confirmed` for each group.
 const EXCLUSIONS: &str = "ringfort.exclusions";
-/// The first semantics version in which two replicas both vote, and the number of replicas can change.
-pub const PAIRS_SINCE: u32 = 10;
 
 /// A voter's request to go on without another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -45,7 +44,7 @@ impl Topology {
     pub fn voters_among(&self, replicas: usize) -> usize {
         match replicas {
             2 if self.replicas == 2
-                && self.semantics >= PAIRS_SINCE
+                && !Old::PairsHaveOneVoter.is_in(self.semantics)
                 && self.staying().nth(2).is_some() =>
             {
                 2

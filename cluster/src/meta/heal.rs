@@ -32,7 +32,7 @@ pub enum HealCommand {
     Reset(Vec<(GroupId, ReplicaId, Vec<NodeId>)>),
     /// The undated shards of [`Topology::resets`] restarted at this time. There are none before semantics version 9.
     DateResets { unix_ms: u64 },
-    /// Like `SetLeases(true)`, with [short leases](Topology::has_short_leases). Proposed from [`PAIRS_SINCE`](super::PAIRS_SINCE) on.
+    /// Like `SetLeases(true)`, with [short leases](Topology::has_short_leases).
     SetShortLeases,
 }
 

@@ -5,17 +5,17 @@ use super::apply::ApplyResult;
 use super::MetaError;
 use crate::group_map::Regroup;
 use crate::topology::{
-    DesiredPlacement, GroupPlacement, PendingRegroup, Sharing, Topology, FORGETTING_SINCE,
-    REPLICAS_MAX, SHARING_SINCE,
+    DesiredPlacement, GroupPlacement, PendingRegroup, Sharing, Topology, REPLICAS_MAX,
 };
 use crate::types::{GroupId, MapVersion};
+use crate::Old;
 
 impl Topology {
     pub(super) fn share_groups(&mut self) -> ApplyResult {
         if self.sharing.is_some() {
             return Ok(false);
         }
-        if self.semantics < u32::from(SHARING_SINCE) {
+        if Old::GroupsAreNotShared.is_in(self.semantics) {
             return Err(MetaError::SharingOff);
         }
         if let Some(split) = self.splitting {
@@ -91,7 +91,7 @@ impl Topology {
         let map = self.group_map().ok_or(MetaError::NotFormed)?;
         let version = up_to.min(map.forgettable_version(|it| !self.groups[it].is_retired()));
         let sharing = self.sharing.as_mut().ok_or(MetaError::SharingOff)?;
-        if version <= map.oldest_version() || self.semantics < FORGETTING_SINCE.into() {
+        if version <= map.oldest_version() || Old::ChangesAreNotForgotten.is_in(self.semantics) {
             return Ok(false);
         }
         sharing

@@ -5,11 +5,10 @@
 //! time, so the meta leader adds it with [`HealCommand::DateResets`](super::HealCommand::DateResets).
 
 use crate::topology::{metadata_fits, Topology};
+use crate::Old;
 
 /// The value is a list of numbers: the total, the undated shards, and a time and a count per reset.
 const RESETS: &str = "ringfort.resets";
-/// The first semantics version in which commands record resets.
-const RESETS_SINCE: u32 = 9;
 const RESETS_MAX: usize = 8;
 /// One failure can reset its shards in several commands. Those within this long count as one reset.
 const SAME_RESET_MS: u64 = 10_000;
@@ -61,7 +60,7 @@ impl Topology {
     }
 
     pub(super) fn count_reset(&mut self, shards: usize) {
-        if shards == 0 || self.semantics < RESETS_SINCE {
+        if shards == 0 || Old::ResetsAreNotCounted.is_in(self.semantics) {
             return;
         }
         let mut history = self.resets();

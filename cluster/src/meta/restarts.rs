@@ -5,13 +5,12 @@
 use super::MetaError;
 use crate::topology::{metadata_fits, Topology};
 use crate::types::{Epoch, GroupId};
+use crate::Old;
 use crate::{ByGroup, SLOTS};
 
 /// The value is one number per group, up to the last one that has restarted. Once groups are forgotten, it is
 /// `group:epoch` for each one that has.
 const RESTARTS: &str = "ringfort.restart-epochs";
-/// The first semantics version whose nodes take these epochs into account.
-const RESTARTS_SINCE: u32 = 9;
 
 impl Topology {
     /// For each group, the epoch of its last empty restart. Zero or missing for a group that has never restarted. Forgotten
@@ -33,7 +32,7 @@ impl Topology {
 
     /// Records that the command being applied restarts these groups. Changes nothing on an error.
     pub(super) fn note_restarts(&mut self, groups: &[GroupId]) -> Result<(), MetaError> {
-        if groups.is_empty() || self.semantics < RESTARTS_SINCE {
+        if groups.is_empty() || Old::RestartsAreNotRecorded.is_in(self.semantics) {
             return Ok(());
         }
         let mut epochs = self.restart_epochs();

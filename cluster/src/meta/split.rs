@@ -2,9 +2,10 @@
 
 use super::apply::ApplyResult;
 use super::MetaError;
-use crate::slot::{Split, SPLITS_SINCE};
+use crate::slot::Split;
 use crate::topology::Topology;
 use crate::types::{Epoch, GroupId, ShardId, Slot};
+use crate::Old;
 
 impl Topology {
     pub(super) fn begin_split(&mut self, parent: ShardId, at: Slot) -> ApplyResult {
@@ -12,7 +13,7 @@ impl Topology {
         if self.splitting == Some(split) || self.splits.contains(&split) {
             return Ok(false);
         }
-        if self.semantics < u32::from(SPLITS_SINCE) {
+        if Old::ShardsAreNotSplit.is_in(self.semantics) {
             return Err(MetaError::SplitsUnsupported);
         }
         let map = self.shard_map().ok_or(MetaError::NotFormed)?;
@@ -118,7 +119,7 @@ mod tests {
         let under_way = MetaError::SplitUnderWay(ShardId(0));
         assert_eq!(begin(&mut topology, 1, 9000), Err(under_way));
         let mut old = formed();
-        old.semantics = u32::from(SPLITS_SINCE) - 1;
+        old.semantics = Old::ShardsAreNotSplit.versions()[0].into();
         assert_eq!(begin(&mut old, 0, 100), Err(MetaError::SplitsUnsupported));
     }
 

@@ -3,6 +3,7 @@
 
 use super::{Node, Topology};
 use crate::meta::{MetaCommand, MetadataKey};
+use crate::Old;
 use crate::{NodeId, SLOTS};
 
 /// Present if default weights follow memory limits. Once the limits differ, its value is the limit that corresponds to
@@ -18,15 +19,9 @@ impl Topology {
     /// Makes default weights follow memory limits. Only for a cluster that is being created: in an existing one it
     /// would move data.
     pub fn weigh_by_memory(&mut self) {
-        if self.has_usage() {
+        if !Old::NodesReportNoUsage.is_in(self.semantics) {
             self.settings.insert(WEIGHT_UNIT.into(), Vec::new());
         }
-    }
-
-    /// Whether all nodes report their usage.
-    #[must_use]
-    pub fn has_usage(&self) -> bool {
-        self.semantics >= u32::from(crate::SPLITS_SINCE)
     }
 
     pub fn weighs_by_memory(&self) -> bool {
@@ -65,7 +60,8 @@ impl Topology {
         if !is_forced {
             return self.settings.remove(&name).is_some();
         }
-        let is_new = self.has_usage() && self.settings.insert(name.clone(), Vec::new()).is_none();
+        let is_new = !Old::NodesReportNoUsage.is_in(self.semantics)
+            && self.settings.insert(name.clone(), Vec::new()).is_none();
         if is_new && !super::metadata_fits(&self.settings) {
             self.settings.remove(&name);
             return false;

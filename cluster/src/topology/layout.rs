@@ -3,12 +3,10 @@
 
 use super::{DesiredPlacement, Topology, REPLICAS_MAX};
 use crate::slot_set::SlotSet;
+use crate::Old;
 use crate::{NodeId, Slot, SLOTS};
 use bincode::{Decode, Encode};
 use std::fmt;
-
-/// The first semantics version in which the layout is stored.
-pub const LAYOUT_SINCE: u32 = 11;
 
 /// The layout of more shards might not fit into one command.
 const SHARDS_MAX: usize = 8192;
@@ -99,7 +97,9 @@ impl Topology {
     /// Whether placement stores a layout. If not, it either plans again after each division or never divides a group.
     #[must_use]
     pub fn takes_layout(&self) -> bool {
-        self.sharing.is_some() && self.semantics >= LAYOUT_SINCE && self.shard_count() <= SHARDS_MAX
+        self.sharing.is_some()
+            && !Old::LayoutsAreIgnored.is_in(self.semantics)
+            && self.shard_count() <= SHARDS_MAX
     }
 
     /// The stored layout, if it is in effect.

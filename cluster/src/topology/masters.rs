@@ -8,9 +8,6 @@ use crate::{NodeId, Slot};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The first semantics version at which the slot map follows the placement. Earlier nodes show the leaders.
-pub const MASTERS_SINCE: u16 = 10;
-
 /// Ranges are not cut into more parts than this for each node.
 const RANGES_PER_NODE_MAX: usize = 16;
 

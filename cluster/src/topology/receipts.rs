@@ -7,9 +7,6 @@ use bincode::{Decode, Encode};
 
 use crate::types::Epoch;
 
-/// The first semantics version in which changes leave receipts.
-pub const RECEIPTS_SINCE: u32 = 11;
-
 /// The oldest receipts are dropped beyond this number, or this total size of their replies.
 const RECEIPTS_MAX: usize = 256;
 const REPLY_BYTES_MAX: usize = 64 * 1024;

@@ -12,9 +12,6 @@ use bincode::{Decode, Encode};
 /// The first semantics version in which shards can share a group.
 pub const SHARING_SINCE: u16 = 9;
 
-/// The first one in which retired groups are forgotten, so that a cluster can use more than 16,384 ids.
-pub const FORGETTING_SINCE: u16 = 10;
-
 /// The history of the groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Sharing {

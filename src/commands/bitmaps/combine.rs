@@ -1,5 +1,6 @@
 //! BITOP: bitwise operations on strings. Shorter strings are padded with zeros.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Keyspace, StrRef};
 
@@ -21,9 +22,6 @@ enum Operation {
     /// Bits set in exactly one source.
     One,
 }
-
-/// The first semantics version with DIFF, DIFF1, ANDOR and ONE.
-const SINCE_SEMANTICS: u16 = 3;
 
 pub fn bitop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let operation = operation(call)?;
@@ -69,7 +67,7 @@ fn operation(call: &Call) -> Result<Operation, CommandError> {
     let found = operations.iter().find(|(word, _)| call.is_word(1, word));
     let (name, operation) = *found.ok_or(CommandError::Syntax)?;
     use Operation::{AndOr, Diff, Diff1, One};
-    if matches!(operation, Diff | Diff1 | AndOr | One) && call.semantics < SINCE_SEMANTICS {
+    if matches!(operation, Diff | Diff1 | AndOr | One) && call.has(Old::BitopHasFourOperations) {
         return Err(CommandError::Syntax);
     }
     if matches!(operation, Diff | Diff1 | AndOr) && call.len() < 5 {

@@ -1,5 +1,6 @@
 //! BITCOUNT and BITPOS, which examine a range of bits.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, StrRef};
 
@@ -38,8 +39,7 @@ impl Asked {
                 let (start, end) = (call.int(2)?, call.int(3)?);
                 // Both indexes are negative and in reverse order.
                 let is_turned = start < 0 && end < 0 && start > end;
-                if is_turned && !call.is_like_redis_8() {
-                    // The older semantics do not validate the unit in this case.
+                if is_turned && call.has(Old::BitRangesAreCheckedLate) {
                     return Ok(Asked::NOTHING);
                 }
                 let asked = Asked::read(call, 2)?;
@@ -56,12 +56,12 @@ impl Asked {
         }
     }
 
-    /// Reports an invalid range before the key is looked up. The older semantics report it only if the key exists.
+    /// Reports an invalid range before the key is looked up.
     fn or_later(
         call: &Call,
         asked: Result<Asked, CommandError>,
     ) -> Result<Result<Asked, CommandError>, CommandError> {
-        match call.is_like_redis_8() {
+        match !call.has(Old::BitRangesAreCheckedLate) {
             true => asked.map(Ok),
             false => Ok(asked),
         }

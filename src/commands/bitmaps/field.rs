@@ -1,5 +1,6 @@
 //! BITFIELD and BITFIELD_RO: a list of operations on integers within a string.
 
+use ringfort_cluster::Old;
 use smallvec::SmallVec;
 
 use ringfort_protocol::Reply;
@@ -88,7 +89,7 @@ pub fn bitfield(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
         })?;
     if is_written {
         keyspace.notify(STRING, "setbit", call.arg(1));
-    } else if !has_grown && call.has_semantics_11() {
+    } else if !has_grown && !call.has(Old::BitfieldAlwaysTouches) {
         keyspace.undo_edit(call.arg(1));
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! One invocation of a command: its arguments, and the time and random seed it may use.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Rng, Timestamp};
 
@@ -28,35 +29,10 @@ impl<'a> Call<'a> {
     /// The newest semantics version that the handlers support.
     pub const SEMANTICS_NEWEST: u16 = 12;
 
-    /// Whether to reply like Redis 8.2 in the cases where it differs from 7.2. The first release replies like 7.2.
-    #[inline]
-    pub fn is_like_redis_8(&self) -> bool {
-        self.semantics >= 3
-    }
-
-    /// Whether every replica has the corrections of semantics version 6. Until then a handler keeps the old result, even a wrong one, so that
-    /// replicas do not diverge.
-    #[inline]
-    pub fn has_semantics_6(&self) -> bool {
-        self.semantics >= 6
-    }
-
-    /// Whether every replica has the options and replies of Redis 8.8.
-    #[inline]
-    pub fn has_semantics_8(&self) -> bool {
-        self.semantics >= 8
-    }
-
-    /// Whether every replica has the corrections of semantics version 9.
-    #[inline]
-    pub fn has_semantics_9(&self) -> bool {
-        self.semantics >= 9
-    }
-
-    /// Whether every replica has the options of Valkey 9.1 and Redis 8.10.
-    #[inline]
-    pub fn has_semantics_11(&self) -> bool {
-        self.semantics >= 11
+    /// Whether it comes from an entry with this old behavior.
+    #[inline(always)]
+    pub fn has(&self, old: Old) -> bool {
+        old.is_in(self.semantics)
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! Finds commands by name, and keys among arguments. Built once from the families' tables.
 
+use crate::steps::StepKind;
 use std::sync::LazyLock;
 
 use ringfort_protocol::Args;
@@ -37,6 +38,8 @@ pub struct Registered {
     pub is_writing_script: bool,
     /// That, or a transaction that writes and so may contain scripts.
     pub may_log_scripts: bool,
+    /// Set if it is a step of a transaction between groups.
+    pub step: Option<StepKind>,
     /// Whether it stands for a write that was uploaded in parts.
     pub is_assembly: bool,
     /// Whether it works on a single key and can be routed to that key's group with no further checks.
@@ -281,6 +284,7 @@ impl Registry {
             may_wait: command.waits.is_some(),
             is_special,
             is_assembly: command.name == crate::internal::uploads::ASSEMBLE,
+            step: StepKind::named(command.name.as_bytes()),
             is_writing_script,
             may_log_scripts: is_writing_script
                 || command.keys_within.is_some() && command.is_write(),

@@ -3,8 +3,8 @@
 use crate::element::expect_values;
 use crate::events::GENERIC;
 use crate::large_work::expect_encoded;
-use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::rdb::{
     dump as dump_value, dump_flagged, restore as restore_value, restore_any, restore_flagged,
@@ -24,7 +24,7 @@ pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
             let item_flags = keyspace.marks(call.arg(1), call.now).item_flags;
             reply.bulk(&match item_flags != 0 && call.semantics >= FLAGS_SINCE {
                 true => dump_flagged(value, item_flags),
-                false => dump_value(value, is_old(call)),
+                false => dump_value(value, call.has(Old::DumpsAreOfRedis7)),
             });
         }
         None => reply.null(),
@@ -50,7 +50,7 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
         }
         _ => CommandError::new(format!("ERR {error}")),
     })?;
-    if let (Value::Stream(stream), false) = (&mut value, call.has_semantics_8()) {
+    if let (Value::Stream(stream), true) = (&mut value, call.has(Old::StreamsHaveNoIdempotence)) {
         stream.downgrade();
     }
     let deadline = match (ttl, options.absolute) {
@@ -85,20 +85,15 @@ fn decode(keyspace: &Keyspace, call: &Call) -> Result<(Value, u64), RestoreError
     if let Some(flagged) = restore_flagged(payload).filter(|_| call.semantics >= FLAGS_SINCE) {
         return flagged;
     }
-    let value = match call.has_semantics_11() {
+    let value = match !call.has(Old::RestoreRefusesLaterVersions) {
         true => restore_any(payload, keyspace.limits())?,
-        false => restore_value(payload, keyspace.limits(), is_old(call))?,
+        false => restore_value(payload, keyspace.limits(), call.has(Old::DumpsAreOfRedis7))?,
     };
-    // Older nodes cannot read this type, so fail as they do.
+    // An old entry knows no later type.
     match value.as_value_ref().semantics() <= call.semantics {
         true => Ok((value, 0)),
         false => Err(RestoreError::BadFormat),
     }
-}
-
-/// Whether the cluster has nodes without stream support. All replicas must write and reject the same payloads.
-fn is_old(call: &Call) -> bool {
-    call.semantics < SINCE_SEMANTICS
 }
 
 /// The options after the payload.

@@ -1,5 +1,6 @@
 //! GEOSEARCH and its variants: find the members of a sorted set within an area.
 
+use ringfort_cluster::Old;
 use std::ops::Range;
 
 use ringfort_protocol::Reply;
@@ -116,7 +117,8 @@ impl<'a> Query<'a> {
         let is = |word: &str, behind: usize| call.is_word(at, word) && at + behind < call.len();
         // An option may be repeated, and the last one counts. It excludes the other option for the same purpose.
         let sets = |word: &'static str, behind: usize, before: Option<&str>| {
-            let is_free = before.is_none_or(|before| before == word && call.has_semantics_6());
+            let is_free =
+                before.is_none_or(|before| before == word && !call.has(Old::GeoOptionsDoNotRepeat));
             form.is_search() && is(word, behind) && is_free
         };
         let mut taken = 1;
@@ -163,7 +165,7 @@ impl<'a> Query<'a> {
                 taken = 4;
             }
             () if sets("BYPOLYGON", 2, self.shape_option.or(self.middle_option))
-                && call.has_semantics_11() =>
+                && !call.has(Old::GeosearchHasNoPolygon) =>
             {
                 let polygon = polygon(call, at + 1)?;
                 taken = 2 + 2 * polygon.vertices.len();

@@ -9,6 +9,7 @@ use crate::generic::expire::{
 };
 use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::{Args, Reply};
 use ringfort_store::{Hash, Keyspace, Limits, Timestamp};
 
@@ -310,7 +311,9 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     // XX: the key must exist. NX: it must not.
     let mut wants_key = None;
     let pairs = SET.read(call, |at| {
-        if (call.is_word(at, "NX") || call.is_word(at, "XX")) && call.has_semantics_11() {
+        if (call.is_word(at, "NX") || call.is_word(at, "XX"))
+            && !call.has(Old::HsetexHasNoKeyCondition)
+        {
             let wanted = call.is_word(at, "XX");
             return match wants_key.replace(wanted) == Some(!wanted) {
                 true => Err(CommandError::Syntax),

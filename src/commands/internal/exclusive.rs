@@ -1,6 +1,7 @@
 //! Commands on whole databases in a transaction between groups: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL and
 //! SWAPDB. Such a transaction is *exclusive*: it locks all keys of all groups. The protocol is in `node/txn`.
 
+use crate::steps::{LockMode, Step};
 use std::collections::BTreeSet;
 
 use ringfort_protocol::replies::{elements, integer};
@@ -26,24 +27,15 @@ pub const EXCLUSIVE_SINCE: u16 = 10;
 /// The first one in which they can list a part of a database.
 pub const PARTIAL_LISTINGS_SINCE: u16 = 12;
 
-/// `RF.LOCKALL id mode map-version key...`. The modes are those of RF.LOCK, [`PROBE`] and [`LIST`]. The reply has the sizes of the
-/// databases, without those of the keys that have expired: the transaction will find them missing, and may create them.
-///
-/// A colon and a slot list may follow the version. The sizes are then those of these slots, or with `*` of all, in the form of RF.SIZES.
-pub const LOCK_ALL: &str = "RF.LOCKALL";
-/// Locks nothing, and only shows that the group is available.
-pub const PROBE: &[u8] = b"PROBE";
-/// Runs KEYS for the transaction that holds the lock. A database and a pattern take the place of the keys. To list only
-/// some, two positions in the order of hashes follow, or the number of keys to draw.
-pub const LIST: &[u8] = b"LIST";
-
 /// The map version of an RF.LOCKALL, and the slots whose sizes it asks for.
 pub fn version_and_slots<'a>(step: &Args<'a>) -> (&'a [u8], Option<&'a [u8]>) {
     let mut parts = step.at(3).splitn(2, |it| *it == b':');
     (parts.next().unwrap_or_default(), parts.next())
 }
 
-/// Answers an RF.LOCKALL that has got its lock.
+/// Answers an RF.LOCKALL that has got its lock, with the sizes of the databases. They leave out those of its keys that have expired: the
+/// transaction will find them missing, and may create them. If it names slots, the sizes are those of these, or with `*` of all, in the
+/// form of RF.SIZES.
 pub fn write_sizes(databases: &Databases, step: &Call, reply: &mut Reply) {
     let keys: BTreeSet<&[u8]> = step.args.from(4).collect();
     let expired_in = |keyspace: &Keyspace| {
@@ -102,18 +94,19 @@ pub fn lists_names(command: &Command) -> bool {
     command.name == "KEYS" || matches!(command.spread, Spread::Cursor | Spread::Draw)
 }
 
-/// The database of a [`LIST`] step.
+/// The database of a [`LockMode::List`] step.
 pub fn listed_database(step: &Args) -> Option<u16> {
-    let is_listing = step.len() >= 6 && step.at(0) == LOCK_ALL.as_bytes() && step.at(2) == LIST;
+    let is_listing =
+        step.len() >= 6 && Step::of(step).is_some_and(|it| it.1 == Step::LockAll(LockMode::List));
     is_listing.then(|| u16::try_from(canonical_int(step.at(4))?).ok())?
 }
 
-/// Whether a step is a [`LIST`] of all matching keys. Its last argument is then the pattern.
+/// Whether a step is a [`LockMode::List`] of all matching keys. Its last argument is then the pattern.
 pub fn lists_all(step: &Args) -> bool {
     step.len() == 6 && listed_database(step).is_some()
 }
 
-/// Answers any other [`LIST`] step.
+/// Answers any other [`LockMode::List`] step.
 ///
 /// # Errors
 /// If it is malformed.

@@ -2,23 +2,21 @@
 //! logged its RF.STAGE. The commands then run with RF.FINISH, at the time of that RF.STAGE. The
 //! protocol is in `node/txn`.
 //!
-//! ```text
-//! RF.STAGE id head item...     the items are those of RF.EXEC (`transactions::packed`)
-//! RF.RESOLVE id replies        replies: 1 if the caller wants those of the commands
-//! RF.SEAL id receipts          see `sessions::Receipts`
-//! ```
-//!
 //! A transaction that runs forwarded writes must record their replies when it commits. One group therefore stages it
 //! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
-use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
-use ringfort_store::{group_ids, Databases, Timestamp, TransactionId, TxnRecord};
+use crate::steps::{
+    id_of, StageHead, StepKind, ABORTED, CHANGED, COMMITTED, FORGOTTEN, SETTLED, STAGED, WATCHED,
+};
+use ringfort_cluster::Old;
+use ringfort_protocol::{Args, Proto, Reply};
+use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
 use super::exclusive::{slot_flushes, DatabaseWrite};
 use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::slot_flush;
-use super::two_phase::{id_of, put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
+use super::two_phase::{put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::held_reads::run_or_hold;
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
@@ -27,7 +25,7 @@ use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandRe
 
 pub static COMMANDS: &[Command] = &[
     Command {
-        name: "RF.STAGE",
+        name: StepKind::Stage.name(),
         summary: "Votes for a transaction, which commits if all its groups do.",
         arity: Arity::AtLeast(3),
         semantics: VERSIONS_SINCE,
@@ -35,7 +33,7 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: "RF.RESOLVE",
+        name: StepKind::Resolve.name(),
         summary: "Returns a group's vote on a transaction; if it has not voted, it never will.",
         arity: Arity::Exact(3),
         semantics: VERSIONS_SINCE,
@@ -43,7 +41,7 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: "RF.SEAL",
+        name: StepKind::Seal.name(),
         summary: "Commits a transaction that was staged tentatively, and records its replies.",
         arity: Arity::Exact(3),
         semantics: SESSIONS_SINCE,
@@ -51,24 +49,6 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
 ];
-
-// The replies of these commands. RF.STAGE may also reply with the group's fence, as an integer.
-/// The group has voted for the transaction. The replies of its commands may be sent instead of this one.
-pub const STAGED: &[u8] = b"+STAGED\r\n";
-/// The group has applied the transaction.
-pub const COMMITTED: &[u8] = b"+COMMITTED\r\n";
-/// The group has not voted and never will, or has finished the transaction long ago.
-pub const ABORTED: &[u8] = b"+ABORTED\r\n";
-/// A key differs from the copy that the commands ran on.
-pub const CHANGED: &[u8] = b"+CHANGED\r\n";
-/// A key was written since WATCH.
-pub const WATCHED: &[u8] = b"+WATCHED\r\n";
-/// The sender of a forwarded write has given up on it, so the transaction has aborted.
-pub const SETTLED: &[u8] = b"+SETTLED\r\n";
-
-/// The error of a group that cannot know its vote: it has restarted empty since the transaction
-/// began, or has [voided](super::two_phase::void_args) it. Coordinators compare the whole text.
-pub const FORGOTTEN: &str = "RF.FORGOTTEN a shard of the transaction has restarted empty";
 
 /// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
 pub const TENTATIVE: u32 = 0xFFFF;
@@ -81,57 +61,6 @@ const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
 /// See [`StageHead::ran_at`].
 const RUN_AGE_MS_MAX: u64 = 1_000;
 const RUN_AHEAD_MS_MAX: u64 = 20;
-
-/// The options of an RF.STAGE.
-#[derive(Debug, PartialEq, Eq)]
-pub struct StageHead {
-    /// The group's fence, as far as the coordinator knows it.
-    pub fence: u64,
-    /// The wall-clock time at which the commands ran on unlocked copies, or 0. It comes from the
-    /// coordinator's replicas, whose clocks may be wrong.
-    pub ran_at: Timestamp,
-    /// The transaction has locked its keys earlier, and fails if it has lost them.
-    pub is_locked: bool,
-    pub wants_replies: bool,
-    pub participants: SmallVec<[u32; 8]>,
-}
-
-impl StageHead {
-    /// The fence and the time (u64 each), a byte of flags, and the participants ([`group_ids`]), all
-    /// little-endian.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut head = [self.fence, self.ran_at.0].map(u64::to_le_bytes).concat();
-        head.push(u8::from(self.is_locked) | u8::from(self.wants_replies) << 1);
-        head.extend(group_ids::words(&self.participants).flatten());
-        head
-    }
-
-    pub fn of(step: &Args) -> Option<Self> {
-        let (fence, rest) = step.get(2)?.split_first_chunk()?;
-        let (ran_at, rest) = rest.split_first_chunk()?;
-        let (flags, shards) = rest.split_first()?;
-        Some(Self {
-            fence: u64::from_le_bytes(*fence),
-            ran_at: Timestamp(u64::from_le_bytes(*ran_at)),
-            is_locked: flags & 1 != 0,
-            wants_replies: flags & 2 != 0,
-            participants: group_ids::read(shards).collect(),
-        })
-    }
-}
-
-pub fn resolve_args(id: TransactionId, wants_replies: bool) -> OwnedArgs {
-    let word: &[u8] = if wants_replies { b"1" } else { b"0" };
-    OwnedArgs::new([b"RF.RESOLVE", &id.0[..], word])
-}
-
-/// Whether the caller of a step wants [`STAGED`] replaced by [`write_replies`].
-pub fn wants_replies(step: &Args) -> bool {
-    match step.at(0) {
-        b"RF.RESOLVE" => step.at(2) == b"1",
-        _ => StageHead::of(step).is_some_and(|head| head.wants_replies),
-    }
-}
 
 /// The keys that the `step` of a [`TxnRecord::Staged`] reads or writes.
 pub fn for_each_key_of_record(step: &[u8], visit: impl FnMut(&[u8])) {
@@ -149,10 +78,9 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
     if !packed::are_stageable(items(), databases.count()) {
         databases.settle(id);
         return Err(invalid());
-    } else if call.semantics < VERSIONS_SINCE {
-        // This leader does not know about the upgrade yet.
-        reply.raw(CHANGED);
-    } else if !is_recent(head.ran_at, databases.wall_at(call.now)) {
+    } else if call.has(Old::KeysHaveNoVersions)
+        || !is_recent(head.ran_at, databases.wall_at(call.now))
+    {
         reply.raw(CHANGED);
     } else if head.fence != databases.fence() {
         reply.int(databases.fence() as i64);
@@ -406,8 +334,10 @@ pub fn is_stageable(command: &Registered) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_protocol::OwnedArgs;
+
     use super::*;
-    use crate::internal::two_phase::{finish_args, void_args};
+    use crate::steps::{resolve_args, Ending};
     use crate::testing::TestGroup;
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
@@ -448,7 +378,7 @@ mod tests {
         assert_eq!(stage(&mut group, 0, &[0, 1], "0 3 MSET k new"), STAGED);
         group.advance(200);
         assert_eq!(group.run("RF.SWEEP 0 -1"), ":1", "the key is not pinned");
-        group.raw(&finish_args(ID, true).as_args());
+        group.raw(&Ending::of(true).args(ID).as_args());
         assert_eq!(group.run("GET k"), "$3 new");
     }
 
@@ -458,7 +388,7 @@ mod tests {
         group.run("MSET written 1 source 2 read 3 copy 4");
         let items = "0 2 INCR written 0 2 GET read 0 5 BITOP OR copy source source";
         assert_eq!(stage(&mut group, 0, &[0, 1, 2], items), STAGED);
-        group.raw(&void_args(ID).as_args());
+        group.raw(&Ending::Void.args(ID).as_args());
         let values = group.run("MGET written source read copy");
         assert_eq!(values, "*4 $-1 $1 2 $1 3 $-1");
         let vote = group.raw(&resolve_args(ID, false).as_args());
@@ -481,7 +411,7 @@ mod tests {
         group.advance(200);
         assert_eq!(group.run("RF.SWEEP 0 -1"), ":0", "the key is pinned");
         assert_eq!(replies(&mut group), expected);
-        group.raw(&finish_args(ID, true).as_args());
+        group.raw(&Ending::of(true).args(ID).as_args());
         assert_eq!(group.run(&format!("SISMEMBER s {}", &popped[..1])), ":0");
         assert_eq!(group.run("EXISTS n"), ":0", "it has kept its TTL");
         assert_eq!(group.raw(&resolve_args(ID, false).as_args()), COMMITTED);

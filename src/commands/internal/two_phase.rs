@@ -1,16 +1,17 @@
 //! The internal commands of two-phase commit: those that a group logs (prepare, commit, finish) and
 //! those that query its lock table. Clients cannot call them. The protocol is in `node/txn`.
 
+use crate::steps::{id_of, Ending, StageHead, StepKind, SETTLED};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
 use ringfort_store::{
     canonical_int, Databases, DetachedValue, PreparedRecord, TransactionId, TxnRecord,
 };
 
-use super::exclusive::{DatabaseWrite, EXCLUSIVE_SINCE, LOCK_ALL};
+use super::exclusive::{DatabaseWrite, EXCLUSIVE_SINCE};
 use super::held_in;
 use super::sessions::Receipts;
 use super::slot_flush::PURGE_SLOTS;
-use super::staged::{self, StageHead};
+use super::staged::{self};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
 use crate::large_work::expect_encoded;
 use crate::transactions::packed;
@@ -26,7 +27,7 @@ pub(super) const STEP: Command = Command {
 
 pub static COMMANDS: &[Command] = &[
     Command {
-        name: "RF.LOCK",
+        name: StepKind::Lock.name(),
         summary: "Locks keys of a group for a transaction and returns their values.",
         arity: Arity::AtLeast(5),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
@@ -34,7 +35,7 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: LOCK_ALL,
+        name: StepKind::LockAll.name(),
         summary:
             "Locks all keys of a group for a transaction and returns the sizes of its databases.",
         arity: Arity::AtLeast(4),
@@ -44,7 +45,7 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: "RF.RELEASE",
+        name: StepKind::Release.name(),
         summary: "Releases a transaction's locks on a group; returns whether they were still held.",
         arity: Arity::Exact(2),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
@@ -52,7 +53,7 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: "RF.OUTCOME",
+        name: StepKind::Outcome.name(),
         summary:
             "Returns whether a transaction was committed here; if it was not, it never will be.",
         arity: Arity::Exact(2),
@@ -61,35 +62,35 @@ pub static COMMANDS: &[Command] = &[
         ..STEP
     },
     Command {
-        name: "RF.PREPARE",
+        name: StepKind::Prepare.name(),
         summary: "Prepares the effects of a transaction that another group decides.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(prepare),
         ..STEP
     },
     Command {
-        name: "RF.TAKE",
+        name: StepKind::Take.name(),
         summary: "Locks the keys of effects and prepares them, as RF.PREPARE does.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(prepare),
         ..STEP
     },
     Command {
-        name: "RF.COMMIT",
+        name: StepKind::Commit.name(),
         summary: "Commits a transaction and applies its effects on this group.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(commit),
         ..STEP
     },
     Command {
-        name: "RF.FINISH",
+        name: StepKind::Finish.name(),
         summary: "Applies or discards the prepared effects of a transaction.",
         arity: Arity::Exact(3),
         run: Run::Databases(finish),
         ..STEP
     },
     Command {
-        name: "RF.FORGET",
+        name: StepKind::Forget.name(),
         summary: "Forgets that a transaction was committed: all groups have applied it.",
         arity: Arity::Exact(2),
         run: Run::Databases(forget),
@@ -179,26 +180,21 @@ impl Effects {
         packed::for_each_key_from(&self.0.as_args(), 0, visit);
     }
 
-    fn into_step(self, name: &str, id: TransactionId, second: impl AsRef<[u8]>) -> OwnedArgs {
+    fn into_step(self, kind: StepKind, id: TransactionId, second: impl AsRef<[u8]>) -> OwnedArgs {
         let mut args = self.0;
-        args.extend_front([name.as_bytes(), &id.0, second.as_ref()]);
+        args.extend_front([kind.name().as_bytes(), &id.0, second.as_ref()]);
         args
     }
 }
 
-/// The transaction id, which is the first argument of each of these commands.
-pub fn id_of(args: &Args) -> Option<TransactionId> {
-    args.get(1)?.try_into().ok().map(TransactionId)
-}
-
 /// The arguments of RF.PREPARE.
 pub fn prepare_args(id: TransactionId, decider: u32, effects: Effects) -> OwnedArgs {
-    effects.into_step("RF.PREPARE", id, decider.to_string())
+    effects.into_step(StepKind::Prepare, id, decider.to_string())
 }
 
 /// The arguments of RF.TAKE.
 pub fn take_args(id: TransactionId, decider: u32, effects: Effects) -> OwnedArgs {
-    effects.into_step("RF.TAKE", id, decider.to_string())
+    effects.into_step(StepKind::Take, id, decider.to_string())
 }
 
 /// The arguments of RF.COMMIT; `others` are the groups that have prepared. Any receipts follow them
@@ -215,7 +211,7 @@ pub fn commit_args(
         head.push(b';');
         head.extend_from_slice(receipts.0);
     }
-    effects.into_step("RF.COMMIT", id, head)
+    effects.into_step(StepKind::Commit, id, head)
 }
 
 /// The arguments of RF.STAGE. `guards` are items too.
@@ -228,25 +224,10 @@ pub fn stage_args(
     let (items, head) = (effects.as_args(), head.encode());
     let bytes = items.payload_bytes() + guards.payload_bytes() + head.len() + 32;
     let mut args = OwnedArgs::with_capacity(3 + items.len() + guards.len(), bytes);
-    args.extend([&b"RF.STAGE"[..], &id.0, &head]);
+    args.extend([StepKind::Stage.name().as_bytes(), &id.0, &head]);
     args.extend(guards.from(0).chain(items.from(0)));
     args
 }
-
-/// The arguments of RF.FINISH.
-pub fn finish_args(id: TransactionId, commits: bool) -> OwnedArgs {
-    let word: &[u8] = if commits { b"1" } else { b"0" };
-    OwnedArgs::new([b"RF.FINISH", &id.0[..], word])
-}
-
-/// The arguments of an RF.FINISH for a transaction whose outcome was lost with one of its groups.
-/// Applying it could show a write that was refused, and discarding it a value that was overwritten.
-/// So the keys that it changes are deleted, as they are in the group that has restarted.
-pub fn void_args(id: TransactionId) -> OwnedArgs {
-    OwnedArgs::new([b"RF.FINISH", &id.0[..], VOID])
-}
-
-const VOID: &[u8] = b"void";
 
 fn put_effect(args: &mut OwnedArgs, effect: &Effect) {
     args.extend(effect.head());
@@ -432,7 +413,10 @@ fn prepare(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
 /// Builds the record that an RF.PREPARE or RF.TAKE stores in its group, for use when the step is large. `None` for
 /// other steps.
 pub fn prepared_in(args: &Args) -> Option<PreparedRecord> {
-    let is_prepare = [&b"RF.PREPARE"[..], b"RF.TAKE"].contains(&args.at(0));
+    let is_prepare = matches!(
+        StepKind::named(args.at(0)),
+        Some(StepKind::Prepare | StepKind::Take)
+    );
     let decider = number(args.get(2)?).ok().filter(|_| is_prepare)?;
     Some(PreparedStep::pack(args, decider))
 }
@@ -447,7 +431,7 @@ fn commit(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
     check(databases, &call.args)?;
     if !receipts.are_admitted(databases) {
         databases.settle(id);
-        reply.raw(staged::SETTLED);
+        reply.raw(SETTLED);
         return Ok(());
     }
     expect_values(databases, &call.args, reply)?;
@@ -461,11 +445,12 @@ fn commit(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
 
 fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let id = id(call)?;
-    let commits = call.arg(2) == b"1";
+    let ending = Ending::parse(call.arg(2));
+    let commits = ending == Ending::Commit;
     match databases.txn_record(id) {
         // It was finished before, or never prepared.
         None | Some(TxnRecord::Committed { .. }) => {}
-        Some(record) if call.arg(2) == VOID => {
+        Some(record) if ending == Ending::Void => {
             databases.remove_txn_record(id);
             databases.note_voided(id);
             staged::delete_changed_keys(databases, call, &record);
@@ -489,6 +474,7 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
             }
         }
     }
+    debug_assert!(!databases.is_undecided(id), "invariant 18: it has ended");
     databases.settle(id);
     reply.ok();
     Ok(())
@@ -547,7 +533,7 @@ mod tests {
             });
             assert_eq!(keys, [b"a", b"b"]);
             for _ in 0..2 {
-                assert_eq!(run(&mut group, &finish_args(ID, commits)), "+OK\r\n");
+                assert_eq!(run(&mut group, &Ending::of(commits).args(ID)), "+OK\r\n");
                 let keys = group.databases.keyspace(1).len();
                 assert_eq!(keys, if commits { 2 } else { 0 });
                 assert!(!group.databases.has_txn_records());

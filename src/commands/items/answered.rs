@@ -131,7 +131,6 @@ impl ItemAnswers {
             calls,
             answers: self,
             origin: Origin::default(),
-            semantics: 0,
             item_bytes_max: 0,
         };
         won.iter().for_each(|key| calls.win(key));

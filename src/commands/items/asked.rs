@@ -9,7 +9,7 @@ use ringfort_protocol::memcached::{
 use super::answered::{ItemAnswer, ItemAnswers, Origin};
 use super::counters::Operation;
 use super::listing::Listing;
-use super::{stats, EXTEND_SEMANTICS, LISTING_SEMANTICS};
+use super::stats;
 
 /// The maximum bytes of calls per batch, unless a single request needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
@@ -30,12 +30,11 @@ pub struct Asked {
 }
 
 /// Reads requests from `input` and appends their calls to `calls`. A client that has not logged in may only log in, and
-/// its requests are read one at a time. `semantics` is the version that all nodes support.
+/// its requests are read one at a time.
 pub fn ask(
     parser: &mut ItemParser,
     input: &[u8],
     is_known: bool,
-    semantics: u16,
     calls: &mut Vec<u8>,
     answers: &mut ItemAnswers,
 ) -> Asked {
@@ -67,7 +66,6 @@ pub fn ask(
             calls,
             answers,
             origin,
-            semantics,
             item_bytes_max: parser.value_bytes_max,
         }
         .request(&request);
@@ -87,8 +85,6 @@ pub(super) struct Calls<'a> {
     pub calls: &'a mut Vec<u8>,
     pub answers: &'a mut ItemAnswers,
     pub origin: Origin,
-    /// The version that all nodes support.
-    pub semantics: u16,
     /// The limit for appends.
     pub item_bytes_max: usize,
 }
@@ -243,10 +239,8 @@ impl Calls<'_> {
             self.call(&[b"RF.FLUSHAT", exptime.to_string().as_bytes()]);
             return self.expect(ItemAnswer::Flush, b"", is_quiet);
         }
-        if self.semantics >= LISTING_SEMANTICS {
-            self.call(&[b"RF.FLUSHAT", b"0"]);
-            (self.answers).expect(Origin::default(), ItemAnswer::Cancelled, b"", true);
-        }
+        self.call(&[b"RF.FLUSHAT", b"0"]);
+        (self.answers).expect(Origin::default(), ItemAnswer::Cancelled, b"", true);
         self.call(&[b"FLUSHDB"]);
         self.expect(ItemAnswer::Flush, b"", is_quiet);
     }
@@ -371,10 +365,8 @@ impl Calls<'_> {
     /// compare, and whether the new one is wanted.
     #[inline]
     fn write(&mut self, args: [&[u8]; 7]) {
-        let bytes_max = (self.semantics >= EXTEND_SEMANTICS).then_some(self.item_bytes_max);
-        let (name, bytes_max): (&[u8], _) = match (args[2], bytes_max) {
-            (b"append" | b"prepend", None) => (b"RF.JOIN", None),
-            (b"append" | b"prepend", bytes_max) => (b"RF.EXTEND", bytes_max),
+        let (name, bytes_max): (&[u8], _) = match args[2] {
+            b"append" | b"prepend" => (b"RF.EXTEND", Some(self.item_bytes_max)),
             _ => (b"RF.STORE", None),
         };
         self.header(b'*', 1 + args.len() + usize::from(bytes_max.is_some()));

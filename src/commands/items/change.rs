@@ -1,5 +1,6 @@
 //! Commands that change items. An omitted optional argument is `-`.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{
     Databases, Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, ITEM_WON,
@@ -137,7 +138,7 @@ pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
             Some(item) if mode == b"stale" => {
                 item_flags |= ITEM_STALE;
                 // An outdated value must not live longer, or make a second client refresh it.
-                if call.has_semantics_9() {
+                if !call.has(Old::StaleItemsAreRenewed) {
                     item_flags |= item.marks.item_flags & ITEM_WON;
                     expiry = item.marks.deadline.map_or(Expiry::Never, Expiry::At);
                 }
@@ -274,7 +275,12 @@ fn count(
             (StrRef::Bytes(initial.to_string().as_bytes()), 0),
             for_new,
         );
-        return say_whole(keyspace, call, call.has_semantics_9(), reply);
+        return say_whole(
+            keyspace,
+            call,
+            !call.has(Old::NewCountersLookFetched),
+            reply,
+        );
     };
     if version.is_some_and(|version| version != cas_of(&item, call)) {
         reply.simple("EXISTS");

@@ -1,5 +1,6 @@
 //! Item reads, and the encoding in which items reach the connection: little-endian numbers, followed by the string.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{Item, Keyspace, StrRef, ITEM_STALE, ITEM_WON};
 
@@ -137,7 +138,7 @@ fn write_found(
 /// versions. libmemcached cannot send more than 19 digits.
 pub fn cas_of(item: &Item, call: &Call) -> u64 {
     match item.marks.version {
-        _ if call.semantics < crate::transactions::guards::VERSIONS_SINCE => item.content_hash(),
+        _ if call.has(Old::KeysHaveNoVersions) => item.content_hash(),
         0 => item.content_hash() >> 1 | 1 << 32,
         version => version.into(),
     }

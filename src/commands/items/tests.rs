@@ -211,27 +211,19 @@ fn the_size_limit_of_an_append_is_part_of_the_command() {
 }
 
 #[test]
-fn an_append_has_its_limit_once_all_nodes_know_the_command() {
-    let start = "$1 k $1 v $6 append $1 0 $1 - $1 - $1 -";
-    for (semantics, expected) in [
-        (8, format!("*8 $7 RF.JOIN {start} ")),
-        (9, format!("*9 $9 RF.EXTEND {start} $4 2048 ")),
-    ] {
-        let mut parser = ItemParser::default();
-        parser.value_bytes_max = 2048;
-        let (mut calls, mut answers) = (Vec::new(), ItemAnswers::default());
-        let input = b"append k 0 0 1\r\nv\r\n";
-        ask(
-            &mut parser,
-            input,
-            true,
-            semantics,
-            &mut calls,
-            &mut answers,
-        );
-        assert_eq!(
-            String::from_utf8_lossy(&calls).replace("\r\n", " "),
-            expected
-        );
-    }
+fn an_append_has_its_limit() {
+    let mut parser = ItemParser::default();
+    parser.value_bytes_max = 2048;
+    let (mut calls, mut answers) = (Vec::new(), ItemAnswers::default());
+    ask(
+        &mut parser,
+        b"append k 0 0 1\r\nv\r\n",
+        true,
+        &mut calls,
+        &mut answers,
+    );
+    assert_eq!(
+        String::from_utf8_lossy(&calls).replace("\r\n", " "),
+        "*9 $9 RF.EXTEND $1 k $1 v $6 append $1 0 $1 - $1 - $1 - $4 2048 "
+    );
 }

@@ -4,6 +4,7 @@
 //! an array of only integers or only floats in a packed form, with other rules: integers there are
 //! exact up to the unsigned maximum. Before semantics version 9, all integers have that range.
 
+use ringfort_cluster::Old;
 use ringfort_store::json::{Json, Kind, Location, Number};
 
 use super::select::{Match, Selector};
@@ -19,7 +20,7 @@ pub type Operation = (fn(i128, i128) -> Option<i128>, fn(f64, f64) -> f64);
 pub struct Arithmetic {
     operation: Operation,
     operand: Number,
-    has_semantics_9: bool,
+    keeps_exact: bool,
     /// The last container that was inspected, and whether Redis would pack it.
     last_container: Option<(Location, bool)>,
 }
@@ -29,7 +30,7 @@ impl Arithmetic {
         Self {
             operation,
             operand,
-            has_semantics_9: call.has_semantics_9(),
+            keeps_exact: call.has(Old::JsonIntegersAreExact),
             last_container: None,
         }
     }
@@ -41,7 +42,7 @@ impl Arithmetic {
         if let (Number::Integer(a), Number::Integer(b)) = (value, self.operand) {
             let is_signed = |integer: i128| i64::try_from(integer).is_ok();
             let (are_signed, result) = (is_signed(a) && is_signed(b), on_integers(a, b));
-            let is_exact = !self.has_semantics_9
+            let is_exact = self.keeps_exact
                 || are_signed && result.is_some_and(is_signed)
                 || self.is_packed(old, selector)?;
             if is_exact {
@@ -52,7 +53,7 @@ impl Arithmetic {
             }
         }
         let result = on_floats(value.as_f64(), self.operand.as_f64());
-        if result.is_infinite() && self.has_semantics_9 && self.is_packed(old, selector)? {
+        if result.is_infinite() && !self.keeps_exact && self.is_packed(old, selector)? {
             return Err(OVERFLOW);
         }
         Json::number(Number::Float(result)).ok_or(NOT_A_NUMBER)

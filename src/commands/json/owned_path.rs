@@ -25,7 +25,8 @@ impl JsonPath {
     ) -> Result<SmallVec<[JsonRef<'d>; 1]>, CommandError> {
         let mut unused = Vec::new();
         let unlimited = Reply::new(&mut unused, Proto::Resp2);
-        let found = Selector::with_semantics(document, true, &unlimited).select(&self.0)?;
+        let found = Selector::with_semantics(document, crate::Call::SEMANTICS_NEWEST, &unlimited)
+            .select(&self.0)?;
         Ok(found.into_iter().map(|it| it.value).collect())
     }
 }

@@ -48,7 +48,7 @@ pub enum Term<'a> {
 }
 
 impl<'a> Path<'a> {
-    /// `is_strict`, from semantics version 9 on: as in Redis, the only blank is the space, and a
+    /// `is_strict`, except in old entries: as in Redis, the only blank is the space, and a
     /// legacy path that starts with one has an implied dot before it.
     pub fn parse(text: &'a [u8], is_strict: bool) -> Result<Self, CommandError> {
         if text.len() > PATH_BYTES_MAX || std::str::from_utf8(text).is_err() {

@@ -1,5 +1,6 @@
 //! The JSON commands that only read.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::json::{escape, unescape, Json, JsonRef, Kind, Number, Step, BYTES_MAX};
 use ringfort_store::Keyspace;
@@ -116,8 +117,6 @@ fn expect_text(reply: &Reply, bytes: usize) -> CommandResult {
     Ok(reply.expect(bytes / BYTES_PER_STEP)?)
 }
 
-/// The first semantics version in which FORMAT is an option of JSON.GET.
-const FORMAT_SINCE: u16 = 10;
 const UNSUPPORTED_FORMAT: CommandError =
     CommandError::Fixed(&"ERR FORMAT argument is not supported, other than STRING");
 
@@ -132,7 +131,7 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
             _ if is("SPACE") => &mut style.space,
             _ if is("NOESCAPE") => continue,
             // A legacy path may be `format` too, so the value decides.
-            _ if is("FORMAT") && call.semantics >= FORMAT_SINCE => {
+            _ if is("FORMAT") && !call.has(Old::JsonGetHasNoFormat) => {
                 match args.peek().map(|it| it.to_ascii_uppercase()).as_deref() {
                     Some(b"STRING") => _ = args.next(),
                     Some(b"STRINGS" | b"EXPAND" | b"EXPAND1" | b"JSON") => {
@@ -143,14 +142,14 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
                 continue;
             }
             _ => {
-                paths.push(Path::parse(arg, call.has_semantics_9())?);
+                paths.push(Path::parse(arg, !call.has(Old::JsonPathsTakeAnyBlank))?);
                 continue;
             }
         };
         *option = args.next().ok_or(CommandError::Syntax)?;
     }
     if paths.is_empty() {
-        paths.push(Path::parse(b".", call.has_semantics_9())?);
+        paths.push(Path::parse(b".", !call.has(Old::JsonPathsTakeAnyBlank))?);
     }
     let Some(document) = keyspace.get_as::<Json>(call.arg(1), call.now)? else {
         reply.null();
@@ -343,7 +342,7 @@ pub fn arrindex(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     let bound = |at| if at < call.len() { call.int(at) } else { Ok(0) };
     let (start, stop) = (bound(4)?, bound(5)?);
     if call.len() > 6 {
-        return Err(match call.has_semantics_9() {
+        return Err(match !call.has(Old::JsonArrindexHasSyntaxError) {
             true => CommandError::new(wrong_arity_of("json.arrindex")),
             false => CommandError::Syntax,
         });

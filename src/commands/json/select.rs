@@ -1,6 +1,7 @@
 //! Finds the values that a path selects, within a budget. The budget counts only what is the same
 //! on every replica, so all of them refuse the same calls.
 
+use ringfort_cluster::Old;
 use std::cmp::Ordering;
 
 use regex_lite::{Regex, RegexBuilder};
@@ -39,7 +40,7 @@ pub type Matches<'d> = SmallVec<[Match<'d>; 1]>;
 pub struct Selector<'d, 'r> {
     root: JsonRef<'d>,
     reply: &'r Reply<'r>,
-    has_semantics_9: bool,
+    semantics: u16,
     steps: usize,
     steps_max: usize,
     location: Location,
@@ -49,15 +50,15 @@ pub struct Selector<'d, 'r> {
 
 impl<'d, 'r> Selector<'d, 'r> {
     pub fn new(document: &'d Json, call: &Call, reply: &'r Reply<'r>) -> Self {
-        Self::with_semantics(document, call.has_semantics_9(), reply)
+        Self::with_semantics(document, call.semantics, reply)
     }
 
-    pub fn with_semantics(document: &'d Json, has_semantics_9: bool, reply: &'r Reply<'r>) -> Self {
+    pub fn with_semantics(document: &'d Json, semantics: u16, reply: &'r Reply<'r>) -> Self {
         let root = document.root();
         Self {
             root,
             reply,
-            has_semantics_9,
+            semantics,
             steps: 0,
             steps_max: STEPS_MAX.min(STEPS_BASE + STEPS_PER_BYTE * root.text_len()),
             location: Location::default(),
@@ -230,7 +231,7 @@ impl<'d, 'r> Selector<'d, 'r> {
             Term::Current(segments) => self.select_in(current, segments)?,
             Term::Root(segments) => self.select(segments)?,
         };
-        let counts = self.has_semantics_9 || found.len() == 1;
+        let counts = !Old::JsonFilterNeedsOneMatch.is_in(self.semantics) || found.len() == 1;
         Ok(found.iter().filter(|_| counts).map(|it| it.value).collect())
     }
 
@@ -259,10 +260,11 @@ impl<'d, 'r> Selector<'d, 'r> {
         if operator == "=~" {
             return self.matches_regex(a, b);
         }
+        let is_old = Old::JsonFilterOrdersOtherwise.is_in(self.semantics);
         let order = match a.as_bool().zip(b.as_bool()) {
-            Some((a, b)) if self.has_semantics_9 => Some(a.cmp(&b)),
+            Some((a, b)) if !is_old => Some(a.cmp(&b)),
             // Containers can be equal, but they have no order.
-            _ if self.has_semantics_9 && operator != "==" && is_container(a) => None,
+            _ if !is_old && operator != "==" && is_container(a) => None,
             _ => self.compare(a, b)?,
         };
         Ok(match order {

@@ -1,5 +1,6 @@
 //! The JSON commands that change each matched number, boolean, string or array, and answer for each.
 
+use ringfort_cluster::Old;
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ fn update<R>(
     let mut results: Vec<_> = found.iter().map(|_| None).collect();
     let fits = |at: &usize| target.0.contains(&found[*at].value.kind());
     let targets = (0..found.len()).filter(fits);
-    if call.has_semantics_9() && overlap(targets.clone().map(|at| &found[at])) {
+    if !call.has(Old::JsonMatchesAreIndependent) && overlap(targets.clone().map(|at| &found[at])) {
         let mut draft = Draft::new(document);
         for at in inner_first(targets.collect(), &found) {
             results[at] = draft.change(found[at].location.clone(), &mut selector, &mut change)?;
@@ -72,14 +73,14 @@ fn matches<'d>(
     (kinds, or, shifts): Target,
 ) -> Result<Vec<Match<'d>>, CommandError> {
     let mut found = selector.select(&path.segments)?.into_vec();
-    if found.len() > 1 && !call.has_semantics_9() {
+    if found.len() > 1 && call.has(Old::JsonMatchesAreIndependent) {
         let mut seen = std::collections::BTreeSet::new();
         found.retain(|it| seen.insert(it.location.clone()));
     }
     if path.is_legacy && !found.iter().any(|it| kinds.contains(&it.value.kind())) {
         return Err(path.missing(or));
     }
-    if path.is_legacy && call.has_semantics_9() && shifts == Shifts::Elements {
+    if path.is_legacy && !call.has(Old::JsonMatchesAreIndependent) && shifts == Shifts::Elements {
         // The reply is the last result.
         found.sort_by(|a, b| shifting_order(&a.location, &b.location));
     }
@@ -241,7 +242,7 @@ pub fn strappend(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Com
     const STRINGS: Target = (&[Kind::String], " or not a string", Shifts::Nothing);
     let path = Path::parse(
         if call.len() > 3 { call.arg(2) } else { b"." },
-        call.has_semantics_9(),
+        !call.has(Old::JsonPathsTakeAnyBlank),
     )?;
     let tail = parse_value(call.arg(call.len().min(4) - 1), reply)?.value;
     let results = update(
@@ -321,7 +322,7 @@ pub fn arrpop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     let path = path_at(call, 2)?;
     let index = match (call.len() > 3).then(|| call.int(3)) {
         // Redis ignores an index that is not an integer.
-        Some(Err(_)) if call.has_semantics_9() => -1,
+        Some(Err(_)) if !call.has(Old::JsonArrpopNeedsInteger) => -1,
         index => index.unwrap_or(Ok(-1))?,
     };
     let results = update(

@@ -1,5 +1,6 @@
 //! Plans and applies changes to a document, and the commands that set, merge or delete values.
 
+use ringfort_cluster::Old;
 use std::collections::BTreeMap;
 
 use ringfort_protocol::Reply;
@@ -157,7 +158,7 @@ fn plan_set(
 ) -> Result<Plan, CommandError> {
     let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, call, reply));
     let mut found = selector.select(&path.segments)?;
-    if mode == Mode::Merge && call.has_semantics_9() && overlap(found.iter()) {
+    if mode == Mode::Merge && !call.has(Old::JsonMatchesAreIndependent) && overlap(found.iter()) {
         let mut draft = Draft::new(document);
         for Match { location, .. } in found {
             draft.change(location, &mut selector, |old, plan, selector| {
@@ -379,7 +380,7 @@ pub fn del(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
 }
 
 pub fn clear(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    if call.len() > 3 && call.has_semantics_9() {
+    if call.len() > 3 && !call.has(Old::JsonClearTakesAnyArguments) {
         return Err(CommandError::new(wrong_arity_of("json.clear")));
     }
     let path = path_at(call, 2)?;

@@ -3,6 +3,7 @@
 use super::{popped, pushed, side, span};
 use crate::events::LIST;
 use crate::{Call, CommandError, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::list::{List, Side};
 use ringfort_store::Keyspace;
@@ -82,7 +83,7 @@ pub(super) fn lset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
 }
 
 pub(super) fn lrem(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let count = match call.is_like_redis_8() {
+    let count = match !call.has(Old::LremTakesAnyCount) {
         // Reject `i64::MIN`, which cannot be negated.
         true => call.int_within(2, -i64::MAX, i64::MAX)?,
         false => call.int(2)?,

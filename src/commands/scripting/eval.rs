@@ -1,6 +1,7 @@
 //! EVAL and its variants: resolves a call to its script and runs it.
 
 use crate::{Call, CommandError, CommandResult, Registered};
+use ringfort_cluster::Old;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
@@ -287,8 +288,9 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
             None => lua.compile(body),
         };
         let compiled = compiled.map_err(CommandError::new)?;
-        if compiled.flags.has(ScriptFlags::ALLOW_KEY_LOCKING) && !call.has_semantics_6() {
-            // Reply as replicas of older versions do.
+        if compiled.flags.has(ScriptFlags::ALLOW_KEY_LOCKING)
+            && call.has(Old::ShebangHasNoKeyLocking)
+        {
             let text = "ERR Unexpected flag in script shebang: allow-key-locking";
             return Err(CommandError::new(text));
         }

@@ -9,8 +9,6 @@ use super::fcall::{is_function, Callee};
 use super::lua;
 use crate::{Call, CommandResult};
 
-/// The first semantics version in which groups store scripts.
-const STORED_SCRIPTS_SINCE: u16 = 10;
 /// A shorter script is no longer than the rest of its call, and a longer one would displace all others.
 const STORED_SCRIPT_BYTES: std::ops::Range<usize> = 128..1 << 20;
 /// The option of RF.CODE that clears the stored code. Released versions log this spelling.
@@ -26,15 +24,13 @@ pub struct CalledCode<'a> {
 
 impl<'a> CalledCode<'a> {
     /// `args` are a prepared call of a script or a function, which is to be logged under `semantics`.
-    pub fn of(args: &Args<'a>, semantics: u16) -> Option<Self> {
+    pub fn of(args: &Args<'a>) -> Option<Self> {
         let (function, digest, code) = match args.at(1) {
             named if is_function(args.at(0)) => {
                 let callee = Callee::read(named).filter(|it| !it.code.is_empty())?;
                 (callee.name, callee.digest.try_into().ok()?, callee.code)
             }
-            text if semantics >= STORED_SCRIPTS_SINCE
-                && STORED_SCRIPT_BYTES.contains(&text.len()) =>
-            {
+            text if STORED_SCRIPT_BYTES.contains(&text.len()) => {
                 ("", lua::with(|lua| lua.compile(text)).ok()?.sha, text)
             }
             _ => return None,

@@ -1,6 +1,7 @@
 //! A script's terms: the parameters of its execution. All replicas must reach the same result, so whatever varies
 //! between calls is stored in the log entry, as the last argument of RF.EVAL and its variants.
 
+use ringfort_cluster::Old;
 use std::ops::Range;
 
 use super::wanted_keys::WantedKeys;
@@ -22,9 +23,6 @@ pub const FOUND_RUNS_MAX: u32 = 1_000;
 
 /// The instruction limit under the first semantics version.
 const INSTRUCTIONS_ONCE: i64 = 100_000_000;
-
-/// The first semantics version in which scripts may run long, with garbage collection while they run.
-const LONG_SCRIPTS_SINCE: u16 = 3;
 
 /// The prefix of the caller field.
 const BY: &[u8] = b" by:";
@@ -87,9 +85,6 @@ pub struct ScriptCaller<'a> {
 }
 
 impl<'a> ScriptCaller<'a> {
-    /// The first semantics version whose nodes can read terms that name the caller.
-    pub const SEMANTICS: u16 = 6;
-
     /// The caller of a session on `node`, as one word for [`Terms::caller`].
     pub fn encode(node: u128, session: &Session) -> Vec<u8> {
         let address = session.address.replace([' ', '\n'], "_");
@@ -155,7 +150,7 @@ impl<'a> Terms<'a> {
     /// The default terms, for an entry that has none.
     pub fn of(semantics: u16) -> Self {
         Self {
-            instructions_max: match semantics >= LONG_SCRIPTS_SINCE {
+            instructions_max: match !Old::ScriptsAreShort.is_in(semantics) {
                 true => INSTRUCTIONS_DEFAULT,
                 false => INSTRUCTIONS_ONCE,
             },
@@ -168,7 +163,7 @@ impl<'a> Terms<'a> {
             full_databases: None,
             may_be_put_off: false,
             on_copies: false,
-            collects: semantics >= LONG_SCRIPTS_SINCE,
+            collects: !Old::ScriptsAreShort.is_in(semantics),
             found_keys: None,
             without_values: 0,
             runs: 0,

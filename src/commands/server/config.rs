@@ -6,9 +6,6 @@ use ringfort_settings::{find, AdminScope, Id, Named, Settings, ValueSource};
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 
-/// The first semantics version in which the nodes of a cluster share the password of `default`.
-const CLUSTER_PASSWORD_SINCE: u16 = 3;
-
 pub fn get(
     session: &mut Session,
     host: &dyn Host,
@@ -68,11 +65,10 @@ pub fn set(
             shared = shared_in(scope)?;
         }
     }
-    let may_tell = host.semantics() >= CLUSTER_PASSWORD_SINCE;
     let is_of_cluster =
         || scope == AdminScope::Cluster || host.users().keeps_default() || settings.has_others();
     let is_password = new_password(&args.as_args()).is_some();
-    if !shared.is_empty() || is_password && may_tell && is_of_cluster() {
+    if !shared.is_empty() || is_password && is_of_cluster() {
         session.pending = Some(Pending::SharedSettings { shared, args });
         return Ok(());
     }

@@ -5,6 +5,7 @@ use crate::events::SET;
 use crate::large_work::expect_elements;
 use crate::scan::{scan, Scanned};
 use crate::{Call, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::listpack::Element;
 use ringfort_store::{Deadline, Keyspace, Limits, Set, Timestamp, Value};
@@ -45,9 +46,6 @@ pub(super) fn srem(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
-/// The first semantics version in which an SMOVE that adds nothing keeps the version of its destination.
-const SMOVE_KEEPS_VERSION_SINCE: u16 = 10;
-
 pub(super) fn smove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (source, destination, member) = (call.arg(1), call.arg(2), call.arg(3));
     let Some(set) = keyspace.peek_as::<Set>(source, call.now)? else {
@@ -63,7 +61,7 @@ pub(super) fn smove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
             set.remove(member);
         }
         keyspace.notify(SET, "srem", source);
-        if is_new || call.semantics < SMOVE_KEEPS_VERSION_SINCE {
+        if is_new || call.has(Old::SmoveTouchesDestination) {
             keyspace
                 .edit_or_default::<Set>(destination, call.now)?
                 .add(member, &limits);

@@ -1,5 +1,6 @@
 //! XADD and XTRIM: append entries, and remove the oldest ones.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamBound, StreamId, StreamLog, StreamPair};
 use smallvec::SmallVec;
@@ -70,7 +71,7 @@ impl<'a> EntryOptions<'a> {
                 }
                 idempotence.check()?;
                 at += idempotence.words();
-            } else if adds && call.has_semantics_8() && call.is_word(at, REPLAY) {
+            } else if adds && !call.has(Old::StreamsHaveNoIdempotence) && call.is_word(at, REPLAY) {
                 options.is_replay = true;
                 at += 1;
             } else if adds {

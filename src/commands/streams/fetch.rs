@@ -1,6 +1,7 @@
 //! XREAD and XREADGROUP: read new entries from several streams. If there are none they reply null, and the node retries
 //! them when there may be some ([`super::waiting`]).
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{
     ConsumerGroup, Keyspace, PendingEntry, Stream, StreamEntry, StreamId, StreamLog,
@@ -63,7 +64,8 @@ impl<'a> StreamsRequest<'a> {
             } else if more > 0 && is_total_limit(call, at) {
                 request.total_max = total_max(call, at, for_group)?;
                 at += 1;
-            } else if more > 0 && call.is_word(at, "CLAIM") && call.has_semantics_8() {
+            } else if more > 0 && call.is_word(at, "CLAIM") && !call.has(Old::XreadgroupHasNoClaim)
+            {
                 if !for_group {
                     return Err(only_group("CLAIM"));
                 }
@@ -120,7 +122,8 @@ impl<'a> StreamsRequest<'a> {
 }
 
 fn is_total_limit(call: &Call, at: usize) -> bool {
-    (call.is_word(at, "MAXCOUNT") || call.is_word(at, "MAXSIZE")) && call.has_semantics_11()
+    (call.is_word(at, "MAXCOUNT") || call.is_word(at, "MAXSIZE"))
+        && !call.has(Old::XreadHasNoMaxcount)
 }
 
 /// Streams on different groups are read in parallel, and the reply is cut afterwards. That would lose entries that
@@ -145,7 +148,7 @@ fn claim_idle_ms(call: &Call, at: usize) -> Result<u64, CommandError> {
 
 fn unbalanced(call: &Call, for_group: bool) -> CommandError {
     let (name, ids) = match for_group {
-        true if call.has_semantics_6() => ("xreadgroup", "an ID or '>'"),
+        true if !call.has(Old::XreadgroupErrorNamesPlus) => ("xreadgroup", "an ID or '>'"),
         true => ("xreadgroup", "an ID, '+', or '>'"),
         false => ("xread", "an ID, '+', or '$'"),
     };

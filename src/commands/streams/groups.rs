@@ -1,5 +1,6 @@
 //! XGROUP: creates and deletes consumer groups and their consumers.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamId};
 
@@ -121,7 +122,9 @@ pub(super) fn setid(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
         return Err(no_group_in_key(call));
     }
     let id = match call.arg(4) {
-        text @ (b"-" | b"+") if call.has_semantics_6() => ids::id_or_limit(text, 0)?,
+        text @ (b"-" | b"+") if !call.has(Old::XgroupSetidTakesNoLimits) => {
+            ids::id_or_limit(text, 0)?
+        }
         _ => from(call, last)?,
     };
     let entries_read = entries_read.map(|read| read.min(added));

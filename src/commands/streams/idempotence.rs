@@ -1,5 +1,6 @@
 //! Idempotent production: the IDMP and IDMPAUTO options of XADD, XCFGSET and XIDMPRECORD.
 
+use ringfort_cluster::Old;
 use std::borrow::Cow;
 
 use ringfort_protocol::Reply;
@@ -21,7 +22,7 @@ impl<'a> Idempotence<'a> {
     /// Parses the option at argument `at`, if there is one.
     pub fn at(call: &Call<'a>, at: usize) -> Option<Self> {
         let id = match () {
-            () if !call.has_semantics_8() => return None,
+            () if call.has(Old::StreamsHaveNoIdempotence) => return None,
             () if call.is_word(at, "IDMP") => Some(call.args.get(at + 2)?),
             () if call.is_word(at, "IDMPAUTO") => None,
             () => return None,

@@ -1,5 +1,6 @@
 //! XINFO: information about a stream, its groups and their consumers.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{
     ConsumerGroup, Keyspace, Producers, Stream, StreamConsumer, StreamId, StreamLog,
@@ -46,7 +47,13 @@ fn write_counts(
 ) -> CommandResult {
     let producers = stream.producers.as_deref();
     reply.expect(producers.map_or(0, Producers::count))?;
-    reply.map(more + if call.has_semantics_8() { 13 } else { 7 });
+    reply.map(
+        more + if call.has(Old::StreamsHaveNoIdempotence) {
+            7
+        } else {
+            13
+        },
+    );
     field(reply, "length", stream.len() as i64);
     field(reply, "radix-tree-keys", stream.node_count() as i64);
     // Redis' radix tree has a root node in addition to its leaves.
@@ -55,7 +62,7 @@ fn write_counts(
     id_field(reply, "max-deleted-entry-id", stream.max_deleted_id);
     field(reply, "entries-added", stream.entries_added as i64);
     id_field(reply, "recorded-first-entry-id", stream.first_id());
-    if call.has_semantics_8() {
+    if !call.has(Old::StreamsHaveNoIdempotence) {
         let (window, now_ms) = (stream.window(keyspace.limits()), keyspace.wall_ms(call.now));
         let (names, ids) = producers.map_or((0, 0), |it| it.tracked(now_ms));
         let (added, duplicates) = producers.map_or((0, 0), |it| (it.added, it.duplicates));
@@ -117,12 +124,12 @@ fn full(keyspace: &Keyspace, stream: &StreamLog, call: &Call, reply: &mut Reply)
     reply.bulk(b"groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        reply.map(7 + usize::from(call.has_semantics_8()));
+        reply.map(7 + usize::from(!call.has(Old::StreamsHaveNoIdempotence)));
         reply.bulk(b"name");
         reply.bulk(name);
         write_progress(stream, group, reply);
         field(reply, "pel-count", group.pending() as i64);
-        if call.has_semantics_8() {
+        if !call.has(Old::StreamsHaveNoIdempotence) {
             field(reply, "nacked-count", group.released_count() as i64);
         }
         reply.bulk(b"pending");

@@ -1,6 +1,7 @@
 //! Pending entries, which were delivered but not acknowledged. XPENDING lists them; XCLAIM and XAUTOCLAIM transfer them
 //! to another consumer.
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, PendingEntry, Stream, StreamId, StreamLog};
 use smallvec::SmallVec;
@@ -28,7 +29,7 @@ fn idle_ms(entry: &PendingEntry, now_ms: u64) -> u64 {
 
 /// A delivery count after one more delivery.
 pub(super) fn one_more(deliveries: u64, call: &Call) -> u64 {
-    match deliveries == DELIVERIES_MAX && call.has_semantics_8() {
+    match deliveries == DELIVERIES_MAX && !call.has(Old::DeliveryCountsWrap) {
         true => deliveries,
         false => deliveries.wrapping_add(1),
     }

@@ -1,5 +1,6 @@
 //! Commands that delete entries by id or set a stream's last id: XDEL, XDELEX, XACKDEL, XSETID.
 
+use ringfort_cluster::Old;
 use std::ops::Range;
 
 use ringfort_protocol::Reply;
@@ -61,7 +62,7 @@ fn counted_ids(call: &Call, first: usize) -> Result<(References, Range<usize>), 
                 ));
             }
             let places = at + 2..at + 2 + count;
-            if !call.has_semantics_6() {
+            if call.has(Old::XdelexParsesIdsFirst) {
                 ids_at(call, places.clone())?;
             }
             ids = Some(places);
@@ -116,7 +117,7 @@ fn delete_each(
     let (references, places) = counted_ids(call, 2 + usize::from(group.is_some()))?;
     // As in Redis, the ids are not parsed if the stream or the group is missing.
     let is_missing = there.is_none_or(|it| group.is_some_and(|group| it.group(group).is_none()));
-    if is_missing && call.has_semantics_6() {
+    if is_missing && !call.has(Old::XdelexParsesIdsFirst) {
         reply.array(places.len());
         places.for_each(|_| reply.int(MISSING));
         return Ok(());

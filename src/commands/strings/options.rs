@@ -1,11 +1,11 @@
 //! The options that SET, MSETEX and GETEX share: conditions and expiry times.
 
+use ringfort_cluster::Old;
 use ringfort_store::{Deadline, Keyspace, Timestamp};
 
 use super::super::generic::expire::DeadlineUnit;
 use super::super::{Call, CommandError};
 use super::compare::Comparison;
-use super::SINCE_SEMANTICS as SINCE;
 
 /// The command whose options are parsed. Some options are valid for only one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Options {
             self.expiry = Some((unit, at + 1));
             return Ok(2);
         } else {
-            let may_compare = one && !self.has_condition() && call.semantics >= SINCE;
+            let may_compare = one && !self.has_condition() && !call.has(Old::SetHasNoComparison);
             let comparison = Comparison::at(call, at).filter(|_| may_compare);
             self.comparison = Some(comparison.ok_or(CommandError::Syntax)?);
             return Ok(2);

@@ -9,6 +9,7 @@
 //! D stamp:u64                 the same for the guard's database only; since semantics version 9
 //! ```
 
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{Databases, HistoryPosition, KeyState, Keyspace, Timestamp};
 
@@ -19,8 +20,6 @@ use crate::{Call, CommandError, CommandResult};
 
 /// The first semantics version with key versions, RF.STAGE and RF.AT.
 pub const VERSIONS_SINCE: u16 = 6;
-/// The first semantics version under which the watch of a missing key outlasts a join.
-pub const BRANCHES_SINCE: u16 = 10;
 /// The first semantics version with tombstones.
 pub const TOMBSTONES_SINCE: u16 = 12;
 
@@ -87,14 +86,14 @@ pub fn stamp_state(database: Option<u16>, stamp: &[u8]) -> Vec<u8> {
 /// Whether WATCH needs fingerprints. Until a group has applied a write with a version, entries
 /// without versions may still follow, and only a fingerprint shows their changes.
 pub(super) fn needs_fingerprints(keyspace: &Keyspace, call: &Call) -> bool {
-    call.semantics < VERSIONS_SINCE || !keyspace.has_versions()
+    call.has(Old::KeysHaveNoVersions) || !keyspace.has_versions()
 }
 
 /// The state that WATCH records.
 pub(super) fn state_of(keyspace: &Keyspace, key: &[u8], call: &Call) -> Vec<u8> {
     let mut state = Vec::new();
     match keyspace.key_state(key, call.now) {
-        _ if call.semantics < VERSIONS_SINCE => {}
+        _ if call.has(Old::KeysHaveNoVersions) => {}
         KeyState::Present { version, deadline } => {
             state.push(b'V');
             state.extend(version.to_le_bytes());

@@ -1,6 +1,7 @@
 //! Parses range bounds: ranks, scores and members.
 
 use crate::{Call, CommandError};
+use ringfort_cluster::Old;
 use ringfort_protocol::{parse_f64, parse_f64_loosely};
 use ringfort_store::{LexBound, LexRange, ScoreBound, ScoreRange};
 use std::ops::Range;
@@ -23,7 +24,8 @@ pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
 
 /// Parses arguments `min` and `max` as score bounds. A leading `(` makes a bound exclusive.
 pub fn score_range(call: &Call, min: usize, max: usize) -> Result<ScoreRange, CommandError> {
-    let read = match call.is_like_redis_8() && !call.has_semantics_8() {
+    let read = match call.has(Old::ScoresAreReadLoosely) && !call.has(Old::ScoresAreReadLikeStrtod)
+    {
         true => parse_f64_loosely,
         false => like_strtod,
     };

@@ -4,6 +4,7 @@
 use super::algebra::{Aggregate, Scored, SetOperation, WeightedInput};
 use super::PairWriter;
 use crate::{Call, CommandError, CommandResult};
+use ringfort_cluster::Old;
 use ringfort_protocol::{parse_f64, Reply};
 use ringfort_store::listpack::Element;
 use ringfort_store::{Deadline, Keyspace, Value, ValueRef, ZSet};
@@ -156,7 +157,9 @@ impl<'a> Query<'a> {
                     () if call.is_word(at, "SUM") => Aggregate::Sum,
                     () if call.is_word(at, "MIN") => Aggregate::Min,
                     () if call.is_word(at, "MAX") => Aggregate::Max,
-                    () if call.is_word(at, "COUNT") && call.has_semantics_8() => Aggregate::Count,
+                    () if call.is_word(at, "COUNT") && !call.has(Old::ZunionHasNoCount) => {
+                        Aggregate::Count
+                    }
                     () => return Err(CommandError::Syntax),
                 };
             } else if form == Form::Answer && call.is_word(at, "WITHSCORES") {

@@ -404,7 +404,7 @@ impl WorkerFeeds {
             // Left over from a large write that began under an earlier reader.
             cx.groups
                 .iter_mut()
-                .for_each(|group| drop(group.take_propagated()));
+                .for_each(|group| drop(group.propagation.take()));
         }
         has_started
     }

@@ -7,10 +7,10 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
 use ringfort_cluster::{MapVersion, SlotSet};
 use ringfort_commands::internal::exclusive::changes_databases;
+use ringfort_commands::steps::{id_of, Ending, StepKind};
 
 use ringfort_commands::audit::is_flush;
 use ringfort_commands::internal::staged::{is_tentative, TENTATIVE};
-use ringfort_commands::internal::two_phase::{finish_args, id_of};
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId, TxnRecord};
@@ -183,7 +183,7 @@ impl GroupImage {
     /// Commits or aborts a prepared transaction, as the group's leader would have.
     pub fn settle(&mut self, id: TransactionId, takes_place: bool) -> Result<(), ImageError> {
         let (index, term) = self.0.applied();
-        let (args, mut entry) = (finish_args(id, takes_place), BatchBuilder::new());
+        let (args, mut entry) = (Ending::of(takes_place).args(id), BatchBuilder::new());
         let (bytes, spans) = args.as_args().parts();
         let index = index.next();
         let pushed = entry.push(0, bytes, spans, &mut Vec::new());
@@ -227,15 +227,17 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
     while cursor.next_into(&mut spans).map_err(failed)?.is_some() {
         let args: Vec<Span> = spans.drain(..).take(SUMMARIZED_ARGS).collect();
         let args = Args::new(&entry.data, &args);
-        let step = match args.at(0) {
-            b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
-            b"RF.COMMIT" | b"RF.SEAL" => TransactionStep::Commit,
+        let step = match StepKind::named(args.at(0)) {
+            Some(StepKind::Prepare | StepKind::Take | StepKind::Stage) => TransactionStep::Prepare,
+            Some(StepKind::Commit | StepKind::Seal) => TransactionStep::Commit,
             // An abort waits for no other group, so it implies nothing about them.
-            b"RF.FINISH" if args.get(2) != Some(b"1") => continue,
-            b"RF.FINISH" => TransactionStep::Finish,
-            b"RF.FORGET" => TransactionStep::Forget,
-            name => {
-                found.flushes |= is_flush(name);
+            Some(StepKind::Finish) if args.get(2).map(Ending::parse) != Some(Ending::Commit) => {
+                continue
+            }
+            Some(StepKind::Finish) => TransactionStep::Finish,
+            Some(StepKind::Forget) => TransactionStep::Forget,
+            _ => {
+                found.flushes |= is_flush(args.at(0));
                 continue;
             }
         };
@@ -266,7 +268,7 @@ mod tests {
     fn an_abort_is_not_a_step_that_implies_others() {
         let (aborted, committed) = (TransactionId([1; 16]), TransactionId([2; 16]));
         let mut batch = BatchBuilder::new();
-        for args in [finish_args(aborted, false), finish_args(committed, true)] {
+        for args in [Ending::Abort.args(aborted), Ending::Commit.args(committed)] {
             let (bytes, spans) = args.as_args().parts();
             batch.push(0, bytes, spans, &mut Vec::new()).unwrap();
         }

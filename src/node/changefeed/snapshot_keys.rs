@@ -1,6 +1,7 @@
 //! Iterates over the keys of a snapshot offline, without building hash tables.
 
 use ringfort_cluster::entry::Ownership;
+use ringfort_cluster::Old;
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_store::rdb::{KeyRecord, KeyRecords};
 use ringfort_store::{client_key, Databases, KeyMarks, Timestamp, ValueRef};
@@ -46,7 +47,8 @@ impl SnapshotKeys {
                 version: marks.version,
                 value: value.to_value(),
             };
-            has_unprefixed_keys |= metadata.is_unprefixed_key(&record, meta.semantics);
+            has_unprefixed_keys |=
+                Old::KeysAreUnprefixed.is_in(meta.semantics) && metadata.is_unprefixed_key(&record);
             metadata
                 .place_of_record(&mut record)
                 .ok_or(BadRecords::Database(database))?

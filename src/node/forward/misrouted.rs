@@ -1,9 +1,10 @@
 //! Recognizes a command that was routed before its group was divided or joined, and now concerns another group.
 
 use ringfort_cluster::{GroupId, MapVersion};
-use ringfort_commands::internal::exclusive::{version_and_slots, LOCK_ALL};
+use ringfort_commands::internal::exclusive::version_and_slots;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
+use ringfort_commands::steps::StepKind;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Spread};
 use ringfort_store::canonical_int;
@@ -40,11 +41,16 @@ pub fn is_stranded_script(cx: &Context, call: &Invocation, target: &ReplyTo) -> 
 
 /// Whether a command is about the sessions or the transaction records of its group, which stay there after a join.
 pub fn concerns_records(call: &Invocation) -> bool {
-    let name = call.command.command.name;
-    name == SESSION
+    call.command.command.name == SESSION
         || matches!(
-            name,
-            "RF.RESOLVE" | "RF.OUTCOME" | "RF.FINISH" | "RF.FORGET" | "RF.RELEASE"
+            call.command.step,
+            Some(
+                StepKind::Resolve
+                    | StepKind::Outcome
+                    | StepKind::Finish
+                    | StepKind::Forget
+                    | StepKind::Release
+            )
         )
 }
 
@@ -61,19 +67,19 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
         true => has_own = true,
         false => has_others = true,
     };
-    match (command.name, command.spread, target.waiter) {
-        (LOCK_ALL, ..) => {
+    match (call.command.step, command.spread, target.waiter) {
+        (Some(StepKind::LockAll), ..) => {
             let version = canonical_int(version_and_slots(args).0)
                 .and_then(|it| u32::try_from(it).ok())
                 .map(MapVersion);
             return version.is_some_and(|it| !cx.reader.map.is_unchanged_since(group, it));
         }
-        ("RF.LOCK", ..) => args.from(4).for_each(visit),
-        ("RF.STAGE" | "RF.PREPARE" | "RF.TAKE" | "RF.COMMIT", ..) => {
+        (Some(StepKind::Lock), ..) => args.from(4).for_each(visit),
+        (Some(StepKind::Stage | StepKind::Prepare | StepKind::Take | StepKind::Commit), ..) => {
             for_each_changed_key(args, visit);
         }
         // The group only has to take part in the transaction.
-        ("RF.DELEGATE", ..) => {
+        _ if command.name == "RF.DELEGATE" => {
             let args = args.tail();
             if let Some(called) = registry().called(&args, None) {
                 for_each_key(called.command, &args, |at, _| visit(args.at(at)));

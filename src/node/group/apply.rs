@@ -1,22 +1,19 @@
 //! The state machine: applies committed entries to a group's data.
 
+use super::scratch::RECORDED_EXEC_BYTES_MAX;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
+use ringfort_cluster::Old;
 use ringfort_cluster::{codec, Batch, LogEntry, Stamp, Term};
 use ringfort_commands::events::run_write;
-use ringfort_commands::held_reads::is_outline;
 use ringfort_commands::internal::sessions::ANCHOR;
-use ringfort_commands::internal::staged::{self, STAGED};
+use ringfort_commands::internal::staged::{self};
 use ringfort_commands::internal::uploads;
-use ringfort_commands::{
-    scripting, tally, Call, CommandError, CommandResult, Flags, Registered, Run,
-};
+use ringfort_commands::steps::{Step, ABORTED, COMMITTED, STAGED};
+use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Run};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit};
-use ringfort_store::{
-    reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER,
-    SESSION_REPLY_BYTES_MAX,
-};
+use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
 
 use super::large_apply::{Hindrance, Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
@@ -26,9 +23,6 @@ use super::{once, GroupReplica, InFlight, ReplySink};
 use crate::capability::Capability;
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
-
-/// A session records the reply of a transaction or script up to this size, so all replicas have to build that much.
-pub(super) const RECORDED_EXEC_BYTES_MAX: usize = 4 << 20;
 
 /// An entry that is being applied.
 struct Applying<'a> {
@@ -45,13 +39,12 @@ struct Applying<'a> {
 }
 
 impl Applying<'_> {
-    /// The seed of the next write. Under the first semantics, the random numbers of each write are
-    /// those of the one before it, shifted by one.
+    /// The seed of the next write.
     #[inline(always)]
     fn seed(&self) -> u64 {
         let step = self.progress.writes.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let seed = self.stamp.seed.wrapping_add(step);
-        match Capability::INDEPENDENT_SEEDS.is_in(self.semantics) {
+        match !Old::SeedsOverlap.is_in(self.semantics) {
             true => Rng::new(seed).next_u64(),
             false => seed,
         }
@@ -66,13 +59,13 @@ impl GroupReplica {
     /// If the entry cannot be decoded. Its checksum was verified, so that is a bug, and continuing
     /// would let replicas diverge.
     pub fn apply(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {
-        if self.paused.is_some() && self.queue_if_paused(entry) {
+        if self.pauses.current.is_some() && self.queue_if_paused(entry) {
             return false;
         }
         // Invariant 9: no gap, no repeat.
         let (index, last) = (entry.index, self.applied.0);
         assert!(index == last.next(), "invariant 9: {index} after {last}");
-        if self.deposed.is_some() {
+        if self.is_deposed() {
             self.check_deposed(entry.term, replies);
         }
         if entry.kind == EntryKind::Membership {
@@ -105,10 +98,11 @@ impl GroupReplica {
 
     fn apply_batch(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {
         let _zero_copy = zero_copy_scope(&entry.data);
-        let (turn, progress) = match (self.paused.take(), self.in_flight.front()) {
+        let (turn, progress) = match (self.pauses.current.take(), self.proposals.in_flight.front())
+        {
             (Some(paused), _) => self.finish_large_write(*paused, replies),
             (None, Some(first)) if first.index == entry.index => {
-                (self.in_flight.pop_front(), Progress::default())
+                (self.proposals.in_flight.pop_front(), Progress::default())
             }
             (None, _) => (None, Progress::default()),
         };
@@ -120,7 +114,7 @@ impl GroupReplica {
         };
         self.use_semantics(semantics);
         self.applied_clock = self.applied_clock.max(Timestamp(stamp.clock_ms));
-        self.last_clock = self.last_clock.max(self.applied_clock);
+        self.clock.advance_to(self.applied_clock);
         let mut applying = Applying {
             entry: data,
             stamp,
@@ -161,8 +155,8 @@ impl GroupReplica {
 
     /// All commands of a turn have run.
     #[inline(always)]
-    fn finish_turn(&mut self, mut turn: InFlight, replies: &mut impl ReplySink) {
-        self.free_scratch();
+    fn finish_turn(&mut self, turn: InFlight, replies: &mut impl ReplySink) {
+        self.scratch.shrink();
         let list = &turn.commands.list;
         // The node's own writes say nothing about the latency of clients.
         if list.iter().any(PendingCommand::is_awaited) {
@@ -171,18 +165,13 @@ impl GroupReplica {
         for later in &turn.later {
             self.run_reads(later, replies);
         }
-        turn.commands.clear();
-        // The next turn reuses the buffers while they are still in the cache.
-        match self.turn.commands.list.is_empty() {
-            true => self.turn.commands = turn.commands,
-            false => self.turn.spare = turn.commands,
-        }
+        self.turn.reuse(turn.commands);
     }
 
     /// Advances the lookups of the first commands in flight by one step. The worker applies several
     /// groups in a row, and prefetches for the next ones.
     pub fn look_up_turn(&mut self, step: LookupStep) {
-        if let Some(turn) = self.in_flight.front_mut() {
+        if let Some(turn) = self.proposals.in_flight.front_mut() {
             let first = turn.commands.list.iter_mut().take(step.ahead());
             first.for_each(|pending| pending.look_up(&self.databases, step));
             turn.is_prefetched = true;
@@ -215,7 +204,7 @@ impl GroupReplica {
         replies: &mut impl ReplySink,
     ) -> Option<(usize, Hindrance)> {
         let elements_max = replies.writes_elements_max();
-        self.reply_limits = applying.is_local.then(|| replies.reply_limits());
+        self.scratch.limits = applying.is_local.then(|| replies.reply_limits());
         let writes_before = applying.progress.writes;
         for at in applying.progress.at..commands.list.len() {
             let advance = |it: &mut PendingCommand, step| it.look_up(&self.databases, step);
@@ -252,7 +241,7 @@ impl GroupReplica {
             let is_older = !Capability::HASHES_EXPIRE.is_in(applying.semantics);
             self.databases.show_emptied_hashes(is_older);
             // Keys that the write changes get a version that is never 0.
-            let has_versions = Capability::KEY_VERSIONS.is_in(applying.semantics);
+            let has_versions = !Old::KeysHaveNoVersions.is_in(applying.semantics);
             (self.databases).use_version(if has_versions {
                 (call.seed as u32).max(1)
             } else {
@@ -271,7 +260,8 @@ impl GroupReplica {
                     Err(undecided) => return Some((at, Hindrance::Script(undecided))),
                 };
                 let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
-                self.hold_script_reply(pending.command, &call);
+                self.scratch
+                    .end_scripts(&self.databases, pending.command, &call);
                 self.finish_write(pending, &args, run, applying, replies);
                 continue;
             }
@@ -343,92 +333,51 @@ impl GroupReplica {
         applying.progress.writes += 1;
         if let Some(run) = run {
             let (sessions, may_block) = (&mut self.databases.sessions, pending.command.may_wait);
-            let reply = Some(&self.scratch[..]).filter(|_| !self.is_scratch_incomplete);
             once::record(
                 sessions,
                 run.first,
                 may_block,
-                reply.unwrap_or_default(),
+                self.scratch.recorded(),
                 self.applied_clock,
             );
         }
-        self.is_scratch_incomplete = false;
+        self.scratch.is_incomplete = false;
         let pending = applying.is_local.then_some(pending);
         if self.databases.is_heard() {
             self.collect_propagated();
             replies.heard(pending, self.databases.take_key_events(None));
         }
         if let Some(pending) = pending {
-            match self.held.take() {
-                Some(held) => replies.reply_in_parts(pending, args, &self.scratch, *held),
-                None => replies.reply(pending, args, &self.scratch),
-            }
+            self.scratch.send(pending, args, replies);
         }
+    }
+
+    #[inline]
+    pub(super) fn collect_propagated(&mut self) {
+        (self.propagation).collect(&mut self.databases, self.applied_clock, self.semantics);
     }
 
     /// Runs a transaction without scripts. Its large reads are held, and a session records only a short reply.
     fn run_exec(&mut self, pending: &PendingCommand, call: &Call) {
         let is_recorded = self.databases.sessions.run().is_some();
         let recorded_bytes = usize::from(is_recorded) * RECORDED_EXEC_BYTES_MAX;
-        let limit = (self.limit_of_reply(pending.command, call)).at_least(recorded_bytes);
+        let limit = (self
+            .scratch
+            .limit_for_client(&self.databases, pending.command, call))
+        .at_least(recorded_bytes);
         let holding = self
-            .reply_limits
+            .scratch
+            .limits
             .map(|it| it.holding(call.seed, false, limit));
         let mut run = || _ = self.run_limited(pending, call, usize::MAX, limit);
         if let Some(mut holding) = holding {
             holding.built_bytes = holding.built_bytes.max(recorded_bytes);
             let reads = holding.during(run);
-            self.held = (!reads.is_empty()).then(|| Box::new((call.seed, reads)));
+            self.scratch.hold(call.seed, reads);
         } else {
             run();
         }
-        self.is_scratch_incomplete |=
-            self.held.is_some() || self.scratch.len() > RECORDED_EXEC_BYTES_MAX;
-    }
-
-    /// The same for the reply in `scratch`, of a command with scripts.
-    fn hold_script_reply(&mut self, command: &Registered, call: &Call) {
-        if !Capability::HELD_READS.is_in(call.semantics) {
-            return;
-        }
-        self.is_scratch_incomplete |= self.scratch.len() > RECORDED_EXEC_BYTES_MAX;
-        let Some(limits) = self.reply_limits else {
-            return;
-        };
-        let mut reads = Vec::new();
-        let is_recorded = self.databases.sessions.run().is_some() && !self.is_scratch_incomplete;
-        if command.is_writing_script && !is_recorded {
-            reads = (limits.holding(call.seed, false, ReplyLimit::NONE)).keep(&mut self.scratch);
-        }
-        self.held = is_outline(&self.scratch).then(|| Box::new((call.seed, reads)));
-    }
-
-    /// Only the node that answers builds a reply, unless a session records it. All replicas must record the same, so none stops
-    /// below the size that a session takes.
-    #[inline(always)]
-    pub(super) fn limit_of_write(&self, command: &Registered, call: &Call) -> ReplyLimit {
-        let limit = self.limit_of_reply(command, call);
-        match self.databases.sessions.run() {
-            Some(_) if command.may_log_scripts && Capability::HELD_READS.is_in(call.semantics) => {
-                limit.at_least(RECORDED_EXEC_BYTES_MAX)
-            }
-            Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
-            None => limit,
-        }
-    }
-
-    #[inline(always)]
-    fn limit_of_reply(&self, command: &Registered, call: &Call) -> ReplyLimit {
-        match &self.reply_limits {
-            // It cannot repeat a value, and most writes are of this kind.
-            Some(_) if call.len() <= 5 && matches!(command.command.run, Run::Write(_)) => {
-                ReplyLimit::NONE
-            }
-            Some(limits) => {
-                limits.of_command(command, || self.databases.keyspace(call.database).bytes())
-            }
-            None => ReplyLimit::Unread(0),
-        }
+        self.scratch.end_transaction();
     }
 
     /// Runs a write and leaves its reply in `scratch`. Returns false, having changed nothing, if it
@@ -440,7 +389,9 @@ impl GroupReplica {
         call: &Call,
         elements_max: usize,
     ) -> bool {
-        let limit = self.limit_of_write(pending.command, call);
+        let limit = self
+            .scratch
+            .limit_of_write(&self.databases, pending.command, call);
         self.run_limited(pending, call, elements_max, limit)
     }
 
@@ -452,11 +403,11 @@ impl GroupReplica {
         elements_max: usize,
         limit: ReplyLimit,
     ) -> bool {
-        self.scratch.clear();
-        let mut reply = Reply::new(&mut self.scratch, call.proto);
+        self.scratch.reply.clear();
+        let mut reply = Reply::new(&mut self.scratch.reply, call.proto);
         reply.limit_to(limit);
         let command = pending.command.command;
-        let untouched = pending.target.untouched;
+        let (untouched, mut reads) = (pending.target.untouched, Vec::new());
         if untouched {
             self.databases
                 .set_untouched(command.run.only_database(call.database), true);
@@ -477,33 +428,33 @@ impl GroupReplica {
                 if planted!(FenceNotRaised)
                     && super::steps::finds_no_vote(&self.databases, call) =>
             {
-                reply.raw(staged::ABORTED);
+                reply.raw(ABORTED);
                 Ok(())
             }
             Run::Databases(run) => {
                 // Transaction steps know their size before any change; scripts and EXEC do not.
-                let is_step = command.flags.has(Flags::PROTOCOL);
+                let is_step = pending.command.step.is_some();
                 if is_step {
                     reply = reply.expecting_up_to(elements_max);
                     self.late_replies.before_step(&mut self.databases, call);
                 }
                 let result = run(&mut self.databases, call, &mut reply);
                 let is_awaited = is_step && pending.is_awaited() && reply.since(0) == STAGED;
-                if is_awaited && staged::wants_replies(&call.args) {
+                if is_awaited && Step::of(&call.args).is_some_and(|it| it.1.wants_replies()) {
                     reply = reply.expecting_up_to(usize::MAX);
                     reply.rewind(0);
                     let data_bytes = self.databases.keyspace(call.database).bytes();
-                    let limits = self.reply_limits.unwrap_or_default();
+                    let limits = self.scratch.limits.unwrap_or_default();
                     let limit = limits.of_transaction(data_bytes);
                     reply.limit_to(limit);
                     let mut write = || staged::write_replies(&mut self.databases, call, &mut reply);
-                    if self.reply_limits.is_some() && Capability::HELD_READS.is_in(call.semantics) {
-                        let reads = limits.holding(call.seed, true, limit).during(write);
-                        self.held = (!reads.is_empty()).then(|| Box::new((call.seed, reads)));
+                    if self.scratch.limits.is_some() && Capability::HELD_READS.is_in(call.semantics)
+                    {
+                        reads = limits.holding(call.seed, true, limit).during(write);
                     } else {
                         write();
                     }
-                } else if is_step && reply.since(0) == staged::COMMITTED {
+                } else if is_step && reply.since(0) == COMMITTED {
                     if let Some(replies) = self.late_replies.wanted_by(call) {
                         reply.rewind(0);
                         reply.raw(replies);
@@ -520,7 +471,10 @@ impl GroupReplica {
             reply.rewind(0);
             error.write(&mut reply);
         }
-        self.is_scratch_incomplete = reply.finish(0);
+        self.scratch.is_incomplete = reply.finish(0);
+        if !reads.is_empty() {
+            self.scratch.hold(call.seed, reads);
+        }
         if untouched {
             self.databases
                 .set_untouched(command.run.only_database(call.database), false);

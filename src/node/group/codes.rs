@@ -125,7 +125,7 @@ impl GroupReplica {
         args: &Args,
         bytes: &mut usize,
     ) -> Result<Option<OwnedArgs>, CommandError> {
-        let Some(callee) = CalledCode::of(args, self.semantics) else {
+        let Some(callee) = CalledCode::of(args) else {
             return Ok(None);
         };
         if !self
@@ -203,22 +203,19 @@ mod tests {
     }
 
     #[test]
-    fn a_script_is_stored_at_its_second_call_once_all_nodes_know_that() {
+    fn a_script_is_stored_at_its_second_call() {
         let text = format!("#!lua\nreturn redis.call('incr', KEYS[1]) --{:200}", "");
         let args = OwnedArgs::new(["EVAL", &text, "1", "k"]);
         let command = registry().find(b"EVAL").unwrap();
-        for (semantics, texts) in [(9, [1, 1, 1, 1]), (10, [1, 1, 0, 0])] {
-            let mut lone = Lone::new();
-            lone.group.use_semantics(semantics);
-            for (count, texts) in (1..).zip(texts) {
-                let group = &mut lone.group;
-                assert_eq!(group.databases.codes().0.len(), 1 - texts);
-                group
-                    .queue_script(None, 0, &args.as_args(), command, ReplyTo::NOBODY)
-                    .unwrap();
-                lone.end_turn();
-                assert_eq!(outcome(&mut lone), (vec![format!(":{count}")], texts));
-            }
+        let mut lone = Lone::new();
+        for (count, texts) in (1..).zip([1, 1, 0, 0]) {
+            let group = &mut lone.group;
+            assert_eq!(group.databases.codes().0.len(), 1 - texts);
+            group
+                .queue_script(None, 0, &args.as_args(), command, ReplyTo::NOBODY)
+                .unwrap();
+            lone.end_turn();
+            assert_eq!(outcome(&mut lone), (vec![format!(":{count}")], texts));
         }
     }
 

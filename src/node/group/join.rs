@@ -122,6 +122,6 @@ impl GroupReplica {
 
     /// Makes its next stamps no older than `clock`.
     pub(crate) fn advance_clock_to(&mut self, clock: Timestamp) {
-        self.last_clock = self.last_clock.max(clock);
+        self.clock.advance_to(clock);
     }
 }

@@ -7,7 +7,8 @@ mod applied_part;
 use bytes::Bytes;
 use ringfort_cluster::LogEntry;
 use ringfort_commands::events::run_write;
-use ringfort_commands::internal::two_phase::{id_of, prepared_in, values_in, PreparedStep};
+use ringfort_commands::internal::two_phase::{prepared_in, values_in, PreparedStep};
+use ringfort_commands::steps::id_of;
 use ringfort_commands::{for_each_key, Call, Registered, Run};
 use ringfort_protocol::{Args, Reply, ReplyLimit, Span};
 use ringfort_store::{
@@ -16,8 +17,8 @@ use ringfort_store::{
 };
 
 use super::image::Image;
+use super::turn::Attached;
 use super::verdicts::{has_scripts, Undecided};
-use super::zero_copy::Attached;
 use super::{once, GroupReplica, InFlight, PendingCommand, ReplySink};
 use crate::reply::io::Gathered;
 
@@ -150,6 +151,33 @@ impl Paused {
         let mut entries = vec![self.entry.clone()];
         entries.append(&mut self.queued);
         entries
+    }
+}
+
+/// The entry that waits, if there is one.
+#[derive(Default)]
+pub(super) struct Pauses {
+    pub current: Option<Box<Paused>>,
+    /// How often an entry was paused.
+    count: u64,
+}
+
+impl Pauses {
+    #[cold]
+    fn begin(&mut self, paused: Paused) {
+        self.count += 1;
+        self.current = Some(Box::new(paused));
+    }
+
+    /// Fails the remaining commands of the paused entry. It is committed, so its writes are still
+    /// applied, like those of an entry from another leader.
+    #[cold]
+    pub fn abandon(&mut self, reply: &[u8], replies: &mut impl ReplySink) {
+        if let Some(paused) = &mut self.current {
+            if let Some(turn) = paused.turn.take() {
+                turn.fail(std::mem::take(&mut paused.progress.at), reply, replies);
+            }
+        }
     }
 }
 
@@ -292,18 +320,20 @@ impl GroupReplica {
     /// Whether an entry is partly applied.
     #[inline]
     pub fn is_paused(&self) -> bool {
-        self.paused.is_some()
+        self.pauses.current.is_some()
     }
 
     /// A number that changes whenever the data may have changed.
     pub fn version(&self) -> u64 {
-        self.applied.0 .0 + self.pauses
+        self.applied.0 .0 + self.pauses.count
     }
 
     #[cold]
     pub(super) fn large_work(&mut self, pending: &PendingCommand, call: &Call) -> Work {
         let kind = if let Run::Write(_) = pending.command.command.run {
-            let limit = self.limit_of_write(pending.command, call);
+            let limit = self
+                .scratch
+                .limit_of_write(&self.databases, pending.command, call);
             let keyspace = self.databases.keyspace_mut(call.database);
             WorkKind::Write(Box::new(LargeWrite::new(
                 keyspace,
@@ -334,8 +364,7 @@ impl GroupReplica {
         turn: Option<InFlight>,
         progress: Progress,
     ) -> bool {
-        self.pauses += 1;
-        self.paused = Some(Box::new(Paused {
+        self.pauses.begin(Paused {
             entry: entry.clone(),
             turn,
             progress,
@@ -343,18 +372,22 @@ impl GroupReplica {
             done: None,
             queued: Vec::new(),
             has_scripts: has_scripts(entry),
-        }));
+        });
         false
     }
 
     /// Takes the large write that the paused entry waits for, to run it on another thread.
     pub fn take_work(&mut self) -> Option<LargeApply> {
-        let paused = self.paused.as_mut().filter(|it| !it.awaits_verdict())?;
+        let paused = self
+            .pauses
+            .current
+            .as_mut()
+            .filter(|it| !it.awaits_verdict())?;
         let Hindrance::Write(work) = paused.hindrance.take()? else {
             return None;
         };
         Some(LargeApply {
-            number: self.pauses,
+            number: self.pauses.count,
             work,
             entry: paused.entry.data.clone(),
         })
@@ -363,7 +396,9 @@ impl GroupReplica {
     /// Takes the result of a large write, and returns the entries to apply now, starting with the
     /// paused one. Returns none if the group's data was replaced in the meantime.
     pub fn resume(&mut self, applied: Applied) -> Vec<LogEntry> {
-        let Some(paused) = (self.paused.as_mut()).filter(|_| self.pauses == applied.number) else {
+        let Some(paused) =
+            (self.pauses.current.as_mut()).filter(|_| self.pauses.count == applied.number)
+        else {
             return Vec::new();
         };
         paused.done = Some(applied.done);
@@ -373,7 +408,7 @@ impl GroupReplica {
     /// If the verdict for the paused entry has been delivered, returns the entries to apply now, starting with that one.
     #[inline]
     pub fn take_decided(&mut self) -> Option<Vec<LogEntry>> {
-        let paused = self.paused.as_mut()?;
+        let paused = self.pauses.current.as_mut()?;
         paused.find_verdict(&[]).then_some(())?;
         self.replica.set_stalled(false);
         Some(paused.take_entries())
@@ -381,19 +416,22 @@ impl GroupReplica {
 
     /// For a replay, which keeps the entries that follow a paused one. Returns whether that can be applied now.
     pub(crate) fn find_verdict_in(&mut self, committed: &[LogEntry]) -> bool {
-        (self.paused.as_mut()).is_some_and(|it| it.find_verdict(committed))
+        (self.pauses.current.as_mut()).is_some_and(|it| it.find_verdict(committed))
     }
 
     /// Whether the paused entry and those behind it are certain to be applied as they were logged.
     pub(crate) fn is_paused_without_scripts(&self) -> bool {
-        self.paused.as_ref().is_some_and(|it| !it.has_scripts)
+        self.pauses
+            .current
+            .as_ref()
+            .is_some_and(|it| !it.has_scripts)
     }
 
     /// Queues an entry and returns true, unless the wait is over.
     #[cold]
     pub(super) fn queue_if_paused(&mut self, entry: &LogEntry) -> bool {
         self.forget_part_unless_of(entry);
-        let Some(paused) = self.paused.as_mut().filter(|it| it.done.is_none()) else {
+        let Some(paused) = self.pauses.current.as_mut().filter(|it| it.done.is_none()) else {
             return false;
         };
         // Raft delivers the entries again after a replay or a forced recovery.
@@ -487,19 +525,8 @@ impl GroupReplica {
     /// The newest turn that is not fully applied. A turn without writes runs after it.
     #[inline]
     pub(super) fn last_turn(&mut self) -> Option<&mut InFlight> {
-        let paused = self.paused.as_mut().and_then(|it| it.turn.as_mut());
-        self.in_flight.back_mut().or(paused)
-    }
-
-    /// Fails the remaining commands of the paused entry. It is committed, so its writes are still
-    /// applied, like those of an entry from another leader.
-    #[cold]
-    pub(super) fn abandon_paused(&mut self, reply: &[u8], replies: &mut impl ReplySink) {
-        if let Some(paused) = &mut self.paused {
-            if let Some(turn) = paused.turn.take() {
-                turn.fail(std::mem::take(&mut paused.progress.at), reply, replies);
-            }
-        }
+        let paused = self.pauses.current.as_mut().and_then(|it| it.turn.as_mut());
+        self.proposals.in_flight.back_mut().or(paused)
     }
 }
 

@@ -3,10 +3,11 @@
 //! replica keeps them, because the leader often changes in such a fault. They are not replicated
 //! state: without them the client gets `UNKNOWN`.
 
+use ringfort_commands::steps::{Ending, Step};
 use std::collections::VecDeque;
 
 use ringfort_cluster::timers;
-use ringfort_commands::internal::{staged, two_phase};
+use ringfort_commands::internal::staged;
 use ringfort_commands::{tally, Call};
 use ringfort_protocol::{Proto, Reply, ReplyLimit};
 use ringfort_store::{Databases, Timestamp, TransactionId};
@@ -37,13 +38,14 @@ impl LateReplies {
         {
             self.0.pop_front();
         }
-        let commits = step.arg(0) == b"RF.FINISH" && step.arg(2) == b"1";
-        let is_late = |id: &TransactionId| {
-            staged::staged_at(databases, *id)
-                .is_some_and(|at| age_ms(at) >= timers::ms(timers::LATE_FINISH))
-        };
-        let Some(id) = two_phase::id_of(&step.args).filter(|id| commits && is_late(id)) else {
-            return;
+        let is_late = |at| age_ms(at) >= timers::ms(timers::LATE_FINISH);
+        let id = match Step::of(&step.args) {
+            Some((id, Step::Finish(Ending::Commit)))
+                if staged::staged_at(databases, id).is_some_and(is_late) =>
+            {
+                id
+            }
+            _ => return,
         };
         let used: usize = self.0.iter().map(|it| it.bytes).sum();
         if self.0.len() >= COUNT_MAX || used >= BYTES_MAX {
@@ -72,8 +74,11 @@ impl LateReplies {
 
     /// The replies that a step asks for, if it is an RF.RESOLVE of such a transaction.
     pub fn wanted_by(&self, step: &Call) -> Option<&[u8]> {
-        let is_wanted = step.arg(0) == b"RF.RESOLVE" && staged::wants_replies(&step.args);
-        let id = two_phase::id_of(&step.args).filter(|_| is_wanted)?;
+        let (id, _) = Step::of(&step.args).filter(|it| {
+            it.1 == Step::Resolve {
+                wants_replies: true,
+            }
+        })?;
         let replies = self.0.iter().find(|it| it.id == id)?.replies.as_ref()?;
         Some(&replies[usize::from(step.proto == Proto::Resp3)])
     }

@@ -155,7 +155,7 @@ impl GroupReplica {
     #[inline]
     pub fn note_applied(&mut self) {
         let unapplied = self.leased_reads.unapplied.as_mut();
-        if let Some(keys) = unapplied.filter(|_| self.paused.is_none()) {
+        if let Some(keys) = unapplied.filter(|_| self.pauses.current.is_none()) {
             keys.on_applied(self.applied.0, &self.databases);
         }
     }
@@ -166,8 +166,8 @@ impl GroupReplica {
         let lease = self.replica.read_lease();
         if let Some(lease) = lease.filter(|it| now < steady_at(it.until)) {
             let ahead_ms = |at| lease.leader_clock_ms.wrapping_sub(steady_at(at).0) as i64;
-            self.ahead_ms =
-                (self.ahead_ms.max(ahead_ms(lease.received))).min(ahead_ms(lease.asked));
+            self.clock.ahead_ms =
+                (self.clock.ahead_ms.max(ahead_ms(lease.received))).min(ahead_ms(lease.asked));
         }
     }
 }

@@ -4,36 +4,26 @@
 
 pub mod reservations;
 
+use ringfort_commands::steps::{id_of, StageHead, Step, StepKind, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{timers, Index, Monotonic};
-use ringfort_commands::internal::exclusive::{changes_databases, LOCK_ALL};
+use ringfort_commands::internal::exclusive::changes_databases;
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::sizes::SIZES;
-use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
-use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
+use ringfort_commands::internal::staged::for_each_key_of_record;
+use ringfort_commands::internal::two_phase::{for_each_changed_key, PreparedStep};
 use ringfort_commands::scripting::is_confined_to_its_keys;
 use ringfort_commands::search::POSITION;
 use ringfort_commands::transactions::packed::holds_scripts;
-use ringfort_commands::{for_each_key, Flags, Registered};
+use ringfort_commands::{for_each_key, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, TransactionId, TxnRecord};
 
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use reservations::Ticket;
-
-// Coordinators, including those of released versions, compare the whole text of these two errors.
-/// The locks have expired or were lost with the leadership. The step did nothing.
-pub const LOST: &str = "RF.LOST the locks of the transaction are gone";
-/// An attempt to lock without waiting has met a conflict.
-pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
-
-/// The modes of RF.LOCKALL that renew the locks of a transaction whose command is running, and of one that waits for other locks.
-pub const RUNNING: &[u8] = b"RUNNING";
-pub const WAITING: &[u8] = b"WAITING";
 
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";
@@ -72,7 +62,6 @@ pub struct Locks {
     /// By ticket, which is the order of arrival except for [`reservations`].
     waiting: VecDeque<Waiting>,
     last_ticket: Ticket,
-    has_had_reservations: bool,
     /// The claims of both.
     claims: Claims,
     waiting_bytes: usize,
@@ -143,8 +132,11 @@ pub enum Admission {
 
 fn claim_of(invocation: &Invocation) -> Claim {
     let (command, args) = (invocation.command.command, &invocation.args);
-    if command.flags.has(Flags::PROTOCOL) {
-        return (command.name != LOCK_ALL).then(|| keys_of_step(args));
+    match invocation.command.step {
+        Some(StepKind::LockAll) => return None,
+        Some(StepKind::Lock) => return Some(locked_keys(args)),
+        Some(_) => return Some(changed_keys(args)),
+        None => {}
     }
     if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
         return claim_of(&invocation.with_args(args));
@@ -159,11 +151,13 @@ fn claim_of(invocation: &Invocation) -> Claim {
     (!keys.is_empty()).then_some(keys)
 }
 
-/// The keys that an RF.LOCK names, or that the items of another step use.
-fn keys_of_step(args: &Args) -> Vec<Key> {
-    if args.at(0) == b"RF.LOCK" {
-        return args.from(4).map(key_of).collect();
-    }
+/// The keys that an RF.LOCK names.
+fn locked_keys(step: &Args) -> Vec<Key> {
+    step.from(4).map(key_of).collect()
+}
+
+/// The keys that the items of another step use.
+fn changed_keys(args: &Args) -> Vec<Key> {
     let mut keys = Vec::new();
     for_each_changed_key(args, |key| keys.push(key_of(key)));
     keys
@@ -184,13 +178,14 @@ impl Claims {
     }
 
     fn remove(&mut self, claim: Option<&[Key]>) {
-        self.all -= usize::from(claim.is_none());
+        let all = self.all.checked_sub(claim.is_none().into());
+        self.all = all.expect("invariant 19: the group was claimed");
         for &key in claim.unwrap_or_default() {
-            if let Ok(mut entry) = self.keys.find_entry(key, |it| it.0 == key) {
-                entry.get_mut().1 -= 1;
-                if entry.get().1 == 0 {
-                    entry.remove();
-                }
+            let entry = self.keys.find_entry(key, |it| it.0 == key).ok();
+            let mut entry = entry.expect("invariant 19: the key was claimed");
+            entry.get_mut().1 -= 1;
+            if entry.get().1 == 0 {
+                entry.remove();
             }
         }
     }
@@ -214,6 +209,14 @@ impl Hold {
 
     fn claim(&self) -> Option<&[Key]> {
         (!self.is_exclusive).then_some(&self.keys)
+    }
+
+    /// Only the first keys are compared, to bound the time.
+    fn overlaps(&self, other: &Self) -> bool {
+        let mut first = self.keys.iter().take(4);
+        self.is_exclusive
+            || other.is_exclusive
+            || first.any(|key| other.keys.iter().take(64).any(|it| it == key))
     }
 
     fn runs_long(&self) -> bool {
@@ -245,7 +248,17 @@ impl Locks {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.holds.is_empty() && self.waiting.is_empty() && !self.is_closed
+        let is_empty = self.holds.is_empty() && self.waiting.is_empty() && !self.is_closed;
+        assert!(
+            !is_empty || self.claims.is_free(None),
+            "invariant 19: no claim outlives its owner"
+        );
+        assert_eq!(
+            self.waiting.is_empty(),
+            self.waiting_bytes == 0,
+            "invariant 19"
+        );
+        is_empty
     }
 
     /// Whether a transaction has proposed or prepared effects.
@@ -304,6 +317,10 @@ impl Locks {
 
     fn hold(&mut self, id: TransactionId, hold: Hold) {
         self.release(id);
+        debug_assert!(
+            self.holds.values().all(|other| !hold.overlaps(other)),
+            "invariant 19: a key has one holder"
+        );
         self.claims.add(hold.claim());
         self.holds.insert(id, hold);
     }
@@ -365,6 +382,7 @@ impl Locks {
         let same = locker(&command)
             .and_then(|id| (self.waiting.iter_mut()).find(|it| locker(&it.command) == Some(id)));
         if let Some(same) = same {
+            self.waiting_bytes = self.waiting_bytes + cost(&command) - cost(&same.command);
             same.command = command;
             return Admission::Waits;
         }
@@ -447,7 +465,7 @@ impl Locks {
 
     /// Adds keys to the locks of a transaction if they are free.
     pub(super) fn lock_more(&mut self, step: &Invocation, id: TransactionId) -> bool {
-        let keys = keys_of_step(&step.args);
+        let keys = locked_keys(&step.args);
         let is_free = self.claims.is_free(Some(&keys));
         let Some(hold) = self
             .holds
@@ -478,9 +496,8 @@ impl Locks {
     }
 
     /// [`Locks::bind`] for an RF.STAGE. That of a sole participant ends the transaction too.
-    pub fn bind_stage(&mut self, id: TransactionId, step: &Args) -> bool {
-        let is_sole = StageHead::of(step).is_some_and(|head| head.participants.len() == 1);
-        self.bind(id) && (!is_sole || self.end_soon(id))
+    pub fn bind_stage(&mut self, id: TransactionId, head: &StageHead) -> bool {
+        self.bind(id) && (head.participants.len() != 1 || self.end_soon(id))
     }
 
     /// [`Locks::bind`] for an RF.COMMIT, which gets one chance. A second copy comes only if the first
@@ -577,13 +594,17 @@ impl Locks {
                 let mut hold = Hold::new(&next.command.target, next.claim, now);
                 hold.waits_elsewhere = next.waits_elsewhere;
                 self.hold(id, hold);
-                if next.command.command.is_write {
-                    self.bind_stage(id, &next.command.args.as_args());
+                if let Some((_, Step::Stage(head))) = Step::of(&next.command.args.as_args()) {
+                    self.bind_stage(id, &head);
                 }
             }
             self.waiting_bytes -= cost(&next.command);
             ready.push(next.command);
         }
+        debug_assert!(
+            self.waiting.iter().is_sorted_by_key(|it| it.ticket),
+            "invariant 20: the queue is in order"
+        );
         ready
     }
 
@@ -592,7 +613,7 @@ impl Locks {
         let mut keys = Vec::new();
         match record {
             TxnRecord::Prepared { effects, .. } => {
-                keys = keys_of_step(&PreparedStep::new(effects).args())
+                keys = changed_keys(&PreparedStep::new(effects).args())
             }
             TxnRecord::Staged { .. } if planted!(StagedKeysNotLocked) => return,
             TxnRecord::Staged { step, .. } => {
@@ -602,7 +623,7 @@ impl Locks {
         }
         let claim = (!is_exclusive(record)).then_some(keys);
         self.hold(id, Hold::new(&ReplyTo::NOBODY, claim, now));
-        self.bind(id);
+        assert!(self.bind(id), "invariant 19: what is prepared is locked");
     }
 
     /// Releases the locks and reservations older than `us_max` that nothing depends on: their coordinator is gone.
@@ -638,7 +659,12 @@ impl Locks {
     pub(super) fn step_down(&mut self, is_same_term: bool) -> Vec<Forwarded> {
         self.set_closed(false);
         self.release_if(|_, hold| !is_same_term || !hold.is_bound);
-        self.dismiss(|_| true)
+        let waiting = self.dismiss(|_| true);
+        assert!(
+            is_same_term || self.is_empty(),
+            "invariant 19: no lock outlives its term"
+        );
+        waiting
     }
 }
 
@@ -649,8 +675,10 @@ pub(super) fn is_exclusive(record: &TxnRecord) -> bool {
 
 /// The transaction of a waiting RF.LOCK or RF.STAGE. None for other commands.
 fn locker(command: &Forwarded) -> Option<TransactionId> {
-    let is_step = command.command.command.flags.has(Flags::PROTOCOL);
-    two_phase::id_of(&command.args.as_args()).filter(|_| is_step)
+    command
+        .command
+        .step
+        .and_then(|_| id_of(&command.args.as_args()))
 }
 
 /// The sender of a write, as far as a leader can tell: all connections of a remote worker are one.
@@ -666,7 +694,7 @@ enum Writer {
 /// only while one group has all keys.
 fn writer_of(write: &Forwarded) -> Option<Writer> {
     let (command, worker) = (write.command, write.target.worker);
-    let is_protocol = command.command.flags.has(Flags::PROTOCOL) || command.command.name == SESSION;
+    let is_protocol = command.step.is_some() || command.command.name == SESSION;
     if !command.is_write && !write.target.waiter.is_one_group() || command.may_wait || is_protocol {
         return None;
     }

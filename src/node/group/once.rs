@@ -8,7 +8,7 @@ use ringfort_protocol::replies::is_null;
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Sessions, Timestamp, WriteId, WriteRun};
 
-use super::GroupReplica;
+use super::turn::OpenTurn;
 use crate::request::target::ReplyTo;
 
 /// The last RF.ONCE of the entry being built.
@@ -21,20 +21,16 @@ pub(super) struct OpenRun {
     end: usize,
 }
 
-impl GroupReplica {
-    /// As [`GroupReplica::queue_write`], for a write that may have an identity.
-    pub fn queue_write_once(
+impl OpenTurn {
+    /// Adds a write with an identity, and returns its size. `hash` is that of its first key.
+    pub(super) fn queue_once(
         &mut self,
-        id: Option<WriteId>,
-        database: u16,
-        args: &Args,
+        id: WriteId,
+        (database, args): (u16, &Args),
         command: &'static Registered,
-        hash: Option<u64>,
+        hash: u64,
         target: ReplyTo,
     ) -> Result<usize, CommandError> {
-        let Some(id) = id else {
-            return self.queue_write(database, args, command, hash, target);
-        };
         let (before, is_resp3) = (self.writes.bytes(), target.proto == Proto::Resp3);
         let is_continued = |OpenRun { run, end, .. }: &OpenRun| {
             (*end, run.first.session, run.is_resp3) == (self.writes.len(), id.session, is_resp3)
@@ -46,7 +42,8 @@ impl GroupReplica {
             None => self.open_run(id, is_resp3)?,
         };
         // The run is empty until this has succeeded, so it cannot cover another command.
-        self.queue_write(database, args, command, hash, target)?;
+        let added = self.add_write(database, args)?;
+        self.note_write(&added, database, command, hash, target);
         (open.run.count, open.end) = (open.run.count + 1, self.writes.len());
         self.writes.built_mut()[open.at..][..RUN_BYTES].copy_from_slice(&encode_run(open.run));
         self.open_run = Some(open);
@@ -64,7 +61,8 @@ impl GroupReplica {
         bytes[..ONCE.len()].copy_from_slice(ONCE.as_bytes());
         let args = Args::new(&bytes, &[(0, NAME), (NAME, NAME + RUN_BYTES as u32)]);
         let command = registry().find(ONCE.as_bytes()).expect("it is declared");
-        self.queue_write(0, &args, command, Some(0), ReplyTo::NOBODY)?;
+        let added = self.add_write(0, &args)?;
+        self.note_write(&added, 0, command, 0, ReplyTo::NOBODY);
         let (at, end) = (self.writes.bytes() - RUN_BYTES, self.writes.len());
         Ok(OpenRun { run, at, end })
     }

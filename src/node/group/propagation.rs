@@ -8,43 +8,45 @@
 //! A record holds what one logged command has done to one database. Readers apply it atomically.
 
 use bytes::Bytes;
+use ringfort_store::{Databases, Timestamp};
 
 use ringfort_commands::internal::propagation::propagate_rest;
 use ringfort_store::Observer;
-
-use super::GroupReplica;
 
 const HEAD_BYTES: usize = 10;
 /// The database of an empty record, which says that too much has changed to describe. Readers need a full resync.
 const CUT_OFF: u16 = u16::MAX;
 
-impl GroupReplica {
+/// The records of the entry that is being applied.
+#[derive(Default)]
+pub struct Propagated(pub(super) Vec<u8>);
+
+impl Propagated {
     /// Appends the records of the command that has just run.
     #[cold]
-    pub(super) fn collect_propagated(&mut self) {
-        if !self.databases.is_propagating() {
+    pub(super) fn collect(&mut self, databases: &mut Databases, now: Timestamp, semantics: u16) {
+        if !databases.is_propagating() {
             return;
         }
-        self.databases
-            .collect_touched(Observer::Propagation, |number, keyspace| {
-                propagate_rest(keyspace, self.applied_clock, self.semantics);
-                let propagation = keyspace.take_propagated();
-                if propagation.is_cut_off {
-                    put(&mut self.propagation, CUT_OFF, 0, &[]);
-                } else if !propagation.is_empty() {
-                    put(
-                        &mut self.propagation,
-                        number,
-                        propagation.commands,
-                        &propagation.bytes,
-                    );
-                }
-            });
+        databases.collect_touched(Observer::Propagation, |number, keyspace| {
+            propagate_rest(keyspace, now, semantics);
+            let propagation = keyspace.take_propagated();
+            if propagation.is_cut_off {
+                put(&mut self.0, CUT_OFF, 0, &[]);
+            } else if !propagation.is_empty() {
+                put(
+                    &mut self.0,
+                    number,
+                    propagation.commands,
+                    &propagation.bytes,
+                );
+            }
+        });
     }
 
     /// Takes the records of the last applied entry.
-    pub fn take_propagated(&mut self) -> Bytes {
-        std::mem::take(&mut self.propagation).into()
+    pub fn take(&mut self) -> Bytes {
+        std::mem::take(&mut self.0).into()
     }
 }
 

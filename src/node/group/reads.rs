@@ -9,8 +9,6 @@ use ringfort_store::{with_counted_lookups, BegunLookup, Rng, Timestamp};
 
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
 
-/// Every group has a reply buffer, so only a small one is kept.
-const SCRATCH_BYTES_KEPT: usize = 32 << 10;
 const DIVIDED: &[u8] = b"-TRYAGAIN the group was divided while the read was waiting\r\n";
 
 impl GroupReplica {
@@ -55,12 +53,12 @@ impl GroupReplica {
         at: usize,
         replies: &mut impl ReplySink,
     ) {
-        let clock = Timestamp(stamp.clock_ms).max(self.last_clock);
+        let clock = Timestamp(stamp.clock_ms).max(self.clock.last);
         let names_keys = pending.command.first_key.is_some();
         if !names_keys && self.begin_key_walk(pending, args, clock, replies) {
             return;
         }
-        let mut out = std::mem::take(&mut self.scratch);
+        let mut out = std::mem::take(&mut self.scratch.reply);
         out.clear();
         // Mixed, so that neighbours get unrelated seeds, and different from those of the writes.
         let seed = Rng::new((!stamp.seed).wrapping_add(at as u64)).next_u64();
@@ -95,16 +93,8 @@ impl GroupReplica {
             true => replies.reply(pending, args, &out),
             false => self.offload_read(*pending, &call, replies),
         }
-        self.scratch = out;
-        self.free_scratch();
-    }
-
-    /// Frees the buffer of a large reply.
-    #[inline]
-    pub(super) fn free_scratch(&mut self) {
-        if self.scratch.capacity() > SCRATCH_BYTES_KEPT {
-            self.scratch = Vec::new();
-        }
+        self.scratch.reply = out;
+        self.scratch.shrink();
     }
 
     /// The call of a read. Its time is never before that of the last write.

@@ -14,7 +14,7 @@ use ringfort_commands::scripting::{effects, with_code, with_script, PUT_OFF};
 use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 
-use super::apply::RECORDED_EXEC_BYTES_MAX;
+use super::scratch::RECORDED_EXEC_BYTES_MAX;
 use super::verdicts::{ScriptCommand, Undecided};
 use super::{GroupReplica, PendingCommand, ReplySink};
 use crate::capability::Capability;
@@ -59,7 +59,7 @@ impl GroupReplica {
         reached("stored scripts run", usize::from(whole.is_some()));
         let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
         self.decide_script(pending, &Call { args, ..*call }, command, replies)?;
-        Ok(match self.scratch == PUT_OFF {
+        Ok(match self.scratch.reply == PUT_OFF {
             // The group may have dropped the code by the time that it runs again.
             true => with_code(&call.args, &self.databases),
             false => whole,
@@ -74,14 +74,11 @@ impl GroupReplica {
     ) -> Option<Vec<u8>> {
         let has_followers = self.replica.is_leader() && !self.standing.decides_alone;
         let mut run = || _ = self.run_write(pending, call, usize::MAX);
-        if has_followers
-            && pending.command.is_writing_script
-            && Capability::SCRIPT_EFFECTS.is_in(call.semantics)
-        {
+        if has_followers && pending.command.is_writing_script {
             let writes = effects::record(run);
             // The nodes of 0.6.0 would record another reply.
             let is_same =
-                Capability::HELD_READS.is_in(call.semantics) || !self.is_scratch_incomplete;
+                Capability::HELD_READS.is_in(call.semantics) || !self.scratch.is_incomplete;
             return writes
                 .filter(|_| is_same)
                 .map(|it| self.effects_of(call, &it));
@@ -93,9 +90,13 @@ impl GroupReplica {
     /// The effects of the script that has just run. They lack a reply that no session records.
     fn effects_of(&self, call: &Call, writes: &[u8]) -> Vec<u8> {
         let is_too_long = Capability::HELD_READS.is_in(call.semantics)
-            && (self.is_scratch_incomplete || self.scratch.len() > RECORDED_EXEC_BYTES_MAX);
+            && (self.scratch.is_incomplete || self.scratch.reply.len() > RECORDED_EXEC_BYTES_MAX);
         let is_recorded = self.databases.sessions.run().is_some() && !is_too_long;
-        let reply = if is_recorded { &self.scratch[..] } else { &[] };
+        let reply = if is_recorded {
+            &self.scratch.reply[..]
+        } else {
+            &[]
+        };
         let length = |part: &[u8]| (part.len() as u32).to_le_bytes();
         [
             &call.seed.to_le_bytes()[..],
@@ -135,8 +136,8 @@ impl GroupReplica {
     pub(super) fn apply_effects<'a>(&mut self, all: &'a [u8], call: &Call) -> Option<&'a [u8]> {
         let (writes, rest) = split_sized(all.strip_prefix(&call.seed.to_le_bytes())?)?;
         let (reply, rest) = split_sized(rest)?;
-        effects::apply(writes, &mut self.databases, call, &mut self.scratch).then_some(())?;
-        reply.clone_into(&mut self.scratch);
+        effects::apply(writes, &mut self.databases, call, &mut self.scratch.reply).then_some(())?;
+        reply.clone_into(&mut self.scratch.reply);
         reached("scripts applied by their effects", 1);
         Some(rest)
     }

@@ -1,5 +1,6 @@
 //! A group's slots, and what the entries that change them do to its data (docs/design/groups.md, "Divisions").
 
+use ringfort_cluster::Old;
 use std::sync::Arc;
 
 use ringfort_cluster::entry::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
@@ -11,9 +12,8 @@ pub use ringfort_commands::internal::slot_flush::ownership_in;
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
 use super::join::JoinState;
-use super::time::LeaderClock;
+use super::time::{GroupClock, LeaderClock};
 use super::GroupReplica;
-use crate::capability::Capability;
 
 /// The part of a group that concerns divisions and joins.
 pub(super) struct SplitState {
@@ -64,8 +64,8 @@ pub struct SplitChild {
     pub membership: Membership,
     databases: Databases,
     semantics: u16,
-    /// The parent's `applied_clock`, `last_clock`, `ahead_ms` and `leader_clock`.
-    clocks: (Timestamp, Timestamp, i64, LeaderClock),
+    /// The parent's `applied_clock`, `clock` and `leader_clock`.
+    clocks: (Timestamp, GroupClock, LeaderClock),
 }
 
 /// The change of a group's slots in an entry, if it is one.
@@ -215,7 +215,7 @@ impl GroupReplica {
         let batch = Batch::decode(&entry.data).expect("a committed entry can be read");
         self.use_semantics(batch.semantics());
         self.applied_clock = self.applied_clock.max(Timestamp(batch.stamp().clock_ms));
-        self.last_clock = self.last_clock.max(self.applied_clock);
+        self.clock.advance_to(self.applied_clock);
         if self.ownership().covers(&split) {
             return;
         }
@@ -224,8 +224,8 @@ impl GroupReplica {
             slots,
             frozen_for: None,
         };
-        let has_branches = Capability::WATCH_ACROSS_JOINS.is_in(batch.semantics())
-            && split.version > MapVersion::ZERO;
+        let has_branches =
+            !Old::JoinsAbortWatches.is_in(batch.semantics()) && split.version > MapVersion::ZERO;
         let branch = has_branches.then_some(2 * u32::from(split.version));
         let mut next = owned(split.slots.clone());
         match split.step {
@@ -252,12 +252,7 @@ impl GroupReplica {
                         membership: self.membership.clone(),
                         databases,
                         semantics: self.semantics,
-                        clocks: (
-                            self.applied_clock,
-                            self.last_clock,
-                            self.ahead_ms,
-                            self.leader_clock,
-                        ),
+                        clocks: (self.applied_clock, self.clock, self.leader_clock),
                     })
                 });
             }
@@ -281,12 +276,7 @@ impl GroupReplica {
         let mut before = std::mem::replace(&mut self.databases, child.databases);
         self.databases.take_over(&mut before);
         (self.applied, self.membership) = (child.start, child.membership);
-        (
-            self.applied_clock,
-            self.last_clock,
-            self.ahead_ms,
-            self.leader_clock,
-        ) = child.clocks;
+        (self.applied_clock, self.clock, self.leader_clock) = child.clocks;
         self.use_semantics(child.semantics);
         self.split.parent = parent;
         self.slots_changed();
@@ -294,7 +284,7 @@ impl GroupReplica {
 
     /// The group from whose log a restart would recover this one, until it has a snapshot.
     pub fn recovered_from(&self) -> Option<GroupId> {
-        (self.split.parent).filter(|_| self.snapshot_index == Index::ZERO)
+        (self.split.parent).filter(|_| self.stored.snapshot_index == Index::ZERO)
     }
 
     /// Raft messages that wait for the group's data, and when the first one arrived.

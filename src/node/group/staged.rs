@@ -5,7 +5,8 @@ use ringfort_commands::Registered;
 use ringfort_protocol::Args;
 
 use super::pending::{push_args, Commands};
-use super::{GroupReplica, PendingCommand};
+use super::turn::OpenTurn;
+use super::PendingCommand;
 use crate::request::target::ReplyTo;
 
 /// A larger entry accepts commands only one at a time.
@@ -67,14 +68,14 @@ impl StagedWrites {
     }
 }
 
-impl GroupReplica {
+impl OpenTurn {
     /// Moves staged writes into the turn and returns their size. None if the turn is too large.
     #[inline]
     pub fn join(&mut self, writes: &mut StagedWrites) -> Option<usize> {
         let bytes = writes.entry.bytes();
         if self.is_idle() {
             std::mem::swap(&mut self.writes, &mut writes.entry);
-            std::mem::swap(&mut self.turn.commands, &mut writes.commands);
+            std::mem::swap(&mut self.commands, &mut writes.commands);
             return Some(bytes);
         }
         if self.writes.bytes() > MERGE_BYTES_MAX {

@@ -13,6 +13,10 @@ use super::GroupReplica;
 pub struct GroupStanding {
     /// The term in which it leads.
     pub(crate) term: Option<Term>,
+    /// The last term in which it has led and no longer does, since the node started.
+    pub(crate) former_term: Option<Term>,
+    /// `decides_alone` when eviction last set the access rules.
+    pub(crate) access_rules_for: Option<bool>,
     /// The node of the leader.
     pub(crate) leader: Option<NodeId>,
     /// A leadership transfer that the controller has ordered. It accepts no commands meanwhile.
@@ -47,7 +51,7 @@ impl GroupReplica {
     /// Whether it has proposed the entries of this term.
     #[inline]
     pub(crate) fn has_led(&self, term: Term) -> bool {
-        [self.standing.term, self.former_term].contains(&Some(term))
+        [self.standing.term, self.standing.former_term].contains(&Some(term))
     }
 
     /// Whether this replica leads and accepts commands.

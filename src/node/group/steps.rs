@@ -3,21 +3,17 @@
 
 use ringfort_cluster::timers;
 use ringfort_cluster::Monotonic;
-use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes, LIST, PROBE};
+use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes};
 use ringfort_commands::internal::sessions::SESSION;
-use ringfort_commands::internal::staged::{StageHead, WATCHED};
-use ringfort_commands::internal::two_phase;
 use ringfort_commands::internal::SLOT_KEYS;
-use ringfort_commands::search::{LOCKED_POSITION, POSITION};
-use ringfort_commands::{Call, Flags};
+use ringfort_commands::search::POSITION;
+use ringfort_commands::steps::{LockMode, Step, Ticket, LOST, TAKEN, WATCHED};
+use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
-use super::locks::reservations::{Ticket, RESERVE};
-use super::locks::{
-    caller_of, is_exclusive, key_of, Admission, Locks, LOST, RUNNING, TAKEN, WAITING,
-};
+use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks};
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
@@ -27,7 +23,7 @@ use crate::request::target::ReplyTo;
 
 const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
 const RENEWED: &str = "RF.RENEWED the step needs no reply";
-const NO_ID: &str = "ERR invalid transaction id";
+const INVALID: &str = "ERR invalid transaction step";
 const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
 
 /// Bytes of unapplied entries that are searched for a key.
@@ -56,7 +52,7 @@ impl GroupReplica {
         let group = self.id;
         let copy = || Forwarded::new(call, group, target);
         let wait = |locks: &mut Locks| locks.admit(call, now, copy);
-        if !call.command.command.flags.has(Flags::PROTOCOL) {
+        let Some(kind) = call.command.step else {
             // The node's own writes pass: expiry and eviction.
             let is_own = target.waiter.is_nobody();
             // So does the upkeep of sessions, for which the steps of a transaction may be held.
@@ -64,59 +60,54 @@ impl GroupReplica {
             let is_own = is_own || planted!(LockedKeyRead) && !call.command.is_write;
             let locks = self.locks.as_deref_mut().filter(|_| !is_own);
             return locks.map_or(Admission::GoesOn, wait);
-        }
-        let Some(id) = two_phase::id_of(&call.args) else {
-            return Admission::Refused(NO_ID);
+        };
+        let Some((id, step)) = Step::parse(kind, &call.args) else {
+            return Admission::Refused(INVALID);
         };
         let locks = self.locks_mut();
         let require = |condition: bool, error| match condition {
             true => Admission::GoesOn,
             false => Admission::Refused(error),
         };
-        match call.args.at(0) {
-            b"RF.LOCKALL" if call.args.at(2) == PROBE => Admission::GoesOn,
-            b"RF.LOCK" | b"RF.LOCKALL" => match LockOptions::split(call.args.at(2)).0 {
-                mode @ (RUNNING | WAITING) => {
-                    locks.renew(id, mode == RUNNING, now);
+        match step {
+            Step::Lock(mode) | Step::LockAll(mode) => match mode {
+                LockMode::Probe => Admission::GoesOn,
+                LockMode::Running | LockMode::Waiting => {
+                    locks.renew(id, mode == LockMode::Running, now);
                     Admission::Refused(RENEWED)
                 }
-                b"MORE" | LIST | LOCKED_POSITION if !locks.holds(id) => Admission::Refused(LOST),
-                b"MORE" => require(locks.lock_more(call, id), TAKEN),
+                LockMode::List | LockMode::Position => require(locks.holds(id), LOST),
+                LockMode::More if !locks.holds(id) => Admission::Refused(LOST),
+                LockMode::More => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.holds(id) => Admission::GoesOn,
-                RESERVE => locks.reserve(call, id, now, copy()),
-                mode => match Ticket::of_mode(mode).filter(|it| *it != Ticket::NONE) {
-                    Some(ticket) => locks.use_reservation(call, id, ticket, now, copy()),
-                    None if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
-                    None if mode == b"TRY" && !locks.is_free_soon(call) => {
-                        Admission::Refused(TAKEN)
-                    }
-                    None if mode == b"WAIT" && !locks.allows_ordered_wait() => {
-                        Admission::Refused(TAKEN)
-                    }
-                    None => wait(locks),
-                },
-            },
-            b"RF.STAGE" => {
-                let is_locked = StageHead::of(&call.args).is_some_and(|head| head.is_locked);
-                match is_locked || locks.try_lock(call, id, &target, now) {
-                    true => require(locks.bind_stage(id, &call.args), LOST),
-                    false if locks.is_free_soon(call) => wait(locks),
-                    false => Admission::Refused(TAKEN),
+                LockMode::Reserve => locks.reserve(call, id, now, copy()),
+                LockMode::Queue(ticket) if ticket != Ticket::NONE => {
+                    locks.use_reservation(call, id, ticket, now, copy())
                 }
-            }
-            b"RF.TAKE" if !locks.try_lock(call, id, &target, now) => Admission::Refused(TAKEN),
-            b"RF.FINISH" if planted!(LocksEndBeforeApply) && locks.release(id) => Admission::GoesOn,
-            b"RF.PREPARE" | b"RF.COMMIT" if planted!(LostLocksIgnored) && !locks.holds(id) => {
+                _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
+                LockMode::Try if !locks.is_free_soon(call) => Admission::Refused(TAKEN),
+                LockMode::Try | LockMode::Queue(_) => wait(locks),
+            },
+            Step::Stage(head) => match head.is_locked || locks.try_lock(call, id, &target, now) {
+                true => require(locks.bind_stage(id, &head), LOST),
+                false if locks.is_free_soon(call) => wait(locks),
+                false => Admission::Refused(TAKEN),
+            },
+            Step::Take if !locks.try_lock(call, id, &target, now) => Admission::Refused(TAKEN),
+            Step::Finish(_) if planted!(LocksEndBeforeApply) && locks.release(id) => {
                 Admission::GoesOn
             }
-            b"RF.TAKE" | b"RF.PREPARE" => require(locks.bind(id), LOST),
-            b"RF.COMMIT" => require(locks.bind_commit(id), LOST),
-            b"RF.FINISH" | b"RF.SEAL" | b"RF.RELEASE" => {
+            Step::Prepare | Step::Commit if planted!(LostLocksIgnored) && !locks.holds(id) => {
+                Admission::GoesOn
+            }
+            Step::Take | Step::Prepare => require(locks.bind(id), LOST),
+            Step::Commit => require(locks.bind_commit(id), LOST),
+            Step::Finish(_) | Step::Seal | Step::Release => {
                 locks.end_soon(id);
                 Admission::GoesOn
             }
-            b"RF.OUTCOME" => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
-            _ => Admission::GoesOn,
+            Step::Outcome => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
+            Step::Resolve { .. } | Step::Forget => Admission::GoesOn,
         }
     }
 
@@ -188,7 +179,7 @@ impl GroupReplica {
             return Vec::new();
         };
         // If the turn has writes, proposing them makes this call.
-        if self.writes.is_empty() {
+        if self.turn.writes.is_empty() {
             locks.proposed(self.replica.last_index());
         }
         locks.expire(now, timers::us(timers::LOCK_EXPIRY), |id, end| {
@@ -240,30 +231,28 @@ impl GroupReplica {
         } else if call.arg(0) == SLOT_KEYS.as_bytes() {
             return self.reply_with_slot_keys(call, reply);
         }
-        let Some(id) = two_phase::id_of(&call.args) else {
-            return reply.error(NO_ID);
+        let Some((id, step)) = Step::of(&call.args) else {
+            return reply.error(INVALID);
         };
         let locks = self.locks.as_mut();
-        match call.arg(0) {
-            b"RF.LOCKALL" if call.arg(2) == PROBE => reply.ok(),
-            b"RF.LOCK" | b"RF.LOCKALL" if call.arg(2) == RESERVE => {
+        match step {
+            Step::Lock(LockMode::Probe) | Step::LockAll(LockMode::Probe) => reply.ok(),
+            Step::Lock(LockMode::Reserve) | Step::LockAll(LockMode::Reserve) => {
                 match locks.and_then(|it| it.ticket_of(id)) {
                     Some(ticket) => reply.int(ticket.0 as i64),
                     None => reply.error(LOST),
                 }
             }
-            b"RF.LOCK" | b"RF.LOCKALL" if !locks.as_ref().is_some_and(|it| it.holds(id)) => {
+            Step::Lock(_) | Step::LockAll(_) if !locks.as_ref().is_some_and(|it| it.holds(id)) => {
                 reply.error(LOST)
             }
-            b"RF.LOCK" => self.reply_to_lock(call, into, reply),
-            b"RF.LOCKALL" if call.arg(2) == LOCKED_POSITION => {
-                self.reply_with_position(call, reply)
-            }
-            b"RF.LOCKALL" if call.arg(2) == LIST && !lists_all(&call.args) => {
+            Step::Lock(_) => self.reply_to_lock(call, into, reply),
+            Step::LockAll(LockMode::Position) => self.reply_with_position(call, reply),
+            Step::LockAll(LockMode::List) if !lists_all(&call.args) => {
                 let listed = list_some(self.databases.keyspace(call.database), call, reply);
                 listed.unwrap_or_else(|error| error.write(reply));
             }
-            b"RF.LOCKALL" if call.arg(2) == LIST => {
+            Step::LockAll(LockMode::List) => {
                 let args = OwnedArgs::new([b"KEYS", call.arg(call.len() - 1)]);
                 let (args, mut names) = (args.as_args(), Vec::new());
                 self.read(
@@ -273,10 +262,11 @@ impl GroupReplica {
                 );
                 reply.raw(&names);
             }
-            b"RF.LOCKALL" => write_sizes(&self.databases, call, reply),
-            b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
-            // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.
-            _ => reply.int(i64::from(self.databases.txn_record(id).is_some())),
+            Step::LockAll(_) => write_sizes(&self.databases, call, reply),
+            Step::Release => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
+            // Admission has revoked the locks of an uncommitted transaction.
+            Step::Outcome => reply.int(i64::from(self.databases.txn_record(id).is_some())),
+            step => unreachable!("{step:?} is logged"),
         }
     }
 
@@ -315,6 +305,5 @@ impl GroupReplica {
 
 /// Whether a call is an RF.RESOLVE for a transaction on which the group has not voted.
 pub(super) fn finds_no_vote(databases: &Databases, call: &Call) -> bool {
-    let id = two_phase::id_of(&call.args).filter(|_| call.arg(0) == b"RF.RESOLVE");
-    id.is_some_and(|id| databases.txn_record(id).is_none())
+    matches!(Step::of(&call.args), Some((id, Step::Resolve { .. })) if databases.txn_record(id).is_none())
 }

@@ -81,7 +81,7 @@ impl Lone {
         let command = registry().find(words[0]).unwrap();
         let asked = match command.is_write {
             true => self.group.queue_write(0, &args, command, None, target),
-            false => self.group.queue_read(0, &args, command, target),
+            false => self.group.turn.queue_read(0, &args, command, target),
         };
         assert!(asked.is_ok());
     }
@@ -354,7 +354,7 @@ fn fields_that_a_read_needs_share_a_cache_line() {
     let flags = offset_of!(GroupReplica, standing) + offset_of!(GroupStanding, put_backs);
     let keyspaces = offset_of!(GroupReplica, databases) + size_of::<Vec<Keyspace>>() - 1;
     assert_eq!(flags / 64, keyspaces / 64, "{flags} to {keyspaces}");
-    let writes = offset_of!(GroupReplica, turn) + offset_of!(Turn, began_at) + size_of::<u64>();
+    let writes = offset_of!(GroupReplica, turn) + offset_of!(OpenTurn, began_at) + size_of::<u64>();
     assert!(
         writes <= 128,
         "a write that joins the turn touches {writes} bytes"

@@ -48,6 +48,32 @@ impl SettledWall {
     }
 }
 
+/// The time at which a group stamps entries and runs reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupClock {
+    /// The time of the last entry applied or proposed. No new stamp is older (invariant 2).
+    pub last: Timestamp,
+    /// How far the group's time is ahead of this node's steady clock.
+    pub(super) ahead_ms: i64,
+}
+
+impl GroupClock {
+    pub(super) fn at(last: Timestamp) -> Self {
+        Self { last, ahead_ms: 0 }
+    }
+
+    #[inline]
+    fn read(self, now: Timestamp) -> Timestamp {
+        Timestamp(now.0.saturating_add_signed(self.ahead_ms)).max(self.last)
+    }
+
+    /// The data has reached this time.
+    #[inline]
+    pub(super) fn advance_to(&mut self, time: Timestamp) {
+        self.last = self.last.max(time);
+    }
+}
+
 /// What a replica knows about the clock of its group's leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LeaderClock {
@@ -78,6 +104,22 @@ impl Offset {
     }
 }
 
+impl LeaderClock {
+    /// The last stamp is this far ahead of the steady clock. A trusted wall clock suggests `by_wall`.
+    fn observe(&mut self, ahead: i64, by_wall: Option<i64>) {
+        let is_behind = |offset: i64| ahead < offset.saturating_sub(SLEW_MS_MAX);
+        let is_late = by_wall.is_some_and(is_behind);
+        self.offset = match self.offset {
+            Offset::Exactly(offset) if is_late || is_behind(offset) => {
+                Offset::Exactly(offset.max(ahead))
+            }
+            Offset::Exactly(_) => Offset::Exactly(ahead),
+            _ if self.in_sync >= IN_SYNC_CHECKS_MIN && !is_late => Offset::Exactly(ahead),
+            _ => Offset::AtLeast(ahead),
+        };
+    }
+}
+
 impl GroupReplica {
     /// The group's time. Never before the stamp of an applied or proposed entry.
     #[inline]
@@ -85,8 +127,7 @@ impl GroupReplica {
         if planted!(StampGoesBack) {
             return now;
         }
-        let own = now.0.saturating_add_signed(self.ahead_ms);
-        Timestamp(own).max(self.last_clock)
+        self.clock.read(now)
     }
 
     /// How far [`GroupReplica::read_clock`] is ahead of the steady clock.
@@ -99,20 +140,10 @@ impl GroupReplica {
     /// A late entry looks like one from a leader with a slow clock. Only a wall clock that agrees
     /// with the other nodes' can tell them apart; `trusted_wall_ms` is its offset from the steady one.
     pub fn observe_stamp(&mut self, now: Timestamp, trusted_wall_ms: Option<i64>) {
-        let ahead = self.last_clock.0.wrapping_sub(now.0) as i64;
+        let ahead = self.clock.last.0.wrapping_sub(now.0) as i64;
         let by_wall = trusted_wall_ms.map(|it| it.saturating_sub(self.databases.wall_ahead_ms()));
-        let is_behind = |offset: i64| ahead < offset.saturating_sub(SLEW_MS_MAX);
-        let is_late = by_wall.is_some_and(is_behind);
-        let known = &mut self.leader_clock;
-        known.offset = match known.offset {
-            Offset::Exactly(offset) if is_late || is_behind(offset) => {
-                Offset::Exactly(offset.max(ahead))
-            }
-            Offset::Exactly(_) => Offset::Exactly(ahead),
-            _ if known.in_sync >= IN_SYNC_CHECKS_MIN && !is_late => Offset::Exactly(ahead),
-            _ => Offset::AtLeast(ahead),
-        };
-        self.set_ahead_ms(self.ahead_ms.max(ahead));
+        self.leader_clock.observe(ahead, by_wall);
+        self.set_ahead_ms(self.clock.ahead_ms.max(ahead));
     }
 
     /// Slews the group's time towards the wall clock, which is `wall_ahead_ms` ahead of the steady
@@ -134,22 +165,22 @@ impl GroupReplica {
             self.follow_leader_clock(now);
             return None;
         }
-        let missing = by_wall.saturating_sub(self.ahead_ms);
+        let missing = by_wall.saturating_sub(self.clock.ahead_ms);
         let is_slewed = missing.abs() <= SLEW_MS_MAX;
         if missing != 0 && is_slewed {
             // Slowing down must not move the time back behind what a read has seen.
-            self.last_clock = self.read_clock(now);
+            self.clock.last = self.read_clock(now);
             let step = (since_ms as i64 / SLEW_RATIO).max(1);
-            self.set_ahead_ms(self.ahead_ms + missing.clamp(-step, step));
+            self.set_ahead_ms(self.clock.ahead_ms + missing.clamp(-step, step));
         }
-        self.leader_clock.offset = Offset::Exactly(self.ahead_ms);
-        (!is_slewed).then(|| wall_ahead_ms.saturating_sub(self.ahead_ms))
+        self.leader_clock.offset = Offset::Exactly(self.clock.ahead_ms);
+        (!is_slewed).then(|| wall_ahead_ms.saturating_sub(self.clock.ahead_ms))
     }
 
     /// Whether it has TTLs, and only the wall clock says that much time has passed since its last stamp.
     pub(crate) fn relies_on_wall_clock(&self, now: Timestamp) -> bool {
         !matches!(self.leader_clock.offset, Offset::Exactly(_))
-            && self.read_clock(now).0.saturating_sub(self.last_clock.0) > SLEW_MS_MAX as u64
+            && self.read_clock(now).0.saturating_sub(self.clock.last.0) > SLEW_MS_MAX as u64
             && self
                 .databases
                 .iter()
@@ -160,19 +191,19 @@ impl GroupReplica {
     #[cfg(test)]
     pub fn follow_clock_forward(&mut self, wall_ahead_ms: i64) {
         let by_wall = wall_ahead_ms.saturating_sub(self.databases.wall_ahead_ms());
-        self.set_ahead_ms(self.ahead_ms.max(by_wall));
+        self.set_ahead_ms(self.clock.ahead_ms.max(by_wall));
     }
 
     /// Whether [`GroupReplica::follow_clock`] has nothing left to do for this reading of the wall clock.
     pub(super) fn has_followed_clock(&self, wall_ahead_ms: i64) -> bool {
         let by_wall = wall_ahead_ms.saturating_sub(self.databases.wall_ahead_ms());
-        !self.leads() || self.meta.is_some() || by_wall == self.ahead_ms
+        !self.leads() || self.meta.is_some() || by_wall == self.clock.ahead_ms
     }
 
     /// The holders of standing read leases derive the group's time from the previous value.
     #[inline]
     fn set_ahead_ms(&mut self, ahead_ms: i64) {
-        let has_changed = std::mem::replace(&mut self.ahead_ms, ahead_ms) != ahead_ms;
+        let has_changed = std::mem::replace(&mut self.clock.ahead_ms, ahead_ms) != ahead_ms;
         if has_changed && !planted!(StandingLeaseIgnoresSlew) {
             self.replica.end_standing_grants();
         }
@@ -235,7 +266,7 @@ mod tests {
     #[test]
     fn time_continues_under_a_new_leader_with_a_slow_clock() {
         let mut lone = Lone::new();
-        lone.group.last_clock = after(30);
+        lone.group.clock.last = after(30);
         lone.group.observe_stamp(START, None);
         assert_eq!(lone.group.follow_clock(after(10), 0, 100), None);
         assert_eq!(lone.group.read_clock(after(10)), after(40));
@@ -251,7 +282,7 @@ mod tests {
     fn time_advances_after_a_stamp_far_in_the_future() {
         let mut lone = Lone::new();
         let stamp = Timestamp(START.0.saturating_add_signed(HOUR_MS));
-        lone.group.last_clock = stamp;
+        lone.group.clock.last = stamp;
         lone.group.observe_stamp(START, None);
         lone.group.follow_clock(START, 0, 100);
         lone.group.standing.leads = true;
@@ -267,7 +298,7 @@ mod tests {
         for at in 0..10 {
             lone.group.follow_clock(after(at * 100), HOUR_MS, 100);
         }
-        lone.group.last_clock = after(1_000);
+        lone.group.clock.last = after(1_000);
         lone.group.observe_stamp(after(1_002), None);
         lone.group.follow_clock(after(1_100), HOUR_MS, 100);
         assert_eq!(lone.group.read_clock(after(1_100)), after(1_098));
@@ -287,7 +318,7 @@ mod tests {
             let mut lone = Lone::new();
             lone.group.leader_clock.in_sync = IN_SYNC_CHECKS_MIN;
             for (sent, delay) in (0..).step_by(100).zip(delays) {
-                lone.group.last_clock = after(sent);
+                lone.group.clock.last = after(sent);
                 lone.group.observe_stamp(after(sent + delay), Some(0));
             }
             lone.group.follow_clock(after(9_000), 0, 100);
@@ -309,7 +340,7 @@ mod tests {
     #[test]
     fn follower_uses_its_own_clock_if_that_is_ahead() {
         let mut lone = Lone::new();
-        lone.group.last_clock = START;
+        lone.group.clock.last = START;
         lone.group.observe_stamp(after(5), None);
         lone.group.follow_clock(after(60_000), 0, 100);
         assert_eq!(lone.group.read_clock(after(60_000)), after(60_000));

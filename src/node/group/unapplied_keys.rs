@@ -5,9 +5,10 @@ use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
 use ringfort_commands::internal::exclusive::changes_databases;
 use ringfort_commands::internal::sessions::is_session_command;
-use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
+use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::internal::uploads::{ASSEMBLE, DISCARD, UPLOAD};
 use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
+use ringfort_commands::steps::{id_of, StepKind};
 use ringfort_commands::transactions::packed::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
@@ -182,11 +183,18 @@ impl UnappliedKeys {
                     None => !matches!(item, Item::Command { .. }),
                 });
             }
-            (_, "RF.COMMIT") if is_small && !changes_databases(args) => {
+            _ if matches!(command.step, Some(StepKind::Commit))
+                && is_small
+                && !changes_databases(args) =>
+            {
                 for_each_changed_key(args, write);
                 for_each_changed_key(args, |key| self.commits.note(hash(key), index));
             }
-            (_, "RF.STAGE" | "RF.PREPARE" | "RF.TAKE") => {
+            _ if matches!(
+                command.step,
+                Some(StepKind::Stage | StepKind::Prepare | StepKind::Take)
+            ) =>
+            {
                 let buckets = (is_small && !changes_databases(args)).then(|| {
                     let mut buckets = SmallVec::new();
                     for_each_changed_key(args, |key| buckets.push(bucket_of(hash(key))));
@@ -200,7 +208,10 @@ impl UnappliedKeys {
                 self.undecided.push(transaction);
             }
             // The keys of these are undecided until the transaction is finished.
-            (_, "RF.FINISH" | "RF.SEAL" | "RF.RESOLVE" | "RF.FORGET") => {}
+            _ if matches!(
+                command.step,
+                Some(StepKind::Finish | StepKind::Seal | StepKind::Resolve | StepKind::Forget)
+            ) => {}
             _ if is_session_command(command) => {}
             // Keys that have expired, or are about to, are never read at a follower.
             (_, "RF.SWEEP" | "RF.SWEEPFIELDS") => {}

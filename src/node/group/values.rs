@@ -1,6 +1,7 @@
 //! The values of locked keys, on their way to the coordinator: encoded for another node, and as
 //! they are within a process.
 
+use ringfort_commands::steps::LockMode;
 use std::ops::Range;
 
 use super::wanted::{read_bare, Bounds, WantedParts, MARK};
@@ -29,7 +30,7 @@ const PLACEHOLDER: u8 = b'e';
 /// Larger values are not sent to a coordinator that has a replica.
 const SENT_BYTES_MAX: usize = 2 << 10;
 
-/// What may follow the mode of an RF.LOCK once all nodes know key versions: a colon, `r` if the
+/// What may follow the mode of an RF.LOCK: a colon, `r` if the
 /// coordinator's node has a replica or else `-`, and the guards of WATCH. The reply then has stamps.
 pub struct LockOptions<'a> {
     has_replica: bool,
@@ -47,13 +48,8 @@ impl<'a> LockOptions<'a> {
         suffix
     }
 
-    /// Splits the third argument of an RF.LOCK into the mode and the options.
-    pub fn split(word: &'a [u8]) -> (&'a [u8], &'a [u8]) {
-        word.split_at(memchr::memchr(b':', word).unwrap_or(word.len()))
-    }
-
     pub fn read(word: &'a [u8]) -> Option<Self> {
-        let ([_, replica], guards) = Self::split(word).1.split_first_chunk()?;
+        let ([_, replica], guards) = LockMode::split(word).1.split_first_chunk()?;
         Some(Self {
             has_replica: *replica == b'r',
             guards: PreparedStep::new(guards),

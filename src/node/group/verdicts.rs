@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use ringfort_cluster::replica::EntryKind;
+use ringfort_cluster::Old;
 use ringfort_cluster::{Batch, BatchBuilder, Index, LogEntry, Stamp};
 use ringfort_commands::scripting::supervised::answers::{
     answered_args, has_asked_early, with_answers,
@@ -160,7 +161,7 @@ impl GroupReplica {
             return Ok(());
         }
         debug_assert!(!self.databases.is_recording_undo());
-        if !Capability::VERDICTS.is_in(call.semantics) || self.verdicts.are_settled {
+        if call.has(Old::ScriptsNeedNoVerdict) || self.verdicts.are_settled {
             let effects = self.run_recorded(pending, call);
             self.add_effects(effects);
             return Ok(());
@@ -207,7 +208,7 @@ impl GroupReplica {
                 let finished = Finished {
                     undo,
                     is_certain,
-                    reply: std::mem::take(&mut self.scratch),
+                    reply: std::mem::take(&mut self.scratch.reply),
                     events,
                     propagation,
                     messages,
@@ -245,10 +246,10 @@ impl GroupReplica {
             Some(mut run) if error.is_empty() || run.is_certain => {
                 self.databases.redo(&mut run.undo);
                 self.databases.discard_reports();
-                self.propagation.append(&mut run.propagation);
+                self.propagation.0.append(&mut run.propagation);
                 replies.heard(is_local.then_some(pending), run.events);
                 scripting::keep_published(run.messages);
-                self.scratch = run.reply;
+                self.scratch.reply = run.reply;
                 error.clear();
             }
             None if error.is_empty() => match (&answers, decided.effects) {
@@ -261,8 +262,8 @@ impl GroupReplica {
             _ => {
                 reached("scripts skipped", 1);
                 error = error_for(pending.command, &error);
-                self.scratch.clear();
-                Reply::new(&mut self.scratch, call.proto).error(&error);
+                self.scratch.reply.clear();
+                Reply::new(&mut self.scratch.reply, call.proto).error(&error);
             }
         }
         if !error.is_empty() || answers.is_some() {
@@ -281,16 +282,19 @@ impl GroupReplica {
 
     /// Takes the events and the replication stream of the command that has just run.
     fn take_changes(&mut self) -> (KeyEvents, Vec<u8>) {
-        let earlier_bytes = self.propagation.len();
+        let earlier_bytes = self.propagation.0.len();
         self.collect_propagated();
-        let propagation = self.propagation.split_off(earlier_bytes);
+        let propagation = self.propagation.0.split_off(earlier_bytes);
         (self.databases.take_key_events(None), propagation)
     }
 
     /// Whether an entry is paused until a later one decides it.
     #[inline]
     pub fn awaits_verdict(&self) -> bool {
-        self.paused.as_ref().is_some_and(|it| it.awaits_verdict())
+        self.pauses
+            .current
+            .as_ref()
+            .is_some_and(|it| it.awaits_verdict())
     }
 
     /// Whether an entry that this leader has proposed may yet need a verdict.
@@ -307,13 +311,16 @@ impl GroupReplica {
                 .iter()
                 .any(|it| it.command.may_log_scripts && runs(it))
         };
-        self.paused.as_ref().is_some_and(|it| it.has_scripts)
-            || self.in_flight.iter().any(has_scripts)
+        self.pauses
+            .current
+            .as_ref()
+            .is_some_and(|it| it.has_scripts)
+            || self.proposals.in_flight.iter().any(has_scripts)
     }
 
     /// The verdict that this replica has yet to log, if it still leads in the term of the paused entry.
     pub(crate) fn unproposed_verdict(&self) -> Option<impl FnOnce(u64) -> Bytes + use<>> {
-        let (entry, undecided) = self.paused.as_ref()?.undecided()?;
+        let (entry, undecided) = self.pauses.current.as_ref()?.undecided()?;
         let leads = self.replica.is_leader() && self.replica.term() == entry.term;
         let verdict = Verdict {
             index: entry.index.0,
@@ -331,7 +338,12 @@ impl GroupReplica {
     }
 
     pub(crate) fn note_verdict_proposed(&mut self) {
-        if let Some(undecided) = self.paused.as_mut().and_then(|it| it.undecided_mut()) {
+        if let Some(undecided) = self
+            .pauses
+            .current
+            .as_mut()
+            .and_then(|it| it.undecided_mut())
+        {
             undecided.unproposed = None;
         }
     }

@@ -12,9 +12,6 @@ use super::pending::{hash_of, Added};
 use super::{GroupReplica, PendingCommand, ReplySink};
 use crate::reply::io::{Forwarded, Gathered};
 
-/// The position of a command in its turn, and the decoded values that it writes.
-pub(super) type Attached = (usize, Vec<Gathered>);
-
 impl GroupReplica {
     /// As [`GroupReplica::queue_write`], but moves the arguments into the entry if it can. `values` are
     /// those that the command writes, decoded.
@@ -28,12 +25,14 @@ impl GroupReplica {
         let (bytes, spans) = write.line.into_args().into_parts();
         let places = &mut self.turn.commands.writes;
         let args = (places.len() as u32, (places.len() + spans.len()) as u32);
-        let pushed = self.writes.push_owned(database, bytes, &spans, places);
+        let pushed = self.turn.writes.push_owned(database, bytes, &spans, places);
         let bytes = pushed.map_err(|error| CommandError::new(format!("ERR {error}")))?;
         if !values.is_empty() {
-            self.attached.push((self.turn.commands.list.len(), values));
+            self.turn
+                .attached
+                .push((self.turn.commands.list.len(), values));
         }
-        self.note_write(
+        self.turn.note_write(
             &Added { args, bytes },
             database,
             command,
@@ -56,15 +55,15 @@ impl GroupReplica {
         let (to, mut region, spans) = (write.to, write.region, write.spans);
         let args = Args::new(region.as_ref(), &spans);
         let hash = hash_of(&self.databases, to.database, &args, to.command);
-        let mut turn = self.close_turn(now, seed);
+        let mut turn = self.turn.close(self.stamp(now, seed), self.semantics);
         turn.began_at = write.asked_at;
         region.keep();
         let (places, head) = (&mut turn.commands.writes, (turn.stamp, self.semantics));
         let entry =
             entry_in(region, (to.database, &spans), head, places).unwrap_or_else(|region| {
-                let pushed = (self.writes).push(to.database, region.as_ref(), &spans, places);
+                let pushed = (self.turn.writes).push(to.database, region.as_ref(), &spans, places);
                 pushed.expect("the log has room for it");
-                self.writes.finish(turn.stamp, self.semantics)
+                self.turn.writes.finish(turn.stamp, self.semantics)
             });
         let args = (0, spans.len() as u32);
         let pending = PendingCommand::write(to.target, to.command, to.database, hash, args);

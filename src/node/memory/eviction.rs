@@ -290,7 +290,7 @@ impl Evictor {
     /// Sets how a group records accesses. That changes slowly, with the age of the data.
     pub fn set_access_rules(&self, group: &mut GroupReplica) {
         let is_replicated = !group.standing.decides_alone;
-        group.access_rules_for = Some(group.standing.decides_alone);
+        group.standing.access_rules_for = Some(group.standing.decides_alone);
         group.databases.set_access_rules(|database| {
             let Some(live) = &self.live else {
                 return AccessRules::default();
@@ -318,7 +318,7 @@ impl Evictor {
     /// Sets the rules again if the group's replication has changed. Doing so on every
     /// cycle would visit all databases.
     fn refresh_access_rules(&self, group: &mut GroupReplica) {
-        if group.access_rules_for != Some(group.standing.decides_alone) {
+        if group.standing.access_rules_for != Some(group.standing.decides_alone) {
             self.set_access_rules(group);
         }
     }

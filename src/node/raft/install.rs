@@ -73,7 +73,7 @@ pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &In
     local.abandon(LEADER_LOST, &mut cx.io);
     local.refuse(NOT_PROPOSED, &mut cx.io);
     loaded.replace_data_of(local);
-    local.taken_in = Some(snapshot.index);
+    local.stored.taken_in = Some(snapshot.index);
     local.replica.snapshot_is_durable(SnapshotPlace {
         index: snapshot.index,
         term: snapshot.term,
@@ -81,7 +81,7 @@ pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &In
     });
     cx.shared
         .snapshots
-        .set_covered(local.id, local.snapshot_index);
+        .set_covered(local.id, local.stored.snapshot_index);
     let (group, index) = (local.replica.group().name(), snapshot.index);
     tracing::info!(%group, %index, "installed a snapshot from the leader");
     host.on_snapshot_installed(place);

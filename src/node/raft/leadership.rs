@@ -39,7 +39,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
         cx.io.stats.elections.add(1);
     }
     if !same_term && previous_term.is_some() {
-        group.former_term = previous_term;
+        group.standing.former_term = previous_term;
     }
     if let Some(term) = previous_term.filter(|_| !same_term && !planted!(WaitersKept)) {
         if planted!(UnknownToldAsFailed) {

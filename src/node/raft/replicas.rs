@@ -60,7 +60,7 @@ pub fn drop_replica(
     let place = end_replica(host, group, id)?;
     let RaftParts { raft, cx, .. } = host.raft_parts();
     if cx.shared.cluster_state().is_littered(group) {
-        raft.gc.add(group, cx.groups[place].file_id);
+        raft.gc.add(group, cx.groups[place].stored.file_id);
         collect_garbage(host);
     }
     Ok(())
@@ -110,12 +110,14 @@ fn end_replica(
     local.vacate(empty, placeholder(group));
     local.standing.is_held = false;
     local.standing.decides_alone = false;
-    local.taken_in = None;
+    local.stored.taken_in = None;
     cx.active.wake(place);
     leadership::refresh(host, place);
     host.on_group_cleared(place);
     let (shared, local) = (&host.cx().shared, &host.cx().groups[place]);
-    shared.snapshots.set_covered(local.id, local.snapshot_index);
+    shared
+        .snapshots
+        .set_covered(local.id, local.stored.snapshot_index);
     shared.snapshots.set_size(local.id, SnapshotSize::default());
     Ok(place)
 }

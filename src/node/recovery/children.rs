@@ -28,7 +28,7 @@ impl ChildDisposition {
         let Some(place) = topology.place_or_parents(child.id) else {
             return Self::Unknown;
         };
-        let is_empty = child.applied().0 == Index::ZERO && child.unapplied.is_empty();
+        let is_empty = child.applied().0 == Index::ZERO && child.stored.unapplied.is_empty();
         if !is_empty || !membership.contains(id) {
             Self::Dropped
         } else if state.replica(child.id) == Some(id) {

@@ -46,7 +46,7 @@ impl NodeStorage {
         };
         let states = groups
             .iter()
-            .map(|it| (it.file_id, it.replica.hard_state()));
+            .map(|it| (it.stored.file_id, it.replica.hard_state()));
         let (states, disk, dir) = (
             Vec::from_iter(states),
             self.disk.clone(),
@@ -58,9 +58,9 @@ impl NodeStorage {
         let orphans = || {
             groups
                 .iter()
-                .filter(|it| self.orphans.contains(&it.file_id))
+                .filter(|it| self.orphans.contains(&it.stored.file_id))
         };
-        match wal.forget(&Vec::from_iter(orphans().map(|group| group.file_id))) {
+        match wal.forget(&Vec::from_iter(orphans().map(|group| group.stored.file_id))) {
             Ok(()) => orphans().for_each(|group| self.state.tidied(group.replica.group())),
             // A full node must be able to start, so that data can be deleted.
             Err(error) if error.is_full() => tracing::warn!(

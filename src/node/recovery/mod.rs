@@ -237,7 +237,7 @@ fn recover_files(
     let last_stop = LastStop::of(last, &marker.boot_id);
     let (recovered, mut orphans) = replay(disk, &log_dir, last_stop, &found, groups, &mut rebuild)?;
     for group in groups.iter_mut() {
-        if inputs.has_lost_founding_log(group, recovered.hard_states().get(&group.file_id)) {
+        if inputs.has_lost_founding_log(group, recovered.hard_states().get(&group.stored.file_id)) {
             lost.extend(inputs.mark_lost(group)?);
         }
     }

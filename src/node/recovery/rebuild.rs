@@ -81,7 +81,7 @@ impl<'a> Rebuild<'a> {
         group: &GroupReplica,
         error: StartError,
     ) -> Result<(), StartError> {
-        let is_discarded = self.discard(&[(group.file_id, &group.membership)], &error.0);
+        let is_discarded = self.discard(&[(group.stored.file_id, &group.membership)], &error.0);
         is_discarded.then_some(()).ok_or(error)
     }
 

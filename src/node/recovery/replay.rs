@@ -44,7 +44,7 @@ impl<'a> GroupReplay<'a> {
         reload: &'a mut dyn FnMut(GroupNumber) -> Result<GroupReplica, StartError>,
     ) -> Self {
         Self {
-            positions: groups.iter().map(|it| it.file_id).zip(0..).collect(),
+            positions: groups.iter().map(|it| it.stored.file_id).zip(0..).collect(),
             inputs: None,
             groups,
             accept_data_loss,
@@ -87,7 +87,7 @@ impl<'a> GroupReplay<'a> {
                 }
                 // A split must be applied before the first entry of its child is read.
                 if let Some(&at) = self.positions.get(group) {
-                    let entries = self.groups[at].unapplied.iter();
+                    let entries = self.groups[at].stored.unapplied.iter();
                     let mut committed = entries.take_while(|it| it.index <= state.commit);
                     if committed.any(|it| split_in(it).is_some()) && !self.absent.contains(group) {
                         self.apply_up_to(at, state.commit);
@@ -118,7 +118,7 @@ impl<'a> GroupReplay<'a> {
     fn take_join_without_keys(&mut self) -> Option<(GroupNumber, StartError)> {
         for at in 0..self.groups.len() {
             let group = &self.groups[at];
-            let mut joins = group.unapplied.iter().filter_map(split_in);
+            let mut joins = group.stored.unapplied.iter().filter_map(split_in);
             let lacking = |join: RegroupEntry| {
                 group
                     .lacks_keys_for(&join)
@@ -126,7 +126,7 @@ impl<'a> GroupReplay<'a> {
             };
             let Some(source) = joins
                 .find_map(lacking)
-                .filter(|_| !self.absent.contains(&group.file_id))
+                .filter(|_| !self.absent.contains(&group.stored.file_id))
             else {
                 continue;
             };
@@ -136,7 +136,7 @@ impl<'a> GroupReplay<'a> {
             );
             if !self.accept_data_loss {
                 return Some((
-                    group.file_id,
+                    group.stored.file_id,
                     StartError(format!("{gap}; restore the data directory from a backup")),
                 ));
             }
@@ -178,9 +178,9 @@ impl<'a> GroupReplay<'a> {
         self.stalled.retain(|it, _| Some(it) != at);
         if let Some(&at) = at.filter(|_| !self.absent.contains(&number)) {
             let group = &mut self.groups[at];
-            group.unapplied.clear();
+            group.stored.unapplied.clear();
             // What a split has given it belongs to the recorded replica.
-            if group.applied().0 > group.snapshot_index && group.recovered_from().is_none() {
+            if group.applied().0 > group.stored.snapshot_index && group.recovered_from().is_none() {
                 *group = (self.reload)(number)?;
             }
         }
@@ -202,8 +202,8 @@ impl<'a> GroupReplay<'a> {
         for entry in run.entries() {
             let local = &mut self.groups[at];
             // Truncate even if the snapshot covers the entry: its writer knew of no later one.
-            (local.unapplied).retain(|earlier| earlier.index < entry.index);
-            let last = local.unapplied.last();
+            (local.stored.unapplied).retain(|earlier| earlier.index < entry.index);
+            let last = local.stored.unapplied.last();
             let (last, last_term) = last.map_or(local.applied(), |it| (it.index, it.term));
             // Terms never decrease along a log, so an older one was cut off by a later snapshot.
             if entry.index <= local.applied().0 || run.term < last_term {
@@ -220,7 +220,7 @@ impl<'a> GroupReplay<'a> {
                 tracing::warn!("{gap}; continuing without the missing writes (--accept-data-loss)");
                 local.skip_to(Index(next.0 - 1), run.term);
             }
-            local.unapplied.push(LogEntry {
+            local.stored.unapplied.push(LogEntry {
                 index: entry.index,
                 term: run.term,
                 kind: entry.kind,
@@ -233,7 +233,7 @@ impl<'a> GroupReplay<'a> {
 
     /// Applies the entries of a group up to `commit`, or up to a division, a join or a script that has to wait.
     fn apply_up_to(&mut self, at: usize, commit: Index) {
-        let mut unapplied = std::mem::take(&mut self.groups[at].unapplied);
+        let mut unapplied = std::mem::take(&mut self.groups[at].stored.unapplied);
         let committed = &unapplied[..unapplied.partition_point(|entry| entry.index <= commit)];
         let applied = (committed.iter())
             .take_while(|entry| self.apply(at, entry, committed))
@@ -243,7 +243,7 @@ impl<'a> GroupReplay<'a> {
         if unapplied.first().is_some_and(|it| it.index <= commit) {
             self.stalled.insert(at, commit);
         }
-        self.groups[at].unapplied = unapplied;
+        self.groups[at].stored.unapplied = unapplied;
         // The target may have been on another worker, whose log was read first.
         if has_frozen {
             for (target, commit) in std::mem::take(&mut self.stalled) {
@@ -305,7 +305,7 @@ impl<'a> GroupReplay<'a> {
         let found = self
             .positions
             .get(&number)
-            .zip(inputs.replica(parent.file_id));
+            .zip(inputs.replica(parent.stored.file_id));
         let Some((&position, id)) = found else {
             return unknown;
         };
@@ -392,7 +392,7 @@ mod tests {
         mut group: GroupReplica,
     ) -> Result<GroupReplica, RecoverError> {
         let snapshot = group.applied();
-        group.snapshot_index = snapshot.0;
+        group.stored.snapshot_index = snapshot.0;
         let sim = SimDisk::new(1);
         let disk: SharedDisk = Arc::new(sim.clone());
         for entries in generations {
@@ -425,7 +425,7 @@ mod tests {
 
     fn waiting(group: &GroupReplica) -> Vec<(u64, u64)> {
         let pair = |entry: &LogEntry| (entry.term.0, entry.index.0);
-        group.unapplied.iter().map(pair).collect()
+        group.stored.unapplied.iter().map(pair).collect()
     }
 
     /// What the applied entries have set: index and term.
@@ -447,7 +447,7 @@ mod tests {
         let entries = [(1, 1, 0), (1, 2, 1), (1, 3, 1), (2, 2, 1), (2, 3, 3)];
         let group = replayed(&[&entries], group(0, 0)).unwrap();
         assert_eq!(data(&group), [(1, 1), (2, 2), (2, 3)]);
-        assert!(group.unapplied.is_empty());
+        assert!(group.stored.unapplied.is_empty());
     }
 
     #[test]
@@ -463,7 +463,7 @@ mod tests {
         let (before, after) = ([(1, 1, 1), (1, 2, 1), (1, 3, 1)], [(2, 2, 2)]);
         let group = replayed(&[&before, &after], group(0, 0)).unwrap();
         assert_eq!(data(&group), [(1, 1), (2, 2)]);
-        assert!(group.unapplied.is_empty());
+        assert!(group.stored.unapplied.is_empty());
     }
 
     #[test]

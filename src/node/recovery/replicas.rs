@@ -146,9 +146,11 @@ impl<'a> RecoveryInputs<'a> {
 
     /// Whether the group has other replicas, by its own membership or by the topology.
     pub fn has_others(&self, group: &GroupReplica) -> bool {
-        let (of, own) = (&group.membership, self.replica(group.file_id));
+        let (of, own) = (&group.membership, self.replica(group.stored.file_id));
         let members = [&of.voters, &of.outgoing, &of.learners, &of.learners_next];
-        let place = self.topology.place_or_parents(self.group(group.file_id));
+        let place = self
+            .topology
+            .place_or_parents(self.group(group.stored.file_id));
         let placed = place.into_iter().flat_map(|place| place.replicas.keys());
         (members.into_iter().flatten().chain(placed)).any(|id| Some(*id) != own)
     }
@@ -158,7 +160,10 @@ impl<'a> RecoveryInputs<'a> {
         &self,
         local: &mut GroupReplica,
     ) -> Result<Option<(GroupId, ReplicaId)>, StartError> {
-        let (group, replica) = (self.group(local.file_id), self.replica(local.file_id));
+        let (group, replica) = (
+            self.group(local.stored.file_id),
+            self.replica(local.stored.file_id),
+        );
         if let Some(id) = replica {
             tracing::error!(
                 group = %group.name(),
@@ -169,15 +174,15 @@ impl<'a> RecoveryInputs<'a> {
             let saved = self.state.change(|state| state.give_up(group, id));
             saved.map_err(StartError::from)?;
         }
-        *local = self.empty(local.file_id);
+        *local = self.empty(local.stored.file_id);
         Ok(replica.map(|id| (group, id)))
     }
 
     /// Whether a founding replica has lost its log although the group has other members. It must
     /// not found the group a second time. `state` is its hard state in the log.
     pub fn has_lost_founding_log(&self, group: &GroupReplica, state: Option<&HardState>) -> bool {
-        let is_empty = group.applied().0 == Index::ZERO && group.unapplied.is_empty();
-        let lacks_log = match self.initial_membership(group.file_id) {
+        let is_empty = group.applied().0 == Index::ZERO && group.stored.unapplied.is_empty();
+        let lacks_log = match self.initial_membership(group.stored.file_id) {
             // It may have been waiting for the other founders, without a vote or an entry. But
             // every log has a hard state for each of its groups.
             Some(initial) if has_several(&initial) => state.is_none() && !self.is_new_founder,
@@ -190,9 +195,11 @@ impl<'a> RecoveryInputs<'a> {
     /// Durably marks all replicas as suspect whose groups have other members.
     pub fn mark_suspects(&self, replicas: &[GroupReplica]) -> Result<(), StartError> {
         let is_suspect =
-            |it: &&GroupReplica| self.replica(it.file_id).is_some() && self.has_others(it);
+            |it: &&GroupReplica| self.replica(it.stored.file_id).is_some() && self.has_others(it);
         let suspects = replicas.iter().filter(is_suspect);
-        let groups: Vec<GroupId> = suspects.map(|group| self.group(group.file_id)).collect();
+        let groups: Vec<GroupId> = suspects
+            .map(|group| self.group(group.stored.file_id))
+            .collect();
         let saved = self.state.change(|state| state.suspects.extend(&groups));
         saved.map_err(StartError::from)
     }
@@ -206,10 +213,13 @@ impl<'a> RecoveryInputs<'a> {
     ) -> Result<(), StartError> {
         let (started, mut newest) = (wall_clock(), Timestamp(0));
         for local in groups {
-            let (group, Some(id)) = (self.group(local.file_id), self.replica(local.file_id)) else {
+            let (group, Some(id)) = (
+                self.group(local.stored.file_id),
+                self.replica(local.stored.file_id),
+            ) else {
                 continue;
             };
-            let hard_state = recovered.and_then(|it| it.hard_states().get(&local.file_id));
+            let hard_state = recovered.and_then(|it| it.hard_states().get(&local.stored.file_id));
             let membership = match planted!(MembershipForgotten) {
                 true => Membership::of_voters((1..=3).map(ReplicaId)),
                 false => local.membership.clone(),
@@ -275,14 +285,14 @@ pub(crate) fn empty_group(
         (Index::ZERO, Term(0)),
     );
     let mut local = GroupReplica::new(group, databases, placeholder(group), start, Timestamp(0));
-    local.file_id = number;
+    local.stored.file_id = number;
     identify(&mut local, map);
     local
 }
 
 /// Gives a group that is known by the number in its files its id, and its slots.
 pub(super) fn identify(group: &mut GroupReplica, map: &GroupMap) {
-    group.id = group_of_file(group.file_id, map.founding());
+    group.id = group_of_file(group.stored.file_id, map.founding());
     group.set_founding_slots(map.founding_slots(group.id));
 }
 
@@ -317,18 +327,22 @@ pub fn restored(
     hard_state.commit = hard_state.commit.max(applied);
     hard_state.term = hard_state.term.max(term);
     if planted!(TermLostAtRestart) {
-        hard_state.term = group.unapplied.last().map_or(term, |entry| entry.term);
+        hard_state.term = group
+            .stored
+            .unapplied
+            .last()
+            .map_or(term, |entry| entry.term);
         hard_state.vote = ReplicaId(0);
     }
     if planted!(LogTruncatedAtRecovery) {
-        group.unapplied.pop();
+        group.stored.unapplied.pop();
     }
     Restored {
         hard_state,
         snapshot_index: applied,
         snapshot_term: term,
         membership,
-        entries: std::mem::take(&mut group.unapplied),
+        entries: std::mem::take(&mut group.stored.unapplied),
         applied,
     }
 }

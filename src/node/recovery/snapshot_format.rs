@@ -1,5 +1,6 @@
 //! Encodes a group's metadata for a snapshot, and loads a snapshot from disk or from another node.
 
+use ringfort_cluster::Old;
 use std::io::BufRead;
 
 use ringfort_cluster::entry::EntryError;
@@ -111,7 +112,7 @@ pub fn describe(group: &GroupReplica) -> SnapshotMeta {
         part: group.applied_part(),
     };
     SnapshotMeta {
-        group: group.file_id,
+        group: group.stored.file_id,
         index,
         term,
         membership: group.membership.clone(),
@@ -159,7 +160,8 @@ impl LoadedSnapshot {
             }
             // A key without access history counts as used when the snapshot was taken.
             (record.access).get_or_insert(AccessHistory::new(Timestamp(extra.last_clock_ms), 0));
-            if databases.is_unprefixed_key(&record, meta.semantics) {
+            if Old::KeysAreUnprefixed.is_in(meta.semantics) && databases.is_unprefixed_key(&record)
+            {
                 databases.set_unprefixed_key(record);
                 continue;
             }
@@ -190,8 +192,8 @@ impl LoadedSnapshot {
         let (meta, clock) = (self.meta, Timestamp(self.extra.last_clock_ms));
         let applied = (meta.index, meta.term);
         let mut group = GroupReplica::new(replica.group(), self.databases, replica, applied, clock);
-        group.file_id = meta.group;
-        group.snapshot_index = meta.index;
+        group.stored.file_id = meta.group;
+        group.stored.snapshot_index = meta.index;
         group.membership = meta.membership;
         group.use_semantics(meta.semantics);
         group.meta = self.extra.topology.map(Box::new);

@@ -212,7 +212,8 @@ impl Collector {
             Some(_) => self.counted += 1,
             None => self.keep(part, reply),
         }
-        self.missing -= 1;
+        self.missing =
+            (self.missing.checked_sub(1)).expect("invariant 22: a part is answered once");
         self.missing == 0
     }
 

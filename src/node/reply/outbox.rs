@@ -139,6 +139,10 @@ pub struct Outbox {
 impl Outbox {
     /// Starts collecting replies, separately from the output so far.
     pub fn collect(&mut self) {
+        assert!(
+            !self.is_collecting(),
+            "invariant 22: earlier output is not overwritten"
+        );
         self.set_aside = Some(std::mem::take(&mut self.out));
     }
 
@@ -348,8 +352,11 @@ impl Outbox {
             return self.fill_large(seq, reply);
         }
         let index = (seq.0 - self.head) as usize;
-        debug_assert!(index >= self.answered, "a slot is filled once");
         let state = self.slots[index].state();
+        debug_assert!(
+            index >= self.answered && state >= UNWANTED,
+            "invariant 22: a command is answered once"
+        );
         if index > self.answered {
             self.slots[index] = match state {
                 UNWANTED => Slot::short(b""),
@@ -392,11 +399,19 @@ impl Outbox {
 
     /// Like [`Outbox::fill`], for a reply whose parts follow. Not for a connection whose replies are translated or collected.
     pub fn fill_in_parts(&mut self, seq: Seq, reply: ComingReply) {
+        assert!(
+            !self.is_translated,
+            "invariant 22: parts go to the socket as they are"
+        );
         self.fill_any(seq, LargeReply::Coming(reply));
     }
 
     fn fill_any(&mut self, seq: Seq, reply: LargeReply) {
         let index = (seq.0 - self.head) as usize;
+        debug_assert!(
+            index >= self.answered && !self.slots[index].is_ready(),
+            "invariant 22: a command is answered once"
+        );
         if !matches!(reply, LargeReply::Whole(WaitingReply::Short(_))) {
             self.sequencer.note_large_reply(self.replies());
         }
@@ -415,6 +430,10 @@ impl Outbox {
         self.head += self.answered as u64;
         self.slots.drain(..std::mem::take(&mut self.answered));
         if self.slots.is_empty() && self.large.capacity() > 0 {
+            assert!(
+                self.large.is_empty() && self.large_bytes == 0,
+                "invariant 22: no reply is left behind"
+            );
             self.large = Slab::new();
         }
     }

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use crate::api::{shown, IndexView};
 use crate::context::{Context, Dispatcher};
-use crate::membership::topology::{semantics_of, TopologyCell};
+use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::Versioned;
 use crate::os::lock::Lock;
 use crate::os::pool::{Job, ThreadPool};
@@ -394,7 +394,7 @@ pub fn change_definitions(topology: &Topology, args: &OwnedArgs) -> (Option<Meta
         .and_then(|it| u16::try_from(it).ok());
     match database
         .ok_or(CommandError::Syntax)
-        .and_then(|it| change_catalog(&topology.indexes, semantics_of(topology), it, &command))
+        .and_then(|it| change_catalog(&topology.indexes, it, &command))
     {
         Ok(items) => {
             let changes = !items.is_empty();

@@ -55,8 +55,8 @@ pub struct Unindexed {
 pub enum Work {
     Summary,
     Statistics,
-    /// [`Pass::Unreduced`], as release 5137c27e knows it.
-    Run(Option<Statistics>),
+    /// No node sends it. It keeps the numbers of the variants below.
+    Unused,
     /// Records an access to keys that were returned.
     Touch(Vec<Vec<u8>>),
     /// With the statistics of all groups, if the query needs them and there are several.
@@ -104,11 +104,7 @@ impl ReplicaRequest {
         Self {
             group,
             database: request.database,
-            wire: WireRequest::encode(
-                request,
-                slots,
-                ringfort_cluster::entry::SEMANTICS_SERVED_MIN,
-            ),
+            wire: WireRequest::encode(request, slots),
         }
     }
 }
@@ -117,15 +113,14 @@ impl Work {
     /// `None` if it yields no part.
     pub fn pass(&self) -> Option<&Pass> {
         match self {
-            Self::Run(_) => Some(&Pass::Unreduced),
             Self::Pass(_, pass) => Some(pass),
-            Self::Summary | Self::Statistics | Self::Touch(_) => None,
+            Self::Summary | Self::Statistics | Self::Unused | Self::Touch(_) => None,
         }
     }
 }
 
 impl WireRequest {
-    pub fn encode(request: &Request, slots: SlotSet, semantics: u16) -> Vec<u8> {
+    pub fn encode(request: &Request, slots: SlotSet) -> Vec<u8> {
         let wire = Self {
             slots,
             index: (request.definition.name.clone(), request.definition.id),
@@ -139,7 +134,7 @@ impl WireRequest {
             timeout: request.deadline.saturating_duration_since(Instant::now()),
             transaction: Appended(request.transaction.clone()),
         };
-        let mut bytes = format::header(semantics).to_vec();
+        let mut bytes = format::HEADER.to_vec();
         bincode::encode_into_std_write(wire, &mut bytes, ENCODING)
             .expect("encoding into memory cannot fail");
         bytes
@@ -203,10 +198,9 @@ impl Request {
         let parse = || Query::parse(self.definition.clone(), arguments).map(Arc::new);
         let query = || self.query.clone().map_or_else(parse, Ok);
         match &self.work {
-            Work::Summary | Work::Touch(_) => Ok(Outcome::Summary(view.summary())),
+            Work::Summary | Work::Unused | Work::Touch(_) => Ok(Outcome::Summary(view.summary())),
             Work::Statistics => query()?.statistics(view, &budget).map(Outcome::Statistics),
-            Work::Run(statistics) | Work::Pass(statistics, _) => {
-                let pass = self.work.pass().unwrap_or(&Pass::Unreduced);
+            Work::Pass(statistics, pass) => {
                 let query = query()?;
                 let rights = self.rights.as_deref().map(|rights| {
                     let call = OwnedArgs::new(&query.arguments[..3]);

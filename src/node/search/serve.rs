@@ -1,12 +1,13 @@
 //! Answers one Raft group's part of a search. The leader names a position that covers all acknowledged writes. Any replica
 //! that has applied it can then answer from its worker's index, on a query thread.
 
+use ringfort_commands::steps::{LockMode, StepKind};
+use ringfort_store::TransactionId;
 use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_cluster::{GroupId, Monotonic, SlotSet};
-use ringfort_commands::internal::exclusive::LOCK_ALL;
-use ringfort_commands::search::{LOCKED_POSITION, POSITION, SEARCH_PART};
+use ringfort_commands::search::{POSITION, SEARCH_PART};
 use ringfort_protocol::OwnedArgs;
 use ringfort_search::{Clock, Definition, Index, Part, TIMED_OUT};
 use ringfort_store::{Keyspace, SharedDocument, Timestamp};
@@ -92,7 +93,7 @@ pub fn ask_leader(
     slots: SlotSet,
     done: Done,
 ) {
-    let wire = WireRequest::encode(request, slots, host.cx().shared.topology.semantics());
+    let wire = WireRequest::encode(request, slots);
     let args = OwnedArgs::new([SEARCH_PART.as_bytes(), &wire]);
     let target = host.cx_mut().io.call_back(Box::new(move |reply| {
         done(Outcome::Encoded(reply.to_vec()))
@@ -254,7 +255,9 @@ fn begin<H: SearchHost>(host: &mut H, call: Call) {
     }
     let args = match &call.request.transaction {
         // Like a renewal, it names no map version: the lock keeps the group as it is.
-        Some(it) => OwnedArgs::new([LOCK_ALL.as_bytes(), &it.id, LOCKED_POSITION, b"-"]),
+        Some(it) => {
+            StepKind::LockAll.args(TransactionId(it.id), &[&LockMode::Position.encode(), b"-"])
+        }
         None => OwnedArgs::new([POSITION]),
     };
     let post = poster::<H>(cx);

@@ -200,14 +200,14 @@ impl WorkerSnapshots {
         file_bytes: u64,
     ) {
         let group = &mut cx.groups[place];
-        if !self.is_durable || covers.index < group.snapshot_index {
+        if !self.is_durable || covers.index < group.stored.snapshot_index {
             return;
         }
-        group.snapshot_index = covers.index;
+        group.stored.snapshot_index = covers.index;
 
         cx.shared
             .snapshots
-            .set_covered(group.id, group.snapshot_index);
+            .set_covered(group.id, group.stored.snapshot_index);
         let size = SnapshotSize {
             bytes: file_bytes,
             memory_bytes: group.databases.bytes() as u64,

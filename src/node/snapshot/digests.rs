@@ -268,7 +268,7 @@ pub(crate) fn propose_stamped(
     let proposed = group.replica.propose(entry);
     proposed.map_err(|error| error.to_string())?;
     // Invariant 2: no later stamp is older.
-    group.last_clock = clock;
+    group.clock.last = clock;
     let index = group.replica.last_index();
     cx.mark_ready(place);
     Ok(index)

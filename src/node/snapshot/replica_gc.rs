@@ -114,7 +114,10 @@ pub(crate) fn remove_now(
     snapshots: &WorkerSnapshots,
     place: usize,
 ) -> Result<(), ReplicaError> {
-    let (group, number) = (cx.groups[place].replica.group(), cx.groups[place].file_id);
+    let (group, number) = (
+        cx.groups[place].replica.group(),
+        cx.groups[place].stored.file_id,
+    );
     let failed = |error: String| ReplicaError::Log(group, error);
     let removal = loop {
         match submit_removal(snapshots, number) {

@@ -220,7 +220,11 @@ impl WorkerSnapshots {
     fn queue_if_requested(&mut self, cx: &mut Context, place: usize) {
         let group = &mut cx.groups[place];
         let is_held = group.standing.is_held;
-        let is_for_backup = cx.shared.snapshots.requests.take(group.file_id, is_held);
+        let is_for_backup = cx
+            .shared
+            .snapshots
+            .requests
+            .take(group.stored.file_id, is_held);
         if !is_held {
             return;
         }
@@ -394,12 +398,12 @@ impl WorkerSnapshots {
                 cx.io.stats.snapshots_taken.add(1);
             }
             Ok(info) => {
-                local.snapshot_index = running.covers.index;
+                local.stored.snapshot_index = running.covers.index;
                 local.note_saved();
                 cx.shared.joins.publish(local, cx.clock.now);
                 cx.shared
                     .snapshots
-                    .set_covered(local.id, local.snapshot_index);
+                    .set_covered(local.id, local.stored.snapshot_index);
                 // From now on, followers that lag behind this index get the snapshot.
                 local.replica.snapshot_is_durable(running.covers);
                 cx.io.stats.snapshots_taken.add(1);
@@ -519,7 +523,7 @@ pub(crate) fn reload(group: &mut GroupReplica) {
         if client_key(record.database, &record.key).is_none() {
             continue;
         }
-        (record.access).get_or_insert(AccessHistory::new(group.last_clock, 0));
+        (record.access).get_or_insert(AccessHistory::new(group.clock.last, 0));
         let keyspace = databases.place_of_record(&mut record);
         (keyspace.expect("just written")).set_recorded(record, Timestamp(0));
     }

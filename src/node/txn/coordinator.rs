@@ -18,14 +18,13 @@ mod sealing;
 mod two_phase;
 
 use ringfort_cluster::{GroupId, MapVersion};
-use ringfort_commands::internal::two_phase::{finish_args, Effects};
+use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
+use ringfort_commands::steps::{Answer, Ending, LockMode, StepError, StepKind, Ticket};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
 use crate::forward::misrouted::MISROUTED;
-use crate::group::locks::reservations::Ticket;
-use crate::group::locks::{LOST, RUNNING, TAKEN, WAITING};
 use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
 pub(super) use exclusive::Exclusion;
@@ -42,6 +41,26 @@ const ARG_COST_BYTES: usize = 4 << 10;
 
 /// A command for the participant at an index.
 pub type Step = (usize, OwnedArgs);
+
+/// The reply to a step, with its kind.
+#[derive(Clone, Copy)]
+struct Replied<'a> {
+    answer: Answer,
+    bytes: &'a [u8],
+}
+
+impl<'a> Replied<'a> {
+    fn of(bytes: &'a [u8]) -> Self {
+        Self {
+            answer: Answer::of(bytes),
+            bytes,
+        }
+    }
+
+    fn error(self) -> Option<StepError> {
+        self.answer.error()
+    }
+}
 
 /// What the coordinator knows about one group.
 #[derive(Default)]
@@ -231,6 +250,8 @@ pub struct Coordinator {
     reply: Vec<u8>,
     /// Its RF.SEAL, which may have to be sent again.
     seal: OwnedArgs,
+    /// Set once it knows the outcome.
+    decision: Option<Ending>,
     /// What to do once the abort is complete.
     failure: Option<CoordinatorAction>,
     action: Option<CoordinatorAction>,
@@ -255,6 +276,7 @@ impl Coordinator {
             decider: 0,
             reply: b"+OK\r\n".to_vec(),
             seal: OwnedArgs::default(),
+            decision: None,
             failure: None,
             action: None,
         }
@@ -297,17 +319,18 @@ impl Coordinator {
     /// Takes over a transaction that `group` has committed and `others` may not have finished.
     pub fn after_commit(id: TransactionId, group: GroupId, others: &[u32]) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, group, others);
+        coordinator.decide(Ending::Commit);
         let steps = coordinator.finish();
         (coordinator, steps)
     }
 
     /// The work that a step causes at its group, in bytes that could be copied in the same time.
-    pub(super) fn cost(&self, at: usize, step: &Args) -> usize {
-        let args = match step.at(0) {
+    pub(super) fn cost(&self, at: usize, kind: Option<StepKind>, step: &Args) -> usize {
+        let args = match kind {
             // Such steps are bounded, and must not be overtaken by the next transaction's.
             _ if self.protocol != Protocol::TwoPhase => return 0,
             // It applies the effects that were prepared earlier.
-            b"RF.FINISH" => self.participants[at].effect_args,
+            Some(StepKind::Finish) => self.participants[at].effect_args,
             _ => step.len(),
         };
         step.payload_bytes() + args * ARG_COST_BYTES
@@ -325,16 +348,16 @@ impl Coordinator {
     /// The steps that renew its locks, unless it has begun to commit or abort. They have no replies.
     pub(super) fn renewals(&self) -> Vec<(GroupId, OwnedArgs)> {
         let mode = match self.stage {
-            Stage::Executing => RUNNING,
+            Stage::Executing => LockMode::Running,
             Stage::LockingGroups
             | Stage::Listing(_)
             | Stage::Locking
-            | Stage::LockingExtra { .. } => WAITING,
+            | Stage::LockingExtra { .. } => LockMode::Waiting,
             _ => return Vec::new(),
         };
         // It names neither keys nor a map version, so it is never misrouted.
         let step =
-            |it: &Participant| OwnedArgs::new([b"RF.LOCKALL", &it.id(self.id).0[..], mode, b"-"]);
+            |it: &Participant| StepKind::LockAll.args(it.id(self.id), &[&mode.encode(), b"-"]);
         let locked = self.participants.iter().filter(|it| it.is_locked);
         locked.map(|it| (it.group, step(it))).collect()
     }
@@ -361,22 +384,25 @@ impl Coordinator {
         if !std::mem::take(&mut self.participants[at].is_awaited) {
             return Vec::new();
         }
+        let reply = Replied::of(reply);
         match self.stage {
-            Stage::Forwarded if reply == MISROUTED => self.end(Some(CoordinatorAction::Retry)),
-            Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
+            Stage::Forwarded if reply.bytes == MISROUTED => {
+                self.end(Some(CoordinatorAction::Retry))
+            }
+            Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.bytes.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::Reserving => self.reserved(at, reply),
             Stage::LockingGroups => self.group_locked(at, reply),
             Stage::Listing(of) => self.listed(at, of, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
-            Stage::Resolving => self.resolved(at, reply),
-            Stage::Sealing { tries } => self.sealed(reply, tries),
+            Stage::Resolving => self.resolved(at, reply.answer),
+            Stage::Sealing { tries } => self.sealed(reply.answer, tries),
             Stage::Committing => self.decided(reply),
-            Stage::Querying { tries } => self.queried(reply, tries),
-            Stage::InDoubt => self.doubt_answered(reply),
+            Stage::Querying { tries } => self.queried(reply.answer, tries),
+            Stage::InDoubt => self.doubt_answered(reply.answer),
             // A participant that cannot be reached now finds out the outcome by itself.
-            Stage::Finishing if is_error(reply, "") => self.end_committed(),
+            Stage::Finishing if reply.error().is_some() => self.end_committed(),
             Stage::Finishing => self.when_all_replied(Self::forget),
             Stage::Ending => self.end(None),
             Stage::Aborting => self.when_all_replied(Self::aborted),
@@ -398,6 +424,12 @@ impl Coordinator {
 
     /// The command has run, with this reply and these effects on the groups of its keys.
     pub fn executed(&mut self, reply: Vec<u8>, effects: Vec<(GroupId, Effects)>) -> Vec<Step> {
+        assert_eq!(
+            self.stage,
+            Stage::Executing,
+            "invariant 17: it has run on all its values"
+        );
+        self.assert_ready();
         self.reply = reply;
         let all = &mut self.participants;
         let writable = all.partition_point(|it| it.extra == 0);
@@ -414,7 +446,29 @@ impl Coordinator {
         }
     }
 
+    fn decide(&mut self, ending: Ending) {
+        let earlier = self.decision.replace(ending);
+        assert!(
+            earlier.is_none_or(|it| it == ending),
+            "invariant 17: {ending:?} after {earlier:?}"
+        );
+    }
+
+    /// A step that decides or changes anything needs the answers to all earlier ones.
+    fn assert_ready(&self) {
+        assert!(
+            self.failure.is_none() && self.decision.is_none(),
+            "invariant 17: it is open"
+        );
+        assert!(
+            !self.participants.iter().any(|it| it.is_awaited),
+            "invariant 17: all have replied"
+        );
+    }
+
     fn committed(&mut self) -> Vec<Step> {
+        self.assert_ready();
+        self.decide(Ending::Commit);
         // After a flush, its client expects the memory to be free and the invalidations to be sent.
         if !self.is_exclusive() {
             self.acknowledge();
@@ -426,6 +480,11 @@ impl Coordinator {
     }
 
     fn acknowledge(&mut self) {
+        assert_eq!(
+            self.decision,
+            Some(Ending::Commit),
+            "invariant 17: only a commit is acknowledged"
+        );
         let reply = std::mem::take(&mut self.reply);
         self.action
             .get_or_insert(CoordinatorAction::Committed(reply));
@@ -440,36 +499,50 @@ impl Coordinator {
     }
 
     fn finish(&mut self) -> Vec<Step> {
+        assert_eq!(
+            self.decision,
+            Some(Ending::Commit),
+            "invariant 17: only a commit is applied"
+        );
         let id = self.id;
         self.broadcast(Stage::Finishing, Self::forget, |_, it| {
-            it.is_prepared.then(|| finish_args(id, true))
+            it.is_prepared.then(|| Ending::Commit.args(id))
         })
     }
 
     /// Drops the commit records, which no participant needs any more.
     fn forget(&mut self) -> Vec<Step> {
+        assert!(
+            !self.participants.iter().any(|it| it.is_awaited),
+            "invariant 18: all have finished"
+        );
         self.end_committed();
         let holders = match self.protocol {
             Protocol::TwoPhase => self.decider..self.decider + 1,
             _ => 0..self.participants.len(),
         };
         holders
-            .map(|at| (at, id_args("RF.FORGET", self.id)))
+            .map(|at| (at, StepKind::Forget.args(self.id, &[])))
             .collect()
     }
 
     /// Records why the transaction must abort. The first cause wins, unless a later one is an error
     /// for the client.
-    fn fail(&mut self, at: usize, reply: &[u8]) {
+    fn fail(&mut self, at: usize, reply: Replied) {
+        use StepError::{Lost, Taken, TryAgain, Unknown};
+        assert_ne!(
+            self.decision,
+            Some(Ending::Commit),
+            "invariant 17: a commit is final"
+        );
         let participant = &mut self.participants[at];
-        participant.had_conflict |= is_error(reply, TAKEN);
+        participant.had_conflict |= reply.error() == Some(Taken);
         // Nothing is committed yet, so even a step with an unknown outcome can be retried.
-        let retried = [TAKEN, LOST, "TRYAGAIN", "UNKNOWN"];
-        if retried.iter().any(|it| is_error(reply, it)) {
+        if matches!(reply.error(), Some(Taken | Lost | TryAgain | Unknown)) {
             self.failure.get_or_insert(CoordinatorAction::Retry);
         } else {
             participant.has_failed = true;
-            self.failure = Some(CoordinatorAction::Failed(reply.to_vec()));
+            self.failure = Some(CoordinatorAction::Failed(reply.bytes.to_vec()));
         }
     }
 
@@ -480,11 +553,14 @@ impl Coordinator {
     }
 
     fn abort(&mut self) -> Vec<Step> {
+        self.decide(Ending::Abort);
         let id = self.id;
         let steps = self.broadcast(Stage::Aborting, Self::aborted, |_, it| {
             match it.is_prepared {
-                true => Some(finish_args(id, false)),
-                false => (it.is_locked || it.is_reserved).then(|| id_args("RF.RELEASE", it.id(id))),
+                true => Some(Ending::Abort.args(id)),
+                false => {
+                    (it.is_locked || it.is_reserved).then(|| StepKind::Release.args(it.id(id), &[]))
+                }
             }
         });
         if self.protocol != Protocol::TwoPhase {
@@ -500,6 +576,14 @@ impl Coordinator {
     }
 
     fn end(&mut self, action: Option<CoordinatorAction>) -> Vec<Step> {
+        let claims_abort = !matches!(
+            action,
+            None | Some(CoordinatorAction::Committed(_) | CoordinatorAction::Unknown)
+        );
+        assert!(
+            !claims_abort || self.decision != Some(Ending::Commit),
+            "invariant 17: a commit is not repeated"
+        );
         self.stage = Stage::Over;
         self.action = action.or(self.action.take());
         Vec::new()
@@ -537,14 +621,4 @@ impl Coordinator {
             false => then(self),
         }
     }
-}
-
-/// Whether a reply is an error whose text starts with `prefix`.
-fn is_error(reply: &[u8], prefix: &str) -> bool {
-    let text = reply.strip_prefix(b"-");
-    text.is_some_and(|text| text.starts_with(prefix.as_bytes()))
-}
-
-fn id_args(name: &str, id: TransactionId) -> OwnedArgs {
-    OwnedArgs::new([name.as_bytes(), &id.0])
 }

@@ -55,7 +55,9 @@ pub(super) fn run(
         cx.io.stats.changes.add(u64::from(command.is_write));
         let added = match command.is_write {
             true => group.queue_atomic_write(session.database, &args, command, target),
-            false => group.queue_read(session.database, &args, command, target),
+            false => group
+                .turn
+                .queue_read(session.database, &args, command, target),
         };
         match added {
             Ok(bytes) => host.mark_dirty(place, was_idle, bytes),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfort_commands::framework::growth::grown_database;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
-use ringfort_commands::transactions::{Aside,  Steps, WatchFailure};
+use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
 use ringfort_commands::{
     login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session, Topic,
 };

@@ -2,15 +2,14 @@
 //! as the group's lock table decides, and resumes the commands that waited for locks.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::staged::FORGOTTEN;
-use ringfort_commands::internal::two_phase;
-use ringfort_commands::{Flags, Registered};
+use ringfort_commands::steps::{id_of, StepKind, FORGOTTEN, LOST};
+use ringfort_commands::Registered;
 
 use super::driver::Transactions;
 use super::TxnHost;
 use crate::context::Context;
 use crate::forward::misrouted::is_misrouted;
-use crate::group::locks::{Admission, RemoteCaller, LOST};
+use crate::group::locks::{Admission, RemoteCaller};
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -50,7 +49,7 @@ pub(crate) fn admit(cx: &mut Context, call: &Invocation, group: GroupId, target:
 
 /// No client sees the refusal of a step, so it is not counted as an error reply.
 fn refuse(cx: &mut Context, command: &Registered, target: ReplyTo, text: &str) {
-    match command.command.flags.has(Flags::PROTOCOL) {
+    match command.step.is_some() {
         true => cx.io.complete(target, format!("-{text}\r\n").as_bytes()),
         false => cx.complete_error(target, text),
     }
@@ -60,10 +59,10 @@ fn refuse(cx: &mut Context, command: &Registered, target: ReplyTo, text: &str) {
 /// have voted or decided then, so it neither does that again nor claims that it never did.
 fn refusal_after_restart(cx: &Context, step: &Invocation, group: GroupId) -> Option<&'static str> {
     let restarted_at = cx.shared.topology.restarted_at(group);
-    two_phase::id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
-    match step.command.command.name {
-        "RF.STAGE" | "RF.COMMIT" => Some(RESTARTED),
-        "RF.RESOLVE" | "RF.OUTCOME" | "RF.SEAL" => Some(FORGOTTEN),
+    id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
+    match step.command.step {
+        Some(StepKind::Stage | StepKind::Commit) => Some(RESTARTED),
+        Some(StepKind::Resolve | StepKind::Outcome | StepKind::Seal) => Some(FORGOTTEN),
         _ => None,
     }
 }
@@ -84,7 +83,7 @@ pub(crate) fn track_locks(host: &mut impl TxnHost, place: usize) {
 /// would release the locks that a local coordinator has there.
 #[cold]
 pub(crate) fn on_step_held(cx: &mut Context, place: usize, step: &Invocation) {
-    if let Some(id) = two_phase::id_of(&step.args) {
+    if let Some(id) = id_of(&step.args) {
         cx.groups[place].locks_mut().allow_expiry(id);
     }
 }

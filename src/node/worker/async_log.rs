@@ -98,7 +98,7 @@ impl Worker {
             return false;
         }
         let mut groups = dirty.iter().map(|&place| &self.cx.groups[place]);
-        let bytes: usize = groups.clone().map(|group| group.pending_bytes()).sum();
+        let bytes: usize = groups.clone().map(|group| group.turn.bytes()).sum();
         let bytes = record_bytes(2 * dirty.len(), dirty.len(), bytes);
         let has_room = |wal: &mut Wal| wal.reserve(bytes, Purpose::Grows).is_ok();
         groups.any(|group| group.replica.is_writing())

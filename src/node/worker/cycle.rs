@@ -62,7 +62,7 @@ impl Worker {
             // Turn buffers count against `maxmemory`. They would cause evictions, which enlarge
             // turns further.
             for &place in self.cx.active.places() {
-                self.cx.groups[place].shrink_turn();
+                self.cx.groups[place].turn.shrink();
             }
             if self.take_totals_due(is_due) {
                 self.publish_groups(false);

@@ -116,7 +116,7 @@ impl Worker {
         };
         let commit = group.replica.known_commit_if_persisted();
         for entry in &self.cx.turn.outputs.entries {
-            wal.push(group.file_id, commit, entry);
+            wal.push(group.stored.file_id, commit, entry);
             // Nodes store a topology and act on it at once, so no power cut may undo it.
             self.cx.log.sync_once |= group.meta.as_ref().is_some_and(|it| it.nodes.len() > 1)
                 && !entry.data.is_empty()
@@ -124,7 +124,7 @@ impl Worker {
         }
         let hard_state = self.cx.turn.outputs.hard_state;
         if let Some(state) = hard_state.filter(|_| !planted!(VoteNotWritten)) {
-            wal.push_hard_state(group.file_id, state);
+            wal.push_hard_state(group.stored.file_id, state);
         }
         true
     }
@@ -210,7 +210,7 @@ impl Worker {
         let (trackers, propagation) = (&self.shared.trackers, self.feeds.propagation.is_on());
         let now = self.cx.monotonic();
         let group = &mut self.cx.groups[place];
-        let mut last = group.taken_in.take();
+        let mut last = group.stored.taken_in.take();
         let mut is_delayed = false;
         for entry in &self.cx.turn.outputs.committed {
             if group.delays(entry) {
@@ -261,7 +261,7 @@ impl Worker {
                 let data = if is_join {
                     entry.data.clone()
                 } else {
-                    group.take_propagated()
+                    group.propagation.take()
                 };
                 if group.has_run_all_of(entry) {
                     let entry = LogEntry { data, ..*entry };

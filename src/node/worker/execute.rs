@@ -375,10 +375,12 @@ impl Worker {
                 return;
             };
             let group = &mut self.cx.groups[place];
-            let added = group.queue_read(database, &read.args, read.command, target);
-            added.inspect(|_| group.mark_snapshot_read())
+            let added = group
+                .turn
+                .queue_read(database, &read.args, read.command, target);
+            added.inspect(|_| group.turn.mark_snapshot_read())
         } else if !command.is_write {
-            group.queue_read(database, args, command, target)
+            group.turn.queue_read(database, args, command, target)
         } else if command.is_writing_script
             || command.may_log_scripts && command.command.name == EXEC_CONFINED
         {
@@ -522,7 +524,7 @@ impl Dispatcher for Worker {
         let cx = &mut self.cx;
         if was_idle {
             cx.turn.dirty.push(place);
-            cx.groups[place].turn_begins(cx.io.last_reading());
+            cx.groups[place].turn.begin(cx.io.last_reading());
         }
         cx.flush_wanted = true;
         cx.turn.bytes += bytes;

@@ -3,8 +3,7 @@
 
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
-use ringfort_commands::internal::staged::{ABORTED, FORGOTTEN};
-use ringfort_commands::internal::two_phase;
+use ringfort_commands::steps::{id_of, StepKind, ABORTED, FORGOTTEN};
 use ringfort_store::Databases;
 
 use super::Worker;
@@ -195,13 +194,13 @@ impl Worker {
     pub(super) fn answer_for_retired(&mut self, call: &Invocation, target: ReplyTo) {
         let restarts = self.cx.shared.topology.current().restart_epochs();
         // The group may have lost the record in a reset, or have voided it after another group's.
-        let is_forgotten = two_phase::id_of(&call.args)
-            .is_some_and(|id| restarts.iter().any(|it| id.epoch() < it.0));
+        let is_forgotten =
+            id_of(&call.args).is_some_and(|id| restarts.iter().any(|it| id.epoch() < it.0));
         let forgotten = format!("-{FORGOTTEN}\r\n");
-        let reply: &[u8] = match call.command.command.name {
-            "RF.RESOLVE" | "RF.OUTCOME" if is_forgotten => forgotten.as_bytes(),
-            "RF.RESOLVE" => ABORTED,
-            "RF.OUTCOME" | "RF.RELEASE" => b":0\r\n",
+        let reply: &[u8] = match call.command.step {
+            Some(StepKind::Resolve | StepKind::Outcome) if is_forgotten => forgotten.as_bytes(),
+            Some(StepKind::Resolve) => ABORTED,
+            Some(StepKind::Outcome | StepKind::Release) => b":0\r\n",
             _ => b"+OK\r\n",
         };
         self.cx.io.complete(target, reply);

@@ -21,7 +21,7 @@ impl Worker {
         }
         let bytes: usize = dirty
             .iter()
-            .map(|&place| self.cx.groups[place].pending_bytes())
+            .map(|&place| self.cx.groups[place].turn.bytes())
             .sum();
         // Each group may also have a new term to write.
         self.reserve_bytes(record_bytes(2 * dirty.len(), dirty.len(), bytes))

@@ -63,7 +63,7 @@ impl Worker {
             group.standing.nodes = nodes_of(placement, &[]);
         }
         self.evictor.set_access_rules(&mut group);
-        self.shared.backups.add_group(group.file_id);
+        self.shared.backups.add_group(group.stored.file_id);
         if free.is_some() {
             crate::os::reached("reused places", 1);
             locations

@@ -321,7 +321,7 @@ impl Worker {
         match step {
             LookupStep::Segment if command.is_write => {}
             LookupStep::Place if command.is_write => group().prefetch_write(),
-            LookupStep::Entry if command.is_write => group().prefetch_write_tails(),
+            LookupStep::Entry if command.is_write => group().turn.prefetch_tails(),
             _ => {
                 let keyspace = group().databases.keyspace(session.database);
                 look_up(keyspace, prepared.hash, &mut prepared.place, step);

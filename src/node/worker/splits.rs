@@ -396,7 +396,7 @@ impl Worker {
             ..group.replica.hard_state()
         };
         wal.begin();
-        wal.push_hard_state(group.file_id, state);
+        wal.push_hard_state(group.stored.file_id, state);
         let synced = wal.write().and_then(|_| wal.sync());
         synced.unwrap_or_else(|error| stop_the_process(&error));
         self.cx.io.stats.log_syncs.add(1);

@@ -219,7 +219,7 @@ impl ThreadTurn {
             let joins = may_join
                 && worker.accepts_writes_at_once(place, group)
                 && (worker.batched_reads.is_empty() || !worker.batched_reads.has_route(place));
-            if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].join(writes)) {
+            if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].turn.join(writes)) {
                 worker.cx.io.stats.changes.add(count as u64);
                 worker.cx.io.stats.count_path(Path::StagedWrite, count);
                 worker.mark_dirty(place, was_idle, bytes);

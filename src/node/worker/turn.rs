@@ -268,9 +268,9 @@ impl Worker {
             if group.standing.decides_alone {
                 return true;
             }
-            let delay_us = group.replica.write_delay_us(group.pending_bytes());
+            let delay_us = group.replica.write_delay_us(group.turn.bytes());
             let (ticks, now) = (&self.cx.io.ticks, self.cx.io.last_reading());
-            let waits = ticks.delta_as_nanos(group.turn_began(), now) < delay_us * 1_000;
+            let waits = ticks.delta_as_nanos(group.turn.began_at(), now) < delay_us * 1_000;
             delayed.extend(waits.then_some(place));
             !waits
         });

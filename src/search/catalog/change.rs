@@ -5,26 +5,19 @@ use ringfort_commands::CommandError;
 use super::{alias_in, decode, unknown_index, Stored, StoredItems, ALIAS, NO_INDEX_TO_DROP};
 use crate::arguments::{invalid, quoted, unsupported, upper, Arguments};
 use crate::definition::checked_name;
-use crate::language::Language;
 use crate::{format, Definition, Result};
 
 /// The stored items, as a command in one database sees them.
 struct Database<'a> {
     stored: &'a Stored,
     number: u16,
-    semantics: u16,
 }
 
-/// What an FT.* command, FLUSHDB or FLUSHALL changes in the stored definitions, in a cluster at the version `semantics`.
+/// What an FT.* command, FLUSHDB or FLUSHALL changes in the stored definitions.
 ///
 /// # Errors
 /// The command is invalid, or a name exists or is missing.
-pub fn change_catalog(
-    stored: &Stored,
-    semantics: u16,
-    database: u16,
-    command: &[Vec<u8>],
-) -> Result<StoredItems> {
+pub fn change_catalog(stored: &Stored, database: u16, command: &[Vec<u8>]) -> Result<StoredItems> {
     let removals = |prefix: &str| {
         let keys = stored.keys().filter(|key| key.starts_with(prefix));
         keys.map(|key| (key.clone(), None)).collect()
@@ -32,7 +25,6 @@ pub fn change_catalog(
     let this = Database {
         stored,
         number: database,
-        semantics,
     };
     let (name, arguments) = command.split_first().ok_or(CommandError::Syntax)?;
     match (&upper(name)[..], arguments) {
@@ -79,20 +71,14 @@ impl Database<'_> {
         let body = bincode::encode_to_vec(words, bincode::config::standard()).map_err(invalid)?;
         Ok(vec![(
             self.key(&words[0])?,
-            Some([format::header(self.semantics), &body].concat()),
+            Some([&format::HEADER[..], &body].concat()),
         )])
     }
 
     fn create(&self, arguments: &[Vec<u8>]) -> Result<StoredItems> {
         let definition = Definition::parse(arguments)?;
-        let has_languages =
-            definition.language != Language::default() || definition.language_field.is_some();
         if self.item(definition.name.as_bytes()).is_some() {
             Err(CommandError::new("Index already exists"))
-        } else if has_languages && self.semantics < format::EXTENDED_SINCE {
-            Err(invalid(
-                "LANGUAGE and LANGUAGE_FIELD are refused until all nodes are upgraded",
-            ))
         } else {
             self.store(arguments)
         }

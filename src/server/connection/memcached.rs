@@ -45,7 +45,7 @@ impl ItemInput {
     }
 
     /// Translates complete requests to commands, and keeps the rest.
-    fn take(&mut self, new: &[u8], is_known: bool, semantics: u16, answers: &RefCell<ItemAnswers>) {
+    fn take(&mut self, new: &[u8], is_known: bool, answers: &RefCell<ItemAnswers>) {
         let mut answers = answers.borrow_mut();
         let is_first = self.rest.is_empty();
         if !is_first {
@@ -53,8 +53,7 @@ impl ItemInput {
         }
         let input = if is_first { new } else { &self.rest };
         let (parser, calls) = (&mut self.parser, &mut self.calls);
-        let Asked { consumed, is_more } =
-            ask(parser, input, is_known, semantics, calls, &mut answers);
+        let Asked { consumed, is_more } = ask(parser, input, is_known, calls, &mut answers);
         self.is_more = is_more;
         match is_first {
             true => self.rest.extend_from_slice(&new[consumed..]),
@@ -81,7 +80,6 @@ impl Connection {
         } else {
             LOGIN_BYTES_MAX
         };
-        let semantics = local.shared.topology.semantics();
         answers.borrow_mut().value_bytes = local.reply_memory().value_bytes() as usize;
         let mut new = 0;
         let has_follow_ups = answers.borrow().has_follow_ups();
@@ -92,7 +90,7 @@ impl Connection {
         } else if has_follow_ups {
             answers.borrow_mut().follow_up(&mut items.calls);
         } else if items.is_more {
-            items.take(&[], is_known, semantics, answers);
+            items.take(&[], is_known, answers);
         } else {
             let mut buffer = local.read_buffer.borrow_mut();
             let mut into = ReadBuf::new(&mut buffer[..SHARED_READ_BYTES.min(self.read_bytes_max)]);
@@ -105,9 +103,7 @@ impl Connection {
                     self.items = Some(items);
                     return Poll::Ready(self.queue_for_turn(new));
                 }
-                Poll::Ready(Ok(())) if new > 0 => {
-                    items.take(&buffer[..new], is_known, semantics, answers)
-                }
+                Poll::Ready(Ok(())) if new > 0 => items.take(&buffer[..new], is_known, answers),
                 read => {
                     self.items = Some(items);
                     return match read {

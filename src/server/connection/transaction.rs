@@ -13,8 +13,8 @@ use ringfort_node::txn::multi::{self, ExecHost};
 use ringfort_node::txn::pause::{self, Pause, Resume};
 use ringfort_node::{
     keep_script, planted, take_notes, take_states, Aside, AsideReplies, AsideTask, LoginRefusal,
-    MigrateOrder, OpenConn, PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, 
-    View, Worker,
+    MigrateOrder, OpenConn, PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, View,
+    Worker,
 };
 use ringfort_protocol::OwnedArgs;
 

@@ -36,7 +36,7 @@ fn meta_group(voters: &[u64]) -> GroupReplica {
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
     let mut group = GroupReplica::new(META_GROUP, databases, replica, nowhere, time);
-    group.file_id = ringfort_cluster::GroupNumber(SHARDS.into());
+    group.stored.file_id = ringfort_cluster::GroupNumber(SHARDS.into());
     group.membership = Membership::of_voters(voters());
     group.meta = Some(Box::default());
     group.standing.is_held = true;

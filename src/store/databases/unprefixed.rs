@@ -11,16 +11,13 @@ use crate::versions::{HISTORY, MARKER};
 use crate::wall::AHEAD;
 use crate::{StrRef, Timestamp, ValueRef, SESSIONS_KEY};
 
-/// Snapshots of this semantics version or a later one have the prefix.
-const PREFIX_SINCE: u16 = 10;
 /// A SHA-1 digest in hexadecimal digits.
 const CODE_DIGEST_BYTES: usize = 40;
 
 impl Databases {
-    /// Whether a record of a snapshot of this semantics version is a client's key that [`client_key`] does not recognize.
-    pub fn is_unprefixed_key(&self, record: &KeyRecord, semantics: u16) -> bool {
-        semantics < PREFIX_SINCE
-            && usize::from(record.database) < self.count()
+    /// Whether a record of a snapshot from before the prefix is a client's key that [`client_key`] does not recognize.
+    pub fn is_unprefixed_key(&self, record: &KeyRecord) -> bool {
+        usize::from(record.database) < self.count()
             && client_key(record.database, &record.key).is_none()
             && !is_internal(record)
     }
@@ -98,19 +95,15 @@ mod tests {
         let internal = records(&mut group);
         assert_eq!(internal.len(), 6);
         for record in &internal {
-            assert!(!all.is_unprefixed_key(record, 9), "{:?}", record.key);
+            assert!(!all.is_unprefixed_key(record), "{:?}", record.key);
             // A client can choose the same name.
             let alike = unprefixed(record.database, &record.key, b"C#!", 7);
-            assert!(all.is_unprefixed_key(&alike, 9), "{:?}", record.key);
+            assert!(all.is_unprefixed_key(&alike), "{:?}", record.key);
         }
         for database in WALL..=SHARES {
             let record = unprefixed(database, b"sixteen bytes...", b"value", 0);
-            assert!(all.is_unprefixed_key(&record, 3));
-            assert!(!all.is_unprefixed_key(&record, PREFIX_SINCE));
-            assert!(
-                !group.is_unprefixed_key(&record, 3),
-                "it has no such database"
-            );
+            assert!(all.is_unprefixed_key(&record));
+            assert!(!group.is_unprefixed_key(&record), "it has no such database");
         }
     }
 

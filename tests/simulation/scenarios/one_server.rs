@@ -340,7 +340,8 @@ fn an_aborted_transaction_leaves_no_subscription_message_or_script() {
         let (mut client, mut other) = (cluster.connect(follower), cluster.connect(leader));
         assert_eq!(ask(&mut client, &["WATCH", "k"]), "+OK");
         assert_eq!(ask(&mut other, &["SET", "k", "1"]), "+OK");
-        let lines = "MULTI\r\nSUBSCRIBE news\r\nPSUBSCRIBE n*\r\nEVAL return(7) 0\r\nEXEC\r\nGET k\r\n";
+        let lines =
+            "MULTI\r\nSUBSCRIBE news\r\nPSUBSCRIBE n*\r\nEVAL return(7) 0\r\nEXEC\r\nGET k\r\n";
         send(&mut client, lines);
         (0..200).for_each(|_| _ = ask(&mut other, &["PUBLISH", "news", "x"]));
         let replies = [(); 6].map(|()| next_reply(&mut client)).join(" ");

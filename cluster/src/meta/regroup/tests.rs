@@ -271,3 +271,78 @@ fn the_restart_of_a_group_with_a_large_id_is_recorded() {
         ByGroup::of_pairs([(GroupId(2), first), (GroupId(1_000_000), topology.epoch)])
     );
 }
+
+/// Whether `shows` holds exactly under the last version with an old behavior.
+fn check_old(old: Old, mut topology: Topology, shows: impl Fn(&mut Topology) -> bool) {
+    let shown = old.versions().map(|version| {
+        topology.semantics = version.into();
+        shows(&mut topology.clone())
+    });
+    assert_eq!(shown, [true, false], "{old:?}");
+}
+
+#[test]
+fn old_entries_of_the_meta_group_keep_their_results() {
+    let mut plain = Topology::default();
+    let node = |id| Node::new(NodeId(id), format!("host{id}"), NodePorts::default());
+    let (cluster_id, shards, replicas) = (ClusterId(1), 4, 2);
+    apply(
+        &mut plain,
+        &MetaCommand::Init {
+            cluster_id,
+            shards,
+            replicas,
+            node: node(1),
+        },
+    );
+    for node in [node(2), node(3)] {
+        apply(
+            &mut plain,
+            &MetaCommand::Join {
+                cluster_id: None,
+                node,
+            },
+        );
+    }
+    let refuses = |command: MetaCommand| move |it: &mut Topology| it.apply(&command).is_err();
+    let (shard, at) = (ShardId(3), Slot(13_000));
+    check_old(
+        Old::ShardsAreNotSplit,
+        plain.clone(),
+        refuses(MetaCommand::BeginSplit { shard, at }),
+    );
+    check_old(
+        Old::GroupsAreNotShared,
+        plain.clone(),
+        refuses(MetaCommand::ShareGroups),
+    );
+    check_old(Old::PairsHaveOneVoter, plain.clone(), |it| {
+        it.voters_among(2) == 1
+    });
+    check_old(Old::NodesReportNoUsage, plain.clone(), |it| {
+        !it.set_drain_forced(NodeId(2), true)
+    });
+    check_old(Old::ResetsAreNotCounted, plain.clone(), |it| {
+        it.record_reset_of_all(1);
+        it.resets().shards_total == 0
+    });
+    check_old(Old::RestartsAreNotRecorded, plain.clone(), |it| {
+        it.note_restarts(&[GroupId(0)]).unwrap();
+        it.restart_epochs().iter().all(|epoch| epoch.0 == 0)
+    });
+    check_old(Old::SettingsKeepNoReserve, plain, |it| {
+        let value = Some(vec![0; crate::topology::METADATA_BYTES_MAX / 16 * 15]);
+        let (map, name) = (crate::meta::MetadataKey::Settings, "large".into());
+        it.apply(&MetaCommand::SetItem { map, name, value }).is_ok()
+    });
+    check_old(Old::LayoutsAreIgnored, shared(), |it| !it.takes_layout());
+    let mut retired = divisible();
+    let group = divide_and_join(&mut retired);
+    apply(&mut retired, &MetaCommand::Retire { group });
+    check_old(Old::ChangesAreNotForgotten, retired, |it| {
+        let up_to = MapVersion(u32::MAX);
+        !it.apply(&MetaCommand::ForgetChanges { up_to })
+            .unwrap()
+            .changed
+    });
+}

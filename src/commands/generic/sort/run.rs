@@ -1,5 +1,6 @@
 //! The sorting itself.
 
+use ringfort_cluster::Old;
 use std::cmp::Ordering;
 
 use super::options::{SortBy, SortOptions};
@@ -148,9 +149,9 @@ fn weight(
 fn number(text: &[u8], call: &Call) -> Result<f64, CommandError> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     let number = match () {
-        () if call.has_semantics_8() => parse_f64(text),
-        () if call.is_like_redis_8() => parse_f64_loosely(text),
-        () => like_strtod(text),
+        () if call.has(Old::ScoresAreReadLikeStrtod) => like_strtod(text),
+        () if call.has(Old::ScoresAreReadLoosely) => parse_f64_loosely(text),
+        () => parse_f64(text),
     };
     number.ok_or(CommandError::new(
         "ERR One or more scores can't be converted into double",

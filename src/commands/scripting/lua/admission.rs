@@ -12,6 +12,7 @@ use crate::framework::patterns::{self, PATTERNS_LIMITED_SINCE};
 use crate::scripting::ScriptCaller;
 use crate::tally::{self, ScriptDenial};
 use crate::{Call, CommandError, Flags, Registered};
+use ringfort_cluster::Old;
 
 pub fn may_run(
     running: &mut RunningScript,
@@ -36,7 +37,7 @@ pub fn may_run(
         });
     }
     // Do not stop a script that has begun to write: a job popped from one list would never reach the other.
-    let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END_SINCE;
+    let is_bound = !running.has_written || call.has(Old::FullScriptsStopHalfway);
     let is_over_quota = !running.full_databases.is_empty()
         && grown_database(command, &call.args, call.database)
             .is_some_and(|it| running.full_databases.contains(&it));
@@ -87,9 +88,6 @@ fn check_rights(
     }
     patterns_refusal(user, command, &call.args, call.database).map_or(Ok(()), Err)
 }
-
-/// The first semantics version in which a script that has written is no longer refused for lack of memory.
-const RUNS_TO_ITS_END_SINCE: u16 = 3;
 
 pub fn read_only() -> CommandError {
     CommandError::new("ERR Write commands are not allowed from read-only scripts.")

@@ -1,6 +1,7 @@
 //! Replacements for functions of Lua's base library. The originals would let replicas diverge, escape the sandbox, or
 //! load untrusted bytecode.
 
+use ringfort_cluster::Old;
 use std::ffi::c_int;
 
 use quanta::Instant;
@@ -175,14 +176,11 @@ fn next(stack: Stack) -> LuaResult {
     }
 }
 
-/// The first semantics version in which all replicas hash objects alike (`determinism.h`).
-const OBJECT_KEYS_SINCE: u16 = 11;
-
 /// In an older entry, raises an error if argument 1 has keys that older nodes hash by address.
 fn check_order(stack: Stack) -> Result<(), Raise> {
     /// The number of fields checked per instruction charged.
     const FIELDS: usize = 4;
-    if with_running(|script| script.call.semantics) >= OBJECT_KEYS_SINCE {
+    if !with_running(|script| script.call.has(Old::ObjectKeysCannotBeWalked)) {
         return Ok(());
     }
     let mut seen = 0;
@@ -392,7 +390,7 @@ pub fn clock(stack: Stack) -> LuaResult {
     let elapsed = if running.is_read_only {
         let first_reading = running.clock_origin.get_or_insert_with(Instant::now);
         first_reading.elapsed().as_secs_f64()
-    } else if running.call.has_semantics_6() {
+    } else if !running.call.has(Old::ScriptClockStandsStill) {
         running.budget.run() as f64 * INSTRUCTION_SECONDS
     } else {
         0.0

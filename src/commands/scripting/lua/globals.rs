@@ -4,6 +4,7 @@
 //! Replicas run the same scripts and must end up with the same data, so nothing here exposes an address, a clock or the
 //! effects of an earlier script.
 
+use ringfort_cluster::Old;
 use std::ffi::{c_int, c_void};
 
 use super::limits::spend_on_coroutine;
@@ -102,7 +103,7 @@ pub fn miss_all(stack: Stack) {
 /// `server` is Valkey's name for `redis`. It is resolved here and not stored, because older entries must not see it.
 fn missing(stack: Stack) -> LuaResult {
     let name = stack.bytes(2).unwrap_or_default();
-    if name == b"server" && with_running(|script| script.call.has_semantics_11()) {
+    if name == b"server" && !with_running(|script| script.call.has(Old::ScriptsHaveNoServer)) {
         stack.push_bytes(b"redis");
         stack.raw_get(1);
         if stack.kind(-1) == LuaType::Table {

@@ -1,5 +1,6 @@
 //! Checks that the data of a script has what a command needs, and asks for the rest.
 
+use ringfort_cluster::Old;
 use ringfort_store::{Databases, ValueRef};
 
 use super::super::listing::{lists_keys, missing_listing};
@@ -107,8 +108,7 @@ pub fn sees_one_group(command: &Registered, call: &Call) -> CommandError {
 
 /// A script can store an error's text, so that depends on the semantics version.
 fn group_in_errors(call: &Call) -> &'static str {
-    const GROUP_IN_ERRORS_SINCE: u16 = 11;
-    match call.semantics >= GROUP_IN_ERRORS_SINCE {
+    match !call.has(Old::ErrorsSayShard) {
         true => "Raft group",
         false => "shard",
     }

@@ -8,6 +8,7 @@ use crate::generic::{
 };
 use crate::server::contents_usage;
 use crate::{Call, CommandError, Registered, Run, Spread};
+use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::Databases;
 
@@ -79,8 +80,6 @@ pub fn run(
     }
 }
 
-/// The first semantics version with SCAN and RANDOMKEY in the scripts of a group that has all keys.
-const WALKS_SINCE: u16 = 9;
 /// Before this semantics version, a SCAN with a cursor from outside of scripts started again.
 const LAST_PAGES_SINCE: u16 = 12;
 
@@ -88,7 +87,7 @@ const LAST_PAGES_SINCE: u16 = 12;
 pub fn is_walk(databases: &Databases, command: &Registered, call: &Call) -> bool {
     matches!(command.command.spread, Spread::Cursor | Spread::Draw)
         && databases.holds_all_keys()
-        && call.semantics >= WALKS_SINCE
+        && !call.has(Old::ScriptsCannotScan)
 }
 
 /// Answers it, and returns the cost in instructions. Scripts that only read get the same cursors as those that write.

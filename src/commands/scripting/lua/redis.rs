@@ -1,5 +1,6 @@
 //! The `redis` table: the API through which a script talks to the server. Commands are run by [`super::calls`].
 
+use ringfort_cluster::Old;
 use sha1::{Digest, Sha1};
 
 use ringfort_protocol::{Args, Proto};
@@ -63,10 +64,10 @@ pub fn put_constants(stack: Stack, name: &str) {
 
 /// The Redis version reported to scripts. They may branch on it, so it must be the same on every replica.
 pub fn version(semantics: u16) -> &'static str {
-    match semantics {
-        ..3 => "7.2.5",
-        3..8 => "8.2.3",
-        8.. => crate::report::REDIS_VERSION,
+    match () {
+        () if Old::ScriptsSeeRedis7.is_in(semantics) => "7.2.5",
+        () if Old::ScriptsSeeRedis82.is_in(semantics) => "8.2.3",
+        () => crate::report::REDIS_VERSION,
     }
 }
 

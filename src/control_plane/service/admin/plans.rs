@@ -79,7 +79,7 @@ impl ControlPlane {
     ) -> OperatorResult<()> {
         let topology = self.topology();
         // A repeated request changes nothing.
-        if !topology.has_usage() || topology.nodes.get(&node).is_some_and(|it| it.draining) {
+        if topology.nodes.get(&node).is_some_and(|it| it.draining) {
             return Ok(());
         }
         let change = PlannedChange::Remove { node, force };

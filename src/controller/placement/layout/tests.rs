@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::topology::{Members, PlacedReplica, Topology, LAYOUT_SINCE};
+use ringfort_cluster::topology::{Members, PlacedReplica, Topology};
 use ringfort_cluster::{Epoch, GroupId, MetaCommand, NodeId, ReplicaId};
 
 use super::shard_view;
@@ -37,7 +37,7 @@ struct Cost {
 impl Model {
     fn new(nodes: u128, zones: u128, shards: u32) -> Self {
         let topology = shared(nodes, zones, shards, 1);
-        assert!(topology.semantics >= LAYOUT_SINCE);
+        assert!(topology.takes_layout());
         Self {
             topology,
             zones,

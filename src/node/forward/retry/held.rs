@@ -1,6 +1,7 @@
 //! A command that waits for a leader, or is on its way to one.
 
 use ringfort_cluster::{GroupId, Monotonic, NodeId};
+use ringfort_commands::steps::StepKind;
 
 use super::{ForwardView, HELD_OVERHEAD_BYTES};
 use crate::forward::unblock::{UnblockReason, WaiterId};
@@ -46,11 +47,11 @@ impl Held {
 
     /// Whether it may be sent again although it may have been applied.
     pub(super) fn is_repeatable(&self) -> bool {
-        match self.command.command.command.name {
-            "RF.FINISH" | "RF.RESOLVE" | "RF.FORGET" => true,
+        match self.command.command.step {
+            Some(StepKind::Finish | StepKind::Resolve | StepKind::Forget) => true,
             // The first copy could arrive late at a re-elected leader, and lock keys that have changed
             // since the second. Its transaction restarts.
-            "RF.LOCK" | "RF.LOCKALL" => false,
+            Some(StepKind::Lock | StepKind::LockAll) => false,
             _ => !self.is_write(),
         }
     }

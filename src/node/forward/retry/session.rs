@@ -66,11 +66,16 @@ impl Forwarding {
         // Whatever the clock shows, numbers must remain for the commands.
         let clock = (view.wall_ms().saturating_mul(SEQUENCE_PER_MS)).min(SEQUENCE_MAX / 16 * 15);
         let last = &mut self.group_session(group).sequence;
+        let previous = *last;
         *last = match *last + SEQUENCE_LAG_MS * SEQUENCE_PER_MS < clock {
             true => clock,
             false => (*last).max(super::PROBE) + 1,
         };
         let sequence = *last;
+        assert!(
+            sequence > previous,
+            "invariant 21: no identity is used twice"
+        );
         self.request_of(group, sequence)
     }
 

@@ -30,7 +30,7 @@ impl Paused {
 impl GroupReplica {
     /// `None` between two entries, and during a large write, which ends without help from other replicas.
     pub fn applied_part(&self) -> Option<AppliedPart> {
-        let paused = self.paused.as_ref();
+        let paused = self.pauses.current.as_ref();
         let paused = paused.filter(|it| it.awaits_verdict() || it.is_from_snapshot())?;
         let run = self.databases.sessions.run().unwrap_or_default();
         Some(AppliedPart {
@@ -55,8 +55,7 @@ impl GroupReplica {
             },
         });
         self.verdicts.begun_elsewhere = Some(index);
-        self.pauses += 1;
-        self.paused = Some(Box::new(Paused {
+        self.pauses.begin(Paused {
             entry: LogEntry {
                 index,
                 term: part.term,
@@ -69,13 +68,13 @@ impl GroupReplica {
             done: Some(Done::FromSnapshot),
             queued: Vec::new(),
             has_scripts: true,
-        }));
+        });
     }
 
     /// A forced recovery may have replaced the entry of which the snapshot has a part. The new one is applied whole.
     pub(super) fn forget_part_unless_of(&mut self, next: &LogEntry) {
         let is_lost = |it: &mut Box<Paused>| it.is_from_snapshot() && it.entry.term != next.term;
-        if self.paused.take_if(is_lost).is_some() {
+        if self.pauses.current.take_if(is_lost).is_some() {
             self.databases.sessions.begin_run(WriteRun::default());
         }
     }

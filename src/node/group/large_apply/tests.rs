@@ -3,10 +3,9 @@
 use super::*;
 use crate::group::tests::{Lone, RecordedReplies};
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::two_phase::{
-    commit_args, finish_args, prepare_args, Effect, Effects,
-};
+use ringfort_commands::internal::two_phase::{commit_args, prepare_args, Effect, Effects};
 use ringfort_commands::put_args;
+use ringfort_commands::steps::Ending;
 use ringfort_store::rdb::put_record;
 use ringfort_store::{EventFilter, KeyMarks, Rng, StringForm, TransactionId};
 
@@ -119,10 +118,10 @@ fn offloaded_writes_match_inline_writes_on_leaders_and_followers() {
                 "seed {seed}, turn {turn}"
             );
             assert_eq!(elsewhere.recorded.1, in_place.recorded.1);
-            let propagation = elsewhere.group.take_propagated();
+            let propagation = elsewhere.group.propagation.take();
             assert_eq!(
                 propagation,
-                in_place.group.take_propagated(),
+                in_place.group.propagation.take(),
                 "seed {seed}, turn {turn}"
             );
         }
@@ -157,7 +156,7 @@ fn values_of_a_transaction_step_are_decoded_on_another_thread() {
     let [first, second] = [1, 2].map(|byte| TransactionId([byte; 16]));
     let steps = [
         prepare_args(first, 1, Effects::new(vec![effect("promised")])),
-        finish_args(first, true),
+        Ending::Commit.args(first),
         commit_args(
             second,
             &[],

@@ -6,34 +6,12 @@
 //! multicast.
 
 use ringfort_cluster::Monotonic;
-use ringfort_store::{canonical_int, TransactionId};
+use ringfort_commands::steps::{Ticket, LOST};
+use ringfort_store::TransactionId;
 
-use super::{claim_of, cost, locker, Admission, Claim, Locks, Waiting, LOST, QUEUE_FULL};
+use super::{claim_of, cost, locker, Admission, Claim, Locks, Waiting, QUEUE_FULL};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
-
-/// The mode of an RF.LOCK or RF.LOCKALL that reserves a place. The reply is its ticket.
-pub const RESERVE: &[u8] = b"RESERVE";
-const QUEUE: &[u8] = b"QUEUE";
-
-/// A position in the queues of all groups.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
-
-impl Ticket {
-    /// Stands for the end of the queue. A transaction that waits at only one group needs no reservation.
-    pub const NONE: Self = Self(0);
-
-    /// The mode of an RF.LOCK or RF.LOCKALL that waits with this ticket.
-    pub fn mode(self) -> Vec<u8> {
-        [QUEUE, itoa::Buffer::new().format(self.0).as_bytes()].concat()
-    }
-
-    pub fn of_mode(mode: &[u8]) -> Option<Self> {
-        let number = canonical_int(mode.strip_prefix(QUEUE)?)?;
-        u64::try_from(number).ok().map(Self)
-    }
-}
 
 impl Waiting {
     /// A command for the end of the queue.
@@ -57,10 +35,20 @@ impl Waiting {
 impl Locks {
     /// Adds a command to the queue.
     pub(super) fn enqueue(&mut self, mut waiting: Waiting) {
+        let id = locker(&waiting.command);
+        debug_assert!(
+            id.is_none_or(|it| self.ticket_of(it).is_none()),
+            "invariant 20: a transaction has one place"
+        );
         self.claims.add(waiting.claim.as_deref());
         self.waiting_bytes += cost(&waiting.command);
         if waiting.ticket == Ticket::NONE {
             waiting.ticket = Ticket(self.last_ticket.0 + 1);
+            let last = self.waiting.back();
+            assert!(
+                last.is_none_or(|it| it.ticket < waiting.ticket),
+                "invariant 20: a new ticket is the highest"
+            );
         }
         self.last_ticket = self.last_ticket.max(waiting.ticket);
         let position = waiting.position();
@@ -68,7 +56,7 @@ impl Locks {
         self.waiting.insert(at, waiting);
     }
 
-    /// Admits a step in the mode [`RESERVE`]. Idempotent.
+    /// Admits a step in the mode [`Reserve`](ringfort_commands::steps::LockMode::Reserve). Idempotent.
     pub fn reserve(
         &mut self,
         step: &Invocation,
@@ -79,7 +67,6 @@ impl Locks {
         if self.is_full() {
             return Admission::Refused(QUEUE_FULL);
         }
-        self.has_had_reservations = true;
         if self.ticket_of(id).is_none() {
             self.enqueue(Waiting {
                 is_reservation: true,
@@ -115,12 +102,6 @@ impl Locks {
             ..Waiting::new(command, claim_of(step), now)
         });
         Admission::Waits
-    }
-
-    /// Whether a step in the mode `WAIT` may wait. Its coordinator does not know yet that the upgrade is complete. It waits at its groups
-    /// in ascending order, and could deadlock with one that has a ticket.
-    pub fn allows_ordered_wait(&self) -> bool {
-        !self.has_had_reservations
     }
 }
 

@@ -8,7 +8,7 @@ const NOW: Monotonic = Monotonic(0);
 
 /// Requests the lock of a key, and returns whether it was granted.
 fn lock(locks: &mut Locks, id: TransactionId) -> bool {
-    let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"WAIT", b"0", b"key"]);
+    let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"QUEUE0", b"0", b"key"]);
     let invocation = Invocation::internal(args.as_args(), 0);
     let target = ReplyTo::NOBODY;
     locks.try_lock(&invocation, id, &target, NOW)

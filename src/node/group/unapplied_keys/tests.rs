@@ -1,7 +1,8 @@
 //! Which entries keep a follower from answering which keys.
 
 use ringfort_cluster::{BatchBuilder, Stamp, Term};
-use ringfort_commands::internal::two_phase::{finish_args, prepare_args, Effect, Effects};
+use ringfort_commands::internal::two_phase::{prepare_args, Effect, Effects};
+use ringfort_commands::steps::Ending;
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Limits, TxnRecord};
@@ -124,7 +125,7 @@ fn a_transaction_blocks_its_keys_until_it_is_finished() {
     follower.receive(&[prepare("SET a b")]);
     assert_eq!(follower.blocked_at(0), "a");
     follower.prepare_on_apply();
-    follower.receive(&[finish_args(ID, true)]);
+    follower.receive(&[Ending::Commit.args(ID)]);
     assert_eq!(follower.blocked_at(1), "a");
     follower.databases.remove_txn_record(ID);
     assert_eq!(follower.blocked_at(2), "");

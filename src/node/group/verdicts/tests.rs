@@ -303,7 +303,7 @@ fn a_script_of_an_older_entry_needs_no_verdict() {
     let mut leader = Lone::new();
     leader
         .group
-        .use_semantics(Capability::VERDICTS.semantics() - 1);
+        .use_semantics(Old::ScriptsNeedNoVerdict.end() - 1);
     let script = format!("redis.call('set', 'k', 1) {ENDLESS}");
     assert_eq!(lead(&mut leader, &[&["EVAL", &script, "0"]]), 0);
     assert!(leader.recorded.0[0].ends_with("what it has written before stays\r\n"));

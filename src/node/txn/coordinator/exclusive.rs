@@ -4,16 +4,17 @@
 //! Every group is probed first. Otherwise one without a leader would keep all others locked until the
 //! transaction fails.
 
+use super::Replied;
+use ringfort_commands::steps::{LockMode, StepError, StepKind};
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, GroupMap, SlotSet};
 use ringfort_commands::cluster::SlotList;
-use ringfort_commands::internal::exclusive::{read_sizes, Extent, Listing, LIST, LOCK_ALL, PROBE};
+use ringfort_commands::internal::exclusive::{read_sizes, Extent, Listing};
 use ringfort_commands::report::DatabaseSize;
 use ringfort_protocol::OwnedArgs;
 
-use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
-use crate::group::locks::TAKEN;
+use super::{Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
 use crate::multikey::scan::pages::Page;
 
 /// A group leaves at most this many expired keys out of its sizes.
@@ -84,7 +85,7 @@ impl Coordinator {
     }
 
     pub(super) fn probe_groups(&mut self) -> Vec<Step> {
-        let step = self.lock_all_args(PROBE, b"");
+        let step = self.lock_all_args(LockMode::Probe, b"");
         self.broadcast(Stage::LockingGroups, Self::fetch_keys, |_, _| {
             Some(step.clone())
         })
@@ -107,7 +108,7 @@ impl Coordinator {
         }
         self.stage = Stage::LockingGroups;
         let lock = |at: usize| {
-            let (at, mut step) = self.group_step(at, &self.lock_mode(at));
+            let (at, mut step) = self.group_step(at, self.lock_mode(at));
             let participant = &mut self.participants[at];
             // The lock may be taken even if the reply is an error.
             participant.is_locked = true;
@@ -117,7 +118,7 @@ impl Coordinator {
         next.into_iter().map(lock).collect()
     }
 
-    fn group_step(&mut self, at: usize, mode: &[u8]) -> Step {
+    fn group_step(&mut self, at: usize, mode: LockMode) -> Step {
         self.participants[at].is_awaited = true;
         let sized = self.listings.sized_slots.get(&self.participants[at].group);
         (
@@ -127,12 +128,12 @@ impl Coordinator {
     }
 
     /// Handles the reply to a probe or a lock.
-    pub(super) fn group_locked(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        if is_error(reply, "") {
-            self.participants[at].is_locked &= !is_error(reply, TAKEN);
+    pub(super) fn group_locked(&mut self, at: usize, reply: Replied) -> Vec<Step> {
+        if let Some(error) = reply.error() {
+            self.participants[at].is_locked &= error != StepError::Taken;
             self.fail(at, reply);
         }
-        for size in read_sizes(reply).unwrap_or_default() {
+        for size in read_sizes(reply.bytes).unwrap_or_default() {
             let number = usize::from(size.number as u16);
             let totals = self.key_totals.get_or_insert_default();
             totals.resize(totals.len().max(number + 1), DatabaseSize::default());
@@ -150,7 +151,7 @@ impl Coordinator {
         }
         while self.listings.begun.is_empty() && self.begin_listing() {}
         if let Some((database, listing, page)) = self.listings.begun.pop() {
-            let mut head = self.lock_all_args(LIST, b"");
+            let mut head = self.lock_all_args(LockMode::List, b"");
             head.extend([database.to_string().as_bytes(), &listing.pattern]);
             let stage = Stage::Listing(ListingOf {
                 database,
@@ -208,10 +209,10 @@ impl Coordinator {
         &self.listings.pages
     }
 
-    pub(super) fn listed(&mut self, at: usize, of: ListingOf, reply: &[u8]) -> Vec<Step> {
-        match is_error(reply, "") {
+    pub(super) fn listed(&mut self, at: usize, of: ListingOf, reply: Replied) -> Vec<Step> {
+        match reply.error().is_some() {
             true => self.fail(at, reply),
-            false => self.listings.replies.push((of, reply.to_vec())),
+            false => self.listings.replies.push((of, reply.bytes.to_vec())),
         }
         self.when_all_replied(Self::list_next)
     }
@@ -241,8 +242,8 @@ impl Coordinator {
         self.fetch_keys()
     }
 
-    fn lock_all_args(&self, mode: &[u8], sized_slots: &[u8]) -> OwnedArgs {
+    fn lock_all_args(&self, mode: LockMode, sized_slots: &[u8]) -> OwnedArgs {
         let version = [self.map_version.to_string().as_bytes(), sized_slots].concat();
-        OwnedArgs::new([LOCK_ALL.as_bytes(), &self.id.0, mode, &version])
+        StepKind::LockAll.args(self.id, &[&mode.encode(), &version])
     }
 }

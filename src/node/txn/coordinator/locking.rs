@@ -11,13 +11,13 @@
 //! - A script may use undeclared keys, and runs again once they are fetched. It may write them, so
 //!   they join the participant of their group.
 
-use ringfort_commands::internal::staged::WATCHED;
+use super::Replied;
+use ringfort_commands::steps::{Answer, LockMode, StepError, StepKind};
 use ringfort_commands::transactions::guards::stamp_state;
 use ringfort_commands::transactions::packed::GUARD;
 use ringfort_protocol::OwnedArgs;
 
-use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
-use crate::group::locks::TAKEN;
+use super::{Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
 use crate::group::values::LockReply;
 
 /// The name of a step that the driver runs on a local replica. It has the arguments of RF.LOCK,
@@ -63,7 +63,7 @@ impl Coordinator {
         };
         let first: Vec<usize> = (0..self.participants.len()).filter(is_first).collect();
         if self.must_reserve(&first) {
-            return self.reserve(first, |it, at, mode| it.step(at, b"RF.LOCK", mode));
+            return self.reserve(first, |it, at, mode| it.lock_step(at, mode, false));
         } else if !first.is_empty() {
             return first.into_iter().map(|at| self.fetch(at)).collect();
         }
@@ -88,19 +88,29 @@ impl Coordinator {
         if self.protocol == Protocol::Optimistic {
             return self.step(at, COPY, b"");
         }
-        let mut mode = match self.participants[at].is_locked {
-            true => b"MORE".to_vec(),
+        let mode = match self.participants[at].is_locked {
+            true => LockMode::More,
             false => self.lock_mode(at),
         };
-        let participant = &mut self.participants[at];
         // The lock may be taken even if the reply is an error.
-        participant.is_locked = true;
-        mode.extend(&participant.lock_options);
-        self.step(at, b"RF.LOCK", &mode)
+        self.participants[at].is_locked = true;
+        self.lock_step(at, mode, true)
+    }
+
+    fn lock_step(&mut self, at: usize, mode: LockMode, has_options: bool) -> Step {
+        let mut word = mode.encode();
+        if has_options {
+            word.extend(&self.participants[at].lock_options);
+        }
+        self.step(at, StepKind::Lock.name().as_bytes(), &word)
     }
 
     fn step(&mut self, at: usize, name: &[u8], mode: &[u8]) -> Step {
         let participant = &mut self.participants[at];
+        assert!(
+            !participant.is_awaited,
+            "invariant 17: a group has one step in flight"
+        );
         (participant.is_awaited, participant.is_copying) = (true, name == COPY);
         let lock = participant.lock.as_args();
         let mut args =
@@ -116,8 +126,8 @@ impl Coordinator {
         (at, args)
     }
 
-    pub(super) fn locked(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        let granted = LockReply::read(reply);
+    pub(super) fn locked(&mut self, at: usize, reply: Replied) -> Vec<Step> {
+        let granted = LockReply::read(reply.bytes);
         if let Some(fence) = granted.as_ref().and_then(|it| it.fence) {
             self.participants[at].fence = fence;
         }
@@ -130,13 +140,16 @@ impl Coordinator {
                     return vec![step];
                 }
             }
-            None if reply == WATCHED => self.failure = Some(CoordinatorAction::Watched),
+            None if reply.answer == Answer::Watched => {
+                self.failure = Some(CoordinatorAction::Watched)
+            }
             None => {
                 let was_locked = self.is_exclusive() || self.participants[at].fetched > 0;
                 let participant = &mut self.participants[at];
-                let is_refused = [TAKEN, "CLUSTERDOWN", "BUSY"]
-                    .iter()
-                    .any(|it| is_error(reply, it));
+                let is_refused = matches!(
+                    reply.error(),
+                    Some(StepError::Taken | StepError::Unavailable)
+                );
                 participant.is_locked &= !is_refused || was_locked;
                 self.fail(at, reply);
             }

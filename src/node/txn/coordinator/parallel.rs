@@ -12,16 +12,14 @@
 //! coordinator. If a vote was lost with a group that has restarted empty, and no other group knows
 //! the outcome, the transaction is voided.
 
+use super::Replied;
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::staged::{
-    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, FORGOTTEN, STAGED, TENTATIVE, WATCHED,
-};
-use ringfort_commands::internal::two_phase::{finish_args, stage_args, void_args};
-use ringfort_protocol::replies::integer;
+use ringfort_commands::internal::staged::TENTATIVE;
+use ringfort_commands::internal::two_phase::stage_args;
+use ringfort_commands::steps::{resolve_args, Answer, Ending, StageHead, StepError, STAGED};
 use ringfort_store::TransactionId;
 
-use super::{is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
-use crate::group::locks::{LOST, TAKEN};
+use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
 
 /// See [`Coordinator::releases_readers`].
 const STAGED_READERS_MAX: usize = 2;
@@ -36,7 +34,7 @@ impl Coordinator {
         let mut coordinator = Self::of_orphan(id, group, participants);
         if participants.ends_with(&[TENTATIVE]) {
             // This group has not voted, so it may abort. An earlier RF.SEAL makes the step a no-op.
-            let steps = coordinator.send_to_decider(Stage::Ending, finish_args(id, false));
+            let steps = coordinator.send_to_decider(Stage::Ending, Ending::Abort.args(id));
             return (coordinator, steps);
         }
         let steps = coordinator.broadcast(Stage::Resolving, Self::aborted, |_, it| {
@@ -46,19 +44,19 @@ impl Coordinator {
     }
 
     /// Handles another group's vote on an orphan. Only the orphan's own group is finished.
-    pub(super) fn resolved(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        match reply {
-            COMMITTED => return self.end_orphan(true),
-            ABORTED => return self.end_orphan(planted!(OrphanCommitsAlone)),
-            STAGED => {}
-            _ if is_error(reply, FORGOTTEN) => self.participants[at].has_forgotten = true,
+    pub(super) fn resolved(&mut self, at: usize, answer: Answer) -> Vec<Step> {
+        match answer {
+            Answer::Committed => return self.end_orphan(true),
+            Answer::Aborted => return self.end_orphan(planted!(OrphanCommitsAlone)),
+            Answer::Data => {}
+            Answer::Error(StepError::Forgotten) => self.participants[at].has_forgotten = true,
             // Another group may still know the outcome. Otherwise the next scan tries again.
             _ => self.failure = Some(CoordinatorAction::Unknown),
         }
         self.when_all_replied(
             |it| match it.participants.iter().any(|it| it.has_forgotten) {
                 _ if it.failure.is_some() => it.aborted(),
-                true => it.send_to_decider(Stage::Ending, void_args(it.id)),
+                true => it.send_to_decider(Stage::Ending, Ending::Void.args(it.id)),
                 false => it.end_orphan(true),
             },
         )
@@ -66,7 +64,7 @@ impl Coordinator {
 
     fn end_orphan(&mut self, commits: bool) -> Vec<Step> {
         let commits = commits && !planted!(OrphanAbortsAlone);
-        self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
+        self.send_to_decider(Stage::Ending, Ending::of(commits).args(self.id))
     }
 
     /// Whether it has so many participants that it releases some early if it writes to only one.
@@ -86,6 +84,12 @@ impl Coordinator {
     }
 
     pub(super) fn stage_all(&mut self) -> Vec<Step> {
+        self.assert_ready();
+        assert_ne!(
+            self.protocol,
+            Protocol::TwoPhase,
+            "invariant 17: it commits in one way"
+        );
         let (id, all) = (self.id, &mut self.participants);
         // Readers that were released have nothing to vote on.
         all.retain(|it| {
@@ -102,6 +106,10 @@ impl Coordinator {
         self.broadcast(Stage::Staging, Self::all_voted, |at, it| {
             head.participants.retain(|group| *group != TENTATIVE);
             (head.participants).extend((sealer == Some(at)).then_some(TENTATIVE));
+            assert!(
+                !it.is_prepared,
+                "invariant 17: a group is asked for one vote"
+            );
             (head.fence, head.is_locked) = (it.fence, it.is_locked);
             (it.is_locked, it.is_prepared) = (true, true);
             let (effects, mut guards) = (
@@ -116,33 +124,46 @@ impl Coordinator {
     }
 
     /// Handles the reply to an RF.STAGE or RF.RESOLVE.
-    pub(super) fn voted(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+    pub(super) fn voted(&mut self, at: usize, reply: Replied) -> Vec<Step> {
         let is_sole = self.participants.len() == 1 && self.sealed_at.is_none();
         let participant = &mut self.participants[at];
         // An error of RF.RESOLVE says nothing about the vote.
-        let is_unknown = is_error(reply, "UNKNOWN") && !planted!(LostVoteTakenForRefusal)
-            || is_error(reply, "") && participant.queries > 0;
-        if is_unknown && planted!(LostVoteTakenForConsent) {
-            participant.replies = STAGED.to_vec();
-        } else if is_unknown && participant.queries < QUERIES_MAX {
-            (participant.is_awaited, participant.queries) = (true, participant.queries + 1);
-            return vec![(at, resolve_args(self.id, self.layout.is_some()))];
-        } else if reply == STAGED || reply == COMMITTED || reply.starts_with(b"*") {
-            participant.is_prepared = !is_sole;
-            participant.replies = reply.to_vec();
-        } else if is_error(reply, "") && !is_unknown {
-            // The step was not logged, but may have locked the keys.
-            participant.is_prepared = false;
-            participant.is_locked = !is_error(reply, TAKEN) && !is_error(reply, LOST);
-            self.fail(at, reply);
-        } else if !is_unknown {
-            (participant.is_prepared, participant.is_locked) = (false, false);
-            participant.had_conflict |= reply == CHANGED;
-            participant.fence = integer(reply).map_or(participant.fence, |fence| fence as u64);
-            match reply {
-                WATCHED => self.failure = Some(CoordinatorAction::Watched),
-                ABORTED => _ = self.failure.get_or_insert(CoordinatorAction::RetryIfRecent),
-                _ => _ = self.failure.get_or_insert(CoordinatorAction::Retry),
+        let is_unknown = reply.error().is_some_and(|it| {
+            it == StepError::Unknown && !planted!(LostVoteTakenForRefusal)
+                || participant.queries > 0
+        });
+        match reply.answer {
+            _ if is_unknown && planted!(LostVoteTakenForConsent) => {
+                participant.replies = STAGED.to_vec()
+            }
+            _ if is_unknown && participant.queries < QUERIES_MAX => {
+                (participant.is_awaited, participant.queries) = (true, participant.queries + 1);
+                return vec![(at, resolve_args(self.id, self.layout.is_some()))];
+            }
+            _ if is_unknown => {}
+            Answer::Data | Answer::Committed => {
+                participant.is_prepared = !is_sole;
+                participant.replies = reply.bytes.to_vec();
+            }
+            Answer::Error(error) => {
+                // The step was not logged, but may have locked the keys.
+                participant.is_prepared = false;
+                participant.is_locked = !matches!(error, StepError::Taken | StepError::Lost);
+                self.fail(at, reply);
+            }
+            refusal => {
+                (participant.is_prepared, participant.is_locked) = (false, false);
+                participant.had_conflict |= refusal == Answer::Changed;
+                if let Answer::Number(fence) = refusal {
+                    participant.fence = fence as u64;
+                }
+                match refusal {
+                    Answer::Watched => self.failure = Some(CoordinatorAction::Watched),
+                    Answer::Aborted => {
+                        _ = self.failure.get_or_insert(CoordinatorAction::RetryIfRecent)
+                    }
+                    _ => _ = self.failure.get_or_insert(CoordinatorAction::Retry),
+                }
             }
         }
         self.when_all_replied(Self::all_voted)

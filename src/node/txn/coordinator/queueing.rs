@@ -3,10 +3,10 @@
 //! With more than one such group, that takes a round of [reservations](crate::group::locks::reservations) first. No lock is held
 //! during that round, so its cost overlaps with the transactions ahead.
 
-use ringfort_protocol::replies::integer;
+use super::Replied;
+use ringfort_commands::steps::{Answer, LockMode, Ticket};
 
 use super::{Coordinator, Stage, Step};
-use crate::group::locks::reservations::{Ticket, RESERVE};
 
 impl Coordinator {
     /// Whether the participants `first`, which are to be locked before the others, still need their reservations.
@@ -18,20 +18,20 @@ impl Coordinator {
     pub(super) fn reserve(
         &mut self,
         first: Vec<usize>,
-        step_of: fn(&mut Self, usize, &[u8]) -> Step,
+        step_of: fn(&mut Self, usize, LockMode) -> Step,
     ) -> Vec<Step> {
         self.stage = Stage::Reserving;
         let reserve = |at: usize| {
             self.participants[at].is_reserved = true;
-            step_of(self, at, RESERVE)
+            step_of(self, at, LockMode::Reserve)
         };
         first.into_iter().map(reserve).collect()
     }
 
-    pub(super) fn reserved(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        match integer(reply) {
-            Some(ticket) => self.ticket = self.ticket.max(Ticket(ticket as u64)),
-            None => self.fail(at, reply),
+    pub(super) fn reserved(&mut self, at: usize, reply: Replied) -> Vec<Step> {
+        match reply.answer {
+            Answer::Number(ticket) => self.ticket = self.ticket.max(Ticket(ticket as u64)),
+            _ => self.fail(at, reply),
         }
         match self.is_exclusive() {
             true => self.when_all_replied(Self::lock_next_groups),
@@ -40,11 +40,11 @@ impl Coordinator {
     }
 
     /// The mode in which a participant without locks asks for them.
-    pub(super) fn lock_mode(&self, at: usize) -> Vec<u8> {
+    pub(super) fn lock_mode(&self, at: usize) -> LockMode {
         let participant = &self.participants[at];
         match participant.is_contended || participant.is_reserved {
-            true => self.ticket.mode(),
-            false => b"TRY".to_vec(),
+            true => LockMode::Queue(self.ticket),
+            false => LockMode::Try,
         }
     }
 }

@@ -7,8 +7,7 @@
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::staged::{ABORTED, COMMITTED, SETTLED};
-use ringfort_protocol::OwnedArgs;
+use ringfort_commands::steps::{Answer, StepKind};
 
 use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
 
@@ -40,22 +39,27 @@ impl Coordinator {
 
     /// Answers [`CoordinatorAction::Seal`].
     pub fn seal(&mut self, receipts: Receipts) -> Vec<Step> {
+        assert!(
+            self.stage == Stage::Executing && self.sealer() == Some(self.decider),
+            "invariant 21: receipts go to the group of their writes"
+        );
+        self.assert_ready();
         if self.protocol == Protocol::TwoPhase {
             return self.commit(receipts);
         }
-        self.seal = OwnedArgs::new([b"RF.SEAL", &self.id.0[..], receipts.0]);
+        self.seal = StepKind::Seal.args(self.id, &[receipts.0]);
         self.send_to_decider(Stage::Sealing { tries: 0 }, self.seal.clone())
     }
 
     /// Handles the reply to RF.SEAL, which is idempotent.
-    pub(super) fn sealed(&mut self, reply: &[u8], tries: u32) -> Vec<Step> {
-        match reply {
-            COMMITTED => {
+    pub(super) fn sealed(&mut self, answer: Answer, tries: u32) -> Vec<Step> {
+        match answer {
+            Answer::Committed => {
                 self.participants[self.decider].is_prepared = false;
                 self.committed()
             }
-            SETTLED => self.give_up(CoordinatorAction::Settled),
-            ABORTED => self.give_up(CoordinatorAction::RetryIfRecent),
+            Answer::Settled => self.give_up(CoordinatorAction::Settled),
+            Answer::Aborted => self.give_up(CoordinatorAction::RetryIfRecent),
             _ if tries + 1 < QUERIES_MAX => {
                 self.send_to_decider(Stage::Sealing { tries: tries + 1 }, self.seal.clone())
             }

@@ -1,4 +1,4 @@
-//! Two-phase commit of a transaction whose keys are locked. Every released version speaks it.
+//! Two-phase commit of a transaction whose keys are locked.
 //!
 //! 1. Read-only participants confirm that their locks have held (RF.RELEASE). All the others but
 //!    one prepare their effects (RF.PREPARE). A blind write (MSET) locks and prepares in one step
@@ -13,32 +13,29 @@
 //! retried. If the reply to 2 is lost, the decider is queried (RF.OUTCOME). If it has not
 //! committed, it never will, and the transaction is retried without the client noticing.
 
+use super::Participant;
+use super::Replied;
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::staged::{FORGOTTEN, SETTLED};
-use ringfort_commands::internal::two_phase::{
-    commit_args, finish_args, prepare_args, take_args, void_args,
-};
+use ringfort_commands::internal::two_phase::{commit_args, prepare_args, take_args};
+use ringfort_commands::steps::{Answer, Ending, StepError, StepKind, LOST};
 use ringfort_store::TransactionId;
 
-use super::{
-    id_args, is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX,
-};
-use crate::group::locks::{LOST, TAKEN};
+use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
 
 impl Coordinator {
     /// Takes over a transaction that `group` has prepared. The query forces `decider` to decide.
     pub fn in_doubt(id: TransactionId, decider: GroupId, group: GroupId) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, decider, &[group.0]);
-        let steps = coordinator.send_to_decider(Stage::InDoubt, id_args("RF.OUTCOME", id));
+        let steps = coordinator.send_to_decider(Stage::InDoubt, StepKind::Outcome.args(id, &[]));
         (coordinator, steps)
     }
 
-    pub(super) fn doubt_answered(&mut self, reply: &[u8]) -> Vec<Step> {
-        let step = match reply {
-            b":1\r\n" => finish_args(self.id, !planted!(DoubtDecidedAlone)),
-            b":0\r\n" => finish_args(self.id, false),
-            _ if is_error(reply, FORGOTTEN) => void_args(self.id),
+    pub(super) fn doubt_answered(&mut self, answer: Answer) -> Vec<Step> {
+        let step = match answer {
+            Answer::Number(1) => Ending::of(!planted!(DoubtDecidedAlone)).args(self.id),
+            Answer::Number(0) => Ending::Abort.args(self.id),
+            Answer::Error(StepError::Forgotten) => Ending::Void.args(self.id),
             _ => return self.end(None),
         };
         // The commit record stays, because other participants may be in doubt too.
@@ -68,11 +65,19 @@ impl Coordinator {
     pub(super) fn release_readers(&mut self) -> Vec<Step> {
         let id = self.id;
         self.broadcast(Stage::Preparing, Self::all_prepared, |_, it| {
-            it.effects.is_empty().then(|| id_args("RF.RELEASE", id))
+            it.effects
+                .is_empty()
+                .then(|| StepKind::Release.args(id, &[]))
         })
     }
 
     pub(super) fn prepare(&mut self, decider: usize) -> Vec<Step> {
+        self.assert_ready();
+        let is_locked = self.participants.get(decider).is_none_or(|it| it.is_locked);
+        assert!(
+            is_locked,
+            "invariant 18: the decider is locked before others prepare"
+        );
         self.decider = decider;
         let (id, group) = (self.id, self.participants.get(decider));
         let group = group.map_or(0, |it| it.group.0);
@@ -86,21 +91,21 @@ impl Coordinator {
             Some(match (it.is_prepared, it.is_locked) {
                 (true, true) => prepare_args(id, group, effects),
                 (true, false) => take_args(id, group, effects),
-                (false, _) => id_args("RF.RELEASE", it.id(id)),
+                (false, _) => StepKind::Release.args(it.id(id), &[]),
             })
         })
     }
 
-    pub(super) fn prepared(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+    pub(super) fn prepared(&mut self, at: usize, reply: Replied) -> Vec<Step> {
         let participant = &mut self.participants[at];
         if !participant.is_prepared {
             participant.is_locked = false;
-            if reply != b":1\r\n" {
-                self.fail(at, format!("-{LOST}").as_bytes());
+            if reply.answer != Answer::Number(1) {
+                self.fail(at, Replied::of(format!("-{LOST}").as_bytes()));
             }
-        } else if is_error(reply, "") {
+        } else if let Some(error) = reply.error() {
             // Only RF.TAKE can meet a conflicting lock, and then there is nothing to undo.
-            participant.is_prepared = !is_error(reply, TAKEN);
+            participant.is_prepared = error != StepError::Taken;
             self.fail(at, reply);
         }
         self.when_all_replied(Self::all_prepared)
@@ -125,6 +130,13 @@ impl Coordinator {
     }
 
     pub(super) fn commit(&mut self, receipts: Receipts) -> Vec<Step> {
+        self.assert_ready();
+        let is_settled =
+            |(at, it): (usize, &Participant)| at == self.decider || it.is_prepared || !it.is_locked;
+        assert!(
+            self.participants.iter().enumerate().all(is_settled),
+            "invariant 17: the others have prepared or confirmed their locks"
+        );
         let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
         let others: Vec<u32> = prepared.map(|it| it.group.0).collect();
@@ -133,32 +145,35 @@ impl Coordinator {
     }
 
     /// Handles the reply to RF.COMMIT.
-    pub(super) fn decided(&mut self, reply: &[u8]) -> Vec<Step> {
-        if reply == SETTLED {
-            self.give_up(CoordinatorAction::Settled)
-        } else if !is_error(reply, "") || planted!(DecisionAnsweredEarly) {
-            self.committed()
-        } else if is_error(reply, "UNKNOWN") && !planted!(DecisionTakenForRefused) {
-            self.query(0)
-        } else {
-            self.fail(self.decider, reply);
-            self.abort()
+    pub(super) fn decided(&mut self, reply: Replied) -> Vec<Step> {
+        match reply.error() {
+            None if reply.answer == Answer::Settled => self.give_up(CoordinatorAction::Settled),
+            None => self.committed(),
+            Some(_) if planted!(DecisionAnsweredEarly) => self.committed(),
+            Some(StepError::Unknown) if !planted!(DecisionTakenForRefused) => self.query(0),
+            Some(_) => {
+                self.fail(self.decider, reply);
+                self.abort()
+            }
         }
     }
 
     fn query(&mut self, tries: u32) -> Vec<Step> {
-        self.send_to_decider(Stage::Querying { tries }, id_args("RF.OUTCOME", self.id))
+        self.send_to_decider(
+            Stage::Querying { tries },
+            StepKind::Outcome.args(self.id, &[]),
+        )
     }
 
-    pub(super) fn queried(&mut self, reply: &[u8], tries: u32) -> Vec<Step> {
-        match reply {
-            b":1\r\n" if planted!(TransactionRepeated) => {
+    pub(super) fn queried(&mut self, answer: Answer, tries: u32) -> Vec<Step> {
+        match answer {
+            Answer::Number(1) if planted!(TransactionRepeated) => {
                 self.end(Some(CoordinatorAction::RetryIfRecent))
             }
-            b":1\r\n" => self.committed(),
+            Answer::Number(1) => self.committed(),
             // Either it did not commit and never will, or others have finished it and dropped the
             // record. Aborting is safe in both cases: in the second no participant is prepared.
-            b":0\r\n" => self.give_up(CoordinatorAction::RetryIfRecent),
+            Answer::Number(0) => self.give_up(CoordinatorAction::RetryIfRecent),
             _ if tries + 1 < QUERIES_MAX => self.query(tries + 1),
             // The prepared participants keep querying the decider themselves.
             _ => self.end(Some(CoordinatorAction::Unknown)),

@@ -2,6 +2,7 @@
 
 use ringfort_cluster::{timers, GroupId};
 use ringfort_commands::internal::exclusive::listed_database;
+use ringfort_commands::steps::StepKind;
 use ringfort_protocol::OwnedArgs;
 
 use crate::reply::io::Forwarded;
@@ -18,17 +19,18 @@ pub(super) fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>)
             return;
         };
         let name = args.as_args().at(0);
+        let kind = StepKind::named(name);
         let group = running.coordinator.participants[at].group;
-        let cost = running.coordinator.cost(at, &args.as_args());
+        let cost = running.coordinator.cost(at, kind, &args.as_args());
         let mut values = Vec::new();
-        if name == b"RF.COMMIT" || name == b"RF.STAGE" {
+        if matches!(kind, Some(StepKind::Commit | StepKind::Stage)) {
             // Not for RF.SEAL: it may be a second copy.
             running.commit_sent_at = now;
         }
-        if name == b"RF.COMMIT" || name == b"RF.FINISH" {
+        if matches!(kind, Some(StepKind::Commit | StepKind::Finish)) {
             // Only these steps apply effects.
             values = running.outputs.remove(&group).unwrap_or_default();
-        } else if name == b"RF.RELEASE" {
+        } else if matches!(kind, Some(StepKind::Release)) {
             // Drop the shared values, so that the next writer need not copy them.
             running.drop_values();
         }
@@ -51,14 +53,17 @@ pub(super) fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>)
         if name == COPY {
             local_copy::start(host, group, args, target);
             continue;
-        } else if name == b"RF.FORGET" {
+        } else if matches!(kind, Some(StepKind::Forget)) {
             host.transactions()
                 .forgets
                 .entry(group)
                 .or_default()
                 .push(args);
             continue;
-        } else if name == b"RF.FINISH" || name == b"RF.STAGE" || name == b"RF.COMMIT" {
+        } else if matches!(
+            kind,
+            Some(StepKind::Finish | StepKind::Stage | StepKind::Commit)
+        ) {
             send_forgets(host, group);
         }
         let step = Forwarded {

@@ -4,17 +4,17 @@
 //! applied once, twice, in part or not at all. Some write to one account only. Blind writes set a
 //! private key in two groups, and a shared key that must end up equal in both.
 
+use ringfort_commands::steps::{id_of, LOST, TAKEN};
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, Monotonic};
 
-use crate::group::locks::reservations::{Ticket, RESERVE};
-use crate::group::locks::{caller_of, Locks, LOST, TAKEN};
+use crate::group::locks::{caller_of, Locks};
 use crate::group::values::{read, values};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
-use ringfort_commands::internal::two_phase::{id_of, Effect, Effects};
+use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::testing::TestGroup;
 use ringfort_commands::{registry, Call};
 use ringfort_protocol::{OwnedArgs, Proto};
@@ -57,7 +57,7 @@ struct InFlight {
 impl InFlight {
     fn has_ticket(&self) -> bool {
         let args = self.args.as_args();
-        args.at(0) == b"RF.LOCK" && args.at(2).starts_with(&Ticket(1).mode())
+        args.at(0) == b"RF.LOCK" && args.at(2).starts_with(b"QUEUE1")
     }
 }
 
@@ -251,7 +251,7 @@ impl Model {
         let invocation = Invocation::internal(args, 0);
         let refused = |text: &str| Some(format!("-{text}\r\n").into_bytes());
         match args.at(0) {
-            b"RF.LOCK" if args.at(2).starts_with(RESERVE) => return Some(b":1\r\n".to_vec()),
+            b"RF.LOCK" if args.at(2).starts_with(b"RESERVE") => return Some(b":1\r\n".to_vec()),
             b"RF.LOCK" => {
                 if !locks.try_lock(&invocation, id, &CALLER, Monotonic(0)) {
                     return if args.at(2) == b"TRY" {

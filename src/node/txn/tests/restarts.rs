@@ -1,11 +1,11 @@
 //! Transactions of which one group has restarted empty. Regression: that group answered that it had
 //! never voted, and the others rolled back an acknowledged MSET.
 
+use ringfort_commands::steps::StageHead;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{timers, Epoch, GroupId, MapVersion};
-use ringfort_commands::internal::staged::StageHead;
 use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Timestamp, TransactionId, WriteId};

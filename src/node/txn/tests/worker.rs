@@ -2,9 +2,10 @@
 
 use crate::request::line::CommandLine;
 use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_commands::steps::LOST;
 
 use crate::context::Dispatcher;
-use crate::group::locks::{Admission, LOST};
+use crate::group::locks::Admission;
 use crate::group::GroupReplica;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;

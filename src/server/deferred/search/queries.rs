@@ -182,10 +182,7 @@ impl Search<'_> {
                 all.add(part);
             }
         }
-        let request = request(match pass {
-            Pass::Unreduced => Work::Run(statistics),
-            _ => Work::Pass(statistics, pass.clone()),
-        });
+        let request = request(Work::Pass(statistics, pass.clone()));
         let budget = request.budget();
         match <[Outcome; 1]>::try_from(groups::ask_all(self.local, request, self.place).await?) {
             Ok([Outcome::Part(all)]) => Ok((all, budget)),

@@ -211,7 +211,7 @@ impl Place<'_> {
         let mut catalog = shared.search.catalog(&shared.topology);
         for (database, args) in &*self.changes.borrow() {
             let words = Vec::from_iter(args.as_args().from(0).map(<[u8]>::to_vec));
-            let changed = catalog.after(shared.topology.semantics(), *database, &words);
+            let changed = catalog.after(*database, &words);
             catalog = changed.unwrap_or(catalog);
         }
         catalog

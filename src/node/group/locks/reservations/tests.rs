@@ -2,6 +2,7 @@
 
 use ringfort_cluster::timers;
 use ringfort_cluster::GroupId;
+use ringfort_commands::steps::{LockMode, Ticket, LOST};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 
@@ -28,11 +29,11 @@ fn id(number: usize) -> TransactionId {
 
 /// Reserves a place, or uses it if there is a ticket.
 fn step(locks: &mut Locks, number: usize, key: &str, ticket: Option<Ticket>) -> Admission {
-    let mode = ticket.map_or(RESERVE.to_vec(), Ticket::mode);
+    let mode = ticket.map_or(LockMode::Reserve, LockMode::Queue).encode();
     let args = OwnedArgs::new([&b"RF.LOCK"[..], &id(number).0, &mode, b"0", key.as_bytes()]);
     let call = Invocation::internal(args.as_args(), 0);
     let copy = Forwarded::new(&call, GroupId(0), REMOTE);
-    match Ticket::of_mode(&mode) {
+    match ticket {
         Some(ticket) => locks.use_reservation(&call, id(number), ticket, NOW, copy),
         None => locks.reserve(&call, id(number), NOW, copy),
     }
