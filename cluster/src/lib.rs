@@ -35,7 +35,7 @@ pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,
 };
-pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
+pub use slot::{slot_of, ShardMap, Split, SLOTS};
 pub use slot_set::SlotSet;
 pub use topology::Topology;
 pub use types::{

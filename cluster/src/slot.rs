@@ -59,9 +59,6 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) % SLOTS)
 }
 
-/// The semantics version from which shards can split.
-pub const SPLITS_SINCE: u16 = 8;
-
 /// The division of one shard. The parent keeps its slots below `at`, and a new shard gets the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Split {

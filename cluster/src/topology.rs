@@ -27,7 +27,7 @@ pub use place::{
 };
 pub use receipts::{ChangeId, ChangeState, Receipt, Receipts};
 pub use shard_parts::ShardPart;
-pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
+pub use sharing::{PendingRegroup, Sharing};
 pub use survival::Survival;
 pub use witnesses::METADATA_LEASES_SINCE;
 

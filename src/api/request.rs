@@ -33,14 +33,12 @@ pub enum OperatorRequest {
     ShardsFrom { first: u32 },
     /// A single shard. Answered by [`OperatorAnswer::Shards`].
     Shard { shard: u32 },
-    /// The dashboard data. Answered by [`OperatorAnswer::Dashboard`]. This request and the next
-    /// need semantics version 3.
+    /// The dashboard data. Answered by [`OperatorAnswer::Dashboard`].
     Dashboard,
     /// Client activity on the receiving node. Answered locally by [`OperatorAnswer::Activity`].
     Activity,
     /// The cache figures of all nodes and, with `since`, their history for one database or for all
-    /// together. The receiving node answers with [`OperatorAnswer::Cache`]. This request and the
-    /// next three need semantics version 8.
+    /// together. The receiving node answers with [`OperatorAnswer::Cache`].
     Cache {
         database: Option<u16>,
         since: Option<u64>,
@@ -57,7 +55,7 @@ pub enum OperatorRequest {
     NodeKeys,
     /// The positions that the leaders of all groups confirm. The receiving node answers with [`OperatorAnswer::Positions`].
     Positions,
-    /// The same for the groups that the receiving node leads. Needs semantics version 11.
+    /// The same for the groups that the receiving node leads.
     NodePositions,
     /// Moves all replicas off the node. Unless `force` is set, this is refused if too few nodes
     /// would remain for the replication factor.
@@ -92,7 +90,7 @@ pub enum OperatorRequest {
     /// Transfers leadership of the shard to the node, which must have a voting replica.
     Transfer { shard: u32, to: String },
     /// Splits the shard at this slot, or where its bytes are halved. Answered by
-    /// [`OperatorAnswer::Split`]. This and the samples need semantics version 8.
+    /// [`OperatorAnswer::Split`].
     Split {
         shard: u32,
         #[serde(default)]
@@ -108,22 +106,20 @@ pub enum OperatorRequest {
     /// Answered by [`OperatorAnswer::Changed`].
     Functions { command: Vec<Packed> },
     /// A change of the search indexes: the number of a database, then a client's FT.* command, FLUSHDB or
-    /// FLUSHALL. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 9.
+    /// FLUSHALL. Answered by [`OperatorAnswer::Changed`].
     Indexes { command: Vec<Packed> },
     /// The arguments of a client's ACL SETUSER or DELUSER, with passwords replaced by digests.
-    /// Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
+    /// Answered by [`OperatorAnswer::Changed`].
     Users { command: Vec<Packed> },
-    /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 8.
+    /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`].
     FlushScripts,
     /// A step of memcached's delayed `flush_all`. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 12.
     DelayedFlush { step: FlushStep },
-    /// A client's SENTINEL FAILOVER. Answered by [`OperatorAnswer::Changed`]. Needs semantics
-    /// version 8.
+    /// A client's SENTINEL FAILOVER. Answered by [`OperatorAnswer::Changed`].
     SwitchMaster,
-    /// A node's announcement and, before semantics version 8, a client's CONFIG SET of shared
-    /// settings. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
+    /// A node's announcement of settings. Answered by [`OperatorAnswer::Changed`].
     Settings { set: Vec<Named> },
-    /// Sets and unsets cluster values atomically. Answered by [`OperatorAnswer::Done`]. This and the next four need semantics version 8.
+    /// Sets and unsets cluster values atomically. Answered by [`OperatorAnswer::Done`].
     Configure { set: Vec<Named>, unset: Vec<String> },
     /// The live settings of all nodes, by name or pattern. The receiving node answers with
     /// [`OperatorAnswer::Config`].

@@ -2,7 +2,6 @@
 //! values only: the node stores the users and tracks which one each connection uses.
 
 mod acting;
-mod channels;
 mod denied;
 pub mod file;
 mod http_right;
@@ -15,8 +14,8 @@ mod selector;
 mod user;
 mod users;
 
+pub use crate::framework::channels::ChannelUse;
 pub use acting::acting;
-pub use channels::ChannelUse;
 pub use denied::{Denied, DeniedWhat};
 pub use http_right::HttpRight;
 pub use key_rights::KeyRights;

@@ -4,10 +4,6 @@ use std::collections::VecDeque;
 
 use ringfort_store::Timestamp;
 
-use super::connection::info_of;
-use super::tally::ScriptDenial;
-use crate::framework::host::ClientReport;
-
 /// Entries kept; Redis' default of `acllog-max-len`.
 pub const ENTRIES_MAX: usize = 128;
 
@@ -30,25 +26,6 @@ pub struct DeniedAttempt {
     /// The command, key or channel.
     pub object: Vec<u8>,
     pub username: Vec<u8>,
-}
-
-impl DeniedAttempt {
-    /// A denial in a script, with its client's CLIENT LIST line. `client` is `None` if the client has disconnected or
-    /// is unknown.
-    pub fn of_script(denial: &ScriptDenial, client: Option<ClientReport>) -> (Self, String) {
-        let client = info_of(&client.unwrap_or_else(|| ClientReport {
-            id: denial.client.map_or(0, |client| client.id),
-            user: denial.user.clone(),
-            ..ClientReport::default()
-        }));
-        let attempt = Self {
-            reason: denial.what.name(),
-            context: "lua",
-            object: denial.object.clone(),
-            username: denial.user.clone(),
-        };
-        (attempt, client)
-    }
 }
 
 /// One entry: identical attempts in quick succession.

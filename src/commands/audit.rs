@@ -7,7 +7,7 @@ use ringfort_store::{canonical_int, Timestamp};
 use super::internal::slot_flush::PURGE_SLOTS;
 use super::items::FLUSH_ONCE;
 use super::monitor::redacted;
-use super::scripting::ScriptCaller;
+use super::state::script_callers::ScriptCaller;
 use super::{Call, Registered};
 
 /// The maximum length of the command text in an audit line.

@@ -13,7 +13,7 @@ use super::CommandError;
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::STRING_PART;
+use crate::propagation::STRING_PART;
 use ringfort_store::{Keyspace, StrRef};
 
 const KEY: Arg = Arg::key("key");

@@ -4,12 +4,11 @@
 use ringfort_protocol::{parse_f64, parse_f64_loosely, Args, LongDouble};
 use ringfort_store::{Keyspace, Timestamp, ValueRef};
 
-use super::streams::block_at;
 use super::{Call, CommandError};
 use crate::framework::spec::{Command, CommandFamily, KeyFlags};
 
 /// What a client blocks on when its command finds no data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct BlockingWait {
     pub kind: BlockingType,
     /// The client blocks on the keys that have this flag.
@@ -66,13 +65,13 @@ impl BlockingType {
 }
 
 /// The position of the timeout among the arguments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub enum TimeoutAt {
     /// Directly after the command name.
     First,
     Last,
     /// After BLOCK, without which the command does not block.
-    Block,
+    Block(fn(&Args) -> Option<usize>),
 }
 
 /// The state of a key on which a client is blocked.
@@ -140,7 +139,7 @@ impl BlockingWait {
         match self.timeout {
             TimeoutAt::First => timeout_ms(call, 1),
             TimeoutAt::Last => timeout_ms(call, call.len() - 1),
-            TimeoutAt::Block => match block_at(&call.args) {
+            TimeoutAt::Block(block_at) => match block_at(&call.args) {
                 Some(at) => timeout_in_ms(call, at),
                 None => Ok(None),
             },
@@ -149,7 +148,7 @@ impl BlockingWait {
 
     /// Whether a call waits at all.
     pub fn is_wanted(&self, args: &Args) -> bool {
-        self.timeout != TimeoutAt::Block || block_at(args).is_some()
+        !matches!(self.timeout, TimeoutAt::Block(block_at) if block_at(args).is_none())
     }
 }
 

@@ -12,20 +12,19 @@ mod slot_stats;
 mod table;
 #[cfg(test)]
 mod tests;
-pub mod view;
 
+pub use crate::state::cluster_view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};
+pub use crate::state::orders::SlotStatsQuery;
 pub(crate) use key_query::{key_query, KeyQuery};
 pub use scan::ClusterScan;
 pub use slot_list::SlotList;
-pub use slot_stats::SlotStatsQuery;
 pub use table::COMMANDS;
-pub use view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};
 
 use crate::framework::session::KnownSlotMap;
 use ringfort_protocol::Reply;
 
 use super::{Call, CommandError, CommandResult, Host, Pending, Session};
-use view::SLOTS;
+use crate::state::cluster_view::SLOTS;
 
 /// Redis' error, followed by a hint on which port to use.
 fn disabled(host: &dyn Host) -> CommandError {

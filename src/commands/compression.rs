@@ -8,6 +8,7 @@ mod outcomes;
 #[cfg(test)]
 mod tests;
 
+use crate::framework::spec::is_compressed_form;
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{compress, is_worth_trying, CompressedRef, StrRef};
 use smallvec::SmallVec;
@@ -22,7 +23,6 @@ pub const COMPRESSION_SINCE: u16 = 8;
 /// A larger command is left as it is: compressing it would stall other clients.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
 
-const PREFIX: &str = "RF.LZ";
 const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
 
@@ -58,12 +58,6 @@ pub(crate) fn commands() -> &'static [Command] {
         }
     };
     Vec::from(FORMS.map(declare)).leak()
-}
-
-/// Whether this is the name of a compressed form.
-#[inline(always)]
-pub fn is_compressed_form(name: &[u8]) -> bool {
-    name.starts_with(PREFIX.as_bytes())
 }
 
 /// The compressed form of a call, if it has a value of at least `bytes_min` that compresses well.

@@ -2,7 +2,7 @@
 
 mod client;
 mod client_filter;
-mod client_line;
+pub(crate) mod client_line;
 mod client_scope;
 mod client_table;
 mod login;
@@ -11,12 +11,13 @@ mod table;
 mod tests;
 mod tracking;
 
-pub use client::own_info;
+pub use crate::framework::session::LoginRefusal;
+pub use crate::state::orders::ClusterClientCall;
+pub use crate::state::tracking::{Mode, Tracking};
 pub use client_line::info_of;
-pub use client_scope::{ClusterClientCall, CLUSTER_CLIENT_COMMANDS};
-pub use login::{login_in, protocol_in, LoginRefusal};
+pub use client_scope::CLUSTER_CLIENT_COMMANDS;
+pub use login::{login_in, protocol_in};
 pub use table::COMMANDS;
-pub use tracking::{Mode, Tracking};
 
 use ringfort_protocol::Reply;
 

@@ -6,7 +6,8 @@ use ringfort_settings::event_kind;
 use ringfort_store::{Keyspace, KeyspaceEvent};
 
 use super::{Call, Command, CommandFamily, CommandResult};
-use crate::internal::propagation::{self, propagate_rest};
+use crate::propagation;
+use crate::propagation::propagate_rest;
 
 /// Kinds of events, by the letters of `notify-keyspace-events`.
 pub const GENERIC: u32 = event_kind(b'g');

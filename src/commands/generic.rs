@@ -16,11 +16,11 @@ mod sort;
 mod tests;
 mod walk;
 
+pub use crate::state::orders::MigrateOrder;
 pub use database_table::COMMANDS as DATABASES;
 pub use expire_table::COMMANDS as DEADLINES;
 pub use keys_table::COMMANDS as KEYS;
-pub(crate) use migrate::options_of;
-pub use migrate::{MigrateOrder, COMMANDS as MIGRATE};
+pub use migrate::COMMANDS as MIGRATE;
 pub use object::{shared_encoding, shared_refcount};
 pub use object_table::COMMANDS as OBJECT;
 pub use sort::{

@@ -10,7 +10,7 @@ mod search;
 use crate::framework::spec::{
     Acl, Arg, Arity, Begin, Command, CommandFamily, Find, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::parts::PLACED;
+use crate::propagation::parts::PLACED;
 
 /// The great-circle distance in metres between two pairs of longitude and latitude.
 pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {

@@ -13,10 +13,10 @@ use super::events::{always, if_any, HASH};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::internal::propagation::parts::HASH_COUNTED;
-use crate::internal::propagation::parts::HASH_FIELD;
-use crate::internal::propagation::parts::HASH_FIELDS;
-use crate::internal::propagation::parts::HASH_PAIRS;
+use crate::propagation::parts::HASH_COUNTED;
+use crate::propagation::parts::HASH_FIELD;
+use crate::propagation::parts::HASH_FIELDS;
+use crate::propagation::parts::HASH_PAIRS;
 
 pub use deadlines_table::COMMANDS as DEADLINES;
 

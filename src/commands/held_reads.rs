@@ -14,7 +14,7 @@ use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit, ReplyPart};
 use ringfort_store::{Databases, Keyspace, Value};
 
-use crate::framework::run_on::run_on;
+use crate::run_on::run_on;
 use crate::transactions::packed;
 use crate::{for_each_key, Call, CommandError, CommandResult, Flags, Registered, Run, Spread};
 

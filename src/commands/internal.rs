@@ -1,13 +1,12 @@
 //! Commands that a node writes into its own log. Clients cannot call them.
 
+pub mod effects;
 pub mod exclusive;
-pub mod propagation;
 pub mod put_back;
 pub mod recording;
 pub mod sessions;
 pub mod sizes;
 pub mod slot_flush;
-pub mod split;
 pub mod staged;
 pub mod two_phase;
 pub mod uploads;

@@ -28,7 +28,7 @@ pub use stats::ItemNode;
 const SEMANTICS: u16 = 3;
 /// The first version with the commands for the binary touch and for the `u` flag of `mg`.
 const LATER_SEMANTICS: u16 = 8;
-/// The first version with RF.EXTEND. Until all nodes support it, RF.JOIN is used.
+/// The first version with RF.EXTEND. Older entries have RF.JOIN.
 const EXTEND_SEMANTICS: u16 = 9;
 /// The first version with key listings and delayed flushes.
 const LISTING_SEMANTICS: u16 = 11;

@@ -15,8 +15,10 @@ mod connection;
 mod element;
 pub mod events;
 pub mod framework;
+pub mod gate;
 mod generic;
 mod geo;
+pub mod growth;
 mod hashes;
 pub mod held_reads;
 mod help;
@@ -30,11 +32,15 @@ mod large_work;
 pub mod latency;
 mod lists;
 pub mod monitor;
+mod names;
 #[cfg(test)]
 mod old_entries;
+pub mod per_group;
+pub mod propagation;
 mod pubsub;
 mod random;
 pub mod report;
+mod run_on;
 pub mod scan;
 pub mod scripting;
 pub mod search;
@@ -42,6 +48,7 @@ mod server;
 mod sets;
 mod several;
 pub mod slowlog;
+pub mod state;
 pub mod steps;
 pub mod streams;
 mod strings;
@@ -54,6 +61,9 @@ mod vectors;
 mod wait;
 mod zsets;
 
+pub use crate::names::CommandNames;
+pub use crate::run_on::run_on;
+pub use crate::state::orders::Acknowledged;
 pub use connection::{
     info_of, login_in, protocol_in, ClusterClientCall, LoginRefusal, Mode as TrackingMode,
     Tracking, CLUSTER_CLIENT_COMMANDS,
@@ -61,9 +71,7 @@ pub use connection::{
 pub use framework::call::Call;
 pub use framework::error::{CommandError, CommandResult};
 pub use framework::host::{ClientReport, Host, Pause, Pending, Shutdown};
-pub use framework::names::CommandNames;
 pub use framework::registry::{for_each_key, registry, wrong_arity, Registered, Registry};
-pub use framework::run_on::run_on;
 pub use framework::session::{
     ClientReach, Coverage, KnownSlotMap, ReplyMode, Session, Subscribed, Topic, CLIENT_COUNTER_BITS,
 };
@@ -80,7 +88,15 @@ pub use server::{
     info_sections, new_password, set_here, FollowedLink, FollowedServer, PsyncRequest,
     ReplconfOptions,
 };
-pub use wait::Acknowledged;
+
+/// What the registry is built from. The framework knows the families only through this.
+fn declared_commands() -> impl Iterator<Item = &'static Command> {
+    FAMILIES
+        .iter()
+        .copied()
+        .flatten()
+        .chain(compression::commands())
+}
 
 /// Every family's commands.
 // One family per line.

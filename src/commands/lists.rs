@@ -14,12 +14,12 @@ use super::{Call, CommandError};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::lists::FROM_HEAD;
-use crate::internal::propagation::lists::FROM_TAIL;
-use crate::internal::propagation::lists::SEVERAL;
-use crate::internal::propagation::lists::WAITED_MOVE;
-use crate::internal::propagation::SAME;
-use crate::internal::split::PerGroupPlan;
+use crate::per_group::PerGroupPlan;
+use crate::propagation::lists::FROM_HEAD;
+use crate::propagation::lists::FROM_TAIL;
+use crate::propagation::lists::SEVERAL;
+use crate::propagation::lists::WAITED_MOVE;
+use crate::propagation::SAME;
 use ringfort_store::list::Side;
 
 /// The keyspace event for a push at this end.

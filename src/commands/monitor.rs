@@ -2,8 +2,8 @@
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_settings::find;
+use std::ops::Range;
 
-use super::generic::options_of;
 use super::{Call, CommandResult, Host};
 use crate::framework::registry::Registered;
 use crate::framework::session::{Session, Topic};
@@ -14,17 +14,6 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 
 /// The placeholder for a password.
 const REDACTED: &[u8] = b"(redacted)";
-
-/// The lines of an EXEC.
-#[derive(Clone, Debug)]
-pub struct Report {
-    /// Those of its commands and its own.
-    pub committed: Vec<Vec<u8>>,
-    /// Its own, in the database in which it began.
-    pub aborted: Vec<u8>,
-    /// Whether it runs scripts, whose calls have to follow these lines.
-    pub has_scripts: bool,
-}
 
 /// As in Redis, a repeated MONITOR gets no reply.
 pub fn monitor(
@@ -130,6 +119,27 @@ fn put_escaped(bytes: &[u8], out: &mut Vec<u8>) {
             _ => out.extend_from_slice(format!("\\x{byte:02x}").as_bytes()),
         }
     }
+}
+
+/// For each option before KEYS, its index and the range of its credentials. The range may extend past the last
+/// argument.
+pub(crate) fn options_of<'a>(
+    args: &'a Args<'a>,
+) -> impl Iterator<Item = (usize, Range<usize>)> + 'a {
+    let mut next = 6;
+    std::iter::from_fn(move || {
+        let option = args.get(next)?;
+        let is = |word: &[u8]| option.eq_ignore_ascii_case(word);
+        let secrets = match () {
+            () if is(b"KEYS") => return None,
+            () if is(b"AUTH") => 1,
+            () if is(b"AUTH2") => 2,
+            () => 0,
+        };
+        let at = next;
+        next += 1 + secrets;
+        Some((at, at + 1..next))
+    })
 }
 
 #[cfg(test)]

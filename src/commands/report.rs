@@ -6,8 +6,8 @@ use ringfort_cluster::{slot_of, SlotSet};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{Databases, FreedElsewhere, KeyCounts, Keyspace, Timestamp};
 
-use super::cluster::ClusterStats;
 use super::histogram::Histogram;
+use super::state::cluster_view::ClusterStats;
 
 /// The version of Redis whose behaviour this server has.
 pub const REDIS_VERSION: &str = "8.8.0";
@@ -629,5 +629,43 @@ impl MemoryReport {
 
     pub fn fragmentation_bytes(&self) -> i64 {
         self.rss as i64 - self.used as i64
+    }
+}
+
+/// The server that the cluster replicates from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FollowedServer {
+    pub host: String,
+    pub port: u16,
+    pub link: FollowedLink,
+    /// The replication offset applied so far; `None` until it is known.
+    pub offset: Option<u64>,
+    /// The time since it last sent anything.
+    pub heard_seconds: Option<u64>,
+    /// The bytes of its RDB snapshot received so far, and the total.
+    pub dump_bytes: (u64, u64),
+    /// The problem that blocks replication, if any.
+    pub trouble: Option<String>,
+    /// Replication makes no progress: the server does not respond, or an operator must intervene.
+    pub is_stuck: bool,
+}
+
+/// The state of the replication link, as ROLE names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FollowedLink {
+    #[default]
+    Connect,
+    /// The RDB snapshot is being received or loaded.
+    Sync,
+    Connected,
+}
+
+impl FollowedLink {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Sync => "sync",
+            Self::Connected => "connected",
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! code that its group has stored, and sends its followers the script's [`effects`].
 
 pub mod busy;
-mod cache;
+pub(crate) mod callee;
 pub mod effects;
 mod eval;
 mod fcall;
@@ -18,47 +18,51 @@ mod listing;
 mod lua;
 mod own_keys;
 mod script;
-mod shebang;
 mod speculative_run;
 mod stored_code;
 pub mod supervised;
 mod table;
-mod terms;
+pub(crate) mod terms;
 mod texts;
-mod wanted_keys;
+pub(crate) mod wanted_keys;
 
-pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
+pub use crate::scripting::callee::as_asked;
+pub use crate::scripting::wanted_keys::WANTS;
+pub use crate::state::functions::Functions;
+pub use crate::state::functions::Mentions;
+pub use crate::state::orders::ScriptTask;
+pub use crate::state::script_callers::ScriptCaller;
+pub use crate::state::script_callers::ScriptClient;
+pub use crate::state::scripts::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, keep_script, PreparedEval, WhenFull};
-pub use fcall::as_asked;
 pub(crate) use finding::misses;
 pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
-pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
+pub use functions::{LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
 pub use listing::{
     is_stand_in, locked_listings, wanted_names, with_keys, CursorBlock, WantedNames,
 };
-pub(crate) use lua::is_in_script;
 pub use lua::{
     keep_published, lua_bytes, published_count, sha1_hex, take_published, take_published_after,
-    Borrower, Loan, Said, PUT_OFF, WANTS,
+    Borrower, Loan, Said, PUT_OFF,
 };
-pub use own_keys::{is_confined_to_its_keys, Mentions};
-pub use script::{missing_script, write_existing, write_text, ScriptTask};
+pub use own_keys::is_confined_to_its_keys;
+pub use script::{missing_script, write_existing, write_text};
 pub use speculative_run::{
     as_a_whole, try_out, SpeculationData, SpeculationOutcome, SpeculativeRun,
 };
 pub use stored_code::{code_args, script_digest, with_code, with_script, CalledCode};
 pub use table::COMMANDS;
 pub use terms::{
-    ClusterPort, ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX,
-    FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,
+    ClusterPort, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,
 };
 pub use texts::{with_texts, ScriptText};
 pub use wanted_keys::WantedKeys;
 
+use crate::state::shebang;
 use ringfort_protocol::{Args, OwnedArgs};
 
-use shebang::ScriptFlags;
+use crate::state::shebang::ScriptFlags;
 
 use super::{CommandError, Registered};
 
@@ -93,7 +97,7 @@ fn flags_of(
     if name.contains("FCALL") {
         // In a routed call, the library's code follows the function name.
         let named =
-            fcall::Callee::read(args.at(1)).map_or(args.at(1), |callee| callee.name.as_bytes());
+            callee::Callee::read(args.at(1)).map_or(args.at(1), |callee| callee.name.as_bytes());
         let found = functions.find(named);
         return found.map_or(ScriptFlags::default(), |(function, _)| function.flags);
     }
@@ -133,7 +137,7 @@ pub fn within_quotas<'a>(args: &Args<'a>, databases: &'a [u8]) -> OwnedArgs {
         b"RF.EVAL" | b"RF.FCALL" => {
             return Terms::changed(args, |terms| terms.full_databases = Some(databases));
         }
-        name if fcall::is_function(name) => b"RF.FCALL",
+        name if callee::is_function(name) => b"RF.FCALL",
         _ => b"RF.EVAL",
     };
     let terms = Terms {

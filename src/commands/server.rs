@@ -19,11 +19,13 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use crate::report::{FollowedLink, FollowedServer};
+pub use crate::state::orders::{PsyncRequest, ReplconfOptions};
 pub use by_hand::{put_modules, COMMANDS as BY_HAND};
 pub use config::{new_password, set_here};
-pub use external_replicas::{PsyncRequest, ReplconfOptions, COMMANDS as REPLICATION_COMMANDS};
+pub use external_replicas::COMMANDS as REPLICATION_COMMANDS;
 pub use hot_keys::COMMANDS as HOT_KEYS;
 pub use info::info_sections;
 pub use memory::contents_usage;
-pub use replicaof::{followed, FollowedLink, FollowedServer};
+pub use replicaof::followed;
 pub use table::COMMANDS;

@@ -10,10 +10,10 @@ use super::events::{if_any, SET};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::parts::DRAWN;
-use crate::internal::propagation::SAME;
-use crate::internal::propagation::UNLESS_ZERO;
-use crate::internal::split::PerGroupPlan;
+use crate::per_group::PerGroupPlan;
+use crate::propagation::parts::DRAWN;
+use crate::propagation::SAME;
+use crate::propagation::UNLESS_ZERO;
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "SADD",

@@ -28,7 +28,7 @@ use crate::Call;
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
 pub use waiting::{
-    announcement, block_at, check, group_checks, last_ids_query, split_by_stream, with_last_ids,
+    announcement, check, group_checks, last_ids_query, split_by_stream, with_last_ids,
     AwaitedStreams, CHECKED_READS_SINCE, COMMANDS as WAITING, READ_AFTER,
 };
 

@@ -21,8 +21,8 @@ use super::CommandError;
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Merge, Run, Spread,
 };
-use crate::internal::propagation::DEADLINE;
-use crate::internal::propagation::STRING_PART;
+use crate::propagation::DEADLINE;
+use crate::propagation::STRING_PART;
 
 /// The first semantics version with the comparison options.
 const SINCE_SEMANTICS: u16 = 3;

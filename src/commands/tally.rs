@@ -2,6 +2,7 @@
 //! the entry is applied, but only the replica that answers the client counts them; the others use [`uncounted`]. Each
 //! thread has a tally, which its worker drains on every event loop iteration.
 
+use crate::state::script_callers::ScriptClient;
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -12,7 +13,6 @@ use ringfort_protocol::{Args, OwnedArgs};
 use super::acl::DeniedWhat;
 use super::audit::ScriptFlush;
 use super::monitor;
-use super::scripting::ScriptClient;
 use super::{CommandNames, Registered};
 
 /// The maximum number of slow commands buffered until they are collected. Further ones are dropped.

@@ -23,8 +23,8 @@ use super::{
     registry, Call, ClientReach, CommandError, CommandResult, FollowedServer, Host, LoginRefusal,
     Run, Session, Topic,
 };
-use crate::framework::gate;
 use crate::framework::host::{ClientReport, Pause, Pending};
+use crate::gate;
 
 /// A client id, and the topic and name that it subscribes to.
 type Subscription = (u64, Topic, Arc<[u8]>);

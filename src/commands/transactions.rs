@@ -3,20 +3,18 @@
 
 pub mod confined;
 pub mod guards;
+pub mod items;
 pub mod migration;
 pub mod on_copies;
 pub mod packed;
 pub mod pauses;
-mod queue;
 pub mod searches;
-mod steps;
 #[cfg(test)]
 mod tests;
-mod watched;
 
-pub use queue::{Queue, QueuedLogin};
-pub use steps::{Aside, AsideReplies, AsideTask, PausedFor, Steps};
-pub use watched::{WatchFailure, WatchedKeys};
+pub use crate::state::exec_steps::{Aside, AsideReplies, AsideTask, PausedFor, Steps};
+pub use crate::state::queue::{Queue, QueuedLogin};
+pub use crate::state::watched::{WatchFailure, WatchedKeys};
 
 use ringfort_protocol::Reply;
 

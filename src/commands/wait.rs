@@ -1,6 +1,7 @@
 //! WAIT and WAITAOF: how many replicas have a connection's writes. The handlers parse the request, and the node answers
 //! it.
 
+use crate::state::orders::Acknowledged;
 use ringfort_protocol::Reply;
 use ringfort_settings::Durability;
 
@@ -46,21 +47,6 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
 ];
-
-/// The acknowledgements that a connection waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
-    /// The client id.
-    pub client: u64,
-    /// The groups that it wrote to: bit `s % 64` stands for group `s`.
-    pub wrote: u64,
-    pub replicas: u64,
-    /// Set for WAITAOF: `numlocal`, 0 or 1, for the leaders' logs. The logs of `replicas` replicas must then be synced
-    /// too.
-    pub synced: Option<u64>,
-    /// `None` means no timeout.
-    pub timeout_ms: Option<u64>,
-}
 
 fn wait(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     let replicas = call.int(1)?.max(0) as u64;

@@ -5,6 +5,7 @@
 
 mod commands;
 mod deadlines;
+pub(crate) mod error;
 mod evictions;
 mod field_deadlines;
 mod files;
@@ -26,6 +27,7 @@ mod stored_ttls;
 mod tally;
 mod walk;
 
+pub use crate::error::ImportError;
 pub use commands::{CommandFileError, CommandProblem, CommandReader};
 pub use files::{data_files, data_of_server, FilesError};
 pub use follow::{
@@ -36,7 +38,7 @@ pub use follow::{
 pub use link::{Answer, Duplex, LinkError, ServerLink};
 pub use rdb::{RdbError, RdbIndex, RdbItem, RdbKey, RdbProblem, RdbReader, RdbValue};
 pub use restored::RestoredKeys;
-pub use send::{Import, ImportError, ImportOptions};
+pub use send::{Import, ImportOptions};
 pub use source::{ByteSource, SourceError};
 pub use tally::{ImportTally, RefusedKeys};
 pub use walk::{check, FileError, FileItem, FileProblem, FilesReader, FilesView};

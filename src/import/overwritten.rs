@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use ringfort_commands::{for_each_key, registry, KeyFlags};
 use ringfort_protocol::{Args, OwnedArgs};
 
-use crate::send::ImportError;
+use crate::error::ImportError;
 use crate::walk::{selected, FileItem, FilesReader};
 
 /// Takes a database and a key.

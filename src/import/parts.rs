@@ -7,10 +7,11 @@ use ringfort_cluster::slot_of;
 use ringfort_store::rdb::{decode_value, kind, Decoding};
 use ringfort_store::{Limits, Value};
 
+use crate::error::ImportError;
 use crate::link::{put_command, Answer, SentAs};
 use crate::pipelined_sender::PipelinedSender;
 use crate::rdb::RdbKey;
-use crate::send::{now_ms, restore, ImportError};
+use crate::send::{now_ms, restore};
 
 /// The maximum number of words in one command.
 const WORDS_MAX: usize = 1000;

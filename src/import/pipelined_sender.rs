@@ -4,12 +4,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::commands::CommandReader;
+use crate::error::ImportError;
 use crate::groups::{FullGroup, KeyGroups};
 use crate::link::{
     put_command, put_number, put_word, Answer, AnsweredCommand, LinkError, SentAs, ServerLink,
 };
 use crate::rdb::RdbKey;
-use crate::send::ImportError;
 use crate::source::ByteSource;
 use crate::tally::ImportTally;
 

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::error::ImportError;
 use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::path::PathBuf;
@@ -16,9 +17,7 @@ use crate::evictions::EvictionWatch;
 use crate::field_deadlines::{put_off_command, put_off_value};
 use crate::follow::is_import_key;
 use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
-use crate::link::{
-    key_of, put_command, put_number, put_word, Answer, Duplex, LinkError, SentAs, ServerLink,
-};
+use crate::link::{key_of, put_command, put_number, put_word, Answer, Duplex, SentAs, ServerLink};
 use crate::newer_redis::{in_our_words, Wording};
 use crate::one_database::{self, Filtered};
 use crate::overwritten;
@@ -28,7 +27,7 @@ use crate::rdb::{RdbIndex, RdbItem, RdbKey, RdbValue};
 use crate::scan;
 use crate::stored_ttls::TtlShift;
 use crate::tally::{shown, ImportTally};
-use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
+use crate::walk::{selected, sweeping, FileItem, FilesReader, FilesView};
 
 /// Progress is reported each time this many items have been sent.
 const PROGRESS_INTERVAL: u64 = 4096;
@@ -44,17 +43,6 @@ pub struct ImportOptions {
     pub database: Option<u64>,
     /// Import only keys with this prefix.
     pub prefix: Vec<u8>,
-}
-
-/// Why an import failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ImportError {
-    #[error(transparent)]
-    File(#[from] FileError),
-    #[error("{0}")]
-    Connection(#[from] LinkError),
-    #[error("{0}")]
-    Refused(String),
 }
 
 /// An import in progress.

@@ -79,3 +79,7 @@ impl<'a> Arguments<'a> {
         !self.takes("ASC") && self.takes("DESC")
     }
 }
+
+pub(crate) fn without_at(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use ringfort_protocol::parse_i64;
 
+use crate::arguments::without_at;
 use crate::arguments::{integer, invalid, non_negative, quoted, unsupported, upper, Arguments};
 use crate::cell::Cell;
 use crate::clause::{Clause, Knn, VectorTarget};
 use crate::definition::{named, Kind, Metric, EF_MAX};
-use crate::query::{without_at, Column, Columns, Source, RESULTS_MAX};
+use crate::limits::RESULTS_MAX;
+use crate::query::{Column, Columns, Source};
 use crate::rows::Row;
 use crate::scoring::{Scorer, SCORERS};
 use crate::syntax::{self, Parsed, SyntaxOptions};

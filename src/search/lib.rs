@@ -21,6 +21,7 @@ mod hybrid;
 mod index;
 mod info;
 mod language;
+pub(crate) mod limits;
 mod matching;
 mod memory;
 mod part;
@@ -34,6 +35,7 @@ mod syntax;
 mod tests;
 mod text;
 
+pub use crate::limits::RESULTS_MAX;
 pub use budget::{Budget, TIMED_OUT};
 pub use catalog::{
     change_catalog, stored_definitions, unknown_index, Catalog, DatabaseIndexes, StoredDefinition,
@@ -47,7 +49,7 @@ pub use index::{Clock, Index, Summary, View};
 pub use info::Info;
 pub use memory::{Account, SearchMemory, CROWDED, TOO_LARGE};
 pub use part::{KeyFilter, Part, Pass};
-pub use query::{Query, RESULTS_MAX};
+pub use query::Query;
 pub use reply::Table;
 pub use scoring::Statistics;
 

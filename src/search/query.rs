@@ -2,6 +2,8 @@
 
 mod columns;
 
+use crate::arguments::without_at;
+use crate::limits::{COLUMNS_MAX, RESULTS_MAX};
 use std::sync::Arc;
 
 use ringfort_commands::CommandError;
@@ -19,9 +21,6 @@ use crate::syntax::{self, SyntaxOptions};
 use crate::{Definition, Pass, Result};
 pub(crate) use columns::{Column, Columns, Source, Usage};
 
-/// The limit for the offset plus the count of LIMIT, and for the count of KNN.
-pub const RESULTS_MAX: usize = 1_000_000;
-pub const COLUMNS_MAX: usize = 4096;
 const ARGUMENT_BYTES_MAX: usize = 32 << 20;
 const LIST_MAX: usize = 100_000;
 
@@ -102,10 +101,6 @@ struct Options<'a> {
     /// GEOFILTER.
     places: Vec<Clause>,
     cursor: Option<CursorOptions>,
-}
-
-pub(crate) fn without_at(name: &[u8]) -> &[u8] {
-    name.strip_prefix(b"@").unwrap_or(name)
 }
 
 pub(crate) fn parse_limit(args: &mut Arguments) -> Result<(usize, usize)> {

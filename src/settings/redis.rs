@@ -7,7 +7,7 @@ mod rewrite;
 mod taken;
 #[cfg(test)]
 mod tests;
-mod words;
+pub(super) mod words;
 
 use std::path::Path;
 

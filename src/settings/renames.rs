@@ -1,6 +1,6 @@
 //! `rename-command`: the command names used on this node.
 
-use super::redis::split;
+use super::redis::words::split;
 
 /// One command with another name, or without any.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Checks the rules that docs/ states about the source: which part may use which, what the sans-IO
 //! parts must not touch, that no file is dead and no command undocumented. Reads sources as text.
 
+mod cycles;
 mod docs;
 mod layers;
 mod manual;

@@ -3,10 +3,9 @@
 
 use super::{Batch, BatchBuilder, Stamp, HEADER_BYTES};
 use crate::codec;
-use crate::slot::SPLITS_SINCE;
 use crate::slot_set::{SlotBounds, SlotSet};
-use crate::topology::SHARING_SINCE;
 use crate::types::{GroupId, MapVersion, ReplicaId};
+use crate::Old;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
@@ -113,11 +112,11 @@ impl RegroupEntry {
                 let child = self.child().map(|it| (it.id, range(&it.slots), it.leader));
                 (
                     SPLIT,
-                    SPLITS_SINCE,
+                    Old::ShardsAreNotSplit.end(),
                     codec::encode::<SplitWire>(&(range(&self.slots), child)),
                 )
             }
-            _ => (REGROUP, SHARING_SINCE, codec::encode(self)),
+            _ => (REGROUP, Old::GroupsAreNotShared.end(), codec::encode(self)),
         };
         let bytes = [
             name,
@@ -180,17 +179,25 @@ mod tests {
         };
         let (source, target) = (GroupId(1), GroupId(2));
         for (version, step, since) in [
-            (0, RegroupStep::Assign, SPLITS_SINCE),
-            (0, RegroupStep::Divide(child.clone()), SPLITS_SINCE),
-            (5, RegroupStep::Divide(child), SHARING_SINCE),
-            (5, RegroupStep::Freeze { target }, SHARING_SINCE),
+            (0, RegroupStep::Assign, Old::ShardsAreNotSplit.end()),
+            (
+                0,
+                RegroupStep::Divide(child.clone()),
+                Old::ShardsAreNotSplit.end(),
+            ),
+            (5, RegroupStep::Divide(child), Old::GroupsAreNotShared.end()),
+            (
+                5,
+                RegroupStep::Freeze { target },
+                Old::GroupsAreNotShared.end(),
+            ),
             (
                 5,
                 RegroupStep::Join {
                     source,
                     shift_ms: -3,
                 },
-                SHARING_SINCE,
+                Old::GroupsAreNotShared.end(),
             ),
         ] {
             let entry = RegroupEntry {

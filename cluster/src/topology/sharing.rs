@@ -9,9 +9,6 @@ use crate::types::{GroupId, MapVersion, ShardId};
 use crate::Slot;
 use bincode::{Decode, Encode};
 
-/// The first semantics version in which shards can share a group.
-pub const SHARING_SINCE: u16 = 9;
-
 /// The history of the groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Sharing {

@@ -59,12 +59,7 @@ fn render(view: &RecoverView, paint: Paint) -> String {
         true => format!("Recovered the cluster without {}.\n", names(&view.lost)),
         false => format!("Plan for recovery without {}:\n", names(&view.lost)),
     };
-    // Older nodes list groups in `empty_shards`.
-    let without_majority = view.groups.len()
-        + match view.empty_groups {
-            0 => view.empty_shards.len(),
-            groups => groups as usize,
-        };
+    let without_majority = view.groups.len() + view.empty_groups as usize;
     text.push_str(&format!(
         "{} lost quorum; {} a quorum without these nodes.\n",
         counted(without_majority as u64, "group", "groups"),

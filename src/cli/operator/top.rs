@@ -56,7 +56,7 @@ pub(super) fn top(
 
     let client = session.polling_client();
     let caches = observe(CACHE_EVERY, move || {
-        // Older nodes lack these routes, which leaves the lines out.
+        // A failure leaves the lines out.
         let cache = client.get::<CacheView>("/v1/cache").ok();
         let keys = client.get::<HotKeys>("/v1/dashboard").ok();
         let keys = keys.map(|answer| answer.value.busy_keys);

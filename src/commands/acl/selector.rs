@@ -6,11 +6,11 @@ use ringfort_settings::glob;
 use ringfort_store::{canonical_int, word};
 
 use super::super::{registry, Registered};
-use super::channels::ChannelUse;
 use super::denied::{Denied, DeniedWhat};
 use super::http_right::HttpRight;
 use super::pattern::{KeyRule, PatternStart, READS, WRITES};
 use super::rule_error::RuleError;
+use crate::framework::channels::ChannelUse;
 use crate::framework::registry::{flags_in_call, for_each_key};
 use crate::framework::spec::{Acl, Flags, KeyFlags};
 

@@ -5,7 +5,7 @@ use crate::events::{always, if_any, ARRAY};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::{SAME, UNLESS_ZERO};
+use crate::propagation::{SAME, UNLESS_ZERO};
 
 const KEY: Arg = Arg::key("key");
 const INDEX: Arg = Arg::int("index");

@@ -7,8 +7,8 @@ use ringfort_store::{
 };
 
 use super::not_found;
-use crate::internal::propagation::{propagate_all, same};
 use crate::internal::REPLAY;
+use crate::propagation::{propagate_all, same};
 use crate::{Call, CommandError, CommandResult};
 
 const CAPACITY_MAX: i64 = 1 << 30;
@@ -91,7 +91,7 @@ pub fn insert(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     add_items(keyspace, call, blueprint, first_item, reply)
 }
 
-/// The [`Propagation`](crate::internal::propagation::Propagation) of BF.RESERVE and BF.INSERT. A filter that does not scale is propagated
+/// The [`Propagation`](crate::propagation::Propagation) of BF.RESERVE and BF.INSERT. A filter that does not scale is propagated
 /// with the rate for which it was sized, so that Redis creates an identical one.
 pub fn propagate_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let filter = keyspace

@@ -6,7 +6,7 @@ use super::{add, chunks, read};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::internal::propagation::{Propagation, SAME};
+use crate::propagation::{Propagation, SAME};
 
 const KEY: Arg = Arg::key("key");
 const ITEM: Arg = Arg::string("item");

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::view::{RedisClusterView, SlotRange, ViewNode};
+use crate::state::cluster_view::{RedisClusterView, SlotRange, ViewNode};
 use crate::Session;
 
 /// The replication offset that a replica port reports. It never lags, but Lettuce skips replicas at offset 0.

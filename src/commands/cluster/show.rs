@@ -6,7 +6,7 @@ use std::fmt::Write;
 use ringfort_protocol::Reply;
 
 use super::listing::{entries, Entry, REPLICA_OFFSET};
-use super::view::RedisClusterView;
+use crate::state::cluster_view::RedisClusterView;
 use crate::Session;
 
 /// CLUSTER SLOTS: each range with its master, and the replicas that are up.
@@ -136,8 +136,8 @@ pub fn info(view: &RedisClusterView, session: &Session) -> String {
 mod tests {
     use ringfort_protocol::Proto;
 
-    use super::super::view::{SlotRange, ViewNode};
     use super::*;
+    use crate::state::cluster_view::{SlotRange, ViewNode};
 
     /// The ids in CLUSTER SLOTS, if node `a` leads the slots up to `last` and `b` the others. Node `d` is down.
     fn listed(last: u16) -> String {

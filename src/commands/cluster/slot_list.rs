@@ -3,7 +3,7 @@
 
 use ringfort_cluster::{slot_of, SlotSet};
 
-use super::view::SLOTS;
+use crate::state::cluster_view::SLOTS;
 
 const DIGITS: usize = 4;
 

@@ -1,27 +1,11 @@
 //! CLUSTER SLOT-STATS: the number of keys per slot. This file parses the request and formats the reply; the node counts
 //! the keys (`Pending::SlotStats`).
 
-use ringfort_protocol::{Proto, Reply};
+use crate::state::orders::{SlotOrder, SlotStatsQuery};
+use ringfort_protocol::Reply;
 
-use super::view::SLOTS;
 use super::{check_port, slot, Call, CommandError, CommandResult, Host, KeyQuery, Session};
-
-/// The slots to report, and their order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotStatsQuery {
-    pub database: u16,
-    pub first: u16,
-    pub last: u16,
-    order: Option<SlotOrder>,
-    proto: Proto,
-}
-
-/// Orders by key count, then by slot number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct SlotOrder {
-    is_ascending: bool,
-    limit: usize,
-}
+use crate::state::cluster_view::SLOTS;
 
 pub fn slot_stats(
     session: &mut Session,
@@ -133,6 +117,7 @@ impl SlotStatsQuery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringfort_protocol::Proto;
 
     #[test]
     fn slots_come_by_their_keys_and_then_by_their_number() {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::super::testing_host::FakeConnection;
 use super::super::Pending;
-use super::view::SLOTS;
 use super::{RedisClusterView, SlotRange, ViewNode};
+use crate::state::cluster_view::SLOTS;
 use ringfort_protocol::Proto;
 
 /// Ids that sort otherwise than the ports do.

@@ -1,5 +1,6 @@
 //! The CLIENT subcommands, which act on the calling connection or on others.
 
+use crate::connection::client_line::own_info;
 use ringfort_protocol::Reply;
 use ringfort_settings::AdminScope;
 
@@ -102,12 +103,6 @@ pub(super) fn info(
 ) -> CommandResult {
     reply.verbatim("txt", own_info(session, host, "client|info").as_bytes());
     Ok(())
-}
-
-/// The calling connection's CLIENT LIST line, including the newline. `command` is the running command.
-pub fn own_info(session: &Session, host: &dyn Host, command: &'static str) -> String {
-    let known = host.client(session.id).unwrap_or_default();
-    line(&own_report(known, session, command))
 }
 
 pub(super) fn list(

@@ -1,9 +1,11 @@
 //! One connection as a line of CLIENT LIST.
 
 use super::super::Session;
-use super::login::resp_number;
-use super::tracking::{redirection, Mode};
 use crate::framework::host::ClientReport;
+use crate::state::tracking::redirection;
+use crate::state::tracking::Mode;
+use crate::Host;
+use ringfort_protocol::Proto;
 
 /// The line of a connection, with its line feed.
 pub fn line(client: &ClientReport) -> String {
@@ -117,4 +119,18 @@ pub(super) fn flags(client: &ClientReport) -> String {
 /// Names contain only printable ASCII.
 fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
+}
+
+/// The calling connection's CLIENT LIST line, including the newline. `command` is the running command.
+pub fn own_info(session: &Session, host: &dyn Host, command: &'static str) -> String {
+    let known = host.client(session.id).unwrap_or_default();
+    line(&own_report(known, session, command))
+}
+
+/// The number of a protocol version.
+pub fn resp_number(proto: Proto) -> u8 {
+    match proto {
+        Proto::Resp2 => 2,
+        Proto::Resp3 => 3,
+    }
 }

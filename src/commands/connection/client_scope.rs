@@ -1,6 +1,7 @@
 //! CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK in a cluster: every node in the scope runs the command on its own clients, and the replies are
 //! merged here. Asking the other nodes, and waiting for commands in flight, is the server's job.
 
+use crate::state::orders::ClusterClientCall;
 use ringfort_protocol::{parse_i64, OwnedArgs, Proto, Reply};
 use ringfort_settings::AdminScope;
 
@@ -20,16 +21,6 @@ pub const CLUSTER_CLIENT_COMMANDS: [&str; 5] = [
 
 /// The id of the session in which a node runs such a command for another. No client has it.
 pub(super) const OF_OTHER_NODE: u64 = 0;
-
-/// A CLIENT command that has run on this node, and whose reply has to wait.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterClientCall {
-    pub args: OwnedArgs,
-    /// This node's reply, in RESP2.
-    own: String,
-    proto: Proto,
-    scope: AdminScope,
-}
 
 pub(super) fn list(s: &mut Session, h: &dyn Host, c: &Call, r: &mut Reply) -> CommandResult {
     in_scope(client::list, s, h, c, r)

@@ -1,5 +1,7 @@
 //! AUTH and HELLO: select a connection's user and protocol version.
 
+use crate::connection::client_line::resp_number;
+use crate::framework::session::LoginRefusal;
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::canonical_int;
 
@@ -8,26 +10,7 @@ use super::super::report::REDIS_VERSION;
 use super::super::server::{followed, put_modules};
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::client;
-use crate::framework::gate;
-
-/// Why a login is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoginRefusal {
-    /// Invalid credentials, for any reason.
-    Wrong,
-    /// Too many logins are pending, so the credentials were not checked.
-    TooMany,
-}
-
-impl LoginRefusal {
-    /// The error reply.
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Wrong => "WRONGPASS invalid username-password pair or user is disabled.",
-            Self::TooMany => "ERR too many pending logins; try again later",
-        }
-    }
-}
+use crate::gate;
 
 const UNCONFIRMED: &str =
     "CLUSTERDOWN invalid username-password pair, unless it is newer than this node's last contact \
@@ -221,12 +204,4 @@ fn parse_hello<'a>(args: &Args<'a>) -> Result<Hello<'a>, CommandError> {
         }
     }
     Ok(hello)
-}
-
-/// The number of a protocol version.
-pub fn resp_number(proto: Proto) -> u8 {
-    match proto {
-        Proto::Resp2 => 2,
-        Proto::Resp3 => 3,
-    }
 }

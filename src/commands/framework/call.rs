@@ -6,6 +6,11 @@ use ringfort_store::{Rng, Timestamp};
 
 use crate::CommandError;
 
+thread_local! {
+    /// Whether the commands that this thread runs are called by a script.
+    pub(crate) static IS_IN_SCRIPT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// The input of a handler, other than the data it works on.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {

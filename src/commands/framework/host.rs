@@ -8,19 +8,20 @@ use ringfort_protocol::{OwnedArgs, Proto};
 use ringfort_settings::{Named, Settings};
 use ringfort_store::Timestamp;
 
-use super::session::{ClientReach, Session, Subscribed, Topic};
+use super::session::{ClientReach, LoginRefusal, Session, Subscribed, Topic};
 use crate::acl::{DeniedWhat, Users};
 use crate::acl_log::AclLog;
-use crate::cluster::{RedisClusterView, SlotStatsQuery};
-use crate::connection::{ClusterClientCall, LoginRefusal, Tracking};
-use crate::generic::MigrateOrder;
 use crate::hot_keys::HotKeyTracker;
 use crate::latency::LatencyLog;
-use crate::report::{CommandUse, ExternalReplicaReport, InfoReport};
-use crate::scripting::{Functions, Scripts};
-use crate::server::{FollowedServer, PsyncRequest};
+use crate::report::{CommandUse, ExternalReplicaReport, FollowedServer, InfoReport};
 use crate::slowlog::SlowLog;
-use crate::wait::Acknowledged;
+use crate::state::cluster_view::RedisClusterView;
+use crate::state::functions::Functions;
+use crate::state::orders::{
+    Acknowledged, ClusterClientCall, MigrateOrder, PsyncRequest, ScriptTask, SlotStatsQuery,
+};
+use crate::state::scripts::Scripts;
+use crate::state::tracking::Tracking;
 
 /// The services of a node. No method blocks, except [`Host::sleep`].
 pub trait Host {
@@ -149,7 +150,7 @@ pub trait Host {
     /// Signals that a connection intends to read from followers.
     fn want_follower_reads(&self) {}
 
-    /// The slot of a key, below [`crate::cluster::view::SLOTS`].
+    /// The slot of a key, below [`crate::state::cluster_view::SLOTS`].
     fn slot_of(&self, key: &[u8]) -> u16;
 
     /// Subscribes a connection of the calling worker; false if it was subscribed already.
@@ -282,7 +283,7 @@ pub enum Pending {
     /// memcached's `config get cluster`: resolves the names of the nodes.
     ItemServers { is_tls: bool },
     /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
-    Scripts(crate::scripting::ScriptTask),
+    Scripts(ScriptTask),
 }
 
 /// SHUTDOWN's options.

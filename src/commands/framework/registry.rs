@@ -8,7 +8,7 @@ use ringfort_store::word;
 
 use super::spec::{Begin, Command, CommandFamily, Find, Flags, KeyFlags, KeySpec, Run};
 use crate::acl::access_of;
-use crate::{Call, FAMILIES};
+use crate::{declared_commands, Call};
 
 /// A command and the properties that the registry derives for it.
 pub struct Registered {
@@ -205,8 +205,7 @@ impl Registry {
             by_id: Vec::new(),
             slots: Box::new([None; SLOTS]),
         };
-        let declared = FAMILIES.iter().flat_map(|family| family.iter());
-        for command in declared.chain(crate::compression::commands()) {
+        for command in declared_commands() {
             let registered = registry.register(command, None);
             registry.commands.push(registered);
             registry.place(registered);
@@ -283,7 +282,7 @@ impl Registry {
             runs_on_groups: command.runs_on_groups(),
             may_wait: command.waits.is_some(),
             is_special,
-            is_assembly: command.name == crate::internal::uploads::ASSEMBLE,
+            is_assembly: command.name == ASSEMBLE,
             step: StepKind::named(command.name.as_bytes()),
             is_writing_script,
             may_log_scripts: is_writing_script
@@ -629,6 +628,8 @@ fn begin_of(begin: Begin, args: &Args) -> Option<usize> {
         }
     }
 }
+
+pub const ASSEMBLE: &str = "RF.ASSEMBLE";
 
 #[cfg(test)]
 mod tests {

@@ -7,9 +7,11 @@ use ringfort_settings::{AdminScope, Settings};
 
 use super::host::Pending;
 use crate::acl::{User, Users, DEFAULT_USER};
-use crate::connection::{LoginRefusal, Tracking};
-use crate::server::ReplconfOptions;
-use crate::transactions::{Queue, Steps, WatchedKeys};
+use crate::state::exec_steps::Steps;
+use crate::state::orders::ReplconfOptions;
+use crate::state::queue::Queue;
+use crate::state::tracking::Tracking;
+use crate::state::watched::WatchedKeys;
 
 /// The low bits of a client id, which count the connections of one node. In a cluster the bits above them tell the nodes apart.
 pub const CLIENT_COUNTER_BITS: u32 = 36;
@@ -366,5 +368,24 @@ impl Session {
             ..Session::new(self.id, address, local_address, default.is_open())
         };
         self.speak_as(default);
+    }
+}
+
+/// Why a login is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoginRefusal {
+    /// Invalid credentials, for any reason.
+    Wrong,
+    /// Too many logins are pending, so the credentials were not checked.
+    TooMany,
+}
+
+impl LoginRefusal {
+    /// The error reply.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Wrong => "WRONGPASS invalid username-password pair or user is disabled.",
+            Self::TooMany => "ERR too many pending logins; try again later",
+        }
     }
 }

@@ -6,16 +6,16 @@ mod arg;
 use ringfort_protocol::{Args, Reply};
 use ringfort_store::{Databases, Keyspace};
 
-use super::host::Host;
-use super::session::Session;
 use crate::acl::ChannelUse;
 use crate::blocking::BlockingWait;
-use crate::compression::is_compressed_form;
 use crate::events::KeyEvent;
-use crate::internal::propagation::Propagation;
-use crate::internal::split::PerGroupPlan;
-use crate::{Call, CommandError, CommandResult};
+use crate::per_group::PerGroupPlan;
+use crate::propagation::Propagation;
+use crate::{Call, CommandError, CommandResult, Host, Session};
 pub use arg::{Arg, ArgKind};
+
+/// Begins the name of a write whose values are [compressed](crate::compression).
+pub(crate) const COMPRESSED_PREFIX: &str = "RF.LZ";
 
 /// One command, or one subcommand of a container such as CONFIG.
 pub struct Command {
@@ -591,4 +591,10 @@ impl KeySpec {
             notes: None,
         }
     }
+}
+
+/// Whether this is the name of a compressed form.
+#[inline(always)]
+pub fn is_compressed_form(name: &[u8]) -> bool {
+    name.starts_with(COMPRESSED_PREFIX.as_bytes())
 }

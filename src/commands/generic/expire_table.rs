@@ -4,7 +4,7 @@ use crate::events::{if_any, GENERIC};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::DEADLINE;
+use crate::propagation::DEADLINE;
 
 use super::expire;
 

@@ -3,8 +3,8 @@
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
-use crate::internal::propagation::SAME;
-use crate::internal::propagation::UNLESS_ZERO;
+use crate::propagation::SAME;
+use crate::propagation::UNLESS_ZERO;
 
 use super::{keys, rename, serialize, walk};
 

@@ -1,5 +1,7 @@
 //! MIGRATE: parses the request. It then runs as a transaction (`transactions/migration.rs`).
 
+use crate::monitor::options_of;
+use crate::state::orders::MigrateOrder;
 use std::ops::Range;
 
 use ringfort_protocol::{Args, Reply};
@@ -80,25 +82,6 @@ pub static COMMANDS: &[Command] = &[Command {
     ..Command::BASE
 }];
 
-/// A request to move keys to another server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MigrateOrder {
-    pub host: String,
-    pub port: String,
-    /// The source database.
-    pub from: u16,
-    pub keys: Vec<Vec<u8>>,
-    /// The database on the target server.
-    pub database: i64,
-    /// The timeout for each reply of the target server.
-    pub timeout_ms: u64,
-    /// COPY: keep the local keys.
-    pub is_copy: bool,
-    pub replaces: bool,
-    /// The arguments for AUTH: a password, or a user and a password.
-    pub login: Vec<Vec<u8>>,
-}
-
 fn migrate(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let order = MigrateOrder::parse(call)?;
     match order.keys.is_empty() {
@@ -143,27 +126,6 @@ impl MigrateOrder {
             login,
         })
     }
-}
-
-/// For each option before KEYS, its index and the range of its credentials. The range may extend past the last
-/// argument.
-pub(crate) fn options_of<'a>(
-    args: &'a Args<'a>,
-) -> impl Iterator<Item = (usize, Range<usize>)> + 'a {
-    let mut next = 6;
-    std::iter::from_fn(move || {
-        let option = args.get(next)?;
-        let is = |word: &[u8]| option.eq_ignore_ascii_case(word);
-        let secrets = match () {
-            () if is(b"KEYS") => return None,
-            () if is(b"AUTH") => 1,
-            () if is(b"AUTH2") => 2,
-            () => 0,
-        };
-        let at = next;
-        next += 1 + secrets;
-        Some((at, at + 1..next))
-    })
 }
 
 /// The indexes of the keys: those after KEYS if it is present, otherwise the single key argument.

@@ -3,6 +3,7 @@
 use crate::element::expect_values;
 use crate::events::GENERIC;
 use crate::large_work::expect_encoded;
+use crate::propagation::FLAGS_SINCE;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
@@ -11,9 +12,6 @@ use ringfort_store::rdb::{
     RestoreError,
 };
 use ringfort_store::{Deadline, Keyspace, Timestamp, Value, ITEM_STALE, ITEM_WON};
-
-/// The first semantics version in which payloads and replication streams carry memcached flags.
-pub(crate) const FLAGS_SINCE: u16 = 12;
 
 pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match keyspace.get(call.arg(1), call.now) {

@@ -7,9 +7,9 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
 use ringfort_store::{canonical_int, Databases, Keyspace, Timestamp, ValueRef};
 use smallvec::SmallVec;
 
-use super::exclusive::DatabaseWrite;
 use crate::events::run_write;
-use crate::transactions::packed::after_versioned_guards;
+use crate::internal::effects::DatabaseWrite;
+use crate::transactions::items::after_versioned_guards;
 use crate::{for_each_key, registry, streams, Call, CommandError, CommandResult};
 use crate::{Find, Registered, Run, Spread};
 

@@ -17,7 +17,7 @@ use ringfort_store::{Databases, Timestamp, WriteId, WriteOutcome, WriteRun};
 
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run};
 use crate::scripting::PUT_OFF;
-use crate::transactions::packed::can_run;
+use crate::transactions::items::can_run;
 use crate::{registry, run_on, tally, Call, CommandError, CommandResult, Registered};
 
 /// The first semantics version with sessions.

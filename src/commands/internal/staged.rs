@@ -8,19 +8,22 @@
 use crate::steps::{
     id_of, StageHead, StepKind, ABORTED, CHANGED, COMMITTED, FORGOTTEN, SETTLED, STAGED, WATCHED,
 };
+use crate::transactions::items::for_each_key_from;
 use ringfort_cluster::Old;
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
-use super::exclusive::{slot_flushes, DatabaseWrite};
 use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::slot_flush;
 use super::two_phase::{put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::held_reads::run_or_hold;
+use crate::internal::effects::{slot_flushes, DatabaseWrite};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
-use crate::transactions::packed::{self, Item, Items, Packing};
+use crate::transactions::items::{Item, Items};
+use crate::transactions::packed;
+use crate::transactions::packed::Packing;
 use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandResult, Registered};
 
 pub static COMMANDS: &[Command] = &[
@@ -64,7 +67,7 @@ const RUN_AHEAD_MS_MAX: u64 = 20;
 
 /// The keys that the `step` of a [`TxnRecord::Staged`] reads or writes.
 pub fn for_each_key_of_record(step: &[u8], visit: impl FnMut(&[u8])) {
-    packed::for_each_key_from(&PreparedStep::new(step).args(), RECORD_ITEMS_AT, visit);
+    for_each_key_from(&PreparedStep::new(step).args(), RECORD_ITEMS_AT, visit);
 }
 
 fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {

@@ -1,20 +1,22 @@
 //! The internal commands of two-phase commit: those that a group logs (prepare, commit, finish) and
 //! those that query its lock table. Clients cannot call them. The protocol is in `node/txn`.
 
+use crate::internal::effects::{Effect, EFFECTS_AT};
 use crate::steps::{id_of, Ending, StageHead, StepKind, SETTLED};
+use crate::transactions::items::for_each_key_from;
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
 use ringfort_store::{
     canonical_int, Databases, DetachedValue, PreparedRecord, TransactionId, TxnRecord,
 };
 
-use super::exclusive::{DatabaseWrite, EXCLUSIVE_SINCE};
+use super::exclusive::EXCLUSIVE_SINCE;
 use super::held_in;
 use super::sessions::Receipts;
 use super::slot_flush::PURGE_SLOTS;
 use super::staged::{self};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
+use crate::internal::effects::DatabaseWrite;
 use crate::large_work::expect_encoded;
-use crate::transactions::packed;
 use crate::{registry, run_on, Call, CommandError, CommandResult, Registered};
 
 pub(super) const STEP: Command = Command {
@@ -98,22 +100,6 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// A command that runs on one database of a group once its transaction commits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effect {
-    pub database: u16,
-    /// The command name, the keys and any other arguments.
-    pub args: OwnedArgs,
-}
-
-impl Effect {
-    /// The two arguments that precede it in a step: its database and its argument count.
-    fn head(&self) -> [String; 2] {
-        let count = self.args.as_args().len();
-        [self.database.to_string(), count.to_string()]
-    }
-}
-
 /// A transaction's effects on one group. Each is encoded as its database, its argument count and its arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects(OwnedArgs);
@@ -177,7 +163,7 @@ impl Effects {
 
     /// The keys that they use.
     pub fn for_each_key(&self, visit: impl FnMut(&[u8])) {
-        packed::for_each_key_from(&self.0.as_args(), 0, visit);
+        for_each_key_from(&self.0.as_args(), 0, visit);
     }
 
     fn into_step(self, kind: StepKind, id: TransactionId, second: impl AsRef<[u8]>) -> OwnedArgs {
@@ -257,11 +243,8 @@ fn for_each_effect<'a>(
 
 /// The keys that the effects in the arguments of a step change.
 pub fn for_each_changed_key<'a>(args: &Args<'a>, visit: impl FnMut(&'a [u8])) {
-    packed::for_each_key_from(args, EFFECTS_AT, visit);
+    for_each_key_from(args, EFFECTS_AT, visit);
 }
-
-/// The index of the first effect in the arguments of a step.
-pub(super) const EFFECTS_AT: usize = 3;
 
 fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, CommandError> {
     let number = canonical_int(text).ok_or(CommandError::NotAnInteger)?;

@@ -8,6 +8,7 @@
 //!
 //! `key` and `name` are those of the write. A span is two little-endian u32s, and the last one ends with the upload.
 
+use crate::framework::registry::ASSEMBLE;
 use ringfort_protocol::{Args, OwnedArgs, Reply, Span};
 use ringfort_store::{Databases, Timestamp};
 
@@ -18,7 +19,6 @@ use crate::{registry, Call, CommandError, CommandResult, Registered};
 pub const UPLOADS_SINCE: u16 = 10;
 
 pub const UPLOAD: &str = "RF.UPLOAD";
-pub const ASSEMBLE: &str = "RF.ASSEMBLE";
 pub const DISCARD: &str = "RF.DISCARD";
 
 /// The reply of a group that lacks an earlier part. No write has this reply.

@@ -8,8 +8,8 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::help::HELP;
-use crate::internal::propagation::{Propagation, SAME};
-use crate::internal::split::PerGroupPlan;
+use crate::per_group::PerGroupPlan;
+use crate::propagation::{Propagation, SAME};
 
 const KEY: Arg = Arg::key("key");
 const PATH: Arg = Arg::string("path");

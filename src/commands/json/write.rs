@@ -15,8 +15,8 @@ use super::path::{Path, Segment};
 use super::select::{keep_outermost, overlap, Match, Selector};
 use super::{parse_rounded, parse_value, path_at, NO_KEY};
 use crate::framework::registry::wrong_arity_of;
-use crate::internal::propagation::same;
 use crate::large_work::expect_encoded;
+use crate::propagation::same;
 use crate::{Call, CommandError, CommandResult};
 
 const MODULE_EVENT: u32 = event_kind(b'd');

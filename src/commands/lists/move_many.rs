@@ -2,9 +2,9 @@
 
 use super::{popped, pushed, side};
 use crate::events::LIST;
-use crate::internal::propagation::lists::texts;
-use crate::internal::propagation::{propagate, propagate_all, Propagation};
 use crate::large_work::expect_elements;
+use crate::propagation::lists::texts;
+use crate::propagation::{propagate, propagate_all, Propagation};
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::list::{List, Side};

@@ -1,6 +1,8 @@
 //! Tracks a node's long-running scripts, for SCRIPT KILL, FUNCTION KILL and the clients that have to wait. Each thread
 //! that runs scripts registers with its node ([`BusyScripts::join`]).
 
+use super::callee::function_of;
+use crate::state::scripts::sha1_hex;
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -8,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use ringfort_protocol::{Args, OwnedArgs};
 
-use super::fcall::{self, as_asked};
-use super::lua::sha1_hex;
 use super::texts;
+use crate::scripting::callee::as_asked;
 
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 /// The reply to SCRIPT KILL for a script that has finished on its leader, or whose entry needs no verdict.
@@ -183,7 +184,7 @@ impl Entered {
     }
 
     fn new(args: &Args, worker: Option<u16>, is_bound: bool) -> Self {
-        let function = fcall::function_of(args);
+        let function = function_of(args);
         let asked = as_asked(args).unwrap_or_else(|| OwnedArgs::copy_of(args));
         let busy = Arc::new(Busy {
             function,

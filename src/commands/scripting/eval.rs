@@ -5,13 +5,13 @@ use ringfort_cluster::Old;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
-use super::cache::{ScriptOrigin, Scripts, Sha};
-use super::fcall::is_function;
 use super::lua::{self, Compiled, Data, RunningScript};
-use super::own_keys::Mentions;
-use super::shebang::ScriptFlags;
 use super::terms::Terms;
 use super::texts::{self, ScriptText};
+use crate::scripting::callee::is_function;
+use crate::state::functions::Mentions;
+use crate::state::scripts::{ScriptOrigin, Scripts, Sha};
+use crate::state::shebang::ScriptFlags;
 
 const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 

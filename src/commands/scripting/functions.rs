@@ -4,30 +4,23 @@ mod library;
 mod manage;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::state::functions::Function;
+use crate::state::functions::Functions;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::CommandError;
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::rdb::restore_functions;
 
-use super::lua::Function;
-use super::shebang::ScriptFlags;
-use library::{name_of, Library};
+use crate::state::functions::Library;
+use library::name_of;
 
 pub use table::COMMANDS;
 
 /// The maximum size of a library's code or of a FUNCTION RESTORE payload. It exceeds what the cluster stores for all
 /// libraries together.
 const CODE_BYTES_MAX: usize = 1 << 20;
-
-/// A snapshot of all libraries of the cluster.
-#[derive(Clone, Debug, Default)]
-pub struct Functions {
-    libraries: BTreeMap<String, Arc<Library>>,
-    /// Each function's library and its index there, by lowercase name: FCALL ignores case.
-    functions: BTreeMap<String, (Arc<Library>, usize)>,
-}
 
 /// The change that one command makes to the libraries.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,8 +29,6 @@ pub struct LibraryChange {
     pub items: Vec<(String, Option<Vec<u8>>)>,
     /// The reply to send once the change is applied.
     pub reply: Vec<u8>,
-    /// The first semantics version whose nodes can run all libraries after the change; 0 for any.
-    pub semantics: u16,
 }
 
 /// How FUNCTION RESTORE treats existing libraries.
@@ -118,16 +109,7 @@ impl Functions {
             None => writer.ok(),
         }
         let items = self.items_to(&after);
-        let mut functions = after.libraries.values().flat_map(|it| &it.functions);
-        let semantics = match functions.any(|it| it.flags.has(ScriptFlags::ALLOW_KEY_LOCKING)) {
-            true => 6,
-            false => 0,
-        };
-        Ok(LibraryChange {
-            items,
-            reply,
-            semantics,
-        })
+        Ok(LibraryChange { items, reply })
     }
 
     /// The libraries after one of these commands, and the name of the library that it has loaded.

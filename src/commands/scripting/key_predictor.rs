@@ -12,10 +12,10 @@ use ringfort_protocol::Args;
 use ringfort_store::canonical_int;
 use ringfort_store::list::Side;
 
-use super::cache::Sha;
 use super::listing::is_stand_in;
 use super::lua;
 use super::terms::Terms;
+use crate::state::scripts::Sha;
 use crate::{Call, Registered};
 
 /// The maximum number of scripts tracked. Beyond it, all are learned again from scratch.

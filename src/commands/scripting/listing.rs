@@ -5,6 +5,8 @@
 //! SCAN lists only a *block*: an aligned range of cursors that probably has COUNT keys. If the script scans beyond it, the
 //! next block is 16 times as large, so that all its runs together cost little more than the last one.
 
+use crate::transactions::items;
+use crate::transactions::items::{may_find_keys, with_found_keys};
 use std::ops::Range;
 
 use ringfort_protocol::{Args, OwnedArgs};
@@ -15,7 +17,6 @@ use super::wanted_keys::WantedKeys;
 use crate::generic::{cursor_in_order, CURSOR_BITS, CURSOR_END, STEP_KEYS_MIN};
 use crate::internal::recording::original_number;
 use crate::scan::ScanOptions;
-use crate::transactions::packed;
 use crate::{Call, Command, CommandError};
 
 /// The placeholder prefixes for a requested and a completed listing. Numbers follow, separated by commas, then a space
@@ -156,8 +157,8 @@ pub fn is_stand_in(key: &[u8]) -> bool {
 }
 
 fn found_places(args: &Args) -> Vec<usize> {
-    match packed::may_find_keys(args) {
-        true => packed::found_places(args),
+    match may_find_keys(args) {
+        true => items::found_places(args),
         false => Terms::found_places(args).collect(),
     }
 }
@@ -283,8 +284,8 @@ impl WantedNames {
 /// The arguments of a script, or of a transaction with scripts, with more keys added. `None` if that exceeds the limit
 /// on keys or on runs.
 pub fn with_keys(args: &Args, keys: &WantedKeys) -> Option<OwnedArgs> {
-    match packed::may_find_keys(args) {
-        true => packed::with_found_keys(args, keys),
+    match may_find_keys(args) {
+        true => with_found_keys(args, keys),
         false => Terms::with_keys(args, keys),
     }
 }

@@ -9,6 +9,7 @@ mod calls;
 mod globals;
 mod growth;
 mod json;
+pub(crate) mod json_options;
 mod key_checks;
 mod library;
 mod limits;
@@ -45,23 +46,26 @@ use ringfort_store::{Databases, Limits, Timestamp};
 
 use super::finding;
 use super::key_predictor;
-use super::own_keys::{names_its_keys, Mentions};
-use super::shebang::{self, ScriptFlags};
+use super::own_keys::names_its_keys;
 use super::supervised::{self, Runner};
 use super::terms::Terms;
 use super::texts;
-use library::Loading;
+use crate::scripting::lua::running::Loading;
+use crate::state::functions::Mentions;
+use crate::state::shebang;
+use crate::state::shebang::ScriptFlags;
 use limits::{check_source, Excess, ScriptMemory};
 use running::{while_running, Buffers};
 use stack::{ffi, Stack, REGISTRY};
 use steps::{learn, run, Discovery, ProtectedCall};
 
-pub use library::{is_name, Function, NAME};
+pub use crate::state::functions::Function;
+pub use crate::state::scripts::sha1_hex;
+pub use library::{is_name, NAME};
 pub use loan::{Borrower, Loan};
-pub use redis::sha1_hex;
 pub use running::{
-    is_in_script, keep_published, published_count, take_published, take_published_after, Data,
-    RunningScript, Said,
+    keep_published, published_count, take_published, take_published_after, Data, RunningScript,
+    Said,
 };
 
 /// The maximum number and total text size of a thread's compiled scripts. Beyond that the cache is cleared, so that a
@@ -587,9 +591,6 @@ fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut R
 pub const PUT_OFF: &[u8] = b"\0put off";
 pub const TRIED: &[u8] = b"\0tried";
 pub const LOST: &[u8] = b"\0lost";
-/// The marker for a script that needs more keys. [`WantedKeys`](super::WantedKeys) follow.
-pub const WANTS: &[u8] = b"\0wants";
-
 /// The minimum growth in bytes that justifies a garbage collection cycle.
 const COLLECT_AFTER_MIN: usize = 1 << 20;
 

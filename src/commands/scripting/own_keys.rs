@@ -2,12 +2,13 @@
 //! the group of those keys. For any other script, including text that is not valid Lua, the keys are unknown until it
 //! runs.
 
+use crate::state::functions::Mentions;
 use std::collections::HashSet;
 
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::listing::lists_keys;
-use crate::internal::exclusive::covers_databases;
+use crate::internal::effects::covers_databases;
 use crate::{info_sections, registry};
 
 /// Longer scripts are not analyzed for each call.
@@ -230,15 +231,6 @@ fn omits_keyspace(arguments: &[&[Token]]) -> bool {
         }
     }
     !info_sections(&args.as_args()).contains(&"keyspace")
-}
-
-/// The kinds of commands that a script's text names. One that takes a command from its arguments counts as naming all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mentions {
-    /// Commands that the node answers.
-    pub node: bool,
-    /// Commands that list, count or flush all keys.
-    pub all_keys: bool,
 }
 
 impl Mentions {

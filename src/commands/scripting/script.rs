@@ -1,27 +1,11 @@
 //! SCRIPT: manages the script cache and kills long-running scripts.
 
+use crate::state::orders::ScriptTask;
 use crate::{Call, CommandError, CommandResult, Host, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
-use super::cache::{parse_sha, Scripts, Sha};
 use super::{busy, eval};
-
-/// The part of a command that involves the scripts of other nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScriptTask {
-    /// SCRIPT LOAD of a new script: send it to the other nodes.
-    Share(Sha),
-    /// SCRIPT EXISTS with these arguments: fetch the scripts that this node lacks.
-    Exists(OwnedArgs),
-    /// SCRIPT SHOW of a script that this node lacks: fetch it.
-    Show(Sha),
-    /// EVALSHA was queued in MULTI: fetch its script, and reply QUEUED.
-    Queued(Sha),
-    /// SCRIPT FLUSH.
-    Flush,
-    /// SCRIPT KILL or FUNCTION KILL has found nothing to kill on this node.
-    Kill { functions: bool },
-}
+use crate::state::scripts::{parse_sha, Scripts, Sha};
 
 pub fn load(
     session: &mut Session,

@@ -91,7 +91,7 @@ pub fn try_out(
 }
 
 fn run(data: Data, call: &Call, reply: &mut Reply) -> Result<(), CommandError> {
-    let is_function = fcall::function_of(&call.args).is_some();
+    let is_function = super::callee::function_of(&call.args).is_some();
     let (call, terms) = Terms::take(call)?;
     let terms = Terms {
         may_be_put_off: false,

@@ -1,12 +1,13 @@
 //! Code that a group stores (RF.CODE), so that a call in its log needs only the digest. A logged call of a function then
 //! has a [`Callee`] without code. That of a script has a newline and the digest, which is not valid Lua, in place of its text.
 
+use crate::scripting::callee::with_callee;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
-use super::cache::Sha;
-use super::fcall::{is_function, Callee};
 use super::lua;
+use crate::scripting::callee::{is_function, Callee};
+use crate::state::scripts::Sha;
 use crate::{Call, CommandResult};
 
 /// A shorter script is no longer than the rest of its call, and a longer one would displace all others.
@@ -71,14 +72,6 @@ pub fn with_code(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
     let callee = Callee::read(args.get(1)?).filter(|it| it.code.is_empty())?;
     let code = databases.code(callee.digest)?;
     Some(with_callee(args, &Callee { code, ..callee }.write()))
-}
-
-/// A call with another argument in place of its script or function.
-pub(super) fn with_callee(args: &Args, callee: &[u8]) -> OwnedArgs {
-    let bytes = args.payload_bytes() - args.at(1).len() + callee.len();
-    let mut whole = OwnedArgs::with_capacity(args.len(), bytes);
-    whole.extend([args.at(0), callee].into_iter().chain(args.from(2)));
-    whole
 }
 
 /// RF.CODE: stores code in the group under its digest. With [`CLEAR_OPTION`], drops all other stored code first.

@@ -1,12 +1,13 @@
 //! A script's terms: the parameters of its execution. All replicas must reach the same result, so whatever varies
 //! between calls is stored in the log entry, as the last argument of RF.EVAL and its variants.
 
+use crate::state::script_callers::ScriptClient;
 use ringfort_cluster::Old;
 use std::ops::Range;
 
 use super::wanted_keys::WantedKeys;
 use crate::tally::ScriptReader;
-use crate::{Call, CommandError, Session};
+use crate::{Call, CommandError};
 use ringfort_protocol::{Args, OwnedArgs};
 
 /// The default of `script-instructions-max`, the number of Lua instructions that a script may run. A command call
@@ -63,43 +64,6 @@ impl ClusterPort {
             node: u128::from_str_radix(node, 16).ok()?,
             is_replica_port: flags & 1 != 0,
             is_tls: flags & 2 != 0,
-        })
-    }
-}
-
-/// The connection that has called a script. Scripts run on other nodes too, and report their ACL denials to its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScriptClient {
-    /// The id of its node.
-    pub node: u128,
-    /// As CLIENT ID shows it.
-    pub id: u64,
-}
-
-/// The caller of a script, for ACL LOG and for the audit line of a flush.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScriptCaller<'a> {
-    pub client: ScriptClient,
-    pub address: &'a [u8],
-    pub user: &'a [u8],
-}
-
-impl<'a> ScriptCaller<'a> {
-    /// The caller of a session on `node`, as one word for [`Terms::caller`].
-    pub fn encode(node: u128, session: &Session) -> Vec<u8> {
-        let address = session.address.replace([' ', '\n'], "_");
-        let head = format!("{node:x}\n{:x}\n{address}\n", session.id);
-        [head.as_bytes(), session.user_name()].concat()
-    }
-
-    pub fn decode(word: &'a [u8]) -> Option<Self> {
-        let mut fields = word.splitn(4, |byte| *byte == b'\n');
-        let mut hex = || u128::from_str_radix(std::str::from_utf8(fields.next()?).ok()?, 16).ok();
-        let (node, id) = (hex()?, hex()?.try_into().ok()?);
-        Some(Self {
-            client: ScriptClient { node, id },
-            address: fields.next()?,
-            user: fields.next()?,
         })
     }
 }
@@ -389,6 +353,8 @@ fn decode_reader(word: &[u8]) -> Option<ScriptReader> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::script_callers::ScriptCaller;
+    use crate::Session;
 
     #[test]
     fn the_caller_is_one_word_that_decodes_to_its_session() {

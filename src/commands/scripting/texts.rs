@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ringfort_protocol::{Args, OwnedArgs};
 
-use super::cache::Sha;
+use crate::state::scripts::Sha;
 
 /// A script that calls name by its digest.
 #[derive(Clone)]
@@ -49,6 +49,6 @@ pub(super) fn digest(named: &[u8]) -> Option<Sha> {
 impl ScriptText {
     /// The call's arguments with the digest replaced by the text.
     pub fn put_into(&self, args: &Args) -> OwnedArgs {
-        super::stored_code::with_callee(args, &self.body)
+        super::callee::with_callee(args, &self.body)
     }
 }

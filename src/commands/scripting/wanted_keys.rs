@@ -2,8 +2,6 @@
 
 use ringfort_protocol::Reply;
 
-use super::lua::WANTS;
-
 /// Takes the place of a length in the reply, before the keys that need no values.
 const WITHOUT_VALUES: u32 = u32::MAX;
 /// Takes the place of a length, for [`WantedKeys::other_databases`].
@@ -109,6 +107,9 @@ impl WantedKeys {
         (self.without_values).retain(|key| self.with_values.binary_search(key).is_err());
     }
 }
+
+/// The marker for a script that needs more keys. [`WantedKeys`](super::WantedKeys) follow.
+pub const WANTS: &[u8] = b"\0wants";
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,7 @@
 //! The master's side of Redis replication: REPLCONF, PSYNC and SYNC. The caller becomes an external replica (a
 //! "mirror"): a Redis server or a tool that replicates from the cluster. The node produces the stream.
 
+use crate::state::orders::{PsyncRequest, ReplconfOptions};
 use ringfort_protocol::Reply;
 
 use crate::framework::host::Pending;
@@ -82,28 +83,6 @@ pub fn listed_replicas(
     }
 }
 
-/// The options that a connection has sent with REPLCONF.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplconfOptions {
-    /// Its listening port; 0 if it has not reported one.
-    pub port: u16,
-    /// Its announced address. If empty, the connection's source address is used.
-    pub host: String,
-    /// Whether its capabilities show a replica of Redis 4.0 or later, and of Redis 8.
-    is_replica: bool,
-    is_of_redis_8: bool,
-    /// It is an import into ringfort, which takes memcached flags.
-    pub is_ringfort: bool,
-    /// RDB-ONLY: it takes the snapshot and disconnects.
-    pub takes_data_alone: bool,
-    /// Omit the keys from the snapshot.
-    pub leaves_keys: bool,
-    /// Omit the functions too.
-    pub leaves_functions: bool,
-    /// It has sent PSYNC or SYNC, and is receiving the stream.
-    pub follows: bool,
-}
-
 impl ReplconfOptions {
     /// Whether it cannot read features newer than Redis 7.0: vector sets and hash field expiry. Replicas do not report
     /// their version, but from version 8 on they announce that they can load the snapshot over a second connection.
@@ -121,15 +100,6 @@ impl ReplconfOptions {
     pub fn knows_ids(&self) -> bool {
         self.is_replica
     }
-}
-
-/// SYNC or PSYNC.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PsyncRequest {
-    pub of: ReplconfOptions,
-    /// For PSYNC: the replication id that it knows, and the 1-based offset of the next byte that it wants. They may not
-    /// match any stream here.
-    pub place: Option<(Vec<u8>, i64)>,
 }
 
 fn introduce(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {

@@ -2,10 +2,10 @@
 
 use ringfort_protocol::Reply;
 
-use crate::cluster::view::SLOTS;
 use crate::framework::spec::{Arg, Arity, Command, CommandFamily, Flags, Run};
 use crate::help::HELP;
 use crate::hot_keys::{HotKeySession, TrackingOptions};
+use crate::state::cluster_view::SLOTS;
 use crate::{Call, CommandError, CommandResult, Host, Session};
 
 const SUBCOMMAND: Command = Command {

@@ -1,50 +1,13 @@
 //! REPLICAOF: makes the cluster replicate from a running Redis until its clients have migrated. The handler parses the
 //! request and defers it to the node. This file also reports the link in INFO and ROLE, in Redis' terms.
 
+use crate::report::{FollowedLink, FollowedServer};
 use ringfort_protocol::{OwnedArgs, Reply};
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::external_replicas::put_master_role;
 use super::info::Lines;
 use crate::cluster::listing::REPLICA_OFFSET;
-
-/// The server that the cluster replicates from.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FollowedServer {
-    pub host: String,
-    pub port: u16,
-    pub link: FollowedLink,
-    /// The replication offset applied so far; `None` until it is known.
-    pub offset: Option<u64>,
-    /// The time since it last sent anything.
-    pub heard_seconds: Option<u64>,
-    /// The bytes of its RDB snapshot received so far, and the total.
-    pub dump_bytes: (u64, u64),
-    /// The problem that blocks replication, if any.
-    pub trouble: Option<String>,
-    /// Replication makes no progress: the server does not respond, or an operator must intervene.
-    pub is_stuck: bool,
-}
-
-/// The state of the replication link, as ROLE names it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FollowedLink {
-    #[default]
-    Connect,
-    /// The RDB snapshot is being received or loaded.
-    Sync,
-    Connected,
-}
-
-impl FollowedLink {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::Sync => "sync",
-            Self::Connected => "connected",
-        }
-    }
-}
 
 /// The master that this node reports to a client. On the cluster port, every node but a standby appears as a master, and on the
 /// replica port as a replica.

@@ -167,7 +167,6 @@ pub static COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE),
-        // Older nodes cannot report their clients' commands.
         semantics: 3,
         run: Run::Session(monitor::monitor),
         ..SERVER

@@ -10,7 +10,7 @@ use crate::events::{always, if_any, STREAM};
 use crate::framework::spec::{
     Arg, Arity, Begin, Command, Find, Flags, KeyFlags, KeySpec, Run, Spread,
 };
-use crate::internal::propagation::SAME;
+use crate::propagation::SAME;
 
 /// How to delete entries that consumer groups still reference.
 const REFERENCES: Arg = Arg::one_of(

@@ -10,7 +10,7 @@ use super::waiting::WAITS;
 use super::{fetch, groups, info, pending, release, remove, BASE};
 use crate::framework::spec::{Arg, Arity, Command, Flags, KeyFlags, KeySpec, Run, Spread};
 use crate::help::HELP;
-use crate::internal::propagation::SAME;
+use crate::propagation::SAME;
 
 const GROUP: Arg = Arg::string("group");
 const CONSUMER: Arg = Arg::string("consumer");

@@ -8,8 +8,8 @@ use super::fetch::StreamsRequest;
 use super::ids;
 use super::release::Release;
 use super::remove::ids_at;
-use crate::internal::propagation::lists::texts;
-use crate::internal::propagation::{propagate, propagate_all, Propagation};
+use crate::propagation::lists::texts;
+use crate::propagation::{propagate, propagate_all, Propagation};
 use crate::Call;
 
 pub(super) const ADDED: Propagation = Propagation::Done(added);

@@ -23,7 +23,7 @@ const HAS_GROUP: &str = "RF.HASGROUP";
 pub(super) const WAITS: BlockingWait = BlockingWait {
     kind: BlockingType::Stream,
     keys: KeyFlags::ACCESS,
-    timeout: TimeoutAt::Block,
+    timeout: TimeoutAt::Block(block_at),
 };
 
 pub static COMMANDS: &[Command] = &[
@@ -135,7 +135,7 @@ impl<'a> Words<'a> {
 }
 
 /// The argument index of BLOCK's timeout, if the call may block.
-pub fn block_at(args: &Args) -> Option<usize> {
+fn block_at(args: &Args) -> Option<usize> {
     // Fast path: most calls do not contain the word at all.
     let mut words = args.from(1);
     let is_there = words.any(|word| word.eq_ignore_ascii_case(b"BLOCK"));

@@ -5,15 +5,16 @@
 //! RF.EXECCONFINED item ...      the items of RF.EXEC. A script may be named by the digest of stored code
 //! ```
 
+use crate::transactions::items::EXEC_CONFINED;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
-use super::packed::{run_all, Item, Items};
-use crate::framework::run_on::run_on;
+use super::packed::run_all;
+use crate::run_on::run_on;
 use crate::scripting::{self, script_digest, with_script};
+use crate::transactions::items::{Item, Items};
 use crate::{tally, Call, CommandResult};
 
-pub const EXEC_CONFINED: &str = "RF.EXECCONFINED";
 /// The first semantics version with that command.
 pub const CONFINED_SINCE: u16 = 11;
 /// Its reply if it has changed nothing, and has to run on copies.

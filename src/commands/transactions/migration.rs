@@ -1,6 +1,8 @@
 //! The part of MIGRATE that runs on copies of its keys: it serializes them, and deletes those that the target is to get. The
 //! transaction then [pauses](super::pauses) with the keys locked, and the connection sends them.
 
+use crate::state::exec_steps::{PausedFor, Steps};
+use crate::Session;
 use ringfort_protocol::replies::{integer, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{canonical_int, Keyspace};
@@ -97,4 +99,27 @@ fn dump(keyspace: &Keyspace, call: &Call, key: &[u8]) -> Option<DumpedKey> {
         ttl_ms: u64::try_from(integer(&ask(b"PTTL")?)?).ok(),
         is_deleted: false,
     })
+}
+
+impl Steps {
+    /// A transaction with only a MIGRATE.
+    pub fn of_migration(session: &Session, order: Box<MigrateOrder>) -> Self {
+        let mut packing = Packing::default();
+        pack(&mut packing, &order);
+        Self {
+            before: Vec::new(),
+            commit: packing.take(false).expect("it has a command"),
+            has_scripts_for_one_group: false,
+            paused_for: vec![PausedFor::Migration(0, order)],
+            after: Vec::new(),
+            changes_before: false,
+            has_untracked_keys: false,
+            on_trial: Vec::new(),
+            replies: 1,
+            is_bare: true,
+            database: session.database,
+            mode: session.replies,
+            report: None,
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Runs the commands of a transaction whose coordinator has copied their keys. Some need more than the keys that they name:
 //! SORT asks for those of its patterns, and SCAN and RANDOMKEY also see the names that the locked groups have listed.
 
+use super::items::{may_find_keys, Item, Items};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use ringfort_store::{Databases, Keyspace};
 
 use super::pauses::pauses;
 use super::searches::{self, is_search};
-use crate::framework::run_on::run_on;
 use crate::generic::write_page;
+use crate::run_on::run_on;
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::{protocol_in, scripting, Call, CommandError, CommandResult, Registered, Spread};
 
@@ -140,4 +141,10 @@ fn random_key<'a>(keyspace: &'a Keyspace, call: &Call) -> Option<&'a [u8]> {
     let is_copied = rng.below(keyspace.total_keys().max(1)) < keyspace.len();
     let listed = names.get(rng.below(names.len().max(1))).map(Vec::as_slice);
     copied.filter(|_| is_copied).or(listed).or(copied)
+}
+
+/// Whether a transaction has a command that [`needs_copies`].
+pub fn needs_own_copies(args: &Args) -> bool {
+    let mut within = Items::new(*args).filter_map(Item::command);
+    may_find_keys(args) && within.any(|(_, command, args)| needs_copies(command, &args))
 }

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::migration::{self, DumpedKey};
-use super::packed::{with_found_keys, Item, Items};
 use super::searches::{is_search, SearchView, DROP_ARGS};
+use crate::transactions::items::{with_found_keys, Item, Items};
 use crate::Registered;
 
 /// What a command sees at its place in the transaction.

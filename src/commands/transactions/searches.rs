@@ -5,8 +5,8 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, SharedDocument, Timestamp};
 
 use super::pauses::{View, VIEWS};
-use crate::framework::run_on::run_on;
 use crate::internal::recording::{self, Progress};
+use crate::run_on::run_on;
 use crate::{registry, Call, CommandFamily, CommandResult, Registered};
 
 /// The arguments of `FT.DROPINDEX index DD`. In a packed transaction, the keys that it deletes follow them.

@@ -1,10 +1,12 @@
 //! Commands packed into one, on a group in memory; and what the connection remembers.
 
 use super::guards::VERSIONS_SINCE;
-use super::packed::{can_run, Packed, Packing};
+use super::packed::Packing;
 use super::{Queue, WatchFailure, WatchedKeys};
+use crate::state::exec_steps::Packed;
 use crate::testing::TestGroup;
 use crate::testing_host::FakeConnection;
+use crate::transactions::items::can_run;
 use crate::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Stream;

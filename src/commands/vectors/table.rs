@@ -4,7 +4,7 @@ use super::{add, range, read, similar};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::SAME;
+use crate::propagation::SAME;
 
 const KEY: Arg = Arg::key("key");
 const ELEMENT: Arg = Arg::string("element");

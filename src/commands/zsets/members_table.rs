@@ -6,13 +6,13 @@ use crate::events::{if_any, SORTED_SET};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::propagation::lists::HIGHEST;
-use crate::internal::propagation::lists::LOWEST;
-use crate::internal::propagation::lists::SEVERAL;
-use crate::internal::propagation::parts::INCREMENTED;
-use crate::internal::propagation::parts::SCORED;
-use crate::internal::propagation::SAME;
-use crate::internal::split::PerGroupPlan;
+use crate::per_group::PerGroupPlan;
+use crate::propagation::lists::HIGHEST;
+use crate::propagation::lists::LOWEST;
+use crate::propagation::lists::SEVERAL;
+use crate::propagation::parts::INCREMENTED;
+use crate::propagation::parts::SCORED;
+use crate::propagation::SAME;
 
 pub static COMMANDS: &[Command] = &[
     Command {

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::spool::StreamSpool;
+use crate::error::ImportError;
 use crate::link::Duplex;
-use crate::send::ImportError;
 use crate::tally::ImportTally;
 
 /// Opens an authenticated connection with a read timeout.

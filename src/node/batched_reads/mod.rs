@@ -60,7 +60,6 @@ pub(crate) struct BatchedReads {
     /// The topology and the nodes for which these were chosen, and the tick at which that was last checked.
     preferred_for: (Epoch, Vec<NodeId>),
     preferred_at: u64,
-    /// 0 while older nodes are in the cluster.
     bytes_max: usize,
     /// In Raft ticks.
     now: u64,

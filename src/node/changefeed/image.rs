@@ -6,7 +6,7 @@ use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
 use ringfort_cluster::{MapVersion, SlotSet};
-use ringfort_commands::internal::exclusive::changes_databases;
+use ringfort_commands::internal::effects::changes_databases;
 use ringfort_commands::steps::{id_of, Ending, StepKind};
 
 use ringfort_commands::audit::is_flush;

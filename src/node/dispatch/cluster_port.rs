@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_cluster::slot_of;
 
 use ringfort_commands::cluster::port::{self, READ_ONLY};
-use ringfort_commands::cluster::view::RedisClusterView;
+use ringfort_commands::state::cluster_view::RedisClusterView;
 use ringfort_commands::{
     for_each_key, Coverage, Flags, KnownSlotMap, Merge, Registered, Session, Spread,
 };

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use ringfort_commands::framework::gate;
+use ringfort_commands::gate;
 use ringfort_commands::transactions::WatchFailure;
 use ringfort_commands::{
     registry, Call, CommandFamily, CommandNames, Flags, LoginRefusal, Pending, Registered, Run,

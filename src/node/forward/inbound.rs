@@ -3,7 +3,7 @@
 use ringfort_cluster::group_map::RESERVED_IDS;
 use ringfort_cluster::{codec, Epoch, GroupId, MapVersion};
 use ringfort_commands::internal::sessions::ONCE;
-use ringfort_commands::transactions::packed::can_run;
+use ringfort_commands::transactions::items::can_run;
 use ringfort_commands::Spread;
 use ringfort_protocol::OwnedArgs;
 

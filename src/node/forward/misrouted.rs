@@ -5,7 +5,7 @@ use ringfort_commands::internal::exclusive::version_and_slots;
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::steps::StepKind;
-use ringfort_commands::transactions::packed::holds_scripts;
+use ringfort_commands::transactions::items::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Spread};
 use ringfort_store::canonical_int;
 

@@ -12,7 +12,7 @@ use crate::request::target::{ConnKey, ReplyTo, Waiter};
 /// Why a blocked command ends without data. The discriminants are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReason {
-    /// CLIENT UNBLOCK, or a timeout that is sent to an older node.
+    /// CLIENT UNBLOCK.
     Timeout = 0,
     /// CLIENT UNBLOCK ... ERROR.
     Unblocked = 1,

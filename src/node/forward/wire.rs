@@ -2,13 +2,12 @@
 //!
 //! ```text
 //! frame     record ... | 5 u8 | notifications (see `notify/wire.rs`), to the end of the frame
-//! command   1 u8 | request u64 | round u32 | group wide | database u16 | protocol u8 | flags u8
-//!                | count u32 | count x ( length u32 | bytes )
 //! reply     2 u8 | request u64 | status u8 | leader u128 | length u32 | bytes
 //! go away   3 u8
 //! release   4 u8
 //! unblock   6 u8 | request u64 | group wide | reason u8
-//! command   7 u8 | session u64 | as above, from the request on
+//! command   7 u8 | session u64 | request u64 | round u32 | group wide | database u16 | protocol u8 | flags u8
+//!                | count u32 | count x ( length u32 | bytes )
 //! probe     8 u8 | request u64 | group wide
 //! map       9 u8 | version wide
 //! restart   10 u8 | epoch u64 | command
@@ -20,8 +19,7 @@
 //! ```
 //!
 //! Numbers are little-endian, and [`wide`] ones take two or six bytes.
-//! `eviction` and `denial` and records 7 and 8 exist from semantics
-//! version 8 on. `request/identity.rs` says what a request with a session
+//! `request/identity.rs` says what a request
 //! consists of. A `probe` asks who leads a group, and is always answered by a refusal.
 //!
 //! A node that does not lead the group refuses the command with status 1 and names the leader, or 0
@@ -50,13 +48,12 @@ use super::unblock::UnblockReason;
 use crate::metrics::slowlog::ReportFrom;
 use crate::peer::FRAME_BYTES_MAX;
 
-const COMMAND: u8 = 1;
 const REPLY: u8 = 2;
 const GO_AWAY: u8 = 3;
 const RELEASE: u8 = 4;
 const NOTIFICATIONS: u8 = 5;
 const UNBLOCK: u8 = 6;
-const SESSION_COMMAND: u8 = 7;
+const COMMAND: u8 = 7;
 const PROBE: u8 = 8;
 const MAP_VERSION: u8 = 9;
 const RESTART: u8 = 10;
@@ -195,7 +192,7 @@ impl Notification for GapMarker {
     }
 }
 
-/// Appends nothing before the first split, because older nodes do not know this record.
+/// Appends nothing before the first split.
 #[inline]
 pub fn put_map_version(out: &mut Vec<u8>, map: &GroupMap) {
     if map.version() > map.founding_version() {
@@ -209,12 +206,8 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
         out.push(RESTART);
         out.extend(head.restarted_at.0.to_le_bytes());
     }
-    if head.session == 0 {
-        out.push(COMMAND);
-    } else {
-        out.push(SESSION_COMMAND);
-        out.extend(head.session.to_le_bytes());
-    }
+    out.push(COMMAND);
+    out.extend(head.session.to_le_bytes());
     out.extend(head.request.to_le_bytes());
     out.extend(head.round.to_le_bytes());
     wide::put(out, head.group.0);
@@ -311,12 +304,11 @@ pub fn records(mut frame: &[u8]) -> impl Iterator<Item = Option<ForwardRecord<'_
 
 fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> {
     Some(match kind {
-        COMMAND | SESSION_COMMAND => {
-            ForwardRecord::Command(take_command(kind, Epoch::ZERO, bytes)?)
-        }
+        COMMAND => ForwardRecord::Command(take_command(Epoch::ZERO, bytes)?),
         RESTART => {
-            let (epoch, [kind]) = (u64::from_le_bytes(take_array(bytes)?), take_array(bytes)?);
-            ForwardRecord::Command(take_command(kind, Epoch(epoch), bytes)?)
+            let epoch = u64::from_le_bytes(take_array(bytes)?);
+            take_array(bytes).filter(|kind| *kind == [COMMAND])?;
+            ForwardRecord::Command(take_command(Epoch(epoch), bytes)?)
         }
         PROBE => ForwardRecord::Probe {
             request: u64::from_le_bytes(take_array(bytes)?),
@@ -368,12 +360,8 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
     })
 }
 
-fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
-    let session = match kind {
-        COMMAND => 0,
-        SESSION_COMMAND => u64::from_le_bytes(take_array(bytes)?),
-        _ => return None,
-    };
+fn take_command(restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
+    let session = u64::from_le_bytes(take_array(bytes)?);
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
     let group = GroupId(wide::take(bytes)?);

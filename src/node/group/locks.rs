@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{timers, Index, Monotonic};
-use ringfort_commands::internal::exclusive::changes_databases;
+use ringfort_commands::internal::effects::changes_databases;
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::sizes::SIZES;
 use ringfort_commands::internal::staged::for_each_key_of_record;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, PreparedStep};
 use ringfort_commands::scripting::is_confined_to_its_keys;
 use ringfort_commands::search::POSITION;
-use ringfort_commands::transactions::packed::holds_scripts;
+use ringfort_commands::transactions::items::holds_scripts;
 use ringfort_commands::{for_each_key, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, TransactionId, TxnRecord};

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use ringfort_store::{Databases, Timestamp};
 
-use ringfort_commands::internal::propagation::propagate_rest;
+use ringfort_commands::propagation::propagate_rest;
 use ringfort_store::Observer;
 
 const HEAD_BYTES: usize = 10;

@@ -5,7 +5,7 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::held_reads::HeldRead;
 use ringfort_commands::internal::exclusive::lists_all;
 use ringfort_commands::scripting::PUT_OFF;
-use ringfort_commands::transactions::packed::has_guards;
+use ringfort_commands::transactions::items::has_guards;
 use ringfort_commands::{for_each_key, tally, Call};
 use ringfort_protocol::Args;
 use ringfort_store::{KeyEvents, Timestamp};

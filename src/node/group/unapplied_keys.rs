@@ -3,13 +3,14 @@
 
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
-use ringfort_commands::internal::exclusive::changes_databases;
+use ringfort_commands::framework::registry::ASSEMBLE;
+use ringfort_commands::internal::effects::changes_databases;
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
-use ringfort_commands::internal::uploads::{ASSEMBLE, DISCARD, UPLOAD};
+use ringfort_commands::internal::uploads::{DISCARD, UPLOAD};
 use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
 use ringfort_commands::steps::{id_of, StepKind};
-use ringfort_commands::transactions::packed::{Item, Items};
+use ringfort_commands::transactions::items::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId};

@@ -12,7 +12,7 @@ use ringfort_commands::scripting::supervised::answers::{
 };
 use ringfort_commands::scripting::supervised::{error_for, supervise, Ending, Runner, Verdict};
 use ringfort_commands::scripting::{self, Said};
-use ringfort_commands::transactions::packed::holds_scripts;
+use ringfort_commands::transactions::items::holds_scripts;
 use ringfort_commands::{registry, Call, Registered};
 use ringfort_protocol::{Args, Reply};
 use ringfort_store::{KeyEvents, UndoLog};

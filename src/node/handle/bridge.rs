@@ -6,7 +6,8 @@ use std::sync::PoisonError;
 
 use crate::context::Dispatcher;
 use crate::group::KeyToRead;
-use ringfort_commands::framework::{gate, patterns};
+use ringfort_commands::framework::patterns;
+use ringfort_commands::gate;
 use ringfort_commands::{registry, Flags};
 use ringfort_protocol::{Args, ParserLimits, Proto};
 

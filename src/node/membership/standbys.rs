@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
-use ringfort_commands::cluster::view::Roles;
+use ringfort_commands::state::cluster_view::Roles;
 use ringfort_settings::Named;
 use tokio::sync::Notify;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
 
-use ringfort_commands::cluster::{view::Roles, RedisClusterView, SlotRange, ViewNode};
+use ringfort_commands::state::cluster_view::{RedisClusterView, Roles, SlotRange, ViewNode};
 use ringfort_settings::ClusterSettings;
 
 use super::attributes::NodeAttribute;

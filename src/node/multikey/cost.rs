@@ -1,6 +1,6 @@
 //! Estimates the cost of a multi-key command, to decide whether a worker may run it inline.
 
-use ringfort_commands::transactions::packed::Items;
+use ringfort_commands::transactions::items::Items;
 use ringfort_commands::{for_each_key, Registered, Spread};
 
 use crate::request::invocation::Invocation;

@@ -3,7 +3,7 @@
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::is_stageable;
-use ringfort_commands::transactions::packed::{Item, Items, UNCOUNTED};
+use ringfort_commands::transactions::items::{Item, Items, UNCOUNTED};
 use ringfort_commands::{for_each_key, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::exclusive::DatabaseWrite;
+use ringfort_commands::internal::effects::DatabaseWrite;
+use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::internal::recording::{rename_effect, RecordedCommand};
-use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
-use ringfort_commands::transactions::packed::needs_one_database;
+use ringfort_commands::transactions::items::needs_one_database;
 use ringfort_commands::transactions::pauses::View;
 use ringfort_commands::{for_each_key, put_args, Further};
 use ringfort_protocol::OwnedArgs;

@@ -2,8 +2,8 @@
 //! blocked or misrouted all get their [`Plan`] here. Planning has no side effects.
 
 use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_commands::transactions::items::holds_scripts;
 use ringfort_commands::transactions::on_copies::may_read_more;
-use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Flags, Merge, Registered, Spread};
 
 use super::cost::has_many_keys;

@@ -2,7 +2,7 @@
 //! replies.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::exclusive::covers_databases;
+use ringfort_commands::internal::effects::covers_databases;
 use ringfort_commands::{for_each_key, Begin, Find, Merge, Spread};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};

@@ -1,7 +1,8 @@
 //! MONITOR. A command is reported by its client's worker, and a script's calls by the leader that
 //! runs it. The lines travel as pub/sub messages, so a monitor that misses one is disconnected.
 
-use ringfort_commands::monitor::{is_shown, line, put_args, redacted, Report};
+use ringfort_commands::monitor::{is_shown, line, put_args, redacted};
+use ringfort_commands::state::exec_steps::Report;
 use ringfort_commands::{compression, ClientReach, Registered, Session, Topic};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::canonical_int;

@@ -1,6 +1,7 @@
 //! Accepts peer connections, authenticates them, and hands each to the worker that matches its
 //! dialer's number.
 
+use crate::peer::handshake::AcceptedPeer;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -10,8 +11,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::address_book::Ends;
-use super::handshake::{self, AuthenticatedDialer, HandshakeError};
-use super::stream::{set_options, Parked, PeerStream, Socket};
+use super::handshake::{self, HandshakeError};
+use super::stream::{set_options, PeerStream, Socket};
 use super::{health, relay, routes, Channel, LocalNode, Purpose};
 use crate::os::lock::Lock;
 
@@ -21,12 +22,6 @@ const HANDSHAKES_MAX: usize = 256;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Rejections are logged at most this often, so that strangers cannot flood the log.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
-
-/// An authenticated connection on its way to a worker.
-pub struct AcceptedPeer {
-    pub(super) parked: Parked,
-    pub(super) dialer: AuthenticatedDialer,
-}
 
 /// Accepts connections forever. `hand_over` gets the number of the worker that must call
 /// [`PeerServer::take_over`](super::PeerServer::take_over), and must not block. Fails at once if

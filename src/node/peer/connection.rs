@@ -13,7 +13,6 @@ use super::backoff::Misses;
 use super::checksums::Checksums;
 use super::fragments::FragmentQueue;
 use super::frame::{FrameError, FrameReader, Payload, FRAME_BYTES_MAX, HEAD_BYTES};
-use super::links::SendError;
 use super::send_queue::SendQueue;
 use super::stream::PeerStream;
 use super::wake::Wake;
@@ -371,4 +370,15 @@ impl PeerConnection {
         }
         liveness.unsent.missed()
     }
+}
+
+/// The frame was certainly not sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SendError {
+    #[error("the node is unreachable")]
+    Down,
+    #[error("the send queue to the node is full")]
+    Full,
+    #[error("the frame is too long")]
+    TooLong,
 }

@@ -1,6 +1,7 @@
 //! The peer handshake: exchanges node, cluster and purpose, and proves that both sides know the
 //! secret. The parent module shows the bytes.
 
+use super::stream::Parked;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -420,4 +421,10 @@ fn identity<const BYTES: usize>(home: &LocalNode) -> io::Result<[u8; BYTES]> {
 pub(super) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
+}
+
+/// An authenticated connection on its way to a worker.
+pub struct AcceptedPeer {
+    pub(super) parked: Parked,
+    pub(super) dialer: AuthenticatedDialer,
 }

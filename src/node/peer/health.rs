@@ -9,12 +9,12 @@ use ringfort_cluster::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{timeout, Instant};
 
-use super::accept::AcceptedPeer;
 use super::control::next_frame;
 use super::dial::{connect, dial, greet, open, DialError, DialTarget};
 use super::frame::{send_frame, FrameError, FrameReader};
 use super::pool::{Connections, Repeat, Service};
 use super::{handshake, LocalNode, Purpose};
+use crate::peer::handshake::AcceptedPeer;
 
 const REPORT_BYTES_MAX: usize = 1 << 20;
 /// The kernel accepts connections for a frozen process too, so connecting measures the network

@@ -17,10 +17,10 @@ use super::dial::{dial, DialError, DialTarget};
 use super::frame::Payload;
 use super::handshake::HandshakeError;
 use super::inbound::{hand_over, Inbound};
-use super::links::SendError;
 use super::stream::PeerStream;
 use super::wake::Wake;
 use super::{Channel, LocalNode, PeerHandler, PeerWorker, Purpose};
+use crate::peer::connection::SendError;
 
 pub(super) struct LinkContext {
     pub home: Arc<LocalNode>,

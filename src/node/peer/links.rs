@@ -1,6 +1,7 @@
 //! A worker's links to all other nodes. This is the hot path: a frame is copied once into its
 //! link's buffer, and one write per turn sends the frames of all groups.
 
+use crate::peer::connection::SendError;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -18,17 +19,6 @@ use super::{routes, Channel, LocalNode, PeerHandler};
 pub const RAFT_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The send queue of a Forward link. On both channels, an empty queue accepts a frame of any size.
 pub const FORWARD_BACKLOG_BYTES_MAX: usize = 64 << 20;
-
-/// The frame was certainly not sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum SendError {
-    #[error("the node is unreachable")]
-    Down,
-    #[error("the send queue to the node is full")]
-    Full,
-    #[error("the frame is too long")]
-    TooLong,
-}
 
 /// The links of one worker. Dropping it closes them.
 pub struct WorkerLinks {

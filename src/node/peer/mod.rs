@@ -102,8 +102,10 @@ use ringfort_commands::scripting::busy::BusyScripts;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+pub use crate::peer::connection::SendError;
+pub use crate::peer::handshake::AcceptedPeer;
 pub use crate::tls::SecurityError;
-pub use accept::{accept_loop, AcceptedPeer};
+pub use accept::accept_loop;
 pub use certificates::PeerTls;
 pub use control::{
     ask, ask_repeatable, stay_connected, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX,
@@ -113,7 +115,7 @@ pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use gate::{Admission, LoginCheck, PeerGate, PeerLogin};
 pub use handshake::HandshakeError;
 pub use health::{fetch_health, kill_scripts, probe, ProbeError, ReportSource};
-pub use links::{SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
+pub use links::{WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 pub use locate::Lookups;
 pub use rotation::follow_credentials;
 pub use security::{PeerSecurity, Secret};

@@ -8,11 +8,11 @@ use tokio::io::{copy_bidirectional_with_sizes, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::accept::AcceptedPeer;
 use super::dial::{greet, DialError, DialTarget};
 use super::handshake::send;
 use super::stream::set_options;
 use super::{locate, LocalNode, Purpose};
+use crate::peer::handshake::AcceptedPeer;
 
 /// The tunnels that a node carries at a time, and the buffer of each direction.
 pub(super) const TUNNELS_MAX: usize = 256;

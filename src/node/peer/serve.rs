@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
 
-use super::accept::AcceptedPeer;
 use super::connection::{CloseReason, Direction, PeerConnection};
 use super::control::{answer, next_frame, CONTROL_INFLIGHT_MAX, STANDING_MAX};
 use super::frame::{send_frame, FrameError};
@@ -17,6 +16,7 @@ use super::links::WorkerLinks;
 use super::stream::{Parked, PeerStream};
 use super::transfer::{StreamError, StreamReceiver, STREAMS_INFLIGHT_MAX};
 use super::{Channel, LocalFuture, LocalNode, PeerHandler, PeerWorker, Purpose};
+use crate::peer::handshake::AcceptedPeer;
 
 /// Answers an RPC, with at most [`CONTROL_BYTES_MAX`](super::CONTROL_BYTES_MAX) bytes.
 pub type ControlHandler = Rc<dyn Fn(NodeId, Vec<u8>) -> LocalFuture<Vec<u8>>>;

@@ -38,7 +38,7 @@ pub enum Waiter {
         caller: u16,
         round: u32,
         request: u64,
-        /// 0 if that node has none, as before semantics version 8.
+        /// 0 for a probe.
         session: u64,
         /// The duration from which that node wants the command reported as slow.
         report_from: ReportFrom,

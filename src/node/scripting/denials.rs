@@ -1,5 +1,6 @@
 //! Records the ACL denials of scripts on the node of the calling client, wherever the script ran.
 
+use ringfort_commands::{info_of, ClientReport};
 use std::sync::PoisonError;
 
 use ringfort_cluster::NodeId;
@@ -43,7 +44,18 @@ pub(crate) fn record(cx: &Context, denial: &ScriptDenial) {
     let client = denial.client.filter(|it| it.node == cx.shared.node_id().0);
     let client = client.and_then(|client| cx.shared.clients.get(client.id));
     let report = client.map(|client| client.report(steady_clock()));
-    let (attempt, client) = DeniedAttempt::of_script(denial, report);
+    // The client may have disconnected, or be unknown.
+    let client = info_of(&report.unwrap_or_else(|| ClientReport {
+        id: denial.client.map_or(0, |client| client.id),
+        user: denial.user.clone(),
+        ..ClientReport::default()
+    }));
+    let attempt = DeniedAttempt {
+        reason: denial.what.name(),
+        context: "lua",
+        object: denial.object.clone(),
+        username: denial.user.clone(),
+    };
     let log = cx.shared.users.acl_log.lock();
     let mut log = log.unwrap_or_else(PoisonError::into_inner);
     log.record(attempt, client, wall_clock());

@@ -8,10 +8,8 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{MetadataMap, Topology};
 
 use ringfort_commands::scripting::{Functions, LibraryChange};
-use ringfort_commands::CommandError;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
-use crate::capability::Capability;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
 
@@ -126,15 +124,7 @@ impl FunctionsReader {
 /// Evaluates FUNCTION LOAD, DELETE, FLUSH or RESTORE. Returns the command for the meta group, if
 /// anything changes, and the reply to send afterwards. Runs library code, so it may be slow.
 pub fn change(topology: &Topology, args: &OwnedArgs) -> (Option<MetaCommand>, Vec<u8>) {
-    let text =
-        "ERR the library uses a flag that older nodes do not support; upgrade all nodes first";
-    let change = match functions_of(topology).change(&args.as_args()) {
-        Ok(it) if !Capability::since(it.semantics).is_in(topology.semantics) => {
-            Err(CommandError::new(text))
-        }
-        change => change,
-    };
-    let LibraryChange { items, reply, .. } = match change {
+    let LibraryChange { items, reply } = match functions_of(topology).change(&args.as_args()) {
         Ok(change) => change,
         Err(error) => {
             let mut reply = Vec::new();
@@ -169,19 +159,6 @@ mod tests {
             }
         }
         reply.starts_with(b"-")
-    }
-
-    #[test]
-    fn a_flag_that_older_nodes_do_not_know_is_refused_until_they_are_gone() {
-        let code = "#!lua name=lib\nredis.register_function{function_name='f', flags={'allow-key-locking'}, callback=function() end}";
-        let load = OwnedArgs::new(["FUNCTION", "LOAD", code]);
-        for (semantics, refused) in [(3, true), (8, false)] {
-            let mut topology = Topology {
-                semantics,
-                ..Topology::default()
-            };
-            assert_eq!(is_refused(&mut topology, &load), refused);
-        }
     }
 
     /// Regression: redis-py's cluster client and Jedis send FUNCTION LOAD to every master. It

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use ringfort_cluster::{GroupId, Monotonic};
-use ringfort_commands::transactions::packed::can_run;
+use ringfort_commands::transactions::items::can_run;
 use ringfort_protocol::Args;
 
 use super::coordinator::Coordinator;

@@ -5,6 +5,7 @@ mod execution;
 mod sending;
 mod verdict;
 
+use crate::group::locks::RemoteCaller;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ use super::orphans::Orphans;
 use super::pause::{Paused, UNFINISHED};
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::take_listed;
-use super::steps::LargeStep;
+use super::steps::{release_locks_of, LargeStep};
 use super::{plan, timing, TxnHost};
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
@@ -89,6 +90,11 @@ impl Transactions {
     pub(crate) fn retain_groups(&mut self, keeps: &impl Fn(GroupId) -> bool) {
         self.contention.fences.retain(|group, _| keeps(*group));
         self.copies.missed.retain(|group, _| keeps(*group));
+    }
+
+    /// See [`release_locks_of`].
+    pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: RemoteCaller) {
+        release_locks_of(cx, &self.locked, owner);
     }
 
     /// Whether nothing waits for the end of a turn.

@@ -7,7 +7,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_commands::audit::flush_of;
-use ringfort_commands::internal::exclusive::{covers_databases, lists_names};
+use ringfort_commands::internal::effects::covers_databases;
+use ringfort_commands::internal::exclusive::lists_names;
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies};
 use ringfort_commands::transactions::packed::Packing;

@@ -6,9 +6,11 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfort_commands::framework::growth::grown_database;
+use ringfort_commands::growth::grown_database;
 use ringfort_commands::scripting::{missing_script, Functions, ScriptTask, Sha};
-use ringfort_commands::transactions::packed::{may_find_keys, Packed, Packing};
+use ringfort_commands::state::exec_steps::Packed;
+use ringfort_commands::transactions::items::may_find_keys;
+use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
 use ringfort_commands::{
     login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session, Topic,

@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
 use ringfort_cluster::{GroupId, GroupMap, SlotSet};
+use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::internal::slot_flush::flush_args;
-use ringfort_commands::internal::two_phase::{Effect, Effects};
+use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{was_put_off, WantedKeys};

@@ -4,8 +4,8 @@
 
 use ringfort_cluster::{slot_of, GroupId, Slot};
 use ringfort_commands::scripting::ScriptText;
+use ringfort_commands::transactions::items::Items;
 use ringfort_commands::transactions::on_copies::may_read_more;
-use ringfort_commands::transactions::packed::Items;
 use ringfort_commands::{for_each_key, Flags, Session};
 use ringfort_store::hash_key;
 

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, GroupMap};
-use ringfort_commands::internal::two_phase::{Effect, Effects};
-use ringfort_commands::transactions::packed::versioned_guards;
+use ringfort_commands::internal::effects::Effect;
+use ringfort_commands::internal::two_phase::Effects;
+use ringfort_commands::transactions::items::versioned_guards;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::TransactionId;
 

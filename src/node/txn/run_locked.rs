@@ -7,8 +7,8 @@
 //! - Otherwise it runs again.
 
 use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
+use ringfort_commands::transactions::items::scripts_within;
 use ringfort_commands::transactions::on_copies::with_pages;
-use ringfort_commands::transactions::packed::scripts_within;
 use ringfort_commands::CommandError;
 use ringfort_protocol::replies::strings;
 use ringfort_store::list::Side;

@@ -5,7 +5,6 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::steps::{id_of, StepKind, FORGOTTEN, LOST};
 use ringfort_commands::Registered;
 
-use super::driver::Transactions;
 use super::TxnHost;
 use crate::context::Context;
 use crate::forward::misrouted::is_misrouted;
@@ -196,16 +195,14 @@ pub(crate) fn on_leader_change(
     host.take_back(others);
 }
 
-impl Transactions {
-    /// Releases the locks of the coordinators on a remote worker that is disconnected or silent.
-    /// If it is alive after all, its transactions start over.
-    pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: RemoteCaller) {
-        for &place in &self.locked {
-            let locks = cx.groups[place].locks.as_mut();
-            for step in locks.map_or_else(Vec::new, |it| it.owner_gone(owner)) {
-                refuse(cx, step.command, step.target, LOST);
-            }
+/// Releases the locks of the coordinators on a remote worker that is disconnected or silent, in the groups at these places.
+/// If it is alive after all, its transactions start over.
+pub(super) fn release_locks_of(cx: &mut Context, places: &[usize], owner: RemoteCaller) {
+    for &place in places {
+        let locks = cx.groups[place].locks.as_mut();
+        for step in locks.map_or_else(Vec::new, |it| it.owner_gone(owner)) {
+            refuse(cx, step.command, step.target, LOST);
         }
-        cx.flush_wanted = true;
     }
+    cx.flush_wanted = true;
 }

@@ -1,11 +1,12 @@
 //! Carries out the [`Plan`] of a command, and takes commands to their group.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::framework::growth::grows_any;
+use ringfort_commands::growth::grows_any;
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use ringfort_commands::search::SEARCH_PART;
-use ringfort_commands::transactions::confined::{EXEC_CONFINED, NO_ROOM};
+use ringfort_commands::transactions::confined::NO_ROOM;
+use ringfort_commands::transactions::items::EXEC_CONFINED;
 use ringfort_commands::{streams, Flags, Pending, Registered, Run, Session, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};

@@ -4,10 +4,10 @@ use bincode::{Decode, Encode};
 
 use super::distinct::Distinct;
 use super::sum::ExactSum;
+use crate::arguments::without_at;
 use crate::arguments::{invalid, non_negative, upper, Arguments};
 use crate::cell::Cell;
 use crate::definition::named;
-use crate::query::without_at;
 use crate::Result;
 
 #[derive(Clone, Copy, PartialEq)]

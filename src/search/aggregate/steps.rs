@@ -2,9 +2,11 @@
 
 use super::reducers::{Reducer, ReducerText};
 use super::{Arrangement, Grouping, Pipeline, RowStep, Step};
+use crate::arguments::without_at;
 use crate::arguments::{invalid, quoted, unsupported, upper, Arguments};
 use crate::expression::Expression;
-use crate::query::{parse_limit, without_at, Columns, Source, Usage, COLUMNS_MAX, RESULTS_MAX};
+use crate::limits::{COLUMNS_MAX, RESULTS_MAX};
+use crate::query::{parse_limit, Columns, Source, Usage};
 use crate::Result;
 
 const STEPS_MAX: usize = 1024;

@@ -2,8 +2,8 @@
 
 use ringfort_commands::JsonPath;
 
-use super::COLUMNS_MAX;
 use crate::arguments::{invalid, quoted, Arguments};
+use crate::limits::COLUMNS_MAX;
 use crate::{Definition, Result};
 
 pub(crate) struct Column {

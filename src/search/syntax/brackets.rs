@@ -7,7 +7,7 @@ use crate::arguments::{integer, invalid, non_negative, quoted, unsupported, uppe
 use crate::clause::{Clause, Knn, Proximity, VectorTarget};
 use crate::definition::{named, Kind, EF_MAX};
 use crate::document::checked_point;
-use crate::query::RESULTS_MAX;
+use crate::limits::RESULTS_MAX;
 use crate::text::{is_word_byte, take_word};
 use crate::{Definition, Result};
 

@@ -1,5 +1,6 @@
 //! The sorting itself.
 
+use crate::framework::call::IS_IN_SCRIPT;
 use ringfort_cluster::Old;
 use std::cmp::Ordering;
 
@@ -97,7 +98,7 @@ fn page(value: ValueRef<'_>, options: &SortOptions<'_>) -> Vec<Vec<u8>> {
 
 fn is_sorted_for_script(call: &Call) -> bool {
     const SORTED_IN_SCRIPTS_SINCE: u16 = 12;
-    call.semantics >= SORTED_IN_SCRIPTS_SINCE && crate::scripting::is_in_script()
+    call.semantics >= SORTED_IN_SCRIPTS_SINCE && IS_IN_SCRIPT.get()
 }
 
 fn rows(

@@ -1,25 +1,14 @@
 //! One function library: its shebang line and its stored encoding.
 
+use crate::state::functions::Function;
+use crate::state::functions::Library;
 use crate::CommandError;
 use ringfort_protocol::split_words;
 
-use super::super::lua::{self, is_name, Function};
-use super::super::own_keys::{names_its_keys, Mentions};
-use super::super::shebang::ScriptFlags;
-
-/// A library and the functions that its code registered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Library {
-    pub name: String,
-    pub code: Vec<u8>,
-    /// The SHA-1 of the code, in hexadecimal.
-    pub digest: [u8; 40],
-    /// In the order in which they were registered. There is at least one.
-    pub functions: Vec<Function>,
-    /// Whether its functions use only the keys passed to them.
-    pub names_its_keys: bool,
-    pub mentions: Mentions,
-}
+use super::super::lua::{self, is_name};
+use super::super::own_keys::names_its_keys;
+use crate::state::functions::Mentions;
+use crate::state::shebang::ScriptFlags;
 
 /// The library name from the shebang line.
 ///

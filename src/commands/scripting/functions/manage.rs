@@ -9,8 +9,8 @@ use ringfort_settings::glob;
 use ringfort_store::rdb::dump_functions;
 
 use super::super::busy::{self, Busy};
-use super::library::Library;
 use super::{too_long, CODE_BYTES_MAX};
+use crate::state::functions::Library;
 
 /// Defers the call to the node, which applies [`super::Functions::change`] cluster-wide and writes the reply.
 pub fn change(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {

@@ -2,6 +2,7 @@
 
 use super::*;
 use ringfort_protocol::OwnedArgs;
+use std::collections::BTreeMap;
 
 /// Applies a command; gives its reply, or its error.
 fn run(functions: &mut Functions, words: &[&[u8]]) -> String {
@@ -97,7 +98,6 @@ fn a_change_names_only_what_differs() {
     assert_eq!(
         change,
         LibraryChange {
-            semantics: 0,
             items: vec![],
             reply: b"$1\r\nb\r\n".to_vec()
         }

@@ -6,9 +6,10 @@ use super::own_slots;
 use super::running::{Data, RunningScript};
 use crate::acl::User;
 use crate::cluster::{port, SlotList};
-use crate::framework::gate::patterns_refusal;
-use crate::framework::growth::grown_database;
 use crate::framework::patterns::{self, PATTERNS_LIMITED_SINCE};
+use crate::gate::patterns_refusal;
+use crate::growth::grown_database;
+use crate::scripting::lua::running::not_allowed;
 use crate::scripting::ScriptCaller;
 use crate::tally::{self, ScriptDenial};
 use crate::{Call, CommandError, Flags, Registered};
@@ -91,8 +92,4 @@ fn check_rights(
 
 pub fn read_only() -> CommandError {
     CommandError::new("ERR Write commands are not allowed from read-only scripts.")
-}
-
-pub fn not_allowed() -> CommandError {
-    CommandError::new("ERR This Redis command is not allowed from script")
 }

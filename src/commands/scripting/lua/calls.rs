@@ -4,7 +4,7 @@ use ringfort_protocol::{format_double, Args, Reply};
 
 use super::super::listing::{cursor_on_copies, scan_reach, ScanReach};
 use super::super::{busy, effects, key_predictor};
-use super::admission::{may_run, not_allowed};
+use super::admission::may_run;
 use super::key_checks::check_keys;
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::running::{running, Buffers, Data, RunningScript};
@@ -13,6 +13,7 @@ use super::{growth, own_slots, replies};
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
 use crate::scan::ScanOptions;
+use crate::scripting::lua::running::not_allowed;
 use crate::{registry, run_on, tally, Call, CommandError, CommandNames, Registered};
 
 pub fn call(stack: Stack) -> LuaResult {

@@ -8,7 +8,7 @@ use ringfort_store::{KeyMarks, Keyspace, ValueRef};
 use smallvec::SmallVec;
 
 use super::running::{Data, RunningScript};
-use crate::framework::growth::grown_database;
+use crate::growth::grown_database;
 use crate::{for_each_key, Call, CommandFamily, Flags, KeyFlags, Registered};
 
 /// The first semantics version in which this is counted.

@@ -5,56 +5,11 @@
 mod decode;
 mod encode;
 
+use crate::scripting::lua::json_options::{Invalid, JsonOptions};
 use std::ffi::c_int;
 
 use super::running::with_running;
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack};
-
-/// The hard limit on nesting, whatever a script configures: each level uses native stack space.
-const DEPTH_MAX: u32 = 1_000;
-
-/// The cjson settings. They apply to one script run, so that no script depends on earlier ones.
-#[derive(Clone, Copy, Debug)]
-pub struct JsonOptions {
-    /// Encode an excessively sparse array as an object instead of failing.
-    sparse_convert: bool,
-    /// The maximum ratio of an array's length to its number of elements; 0 means no limit.
-    sparse_ratio: u32,
-    /// Arrays up to this length never count as sparse.
-    sparse_safe: u32,
-    encode_depth_max: u32,
-    decode_depth_max: u32,
-    /// The significant digits of a number.
-    precision: u32,
-    encode_invalid: Invalid,
-    decode_invalid: bool,
-    /// Has no effect: the buffer is always reused.
-    keep_buffer: bool,
-}
-
-/// How to encode numbers that JSON cannot represent (NaN and infinity).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Invalid {
-    Refused,
-    Written,
-    Null,
-}
-
-impl Default for JsonOptions {
-    fn default() -> Self {
-        Self {
-            sparse_convert: false,
-            sparse_ratio: 2,
-            sparse_safe: 10,
-            encode_depth_max: DEPTH_MAX,
-            decode_depth_max: DEPTH_MAX,
-            precision: 14,
-            encode_invalid: Invalid::Refused,
-            decode_invalid: true,
-            keep_buffer: true,
-        }
-    }
-}
 
 /// Pushes the table.
 pub fn push(stack: Stack) {

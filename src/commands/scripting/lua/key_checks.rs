@@ -5,7 +5,7 @@ use ringfort_store::{Databases, ValueRef};
 
 use super::super::listing::{lists_keys, missing_listing};
 use super::running::RunningScript;
-use crate::internal::exclusive::covers_databases;
+use crate::internal::effects::covers_databases;
 use crate::streams::runs_on_bare;
 use crate::{for_each_key, Call, CommandError, Registered, Spread};
 

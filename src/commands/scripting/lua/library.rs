@@ -4,6 +4,8 @@
 //! that no call sees state that an earlier one left in the library's variables, which other replicas would not have.
 //! Its environment is nearly empty, so it gives the same result each time.
 
+use crate::scripting::lua::running::Loading;
+use crate::state::functions::Function;
 use std::ffi::c_int;
 
 use super::globals::miss_all;
@@ -19,22 +21,6 @@ const GLOBALS: &str = "library";
 
 /// The registry key of the requested function.
 const CALLEE: &str = "callee";
-
-/// A function as its library describes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Function {
-    pub name: String,
-    pub description: Option<Vec<u8>>,
-    pub flags: ScriptFlags,
-}
-
-/// The purpose for which a library's code is running.
-pub enum Loading<'a> {
-    /// To collect all its functions.
-    All(Vec<Function>),
-    /// To find the function with this name.
-    One(&'a str),
-}
 
 /// Initializes a new state.
 pub fn prepare(stack: Stack) {

@@ -1,7 +1,7 @@
 //! The `redis` table: the API through which a script talks to the server. Commands are run by [`super::calls`].
 
+use crate::state::scripts::sha1_hex;
 use ringfort_cluster::Old;
-use sha1::{Digest, Sha1};
 
 use ringfort_protocol::{Args, Proto};
 
@@ -129,17 +129,6 @@ fn status_reply(stack: Stack) -> LuaResult {
 }
 
 // ---- all else --------------------------------------------------------------------------------------------
-
-/// The SHA-1 of bytes, as hexadecimal digits.
-pub fn sha1_hex(bytes: &[u8]) -> [u8; 40] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut hex = [0; 40];
-    for (pair, byte) in hex.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
-    hex
-}
 
 fn sha1hex(stack: Stack) -> LuaResult {
     if stack.len() != 1 {

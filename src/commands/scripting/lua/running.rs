@@ -1,11 +1,13 @@
 //! The state of the script that this thread is running: the data it works on and its remaining budget.
 
+use crate::framework::call::IS_IN_SCRIPT;
+use crate::state::functions::Function;
 use std::cell::{Cell, RefCell};
 use std::ptr::null_mut;
 use std::rc::Rc;
 
 use crate::acl::{acting, User};
-use crate::framework::names;
+use crate::names;
 use crate::{Call, CommandError, CommandNames, Registered, Topic};
 use ringfort_protocol::{Proto, ReplyLimit, Span};
 use ringfort_store::{Databases, Rng};
@@ -15,13 +17,11 @@ use super::super::finding;
 use super::super::flushes::Flushed;
 use super::super::terms::{ClusterPort, Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
-use super::admission::not_allowed;
-use super::json::JsonOptions;
-use super::library::Loading;
 use super::limits::{Budget, Excess, ScriptMemory, BYTES_MAX, REPLIES_LIMITED_SINCE};
 use super::loan::Borrower;
 use super::reads::ReadKeys;
 use super::watch::Watch;
+use crate::scripting::lua::json_options::JsonOptions;
 
 /// The databases that a script runs on.
 pub enum Data<'a> {
@@ -333,16 +333,13 @@ pub fn while_running<R>(script: &mut RunningScript, f: impl FnOnce() -> R) -> R 
     impl Drop for Ended {
         fn drop(&mut self) {
             RUNNING.set(null_mut());
+            IS_IN_SCRIPT.set(false);
         }
     }
+    IS_IN_SCRIPT.set(true);
     RUNNING.set(std::ptr::from_mut(script).cast());
     let _ended = Ended;
     f()
-}
-
-/// Whether the command that this thread is running was called by a script.
-pub fn is_in_script() -> bool {
-    !RUNNING.get().is_null()
 }
 
 fn running_ptr<'r>() -> *mut RunningScript<'r> {
@@ -402,4 +399,16 @@ pub unsafe fn running<'r>() -> &'r mut RunningScript<'r> {
 pub unsafe fn text_buffer<'r>() -> &'r mut Vec<u8> {
     // SAFETY: as in `running`. Only this field is borrowed.
     unsafe { &mut (*running_ptr()).buffers.text }
+}
+
+pub fn not_allowed() -> CommandError {
+    CommandError::new("ERR This Redis command is not allowed from script")
+}
+
+/// The purpose for which a library's code is running.
+pub enum Loading<'a> {
+    /// To collect all its functions.
+    All(Vec<Function>),
+    /// To find the function with this name.
+    One(&'a str),
 }

@@ -8,10 +8,11 @@ use ringfort_protocol::replies::strings;
 use ringfort_protocol::Reply;
 
 use super::super::supervised::answers::{self, ANSWERS_SINCE};
-use super::admission::{not_allowed, read_only};
+use super::admission::read_only;
 use super::key_checks::sees_one_group;
 use super::own_slots;
 use super::running::{RunningScript, Said};
+use crate::scripting::lua::running::not_allowed;
 
 /// What a command about the node counts for. INFO takes about as long.
 const QUESTION_INSTRUCTIONS: i64 = 10_000;

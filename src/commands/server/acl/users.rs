@@ -8,9 +8,9 @@ use super::super::super::{registry, wrong_arity, Registered};
 use super::super::super::{
     Call, CommandError, CommandNames, CommandResult, Host, Pending, Session,
 };
-use crate::framework::gate::patterns_refusal;
 use crate::framework::registry::subcommand_syntax;
 use crate::framework::spec::{Acl, Flags};
+use crate::gate::patterns_refusal;
 
 const NO_ACL_FILE: &str =
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::group::tests::{Lone, RecordedReplies};
+use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::two_phase::{commit_args, prepare_args, Effect, Effects};
+use ringfort_commands::internal::two_phase::{commit_args, prepare_args, Effects};
 use ringfort_commands::put_args;
 use ringfort_commands::steps::Ending;
 use ringfort_store::rdb::put_record;

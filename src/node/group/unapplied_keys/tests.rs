@@ -1,7 +1,8 @@
 //! Which entries keep a follower from answering which keys.
 
 use ringfort_cluster::{BatchBuilder, Stamp, Term};
-use ringfort_commands::internal::two_phase::{prepare_args, Effect, Effects};
+use ringfort_commands::internal::effects::Effect;
+use ringfort_commands::internal::two_phase::{prepare_args, Effects};
 use ringfort_commands::steps::Ending;
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_protocol::OwnedArgs;

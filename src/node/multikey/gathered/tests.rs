@@ -4,9 +4,10 @@
 use ringfort_commands::internal::recording::RecordedWrites;
 
 use super::*;
+use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::two_phase::{commit_args, Effect, Effects};
+use ringfort_commands::internal::two_phase::{commit_args, Effects};
 use ringfort_commands::scripting::Terms;
 use ringfort_commands::testing::TestGroup;
 use ringfort_commands::transactions::packed::Packing;

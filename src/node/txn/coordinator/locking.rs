@@ -14,7 +14,7 @@
 use super::Replied;
 use ringfort_commands::steps::{Answer, LockMode, StepError, StepKind};
 use ringfort_commands::transactions::guards::stamp_state;
-use ringfort_commands::transactions::packed::GUARD;
+use ringfort_commands::transactions::items::GUARD;
 use ringfort_protocol::OwnedArgs;
 
 use super::{Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{timers, Epoch, GroupId, MapVersion};
-use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
+use ringfort_commands::internal::effects::Effect;
+use ringfort_commands::internal::two_phase::{stage_args, take_args, Effects};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Timestamp, TransactionId, WriteId};
 

@@ -310,7 +310,9 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
                 };
                 until("the memory", || gone(&leader) && gone(&follower)).await;
             } else {
-                let index = follower.local.worker.lock().cx.groups[0].stored.snapshot_index;
+                let index = follower.local.worker.lock().cx.groups[0]
+                    .stored
+                    .snapshot_index;
                 let name = format!("shard-0-{index}.snap");
                 until("order", || follower.files() == [name.clone()]).await;
             }

@@ -3,7 +3,7 @@
 use super::super::running::{text_buffer, with_running};
 use super::super::stack::{LuaResult, Raise, Stack};
 use super::super::text::parse_float;
-use super::{JsonOptions, DEPTH_MAX};
+use crate::scripting::lua::json_options::{JsonOptions, DEPTH_MAX};
 
 pub fn decode(stack: Stack) -> LuaResult {
     if stack.len() != 1 {

@@ -4,7 +4,7 @@ use super::super::limits::{cost, cost_of_top, count_work, spend_on_text};
 use super::super::running::{text_buffer, with_running};
 use super::super::stack::{LuaResult, LuaType, Raise, Stack};
 use super::super::text::push_float;
-use super::{Invalid, JsonOptions, DEPTH_MAX};
+use crate::scripting::lua::json_options::{Invalid, JsonOptions, DEPTH_MAX};
 
 pub fn encode(stack: Stack) -> LuaResult {
     if stack.len() != 1 {

@@ -7,6 +7,9 @@
 
 pub mod lists;
 pub mod parts;
+/// The first semantics version in which payloads and replication streams carry memcached flags.
+pub(crate) const FLAGS_SINCE: u16 = 12;
+
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +19,6 @@ use ringfort_protocol::{Proto, Reply};
 use ringfort_store::rdb::{encode_value, seal_value, Form};
 use ringfort_store::{KeyMarks, Keyspace, Timestamp, Value, ValueRef};
 
-use crate::generic::serialize::FLAGS_SINCE;
 use crate::{Call, Command};
 
 /// Emits the effects of a call, given its reply and the resulting keyspace. Returns false if it cannot, in which case

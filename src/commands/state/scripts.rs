@@ -1,11 +1,10 @@
 //! A node's script cache: the scripts that clients have loaded or run, by their SHA-1.
 
+use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use super::lua::sha1_hex;
 
 /// The maximum number of scripts cached only by EVAL. As in Redis, the least recently used one is evicted.
 const RUN_SCRIPTS_MAX: usize = 500;
@@ -268,6 +267,17 @@ impl Known {
             self.evicted += 1;
         }
     }
+}
+
+/// The SHA-1 of bytes, as hexadecimal digits.
+pub fn sha1_hex(bytes: &[u8]) -> [u8; 40] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut hex = [0; 40];
+    for (pair, byte) in hex.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
+        pair[0] = DIGITS[usize::from(byte >> 4)];
+        pair[1] = DIGITS[usize::from(byte & 15)];
+    }
+    hex
 }
 
 #[cfg(test)]

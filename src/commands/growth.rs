@@ -3,9 +3,9 @@
 use ringfort_protocol::Args;
 use ringfort_store::canonical_int;
 
-use super::registry::Registered;
-use crate::transactions::confined::EXEC_CONFINED;
-use crate::transactions::packed::{Item, Items};
+use crate::framework::registry::Registered;
+use crate::transactions::items::EXEC_CONFINED;
+use crate::transactions::items::{Item, Items};
 
 /// The database that a call which is no script or transaction may add data to.
 pub fn grown_database(command: &Registered, args: &Args, selected: u16) -> Option<u16> {

@@ -1,15 +1,13 @@
 //! An EXEC with commands that cannot be part of its commit, and how their replies are put in place. Plain data.
 
+use super::orders::MigrateOrder;
 use std::collections::BTreeMap;
 
 use ringfort_protocol::replies::elements;
 use ringfort_protocol::OwnedArgs;
 
-use super::migration;
-use super::packed::{Packed, Packing};
 use crate::framework::session::ReplyMode;
-use crate::monitor::Report;
-use crate::{MigrateOrder, Session, Topic};
+use crate::Topic;
 
 /// What the connection has to run for an EXEC, in this order. Nothing in `after` runs unless `commit` has succeeded.
 #[derive(Clone, Debug)]
@@ -89,27 +87,6 @@ impl AsideReplies {
 }
 
 impl Steps {
-    /// A transaction with only a MIGRATE.
-    pub fn of_migration(session: &Session, order: Box<MigrateOrder>) -> Self {
-        let mut packing = Packing::default();
-        migration::pack(&mut packing, &order);
-        Self {
-            before: Vec::new(),
-            commit: packing.take(false).expect("it has a command"),
-            has_scripts_for_one_group: false,
-            paused_for: vec![PausedFor::Migration(0, order)],
-            after: Vec::new(),
-            changes_before: false,
-            has_untracked_keys: false,
-            on_trial: Vec::new(),
-            replies: 1,
-            is_bare: true,
-            database: session.database,
-            mode: session.replies,
-            report: None,
-        }
-    }
-
     /// Whether the reply of `commit` says that its commands have run.
     pub fn has_committed(commit_reply: &[u8]) -> bool {
         commit_reply.starts_with(b"*") && !commit_reply.starts_with(b"*-")
@@ -133,6 +110,24 @@ impl Steps {
         }
         out
     }
+}
+
+/// The lines of an EXEC.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// Those of its commands and its own.
+    pub committed: Vec<Vec<u8>>,
+    /// Its own, in the database in which it began.
+    pub aborted: Vec<u8>,
+    /// Whether it runs scripts, whose calls have to follow these lines.
+    pub has_scripts: bool,
+}
+
+/// An RF.EXEC or one of its variants.
+#[derive(Clone, Debug)]
+pub struct Packed {
+    pub database: u16,
+    pub args: OwnedArgs,
 }
 
 #[cfg(test)]

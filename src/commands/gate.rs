@@ -1,16 +1,17 @@
 //! The permission checks that the node makes before it runs a command.
 
+use crate::connection::client_line::own_info;
 use std::net::IpAddr;
 
 use ringfort_protocol::{Args, Proto};
 use ringfort_settings::DebugCommand;
 
-use super::registry::Registered;
-use super::spec::{Command, CommandFamily, Flags};
 use crate::acl::{Denied, User};
 use crate::acl_log::DeniedAttempt;
+use crate::framework::registry::Registered;
+use crate::framework::spec::{Command, CommandFamily, Flags};
 use crate::generic::sort_refusal;
-use crate::{connection, registry, Call, CommandError, Host, Session};
+use crate::{registry, Call, CommandError, Host, Session};
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 
@@ -94,7 +95,7 @@ pub(crate) fn note_denied(
 ) {
     let command = registry().by_id.get(session.last_command);
     let command = command.map_or("", |registered| &registered.full_name);
-    let client = connection::own_info(session, host, command);
+    let client = own_info(session, host, command);
     let attempt = DeniedAttempt {
         reason,
         context: if is_queued { "multi" } else { "toplevel" },

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::{RenamedCommand, Startup};
 
-use super::spec::Flags;
+use crate::framework::spec::Flags;
 use crate::{items, registry, Host, Registered};
 
 /// The names that differ from the command table.

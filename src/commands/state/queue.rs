@@ -5,8 +5,8 @@ use std::sync::Arc;
 use ringfort_protocol::{Args, Span};
 use smallvec::SmallVec;
 
-use super::super::{registry, CommandError, Flags, Registered};
 use crate::acl::Users;
+use crate::{registry, CommandError, Flags, Registered};
 
 /// The maximum bytes of queued commands per connection. Equal to Redis' query buffer limit.
 const QUEUE_BYTES_MAX: usize = 1 << 30;
