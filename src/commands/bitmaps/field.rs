@@ -37,31 +37,34 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// Runs the operation on `bytes`, which must be long enough, and writes its reply. Returns whether it wrote the
-    /// field.
-    fn run(&self, bytes: &mut [u8], reply: &mut Reply) -> bool {
+    /// Runs the operation on `bytes`, which must be long enough, and writes its reply. If it wrote the field, returns
+    /// whether the value has changed.
+    fn run(&self, bytes: &mut [u8], reply: &mut Reply) -> Option<bool> {
         let encoding = self.encoding;
         let old = encoding.read(bytes, self.offset);
         let new = match self.action {
             Action::Get => {
                 reply.int(old);
-                return false;
+                return None;
             }
             Action::Set(value) => encoding.fit_argument(value, self.overflow),
             Action::Add(value) => encoding.fit(i128::from(old) + i128::from(value), self.overflow),
         };
         let Some(new) = new else {
             reply.null();
-            return false;
+            return None;
         };
         encoding.write(bytes, self.offset, new);
         reply.int(match self.action {
             Action::Add(_) => new,
             _ => old,
         });
-        true
+        Some(new != old)
     }
 }
+
+/// From this semantics version on, a field that keeps its value is no change for WATCH and events.
+const SAME_VALUE_IGNORED_SINCE: u16 = 12;
 
 type Operations = SmallVec<[Operation; 8]>;
 
@@ -83,7 +86,9 @@ pub fn bitfield(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
             reply.array(operations.len());
             let mut is_written = false;
             for operation in &operations {
-                is_written |= operation.run(bytes, reply);
+                is_written |= (operation.run(bytes, reply)).is_some_and(|differs| {
+                    differs || has_grown || call.semantics < SAME_VALUE_IGNORED_SINCE
+                });
             }
             (is_written, has_grown)
         })?;

@@ -38,6 +38,7 @@ const EVENTS: &[(&str, &str)] = &[
     ("SETBIT bits 1 0", "bits=setbit"),
     ("BITFIELD bits SET u8 0 5", "bits=setbit"),
     ("BITFIELD bits GET u8 0", ""),
+    ("BITFIELD bits SET u8 0 5 INCRBY u8 0 0", ""),
     (
         "BITFIELD bits OVERFLOW FAIL INCRBY u2 0 3 INCRBY u2 0 3",
         "bits=setbit",
