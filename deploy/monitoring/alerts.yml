@@ -123,16 +123,10 @@ groups:
             Writes are refused when the disk is full. A node needs space for twice its data. Free up space, enlarge the
             disk, or add a node to take over some of the data.
 
-      # A healthy cache is always full, so only the databases that never evict count. The second half is for older nodes,
-      # which export only maxmemory-policy: their evictions show that a database has a policy of its own.
+      # A healthy cache is always full, so only the databases that never evict count.
       - alert: RingfortMemoryNearLimit
         expr: |-
           ringfort_memory_noeviction_bytes / (redis_memory_max_bytes > 0) > 0.9
-          or (
-            instance:ringfort_memory_used:ratio > 0.9
-            and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
-            unless on (job, instance) (ringfort_memory_noeviction_bytes or increase(redis_evicted_keys_total[1h]) > 0)
-          )
         for: 5m
         labels:
           severity: warning
@@ -189,10 +183,9 @@ groups:
           description: >-
             Check the slow commands and hot keys on the dashboard, and the CPU, disk and network of the node.
 
-      # Older nodes export only the machine's memory.
       - alert: RingfortMachineOutOfMemory
         expr: |-
-          redis_memory_used_rss_bytes / (ringfort_memory_limit_bytes > 0 or redis_total_system_memory_bytes > 0) > 0.85
+          redis_memory_used_rss_bytes / (ringfort_memory_limit_bytes > 0) > 0.85
         for: 5m
         labels:
           severity: critical

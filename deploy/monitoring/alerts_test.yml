@@ -33,7 +33,7 @@ tests:
         values: 1x240
       - series: redis_memory_used_rss_bytes{job="ringfort", instance="a:8379"}
         values: 60x240
-      - series: redis_total_system_memory_bytes{job="ringfort", instance="a:8379"}
+      - series: ringfort_memory_limit_bytes{job="ringfort", instance="a:8379"}
         values: 100x240
       # No certificate for other nodes, and one for clients that ends in a year.
       - series: ringfort_peer_tls_certificate_expiry_timestamp_seconds{job="ringfort", instance="a:8379"}
@@ -91,7 +91,7 @@ tests:
         values: 14x240
       - series: ringfort_disk_size_bytes{job="ringfort", instance="low:8379"}
         values: 100x240
-      - series: redis_memory_used_bytes{job="ringfort", instance="store:8379"}
+      - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="store:8379"}
         values: 95x240
       - series: redis_memory_max_bytes{job="ringfort", instance="store:8379"}
         values: 100x240
@@ -106,7 +106,7 @@ tests:
         values: 1x240
       - series: redis_memory_used_rss_bytes{job="ringfort", instance="large:8379"}
         values: 90x240
-      - series: redis_total_system_memory_bytes{job="ringfort", instance="large:8379"}
+      - series: ringfort_memory_limit_bytes{job="ringfort", instance="large:8379"}
         values: 100x240
       - series: ringfort_tls_certificate_expiry_timestamp_seconds{job="ringfort", instance="clients:8379"}
         values: 864000x240
@@ -341,30 +341,12 @@ tests:
         values: 1x6
       - series: ringfort_memory_noeviction_bytes{job="ringfort", instance="unlimited:8379"}
         values: 95x6
-      # Older nodes.
-      - series: redis_memory_used_bytes{job="ringfort", instance="old-cache:8379"}
-        values: 103x6
-      - series: redis_memory_max_bytes{job="ringfort", instance="old-cache:8379"}
-        values: 100x6
-      - series: redis_instance_info{job="ringfort", instance="old-cache:8379", maxmemory_policy="noeviction"}
-        values: 1x6
-      - series: redis_evicted_keys_total{job="ringfort", instance="old-cache:8379"}
-        values: 0+50x6
-      - series: redis_memory_used_bytes{job="ringfort", instance="old-store:8379"}
-        values: 95x6
-      - series: redis_memory_max_bytes{job="ringfort", instance="old-store:8379"}
-        values: 100x6
-      - series: redis_instance_info{job="ringfort", instance="old-store:8379", maxmemory_policy="noeviction"}
-        values: 1x6
-      - series: redis_evicted_keys_total{job="ringfort", instance="old-store:8379"}
-        values: 0x6
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 6m
         exp_samples:
           - { labels: '{alertname="RingfortMemoryNearLimit", instance="queue:8379"}', value: 1 }
           - { labels: '{alertname="RingfortMemoryNearLimit", instance="own-policy:8379"}', value: 1 }
-          - { labels: '{alertname="RingfortMemoryNearLimit", instance="old-store:8379"}', value: 1 }
 
   - name: a container runs out of memory at its own limit
     interval: 1m

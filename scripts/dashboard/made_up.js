@@ -47,7 +47,8 @@ export function madeUp(count, shards, second) {
     copies.forEach((at) => (nodes[at].holds += 1));
     if (leader !== null) nodes[leader].leads += 1;
     const rate = 40 + random() * 500 + (shard === 99 ? 6_000 : 0);
-    return { leader, copies, ...(unready.length > 0 && { unready }), bytes: 3e7 + random() * 9e6, applied: 1e6 + Math.round(rate * second) };
+    const slots = [Math.floor((shard * 16_384) / shards), Math.floor(((shard + 1) * 16_384) / shards) - 1];
+    return { slots, group: shard, leader, copies, ...(unready.length > 0 && { unready }), bytes: 3e7 + random() * 9e6, applied: 1e6 + Math.round(rate * second) };
   });
   const lost = briefs.filter((shard) => shard.unready).length;
   const down = nodes.find((node) => node.state === "down");

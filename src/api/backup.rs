@@ -21,7 +21,7 @@ pub struct BackupStart {
     /// above 65535, it is `[65536]`, and only `groups` tells which are retired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retired: Option<Vec<u32>>,
-    /// The groups that exist, in ascending order. Any lower id that is missing is retired. Earlier versions omit it.
+    /// The groups that exist, in ascending order. Any lower id that is missing is retired.
     #[serde(default)]
     pub groups: Vec<u32>,
     pub databases: u32,
@@ -71,9 +71,8 @@ pub struct ReachedView {
 pub struct PositionsView {
     /// Grows with every forced recovery and reset. Log indexes of different histories cannot be compared.
     pub history: u64,
-    /// The groups whose leaders hold a lease. For any other, no copy is known to be current. Null while some nodes run a release
-    /// before 0.6.0.
-    pub groups: Option<Vec<GroupPosition>>,
+    /// The groups whose leaders hold a lease. For any other, no copy is known to be current.
+    pub groups: Vec<GroupPosition>,
 }
 
 /// The last entry that a group's leader has applied.

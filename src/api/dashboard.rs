@@ -21,10 +21,10 @@ pub struct DashboardView {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ShardBrief {
-    /// First and last slot. Null while the cluster leader runs an older version.
-    pub slots: Option<(u16, u16)>,
-    /// Its Raft group, whose shards have the same leader and `applied`. Null while the cluster leader runs an older version.
-    pub group: Option<u32>,
+    /// First and last slot.
+    pub slots: (u16, u16),
+    /// Its Raft group, whose shards have the same leader and `applied`.
+    pub group: u32,
     /// Null if the shard has no known leader.
     pub leader: Option<u16>,
     /// The nodes that have a replica, including the leader.
@@ -48,7 +48,7 @@ pub struct NodeActivity {
     /// Busiest first.
     pub keys: Vec<BusyKey>,
     /// Requests per second for all keys, from the same sample and period as `keys`. A request
-    /// counts once for each key that it names. Older nodes omit it.
+    /// counts once for each key that it names.
     pub all_keys_per_sec: f64,
     /// Newest first.
     pub slow: Vec<SlowCommand>,
@@ -121,8 +121,8 @@ impl ShardBrief {
         };
         let leader = held().find(|replica| replica.role == Role::Leader);
         Self {
-            slots: Some(shard.slots),
-            group: Some(shard.group),
+            slots: shard.slots,
+            group: shard.group,
             leader: shard.leader.as_ref().and_then(place),
             copies: held().filter_map(|replica| place(&replica.node)).collect(),
             unready: held()
@@ -147,7 +147,7 @@ impl NodeActivity {
         let mut keys: HashMap<(Vec<u8>, u16), BusyKey> = HashMap::new();
         let (mut slow, mut all_keys_per_sec) = (Vec::new(), 0.0);
         for node in nodes {
-            all_keys_per_sec += node.whole_per_sec();
+            all_keys_per_sec += node.all_keys_per_sec;
             slow.extend(node.slow);
             for busy in node.keys {
                 let name = (busy.key.0.clone(), busy.database);
@@ -177,7 +177,7 @@ impl NodeActivity {
 
     /// The hot keys with their shares, which add up to at most 1.
     pub fn key_views(&self) -> impl Iterator<Item = BusyKeyView> + '_ {
-        let whole = self.whole_per_sec().max(f64::MIN_POSITIVE);
+        let whole = self.all_keys_per_sec.max(f64::MIN_POSITIVE);
         self.keys.iter().map(move |busy| BusyKeyView {
             key: shown(&busy.key.0),
             base64: busy.key.clone(),
@@ -186,12 +186,6 @@ impl NodeActivity {
             writes_per_sec: busy.writes_per_sec,
             share: busy.per_sec / whole,
         })
-    }
-
-    /// For an older node, only the requests for its hot keys are known.
-    fn whole_per_sec(&self) -> f64 {
-        let listed: f64 = self.keys.iter().map(|busy| busy.per_sec).sum();
-        self.all_keys_per_sec.max(listed)
     }
 }
 
@@ -237,8 +231,8 @@ mod tests {
         };
         let view = DashboardView::new(cluster, &[shard], NodeActivity::default());
         let expected = ShardBrief {
-            slots: Some((0, 0)),
-            group: Some(0),
+            slots: (0, 0),
+            group: 0,
             leader: Some(2),
             copies: vec![0, 2, 1],
             unready: vec![0, 1],
@@ -268,8 +262,7 @@ mod tests {
         };
         let second = NodeActivity {
             keys: vec![key("b", 20.0)],
-            // An older node.
-            all_keys_per_sec: 0.0,
+            all_keys_per_sec: 20.0,
             slow: vec![slow(3)],
         };
         let all = NodeActivity::together([first, second], 2, 2);

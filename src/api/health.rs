@@ -52,8 +52,8 @@ pub struct HealthReport {
     pub clients: u32,
     pub p99_us: u64,
     pub uptime_s: u64,
-    /// The same in milliseconds. Older nodes omit it.
-    pub uptime_ms: Option<u64>,
+    /// The same in milliseconds.
+    pub uptime_ms: u64,
     /// No earlier process has run as this member of the cluster.
     pub is_first_run: bool,
     pub settings: Vec<NodeSetting>,

@@ -26,19 +26,19 @@ pub struct ClusterView {
     /// The Raft groups that replicate the shards.
     pub groups: u32,
     /// Whether the plain port keeps the order of pipelines, and runs DEL atomically, with any number of groups. That holds while
-    /// every node has every key. Null from older versions.
-    pub fully_replicated: Option<bool>,
+    /// every node has every key.
+    pub fully_replicated: bool,
     /// Shards without a known leader, excluding those that lost it only moments ago.
     pub shards_without_leader: u32,
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
     pub shards_short: u32,
     /// Shards that need a replica for which no node has the memory or the disk space.
     pub shards_without_room: u32,
-    /// Which further failure the cluster survives. Omitted while a group has no quorum, and by older versions.
+    /// Which further failure the cluster survives. Omitted while a group has no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub survival: Option<SurvivalView>,
     pub moves: MovesView,
-    /// Why replicas move, or groups are divided or joined. Omitted at rest, and by older versions.
+    /// Why replicas move, or groups are divided or joined. Omitted at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layout_change: Option<String>,
     /// The split in progress. Omitted if there is none.

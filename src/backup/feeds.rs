@@ -89,9 +89,7 @@ pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
 /// The groups that some node knows to be retired. There can be too many to list.
 #[derive(Clone, Default)]
 pub struct RetiredGroups {
-    /// From nodes of earlier versions.
-    listed: BTreeSet<u32>,
-    /// [`BackupStart::groups`] of the others.
+    /// [`BackupStart::groups`] of each node.
     existing: BTreeSet<Vec<u32>>,
 }
 
@@ -99,18 +97,12 @@ impl RetiredGroups {
     pub fn contains(&self, group: &GroupId) -> bool {
         let is_missing =
             |ids: &Vec<u32>| ids.binary_search(&group.0).is_err_and(|at| at < ids.len());
-        *group != META_GROUP
-            && (self.listed.contains(&group.0) || self.existing.iter().any(is_missing))
+        *group != META_GROUP && self.existing.iter().any(is_missing)
     }
 }
 
 pub fn retired_in(starts: &[BackupStart]) -> RetiredGroups {
-    let old = starts.iter().filter(|it| it.groups.is_empty());
     RetiredGroups {
-        listed: old
-            .flat_map(|it| it.retired.iter().flatten())
-            .copied()
-            .collect(),
         existing: starts.iter().map(|it| it.groups.clone()).collect(),
     }
 }

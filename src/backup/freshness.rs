@@ -50,14 +50,12 @@ impl Freshness {
         positions: &PositionsView,
         mut groups: BTreeSet<GroupId>,
     ) -> Result<Verdict, BackupError> {
-        let Some(confirmed) = &positions.groups else {
-            return Ok(Verdict::Accepted);
-        };
         if *self.history.get_or_insert(positions.history) < positions.history {
             let text = "the cluster was recovered or shards have restarted empty, so the log cannot continue";
             return Err(BackupError::Nodes(text.into()));
         }
-        confirmed
+        positions
+            .groups
             .iter()
             .for_each(|it| _ = groups.remove(&GroupId(it.group)));
         if groups.is_empty() {

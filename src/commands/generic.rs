@@ -23,9 +23,7 @@ pub use keys_table::COMMANDS as KEYS;
 pub use migrate::COMMANDS as MIGRATE;
 pub use object::{shared_encoding, shared_refcount};
 pub use object_table::COMMANDS as OBJECT;
-pub use sort::{
-    refusal as sort_refusal, sort_as_read, sort_as_sent, COMMANDS as SORT, SORT_AS_READ_SINCE,
-};
+pub use sort::{refusal as sort_refusal, sort_as_read, sort_as_sent, COMMANDS as SORT};
 pub use walk::{
     cursor_in_order, keys_in_order, names_between, names_from, names_in, randomkey_in_order,
     scan_in_order, write_names, write_page, CURSOR_BITS, CURSOR_END, STEP_KEYS_MIN,

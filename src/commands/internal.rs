@@ -33,8 +33,6 @@ pub const REPLAY: &str = "RF.REPLAY";
 
 /// The first semantics version with RF.NAMES.
 pub const NAMES_SINCE: u16 = 9;
-/// The first semantics version at which RF.COPIES takes `SYNC`, and followers sync on request.
-pub const SYNC_SINCE: u16 = 10;
 
 /// The commands with which the cluster port covers a part of a group's slots.
 pub const SLOT_KEYS: &str = "RF.SLOTKEYS";

@@ -80,7 +80,7 @@ pub use framework::spec::{
     Acl, Arg, ArgKind, Arity, Begin, Command, CommandFamily, Find, Flags, Further, KeyFlags,
     KeySpec, KeysWithin, Merge, MoreKeys, Run, Spread,
 };
-pub use generic::{sort_as_read, sort_as_sent, MigrateOrder, SORT_AS_READ_SINCE};
+pub use generic::{sort_as_read, sort_as_sent, MigrateOrder};
 pub use geo::distance_m;
 pub use internal::{evict_args, limits_args, put_args, wall_args, FIELDS_SWEPT, PUT};
 pub use json::JsonPath;

@@ -34,7 +34,7 @@ pub use crate::state::orders::ScriptTask;
 pub use crate::state::script_callers::ScriptCaller;
 pub use crate::state::script_callers::ScriptClient;
 pub use crate::state::scripts::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
-pub use eval::{find_script, keep_script, PreparedEval, WhenFull};
+pub use eval::{keep_script, PreparedEval, WhenFull};
 pub(crate) use finding::misses;
 pub use finding::{is_hindered, while_assuming, while_confined, while_finding, Hindrances};
 pub use functions::{LibraryChange, COMMANDS as FUNCTIONS};

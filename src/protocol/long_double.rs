@@ -136,16 +136,6 @@ impl From<f64> for LongDouble {
     }
 }
 
-/// A double in the form that INCRBYFLOAT stores: its shortest decimal, taken as a long double.
-///
-/// Use [`LongDouble`] to add as Redis does: adding doubles can give a different result.
-pub fn format_incr_float(value: f64) -> String {
-    match LongDouble::parse(format!("{value:e}").as_bytes()) {
-        Some(number) => number.to_text(),
-        None => "nan".into(),
-    }
-}
-
 /// A fast path for the plain decimals that [`LongDouble::to_text`] usually produces; `None` for any other text.
 fn parse_plain(text: &[u8]) -> Option<X87DoubleExtended> {
     /// As many digits as a `u128` always holds.
@@ -366,21 +356,6 @@ mod tests {
             ),
         ] {
             assert_eq!(sum(a, b), expected, "{a} + {b}");
-        }
-    }
-
-    #[test]
-    fn a_double_is_stored_as_its_shortest_decimal() {
-        for (value, text) in [
-            (10.6, "10.6"),
-            (3200.0, "3200"),
-            (5e3, "5000"),
-            (-0.5, "-0.5"),
-            (-0.0, "0"),
-            (1e-20, "0"),
-            (3.0e22, "30000000000000000000000"),
-        ] {
-            assert_eq!(format_incr_float(value), text);
         }
     }
 

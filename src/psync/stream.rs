@@ -68,7 +68,7 @@ pub fn run(
 /// They come from this node's topology. A copy with keys confirms its own position.
 fn check_functions_are_current(nodes: &ClusterNodes) -> Result<(), StreamError> {
     let confirmed = nodes.confirm()?.groups;
-    match confirmed.is_none_or(|all| all.iter().any(|it| it.group == META_GROUP.0)) {
+    match confirmed.iter().any(|it| it.group == META_GROUP.0) {
         true => Ok(()),
         false => Err(StreamError::Feed(
             "this node does not reach the leader of the meta group".into(),

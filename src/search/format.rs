@@ -15,7 +15,7 @@ const MARKER: u8 = 255;
 /// Raise it for any change to the layout of a body, other than a new last variant or an [`Appended`] field, and write the new one only from a new semantics version on.
 const VERSION: u8 = 1;
 
-/// A field at the end of a message. Earlier releases ignore it, and do not send it.
+/// A field at the end of a message. 0.6.0 ignores it, and does not send it.
 #[derive(Clone, Debug, Default, Encode)]
 pub struct Appended<T>(pub T);
 

@@ -89,14 +89,7 @@ impl Info<'_> {
             ("dialect_4", 0),
         ];
         let fields = definition.fields.iter().enumerate().map(|(at, field)| {
-            let failures = || {
-                summary
-                    .details
-                    .0
-                    .failures
-                    .iter()
-                    .filter(|it| it.field == at)
-            };
+            let failures = || summary.details.failures.iter().filter(|it| it.field == at);
             let errors = self.errors(failures().map(|it| it.count).sum(), failures().next());
             Map(vec![
                 ("identifier", Text(&field.identifier)),
@@ -111,7 +104,7 @@ impl Info<'_> {
             ),
             (
                 "Index Errors",
-                self.errors(summary.failures, summary.details.0.failures.first()),
+                self.errors(summary.failures, summary.details.failures.first()),
             ),
             ("field statistics", Item::Array(fields.collect())),
         ]);

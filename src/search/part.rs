@@ -12,7 +12,6 @@ use roaring::RoaringBitmap;
 use crate::aggregate::{Arrangement, Groups, Pipeline, Step};
 use crate::clause::{Clause, Knn};
 use crate::cursors::{member_id, MEMBER_BYTES};
-use crate::format::Appended;
 use crate::hybrid::{Hybrid, DISTANCE, VECTOR_SIDE};
 use crate::matching::Matcher;
 use crate::query::{Column, Output, Usage};
@@ -50,8 +49,8 @@ pub struct Part {
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) bytes: u64,
-    pub(crate) groups: Appended<Groups>,
-    pub(crate) members: Appended<Vec<u64>>,
+    pub(crate) groups: Groups,
+    pub(crate) members: Vec<u64>,
 }
 
 impl Pass {
@@ -240,7 +239,7 @@ impl<'a> Run<'a> {
             page.end()
         };
         let order = |a: &Candidate, b: &Candidate| page.compare(&a.cells, &b.cells);
-        let (mut best, mut groups) = (self.best(wanted, &order), take(&mut self.part.groups.0));
+        let (mut best, mut groups) = (self.best(wanted, &order), take(&mut self.part.groups));
         let (pass, mut total, mut bytes) = (self.pass, 0, 0);
         self.scan(found, &mut |reader, mut candidate| {
             let Matcher { index, budget, .. } = reader.matcher;
@@ -263,13 +262,13 @@ impl<'a> Run<'a> {
             }
             Ok(())
         })?;
-        (self.part.total, self.part.groups.0) = (total as u64, groups);
+        (self.part.total, self.part.groups) = (total as u64, groups);
         self.part.bytes = self.part.bytes.saturating_add_signed(bytes as i64);
         self.add(best)
     }
 
     fn members(&mut self, pipeline: &Pipeline, found: &RoaringBitmap) -> Result<()> {
-        let mut ids = take(&mut self.part.members.0);
+        let mut ids = take(&mut self.part.members);
         ids.reserve_exact(found.len() as usize);
         self.scan(found, &mut |reader, mut candidate| {
             let Matcher { index, budget, .. } = reader.matcher;
@@ -280,7 +279,7 @@ impl<'a> Run<'a> {
             }
             Ok(())
         })?;
-        (self.part.bytes, self.part.members.0) = ((ids.len() * MEMBER_BYTES) as u64, ids);
+        (self.part.bytes, self.part.members) = ((ids.len() * MEMBER_BYTES) as u64, ids);
         Ok(())
     }
 

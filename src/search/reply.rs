@@ -48,7 +48,7 @@ impl Query {
     /// # Errors
     /// The budget is used up, or an expression fails.
     pub fn finish(self: &Arc<Self>, all: Part, pass: &Pass, budget: &Budget) -> Result<Table> {
-        let (mut total, mut rows, groups) = (all.total, all.rows, all.groups.0);
+        let (mut total, mut rows, groups) = (all.total, all.rows, all.groups);
         Row::sort(&mut rows, &Row::break_tie);
         if let Some(knn) = &self.knn {
             total = total.min(knn.count as u64);

@@ -213,19 +213,6 @@ impl Listpack {
         removed
     }
 
-    /// Removes up to `count` elements at the end.
-    pub fn remove_last(&mut self, count: usize) -> usize {
-        let end = self.end();
-        let mut start = end;
-        let mut removed = 0;
-        while removed < count && start > HEADER_BYTES {
-            start = previous(&self.buf, start);
-            removed += 1;
-        }
-        self.cut(start, end - start, removed);
-        removed
-    }
-
     /// Removes up to `max` elements equal to `value`, in one pass. Returns how many were removed.
     pub fn remove_matching(&mut self, value: &[u8], max: usize) -> usize {
         let needle = Needle::new(value);

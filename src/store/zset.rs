@@ -286,17 +286,6 @@ impl ZSet {
         removed
     }
 
-    /// Removes and returns the lowest member.
-    pub fn pop_first(&mut self) -> Option<(Box<[u8]>, f64)> {
-        (!self.is_empty()).then(|| self.pop(0))?
-    }
-
-    /// Removes and returns the highest member.
-    pub fn pop_last(&mut self) -> Option<(Box<[u8]>, f64)> {
-        let last = self.len().checked_sub(1)?;
-        self.pop(last)
-    }
-
     /// The member at `index`, which must be below [`ZSet::len`], in an order that depends only on the operation
     /// history. Used for random picks. O(n) for a listpack, otherwise O(1).
     pub fn at(&self, index: usize) -> (Element<'_>, f64) {
@@ -356,18 +345,6 @@ impl ZSet {
             pairs.push(member, score);
         }
         self.0 = Encoded::Compact(pairs);
-    }
-
-    fn pop(&mut self, rank: usize) -> Option<(Box<[u8]>, f64)> {
-        match &mut self.0 {
-            Encoded::Compact(compact) => {
-                let (member, score) = compact.pairs(rank..rank + 1).next()?;
-                let member = member.to_box();
-                compact.remove_ranks(rank..rank + 1);
-                Some((member, score))
-            }
-            Encoded::Full(full) => Some(full.remove(full.index_at(rank))),
-        }
     }
 
     /// Adds a new member to a sorted set in the listpack encoding, converting it if the member does not fit.

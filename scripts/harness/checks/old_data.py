@@ -134,11 +134,16 @@ def run(options: argparse.Namespace, directory: str) -> None:
         for member in (first, second):
             check_transfers(group, member, writers)
 
+        # Until it stops, the old node may forward writes. One that it acknowledges must be in the cluster, and none may run twice.
+        late = Writer(WRITERS)
+        writers.append(late)
         third.spawn()
         for _ in range(20):
+            late.unknown += 1
             with contextlib.suppress(*UNAVAILABLE):
-                group.call(third, "INCR", ACCOUNTS[0], timeout=0.2)
-                raise Failed("the old node has acknowledged a write in the upgraded cluster")
+                group.call(third, "INCR", late.counter, timeout=0.2)
+                late.unknown -= 1
+                late.acknowledged += 1
             time.sleep(0.05)
         third.kill()
         third.binary = new

@@ -25,8 +25,7 @@ impl Gathering<'_> {
         let verdict = self
             .freshness
             .judge(&confirmed, self.sources.changing_groups())?;
-        self.sources
-            .note_confirmed(confirmed.groups.iter().flatten())?;
+        self.sources.note_confirmed(confirmed.groups.iter())?;
         match verdict {
             Verdict::Accepted => self.warning = None,
             Verdict::Overdue(why) if self.follow.is_none() => {

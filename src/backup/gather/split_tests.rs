@@ -3,7 +3,7 @@
 use std::io::{Cursor, Read};
 
 use bytes::Bytes;
-use ringfort_api::{FeedView, PositionsView, ReachedView};
+use ringfort_api::{FeedView, GroupPosition, PositionsView, ReachedView};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Index, LogEntry, Membership, Term};
 use ringfort_durability::snapshot::SnapshotMeta;
@@ -77,7 +77,13 @@ impl Nodes for SplittingNodes {
     }
 
     fn confirm(&self) -> Result<PositionsView, BackupError> {
-        Ok(PositionsView::default())
+        let position = |group: GroupId| GroupPosition {
+            group: group.0,
+            index: 0,
+            term: 1,
+        };
+        let groups = [SPLIT.parent, SPLIT.child, META_GROUP].map(position).into();
+        Ok(PositionsView { history: 0, groups })
     }
 
     fn log(&self, node: &str, _: u16, _: u64, from: u64) -> Result<LogRead, BackupError> {
@@ -176,6 +182,7 @@ impl Nodes for LeavingNodes {
     fn begin(&self) -> Result<Vec<BackupStart>, BackupError> {
         let start = |node, run, groups: &[(u32, u64)], retired: Option<Vec<u32>>| BackupStart {
             splits: 1,
+            groups: retired.as_ref().map_or(vec![0, 1], |_| vec![1]),
             retired,
             ..self.inner.start(node, run, groups)
         };
@@ -188,7 +195,7 @@ impl Nodes for LeavingNodes {
     }
 
     fn confirm(&self) -> Result<PositionsView, BackupError> {
-        Ok(PositionsView::default())
+        self.inner.confirm()
     }
 
     fn log(&self, _: &str, _: u16, _: u64, _: u64) -> Result<LogRead, BackupError> {

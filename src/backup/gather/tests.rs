@@ -86,7 +86,7 @@ impl Nodes for FakeNode {
         };
         Ok(PositionsView {
             history: self.history.load(Relaxed),
-            groups: Some(shard.into_iter().chain([meta]).collect()),
+            groups: shard.into_iter().chain([meta]).collect(),
         })
     }
 

@@ -365,15 +365,8 @@ impl Nodes for HttpNodes<'_> {
     }
 
     fn confirm(&self) -> Result<PositionsView, BackupError> {
-        match self.client.get("/v1/backup/positions") {
-            Ok(answer) => Ok(answer.value),
-            // A release before 0.6.0.
-            Err(CommandFailure::Refused {
-                kind: Refusal::NotFound,
-                ..
-            }) => Ok(PositionsView::default()),
-            Err(failure) => Err(failed(failure)),
-        }
+        let answer = self.client.get("/v1/backup/positions");
+        Ok(answer.map_err(failed)?.value)
     }
 
     fn log(&self, node: &str, worker: u16, run: u64, from: u64) -> Result<LogRead, BackupError> {

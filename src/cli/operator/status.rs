@@ -59,7 +59,7 @@ pub(super) fn status(
     Ok(Completion::Done)
 }
 
-/// `None` if the figures are unavailable: the node runs an earlier release, or the cluster has no leader.
+/// `None` if the figures are unavailable: the cluster has no leader.
 fn cache_of(
     client: &OperatorClient,
     cluster: &ClusterView,
@@ -82,7 +82,7 @@ fn groups_line(cluster: &ClusterView) -> Option<String> {
     let is_shared = cluster.nodes.len() > 1 && (1..cluster.shards).contains(&cluster.groups);
     is_shared.then(|| match cluster.groups {
         1 => "The shards share one Raft group, so one node leads them all.\n".into(),
-        groups if cluster.fully_replicated == Some(false) => format!(
+        groups if !cluster.fully_replicated => format!(
             "The shards share {groups} Raft groups, each with one leader.\n{BETWEEN_GROUPS}\n"
         ),
         groups => format!("The shards share {groups} Raft groups, each with one leader.\n"),
@@ -507,7 +507,7 @@ mod tests {
         let line = |groups| {
             groups_line(&ClusterView {
                 groups,
-                fully_replicated: Some(groups < 5),
+                fully_replicated: groups < 5,
                 shards: 64,
                 nodes: vec![Default::default(); 3],
                 ..ClusterView::default()
@@ -517,8 +517,7 @@ mod tests {
         assert!(line(5).unwrap().contains("share 5 Raft groups"));
         assert!(line(5).unwrap().contains("DEL is atomic only in MULTI"));
         assert!(!line(2).unwrap().contains("DEL"));
-        // Older versions report no groups.
-        assert_eq!((line(64), line(0)), (None, None));
+        assert_eq!(line(64), None);
     }
 
     #[test]

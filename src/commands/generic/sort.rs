@@ -14,9 +14,6 @@ use options::SortOptions;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{Deadline, Keyspace, List, Value};
 
-/// The first semantics version whose nodes know RF.SORT.
-pub const SORT_AS_READ_SINCE: u16 = 3;
-
 /// The call of RF.SORT that replaces a SORT without STORE, which needs no log entry.
 pub fn sort_as_read(command: &Registered, args: &Args) -> Option<OwnedArgs> {
     let is_read = command.command.name == "SORT" && stored_key_at(args).is_none();

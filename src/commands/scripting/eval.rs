@@ -5,7 +5,7 @@ use ringfort_cluster::Old;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
-use super::lua::{self, Compiled, Data, RunningScript};
+use super::lua::{self, Data, RunningScript};
 use super::terms::Terms;
 use super::texts::{self, ScriptText};
 use crate::scripting::callee::is_function;
@@ -203,21 +203,6 @@ pub fn keep_script(body: &[u8], scripts: &Scripts) {
     if let Ok(compiled) = lua::with(|lua| lua.compile_new(body)) {
         scripts.insert(compiled.sha, compiled.body, ScriptOrigin::Run);
     }
-}
-
-/// A call's script, compiled for this thread. `None` for a function, and if the script is unknown or does not compile.
-pub fn find_script(command: &Registered, args: &Args, scripts: &Scripts) -> Option<Compiled> {
-    let found = match command.command.name {
-        "EVAL" | "EVAL_RO" => None,
-        "EVALSHA" | "EVALSHA_RO" => Some(scripts.get(args.get(1)?)?),
-        _ => return None,
-    };
-    let body = args.get(1)?;
-    let compiled = lua::with(|lua| match &found {
-        Some(found) => lua.compile_kept(found),
-        None => lua.compile_new(body),
-    });
-    compiled.ok()
 }
 
 /// Read-only commands cannot run a script whose declared flags allow writes.

@@ -155,7 +155,7 @@ fn groups_behind(shared: &Shared, shards: Option<&[ShardView]>) -> (usize, bool)
             && topology.voters_among(2) == 2;
         it.node == me && (it.role == Role::Voter && lags || is_demoted)
     };
-    // By slot: leaders of older releases do not name groups, and this node's topology may be older than the view.
+    // By slot, because this node's topology may be older than the view.
     if let Some(map) = topology.group_map() {
         for shard in shards.unwrap_or_default() {
             let group = map.group_of(Slot(shard.slots.0.min(SLOTS - 1)));

@@ -177,7 +177,7 @@ impl Survey {
             .filter_map(|(node, probe)| self.as_node_report(node, probe))
             .collect();
         let mut all = Overview::without_leader(&self.topology, self.me, &reports);
-        // Older nodes do not say what they lead, so no shard can be called leaderless.
+        // A node without a report may lead any shard, so no shard can be called leaderless.
         if reports.len() != self.reports().count() {
             all.electing = all.shards().map(|(_, part, _)| part.group).collect();
         }

@@ -45,7 +45,7 @@ function place(node) {
  * @param {Dashboard} view
  */
 export function bandOrder({ shards }) {
-  const first = (/** @type {number} */ shard) => shards[shard].slots?.[0] ?? shard;
+  const first = (/** @type {number} */ shard) => shards[shard].slots[0];
   return [...shards.keys()].sort((a, b) => first(a) - first(b));
 }
 
@@ -105,7 +105,7 @@ export function showNodes(view, marked) {
 function bandText({ cluster, shards }, shard) {
   if (shard === null || !shards[shard]) return `Shards 0 to ${shards.length - 1}`;
   const { leader, slots } = shards[shard];
-  return `Shard ${shard}, ${slots ? `slots ${slots.join("-")}, ` : ""}${leader === null ? "no leader" : `leader ${address(cluster.nodes[leader])}`}`;
+  return `Shard ${shard}, slots ${slots.join("-")}, ${leader === null ? "no leader" : `leader ${address(cluster.nodes[leader])}`}`;
 }
 
 /**

@@ -46,9 +46,9 @@ function groupsOf(shards) {
   /** @type {Map<number, number[]>} */
   const groups = new Map();
   shards.forEach((shard, at) => {
-    const members = groups.get(shard.group ?? at) ?? [];
+    const members = groups.get(shard.group) ?? [];
     members.push(at);
-    groups.set(shard.group ?? at, members);
+    groups.set(shard.group, members);
   });
   return [...groups.values()];
 }
@@ -110,7 +110,7 @@ function showOne({ cluster, shards, user }, growth, chosen) {
   });
   const others = othersInGroup(shards, chosen);
   const writes = `${rate(growth[chosen])} writes/s${others > 0 ? ` in its group of ${count(others + 1)} shards` : ""}`;
-  const facts = [shard.slots && `slots ${shard.slots.join("-")}`, bytes(shard.bytes), writes, shard.moving && "moving"].filter(Boolean);
+  const facts = [`slots ${shard.slots.join("-")}`, bytes(shard.bytes), writes, shard.moving && "moving"].filter(Boolean);
   show(
     byId("one-shard"),
     el("table", {}, el("caption", {}, `Shard ${chosen}: ${facts.join(", ")}`), el("tbody", {}, ...copies)),

@@ -54,8 +54,8 @@ export interface ClusterView {
 
 /** Nodes are told by their places among the cluster's nodes. */
 export interface ShardBrief {
-  slots?: [number, number] | null;
-  group?: number | null;
+  slots: [number, number];
+  group: number;
   leader: number | null;
   copies: number[];
   unready?: number[];

@@ -185,7 +185,7 @@ pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
         clients: load.clients,
         p99_us: load.p99_us,
         uptime_s: load.uptime_s,
-        uptime_ms: Some(steady_clock().0.saturating_sub(shared.identity.started.0)),
+        uptime_ms: steady_clock().0.saturating_sub(shared.identity.started.0),
         is_first_run,
         settings: node_settings(shared),
     }

@@ -35,7 +35,7 @@ impl TimedCommand {
 }
 
 /// The duration from which the sender of a forwarded command wants it reported, in seven bits: 1
-/// for every command, `n` from 2^(n-2) microseconds. 0 asks for no report; older versions send it.
+/// for every command, `n` from 2^(n-2) microseconds. 0 asks for no report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReportFrom(pub u8);
 

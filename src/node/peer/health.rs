@@ -45,8 +45,7 @@ impl From<DialError> for ProbeError {
     }
 }
 
-/// Returns the report, which is empty from a node that is still starting. The node must have
-/// semantics version 8 or later.
+/// Returns the report, which is empty from a node that is still starting.
 pub async fn fetch_health(
     home: &Arc<LocalNode>,
     target: DialTarget<'_>,

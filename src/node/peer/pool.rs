@@ -145,7 +145,7 @@ pub(super) struct Connections<'a> {
 }
 
 impl<'a> Connections<'a> {
-    /// `None` unless the node is known to serve them: it runs an earlier release, or has not been dialed yet.
+    /// `None` until a handshake with the node has succeeded.
     pub fn to(home: &'a Arc<LocalNode>, target: DialTarget<'a>, service: Service) -> Option<Self> {
         let runtime = home.listening.get()?;
         home.address_book.has_pool(target.node).then_some(Self {

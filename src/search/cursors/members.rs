@@ -22,7 +22,7 @@ pub struct Members {
 impl Members {
     /// From the merged parts of [`Pass::Members`](crate::Pass::Members), and the account that holds them.
     pub fn new(part: Part, memory: Arc<Account>) -> Self {
-        let mut ids = part.members.0;
+        let mut ids = part.members;
         ids.sort_unstable();
         ids.shrink_to_fit();
         memory.set(ids.len() * MEMBER_BYTES);

@@ -8,7 +8,6 @@ use roaring::MultiOps;
 use super::{Document, FieldIndex, Index, View, TREE_ENTRY_BYTES};
 use crate::arguments::quoted;
 use crate::definition::{Field, Kind};
-use crate::format::Appended;
 use crate::DocId;
 
 /// The size and the progress of an index, on one replica or in all.
@@ -24,7 +23,7 @@ pub struct Summary {
     pub vector_backlog: u64,
     /// The share of the keys that are not indexed yet, from 0 to 1.
     pub unindexed: f64,
-    pub(crate) details: Appended<Box<Details>>,
+    pub(crate) details: Box<Details>,
 }
 
 #[derive(Clone, Debug, Default, Encode, Decode)]
@@ -69,25 +68,21 @@ impl Summary {
             vector_bytes: sum(|it| it.vector_bytes),
             vector_backlog: sum(|it| it.vector_backlog),
             unindexed: parts.iter().map(|it| it.unindexed).sum::<f64>() / parts.len().max(1) as f64,
-            details: Appended(Box::new(Details {
+            details: Box::new(Details {
                 figures: std::array::from_fn(|at| {
-                    parts.iter().map(|it| it.details.0.figures[at]).sum()
+                    parts.iter().map(|it| it.details.figures[at]).sum()
                 }),
                 failures: parts
                     .iter()
-                    .flat_map(|it| it.details.0.failures.clone())
+                    .flat_map(|it| it.details.failures.clone())
                     .collect(),
-            })),
+            }),
         }
     }
 
     /// An estimate for a share of the documents, from 0 to 1.
     pub fn scaled(mut self, share: f64) -> Self {
-        self.details
-            .0
-            .figures
-            .iter_mut()
-            .for_each(|it| *it *= share);
+        self.details.figures.iter_mut().for_each(|it| *it *= share);
         let scale = |figure: u64| (figure as f64 * share).ceil() as u64;
         Self {
             documents: scale(self.documents),
@@ -100,7 +95,7 @@ impl Summary {
     }
 
     pub(crate) fn figure(&self, figure: Figure) -> u64 {
-        self.details.0.figures[figure as usize].round() as u64
+        self.details.figures[figure as usize].round() as u64
     }
 
     /// From 0 to 1.
@@ -130,9 +125,8 @@ impl Index {
             failures: self.ids.len() as u64 - self.hidden.len() - documents,
             ..Summary::default()
         };
-        let mut add = |figure: Figure, value: usize| {
-            summary.details.0.figures[figure as usize] += value as f64
-        };
+        let mut add =
+            |figure: Figure, value: usize| summary.details.figures[figure as usize] += value as f64;
         add(Figure::DocumentNumbers, self.documents.len());
         add(
             Figure::IndexingMicros,
@@ -203,7 +197,7 @@ impl View<'_> {
             let own = all & &invalid;
             if let Some(id) = own.max() {
                 summary.last_failure = index.definition.fields[field].failure();
-                summary.details.0.failures.push(Failures {
+                summary.details.failures.push(Failures {
                     field,
                     count: own.len(),
                     key: index.document(id).key.to_vec(),

@@ -17,11 +17,11 @@ impl Query {
     pub fn merge(&self, all: &mut Part, part: Part, pass: &Pass, memory: &Account) -> Result<()> {
         all.total += part.total;
         append(&mut all.rows, part.rows);
-        append(&mut all.members.0, part.members.0);
+        append(&mut all.members, part.members);
         let mut freed = self.drop_excess(&mut all.rows, pass);
         if let Output::Aggregate(pipeline, _) = &self.output {
             if let Some(Step::Group(grouping)) = pipeline.barrier() {
-                freed += grouping.merge(&mut all.groups.0, part.groups.0);
+                freed += grouping.merge(&mut all.groups, part.groups);
             }
         }
         all.bytes = (all.bytes.saturating_add(part.bytes)).saturating_sub(freed as u64);

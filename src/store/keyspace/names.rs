@@ -30,7 +30,7 @@ pub enum NamesStep {
 }
 
 impl Keyspace {
-    /// Starts a walk over the names of all current keys. Continue it until it ends, or call [`Keyspace::end_names`].
+    /// Starts a walk over the names of all current keys. Continue it until it ends.
     pub fn begin_names(&mut self, number: u64, now: Timestamp) {
         let watched = self.watched.get_or_insert_default();
         watched.names.push(KeyNamesWalk {
@@ -63,11 +63,6 @@ impl Keyspace {
         let were_there = names.touched.iter().filter(|(_, was_there)| **was_there);
         were_there.for_each(|(name, _)| visit(name));
         NamesStep::Done
-    }
-
-    /// Abandons a walk.
-    pub fn end_names(&mut self, number: u64) {
-        self.take_names(number);
     }
 
     fn take_names(&mut self, number: u64) -> Option<KeyNamesWalk> {

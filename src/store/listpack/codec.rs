@@ -15,7 +15,6 @@
 //! <https://github.com/antirez/listpack/blob/master/listpack.md>.
 
 use crate::value::canonical_int as parse_int;
-use std::cmp::Ordering;
 
 /// The byte that ends a listpack.
 pub(super) const END: u8 = 0xFF;
@@ -77,11 +76,6 @@ impl<'a> Element<'a> {
             Element::Int(value) => parse_int(other) == Some(value),
             Element::Bytes(bytes) => bytes == other,
         }
-    }
-
-    /// Compares the element's bytes with `other` lexicographically.
-    pub fn cmp_bytes(&self, other: &[u8]) -> Ordering {
-        self.with_bytes(|bytes| bytes.cmp(other))
     }
 }
 

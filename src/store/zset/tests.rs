@@ -208,8 +208,6 @@ enum Op {
     Insert(Vec<u8>, f64),
     Add(Vec<u8>, f64),
     Remove(Vec<u8>),
-    PopFirst,
-    PopLast,
     RemoveRanks(usize, usize),
     Restore,
     Compact,
@@ -237,8 +235,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         40 => (member(), score()).prop_map(|(m, s)| Op::Insert(m, s)),
         4 => (member(), score()).prop_map(|(m, s)| Op::Add(m, s)),
         20 => member().prop_map(Op::Remove),
-        4 => Just(Op::PopFirst),
-        4 => Just(Op::PopLast),
+        8 => any::<u8>().prop_map(|at| Op::RemoveRanks(at as usize, 1)),
         1 => (any::<u8>(), 0..20usize).prop_map(|(at, n)| Op::RemoveRanks(at as usize, n)),
         2 => Just(Op::Restore),
         1 => Just(Op::Compact),
@@ -263,16 +260,6 @@ fn apply(zset: &mut ZSet, model: &mut Model, op: Op) {
             model.entry(member).or_insert(score);
         }
         Op::Remove(member) => assert_eq!(zset.remove(&member), model.remove(&member)),
-        Op::PopFirst => {
-            let expected = sorted(model).first().cloned();
-            model.retain(|m, _| expected.as_ref().is_none_or(|gone| gone.0 != *m));
-            assert_eq!(zset.pop_first().map(|(m, s)| (m.to_vec(), s)), expected);
-        }
-        Op::PopLast => {
-            let expected = sorted(model).last().cloned();
-            model.retain(|m, _| expected.as_ref().is_none_or(|gone| gone.0 != *m));
-            assert_eq!(zset.pop_last().map(|(m, s)| (m.to_vec(), s)), expected);
-        }
         Op::RemoveRanks(at, count) => {
             let gone: Vec<_> = sorted(model).into_iter().skip(at).take(count).collect();
             model.retain(|m, _| gone.iter().all(|(member, _)| member != m));
@@ -370,7 +357,7 @@ proptest! {
         framed.push(0xff);
         if let Ok(mut zset) = Listpack::from_bytes(&framed).map_err(|_| ()).and_then(|l| ZSet::from_listpack(l).map_err(|_| ())) {
             zset.insert(b"x", 1.0, &SMALL);
-            zset.pop_first();
+            zset.remove_ranks(0..1);
             prop_assert_eq!(zset.iter().count(), zset.len());
         }
     }

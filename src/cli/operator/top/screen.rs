@@ -248,10 +248,8 @@ impl View {
             ("HOT KEY", Left),
         ]);
         for key in self.hot_keys.iter().take(most) {
-            // Older nodes report no share.
-            let share = (key.share > 0.0).then(|| format!("{:.1} %", key.share * 100.0));
             table.row(vec![
-                share.unwrap_or_default().into(),
+                format!("{:.1} %", key.share * 100.0).into(),
                 count(key.per_sec.round() as u64).into(),
                 count(key.writes_per_sec.round() as u64).into(),
                 key.database.to_string().into(),

@@ -16,9 +16,7 @@ impl ControlPlane {
         for (_, answer) in others {
             if let Ok(OperatorAnswer::Positions(theirs)) = answer {
                 all.history = all.history.max(theirs.history);
-                all.groups
-                    .get_or_insert_default()
-                    .extend(theirs.groups.into_iter().flatten());
+                all.groups.extend(theirs.groups);
             }
         }
         all
@@ -29,7 +27,7 @@ impl ControlPlane {
         PositionsView {
             // Read last, so that it is not older than any of the positions.
             history: self.topology().history(),
-            groups: Some(groups),
+            groups,
         }
     }
 }

@@ -240,7 +240,7 @@ impl<'a> Overview<'a> {
             replicas: self.topology.replicas,
             shards: self.parts.len() as u32,
             groups: self.topology.data_groups().count() as u32,
-            fully_replicated: Some(self.topology.is_fully_replicated()),
+            fully_replicated: self.topology.is_fully_replicated(),
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
             shards_without_room: self.shortage.shards.len() as u32,

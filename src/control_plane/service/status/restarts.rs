@@ -25,10 +25,7 @@ pub(super) fn find(probes: &[(Node, HealthProbe)], view: &ClusterView) -> Vec<(S
             HealthProbe::Failed(_) => "does not respond",
             HealthProbe::Report(report) if !report.is_serving => "is starting or stopping",
             HealthProbe::Report(report) => {
-                let uptime_ms = report
-                    .uptime_ms
-                    .unwrap_or(report.uptime_s.saturating_mul(1_000));
-                if report.is_first_run || uptime_ms > oldest_report_ms + UNNOTICED_MS {
+                if report.is_first_run || report.uptime_ms > oldest_report_ms + UNNOTICED_MS {
                     return None;
                 }
                 "has just restarted, and the cluster's reports are older than that"
@@ -65,19 +62,17 @@ mod tests {
 
     #[test]
     fn a_view_from_before_a_restart_does_not_pass() {
-        let serving = |uptime_ms, uptime_s, is_first_run| {
+        let serving = |uptime_ms, is_first_run| {
             let report = HealthReport {
                 is_serving: true,
                 uptime_ms,
-                uptime_s,
                 is_first_run,
                 ..HealthReport::default()
             };
             passes(HealthProbe::Report(Box::new(report)))
         };
-        assert!(!serving(Some(1_700), 1, false) && serving(Some(1_701), 1, false));
-        assert!(!serving(None, 1, false) && serving(None, 2, false));
-        assert!(serving(Some(5), 0, true), "there are no earlier reports");
+        assert!(!serving(1_700, false) && serving(1_701, false));
+        assert!(serving(5, true), "there are no earlier reports");
         assert!(!passes(HealthProbe::Report(Box::default())));
         assert!(!passes(HealthProbe::NoReport { is_up: true }));
     }

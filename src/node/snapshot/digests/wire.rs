@@ -17,7 +17,7 @@ pub enum DigestAsk {
     Mark,
     /// Report progress.
     Tell,
-    /// End the comparison. Older nodes do not understand this, and time out instead.
+    /// End the comparison.
     End,
 }
 
