@@ -487,7 +487,7 @@ fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
         && (!lists_a_part || cx.has(Capability::PARTIAL_LISTINGS))
         && reach != Reach::OwnSlotsAside
         // A flush is the way out of a full log, whose reserve has no room for a transaction.
-        && (cx.log.write_error.is_none() || !command.is_write)
+        && (cx.log.write_error.is_none() || !command.command.name.starts_with("FLUSH"))
 }
 
 /// Whether searches are part of the commit, which then locks all groups. One that is alone needs no locks.
