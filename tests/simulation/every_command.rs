@@ -133,6 +133,10 @@ impl EveryCommand {
         simulation.migration_target.listen();
         let transaction = Transaction::draw(choice, &self.data, self.rounds, &mut self.rng);
         let serving = simulation.processes().filter(|it| it.is_serving());
+        // The operator removes a node as soon as it is drained, which may be after the faults have ended.
+        let is_leaving =
+            |machine: usize| simulation.leaving.contains(&simulation.nodes[machine].id());
+        let serving = serving.filter(|it| !(is_settled && is_leaving(it.machine)));
         let addresses = Vec::from_iter(serving.map(|it| (it.machine, (self.port_of)(it.machine))));
         let mut round = Round::new(
             simulation,
