@@ -1,4 +1,4 @@
-//! The settings of `cjson`, which each script starts with anew.
+//! The settings of `cjson`. They are reset to their defaults before each script.
 
 /// The hard limit on nesting, whatever a script configures: each level uses native stack space.
 pub(crate) const DEPTH_MAX: u32 = 1_000;
