@@ -142,6 +142,7 @@ static FAMILIES: &[&[Command]] = &[
     transactions::COMMANDS,
     transactions::guards::COMMANDS,
     transactions::migration::COMMANDS,
+    transactions::messages::COMMANDS,
     transactions::packed::COMMANDS,
     vectors::COMMANDS,
     wait::COMMANDS,

@@ -42,6 +42,7 @@ pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
 pub use listing::{
     is_stand_in, locked_listings, wanted_names, with_keys, CursorBlock, WantedNames,
 };
+pub(crate) use lua::{forget_own_subscriptions, note_own_subscription};
 pub use lua::{
     keep_published, lua_bytes, published_count, sha1_hex, take_published, take_published_after,
     Borrower, Loan, Said, PUT_OFF,

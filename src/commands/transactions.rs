@@ -4,6 +4,7 @@
 pub mod confined;
 pub mod guards;
 pub mod items;
+pub mod messages;
 pub mod migration;
 pub mod on_copies;
 pub mod packed;
@@ -12,7 +13,7 @@ pub mod searches;
 #[cfg(test)]
 mod tests;
 
-pub use crate::state::exec_steps::{Aside, AsideReplies, AsideTask, PausedFor, Steps};
+pub use crate::state::exec_steps::{Aside, AsideReplies, AsideTask, PausedFor, Reservation, Steps};
 pub use crate::state::queue::{Queue, QueuedLogin};
 pub use crate::state::watched::{WatchFailure, WatchedKeys};
 

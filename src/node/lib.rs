@@ -83,7 +83,7 @@ pub use ringfort_api as api;
 // What the server needs from the commands crate, so that it depends on this crate only.
 pub use ringfort_commands::scripting::{flushes::take_notes, keep_script};
 pub use ringfort_commands::transactions::migration::DumpedKey;
-pub use ringfort_commands::transactions::pauses::View;
+pub use ringfort_commands::transactions::pauses::{OwnMessages, View};
 pub use ringfort_commands::transactions::searches::SearchView;
 pub use ringfort_commands::transactions::{
     Aside, AsideReplies, AsideTask, PausedFor, QueuedLogin, Steps,

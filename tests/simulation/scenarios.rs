@@ -35,4 +35,5 @@ mod sick_nodes;
 mod split_clients;
 mod support;
 mod synced_writes;
+mod transaction_messages;
 mod two_replicas;

@@ -103,7 +103,7 @@ pub struct Session {
 }
 
 /// What a connection can be subscribed to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     Channel,
     /// All channels whose names match a pattern.

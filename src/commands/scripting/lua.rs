@@ -63,6 +63,7 @@ pub use crate::state::functions::Function;
 pub use crate::state::scripts::sha1_hex;
 pub use library::{is_name, NAME};
 pub use loan::{Borrower, Loan};
+pub(crate) use running::{forget_own_subscriptions, note_own_subscription};
 pub use running::{
     keep_published, published_count, take_published, take_published_after, Data, RunningScript,
     Said,

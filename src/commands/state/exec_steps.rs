@@ -4,7 +4,7 @@ use super::orders::MigrateOrder;
 use std::collections::BTreeMap;
 
 use ringfort_protocol::replies::elements;
-use ringfort_protocol::OwnedArgs;
+use ringfort_protocol::{OwnedArgs, Proto};
 
 use crate::framework::session::ReplyMode;
 use crate::Topic;
@@ -24,14 +24,15 @@ pub struct Steps {
     pub changes_before: bool,
     /// Whether commands on keys follow a CLIENT TRACKING, which does not cover them.
     pub has_untracked_keys: bool,
-    /// The subscriptions that `before` adds on trial. They end again if `commit` fails.
-    pub on_trial: Vec<(Topic, Vec<u8>)>,
+    /// The subscriptions that are registered ahead of their commands.
+    pub reservations: Vec<Reservation>,
     /// The number of elements in the reply.
     pub replies: usize,
     /// It has one command, which the client has sent without MULTI.
     pub is_bare: bool,
-    /// The connection's database and CLIENT REPLY mode after the transaction.
+    /// The connection's database, protocol and CLIENT REPLY mode after the transaction.
     pub database: u16,
+    pub proto: Proto,
     pub mode: ReplyMode,
     /// For MONITOR, if a guard can still abort the transaction.
     pub report: Option<Report>,
@@ -43,6 +44,17 @@ pub enum PausedFor {
     Search(Aside),
     /// With its index in the reply of EXEC.
     Migration(usize, Box<MigrateOrder>),
+    /// The [mark](crate::transactions::messages) at this index.
+    Messages(usize),
+}
+
+/// A channel or pattern that a transaction subscribes to.
+#[derive(Clone, Debug)]
+pub struct Reservation {
+    pub topic: Topic,
+    pub name: Vec<u8>,
+    /// False if a later command of the transaction unsubscribes.
+    pub stays: bool,
 }
 
 /// A command of a transaction that runs by itself, before or after the commit.
@@ -152,7 +164,8 @@ mod tests {
             after: Vec::new(),
             changes_before,
             has_untracked_keys: false,
-            on_trial: Vec::new(),
+            reservations: Vec::new(),
+            proto: Proto::Resp2,
             replies: 3,
             is_bare: false,
             database: 0,

@@ -328,19 +328,15 @@ impl Host for NodeHost {
     }
 
     fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {
-        self.shared
-            .interests
-            .subscribers((reach, self.shown_node), topic, name)
+        (self.notifier.pubsub).count_subscribers((reach, self.shown_node), topic, name)
     }
 
     fn topics(&self, reach: ClientReach, topic: Topic, pattern: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        self.shared
-            .interests
-            .topics((reach, self.shown_node), topic, pattern)
+        (self.notifier.pubsub).topics((reach, self.shown_node), topic, pattern)
     }
 
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64 {
-        self.shared.interests.count((reach, self.shown_node), topic)
+        (self.notifier.pubsub).count_topics((reach, self.shown_node), topic)
     }
 
     fn sentinel_master(&self, is_tls: bool) -> Option<FollowedServer> {

@@ -6,6 +6,7 @@
 
 use ringfort_commands::internal::exclusive::is_exclusive;
 use ringfort_commands::scripting;
+use ringfort_commands::transactions::pauses::has_pause;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 use smallvec::SmallVec;
@@ -68,8 +69,9 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
         return host.run_as_transaction(invocation, target);
     }
     let keys = named_keys(invocation);
-    match keys.is_empty() || invocation.caller.reads_alone && are_readable(host, invocation, &keys)
-    {
+    let needs_no_locks =
+        keys.is_empty() || invocation.caller.reads_alone && are_readable(host, invocation, &keys);
+    match needs_no_locks && !has_pause(&invocation.args) {
         true => run_here(host, invocation, keys, target),
         false => host.run_as_transaction(invocation, target),
     }

@@ -10,6 +10,7 @@ use super::tracking::KeyChanges;
 use super::tracking::Trackers;
 use super::{broadcast, run_actions, NotifyHost};
 use crate::context::Context;
+use crate::reply::io::KeyedEvent;
 
 /// Applies `notify-keyspace-events` to the groups. For `propagation`, see [`update_filter`].
 pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
@@ -95,6 +96,14 @@ pub fn publish(worker: &mut impl NotifyHost) {
     let (notifier, links) = worker.notifier();
     let (changes, events) = KeyChanges::split(std::mem::take(&mut links.cx.io.queues.key_events));
     notifier.caches.report(changes);
+    publish_events(worker, events);
+}
+
+pub(crate) fn publish_events(
+    worker: &mut impl NotifyHost,
+    events: impl IntoIterator<Item = KeyedEvent>,
+) {
+    let (notifier, links) = worker.notifier();
     let (wanted, pubsub) = (links.cx.live.notify_keyspace_events, &notifier.pubsub);
     let publish = |channel: &[u8], message: &[u8]| {
         pubsub.publish(ClientReach::Cluster, Topic::Channel, channel, message);

@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_commands::cluster::RedisClusterView;
+use ringfort_commands::transactions::Reservation;
 use ringfort_commands::{ClientReach, Session, Topic};
 use ringfort_protocol::{Proto, Reply};
 
@@ -39,8 +40,8 @@ use crate::reply::io::Published;
 use crate::request::target::ConnKey;
 pub(super) use confirmations::Ack;
 use confirmations::{Confirmation, Confirmations};
-use interests::{Interests, SubscribedWorker};
-use subscribers::Subscribers;
+use interests::{Interests, Scope, SubscribedWorker};
+use subscribers::{Reserved, Subscribers};
 
 /// How long a confirmation waits for other nodes.
 const BARRIER_TIMEOUT_US: u64 = 900_000;
@@ -175,7 +176,9 @@ impl PubSub {
         name: &[u8],
     ) -> bool {
         let mut subscribers = self.subscribers.borrow_mut();
-        if !subscribers.has(session.id) {
+        if let Some(is_new) = subscribers.set_made(session.id, topic, name, true) {
+            return is_new;
+        } else if !subscribers.has(session.id) {
             let Some(conn) = conn() else {
                 return false;
             };
@@ -192,6 +195,9 @@ impl PubSub {
 
     pub fn unsubscribe(&self, client: u64, topic: Topic, name: &[u8]) -> bool {
         let mut subscribers = self.subscribers.borrow_mut();
+        if let Some(had) = subscribers.set_made(client, topic, name, false) {
+            return had;
+        }
         let reach = subscribers.reach_of(client);
         let had = self.announce(topic, subscribers.unsubscribe(client, topic, name));
         if had && reach == Some(ClientReach::ReplicaPort) {
@@ -200,7 +206,71 @@ impl PubSub {
         had
     }
 
+    /// Registers a subscription that a running transaction will make. `proto` is the client's protocol after that transaction.
+    pub(crate) fn reserve(&self, session: &Session, conn: ConnKey, proto: Proto, it: &Reservation) {
+        if self
+            .subscribers
+            .borrow()
+            .is_reserved(session.id, it.topic, &it.name)
+        {
+            return;
+        }
+        let is_first = !self.subscribers.borrow().has(session.id);
+        let is_made = !self.subscribe(session, || Some(conn), it.topic, &it.name);
+        if is_first {
+            self.set_protocol(session.id, proto);
+        }
+        let state = Reserved {
+            is_made,
+            is_new: !is_made,
+            stays: it.stays,
+        };
+        (self.subscribers.borrow_mut()).reserve(session.id, it.topic, &it.name, state);
+    }
+
+    /// Ends a client's reservations. Returns the new ones that were to stay, but whose commands have not run.
+    pub(crate) fn release(&self, client: u64) -> Vec<(Topic, Arc<[u8]>)> {
+        let (all, mut unused) = (
+            self.subscribers.borrow_mut().take_reserved(client),
+            Vec::new(),
+        );
+        for (topic, name, state) in all.into_iter().filter(|it| !it.2.is_made) {
+            self.unsubscribe(client, topic, &name);
+            unused.extend((state.is_new && state.stays).then_some((topic, name)));
+        }
+        unused
+    }
+
+    /// Until the next call, the messages and questions are those of this client's transaction.
+    pub(crate) fn set_speaker(&self, client: Option<u64>) {
+        self.subscribers.borrow_mut().set_speaker(client);
+    }
+
+    /// The number of subscribers of one name.
+    pub(crate) fn count_subscribers(&self, scope: Scope, topic: Topic, name: &[u8]) -> u64 {
+        let hidden = self.subscribers.borrow().hides(topic, name);
+        (self.interests.subscribers(scope, topic, name)).saturating_sub(hidden.into())
+    }
+
+    /// The names that have subscribers, optionally filtered by a pattern.
+    pub(crate) fn topics(&self, scope: Scope, topic: Topic, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
+        let mut names = self.interests.topics(scope, topic, glob);
+        if self.subscribers.borrow().hides_any() {
+            names.retain(|it| self.count_subscribers(scope, topic, it) > 0);
+        }
+        names
+    }
+
+    pub(crate) fn count_topics(&self, scope: Scope, topic: Topic) -> u64 {
+        let hides_any = self.subscribers.borrow().hides_any();
+        match hides_any {
+            true => self.topics(scope, topic, None).len() as u64,
+            false => self.interests.count(scope, topic),
+        }
+    }
+
     pub fn unsubscribe_all(&self, client: u64) {
+        self.release(client);
         for topic in Topic::ALL {
             for name in self.subscriptions(client, topic) {
                 self.unsubscribe(client, topic, &name);
@@ -323,9 +393,10 @@ impl PubSub {
             }
             self.send_to_workers(&to.workers, &published);
         }
+        let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
         match reach {
-            ClientReach::Cluster => to.here + to.elsewhere,
-            ClientReach::Node | ClientReach::ReplicaPort => to.here,
+            ClientReach::Cluster => here + to.elsewhere,
+            ClientReach::Node | ClientReach::ReplicaPort => here,
         }
     }
 

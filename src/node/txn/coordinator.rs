@@ -410,7 +410,7 @@ impl Coordinator {
         }
     }
 
-    /// Keeps the locks while its connection searches or migrates.
+    /// Keeps the locks while its connection searches, migrates or subscribes.
     pub(super) fn pause(&mut self) -> Vec<Step> {
         self.action = Some(CoordinatorAction::Pause);
         Vec::new()

@@ -3,22 +3,24 @@
 //! An aside that uses no data runs after the commit, so it has no effect if the transaction aborts. One that reads data runs
 //! on the side of the commit on which it stands. Where no order gives the result of one step, EXEC is refused.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringfort_commands::audit::flush_of;
 use ringfort_commands::internal::effects::covers_databases;
 use ringfort_commands::internal::exclusive::lists_names;
 use ringfort_commands::scripting::{parse_sha, sha1_hex, Functions, Sha};
+use ringfort_commands::transactions::messages::{self, SubscriptionChange};
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::searches::{deletes_documents, is_search, may_pack};
 use ringfort_commands::transactions::{migration, Aside, AsideTask, PausedFor, Queue, Steps};
 use ringfort_commands::{
-    compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread, Topic,
+    compression, login_in, protocol_in, Pending, Registered, Run, Session, Spread,
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
+use super::exec_messages::{needs_pause, subscription_of, Subscriptions};
 use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
@@ -39,7 +41,8 @@ const UNKNOWN_LOGIN: &str =
 /// What an aside does, as far as its place matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
-    Publishes,
+    /// A PUBLISH, or a change of subscriptions that cannot run first.
+    Messages,
     NoData,
     /// It changes how later commands behave. It runs first if it stands before them, and no guard can abort them.
     Configures,
@@ -73,6 +76,9 @@ struct Contents {
     commands: Places,
     writes: Places,
     scripts: Places,
+    publishes: Places,
+    /// The changes of subscriptions that run after the commit.
+    subscriptions: Places,
 }
 
 struct PlacedAside {
@@ -96,6 +102,9 @@ struct Planner<'a> {
     reach: Reach,
     /// `None` until the first search.
     packs_searches: Option<bool>,
+    /// `None` until the first aside that uses [messages](Use::Messages).
+    marks_messages: Option<bool>,
+    subscriptions: Subscriptions,
     /// The place of the first login whose result is unknown, because its user may have changed since it was queued.
     unknown_login: Option<usize>,
 }
@@ -121,12 +130,11 @@ pub(super) fn plan(
     if (plan.unknown_login).is_some_and(|it| plan.contents.commands.any_after(it)) {
         return Err(UNKNOWN_LOGIN.into());
     }
-    let (mut before, mut after) = plan.contents.divide(plan.asides)?;
-    let is_early = |it: &&PlacedAside| plan.contents.subscribes_early(it);
+    if plan.marks_messages == Some(true) {
+        plan.add_mark(queue.len(), database, &SubscriptionChange::NONE);
+    }
+    let (before, after) = plan.contents.divide(plan.asides)?;
     let changes_before = before.iter().any(|it| it.using != Use::Reads);
-    let early = Vec::from_iter(after.drain(..after.iter().take_while(is_early).count()));
-    let on_trial = new_subscriptions(host, session, &early);
-    before.extend(early);
     for flush in plan.flushes {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
@@ -142,33 +150,14 @@ pub(super) fn plan(
         after,
         changes_before,
         has_untracked_keys,
-        on_trial,
+        reservations: plan.subscriptions.reservations(),
         replies: queue.len(),
         is_bare: false,
         database,
+        proto: plan.proto,
         mode: session.replies,
         report: None,
     })
-}
-
-/// The names that these calls of SUBSCRIBE and PSUBSCRIBE add.
-fn new_subscriptions(
-    host: &impl ExecHost,
-    session: &Session,
-    calls: &[PlacedAside],
-) -> Vec<(Topic, Vec<u8>)> {
-    let mut new = Vec::new();
-    for (command, topic) in [
-        ("subscribe", Topic::Channel),
-        ("psubscribe", Topic::Pattern),
-    ] {
-        let mut calls = calls.iter().filter(|it| it.name == command).peekable();
-        let old = calls.peek().map(|_| host.subscriptions(session, topic));
-        let old: HashSet<&[u8]> = old.iter().flatten().map(|it| &**it).collect();
-        let names = calls.flat_map(|it| it.aside.args.as_args().from(1));
-        new.extend((names.filter(|it| !old.contains(it))).map(|it| (topic, it.to_vec())));
-    }
-    new
 }
 
 impl<'a> Planner<'a> {
@@ -192,6 +181,8 @@ impl<'a> Planner<'a> {
             code: Code::default(),
             proto: session.proto,
             packs_searches: None,
+            marks_messages: None,
+            subscriptions: Subscriptions::default(),
             unknown_login: None,
         }
     }
@@ -246,12 +237,14 @@ impl<'a> Planner<'a> {
             }
         } else if may_pack(command, &args) && self.packs_searches(host.cx()) {
             self.add_search(command, aside());
-        } else if may_read_more(command, &args) || can_lock_all(host.cx(), command, self.reach) {
+        } else if may_read_more(command, &args) || self.can_lock_all(host.cx(), command) {
             self.packing.command_on_copies(database, command, &args);
             if flush_of(command, &args, host.cx().databases() as u32).is_some() {
                 let has_indexes = host.drops_indexes(session, conn, &aside());
                 self.add_flush(name, aside(), has_indexes);
             }
+        } else if is_publish(command) || subscription_of(command).is_some() {
+            return self.add_messages(host, session, command, aside());
         } else {
             self.code.follow(host, name, &args);
             let succeeds = self.follow_login(host.cx(), session, place, &args);
@@ -323,6 +316,58 @@ impl<'a> Planner<'a> {
         user.inspect(|it| session.speak_as(it)).is_some()
     }
 
+    /// Adds a PUBLISH or a change of subscriptions.
+    fn add_messages(
+        &mut self,
+        host: &impl ExecHost,
+        session: &Session,
+        command: &'static Registered,
+        aside: Aside,
+    ) {
+        let (contents, place) = (&mut self.contents, aside.place);
+        let follow = |it| (self.subscriptions).follow(host, session, it, &aside.args.as_args());
+        let change = subscription_of(command).map(follow);
+        let is_first = contents.is_open_at(place) && !contents.publishes.any_before(place);
+        let using = match change {
+            Some(_) if is_first => Use::Configures,
+            Some(_) => {
+                contents.subscriptions.add(place);
+                Use::Messages
+            }
+            None => {
+                contents.publishes.add(place);
+                Use::Messages
+            }
+        };
+        let decide = || needs_pause(host.cx(), self.queue, contents.has_guards);
+        if using == Use::Messages && *self.marks_messages.get_or_insert_with(decide) {
+            let change = change.unwrap_or(SubscriptionChange::NONE);
+            self.add_mark(place, aside.database, &change);
+        } else {
+            self.packing.known(PLACEHOLDER);
+        }
+        let name = command.full_name.as_str();
+        self.asides.push(PlacedAside { aside, name, using });
+    }
+
+    fn add_mark(&mut self, place: usize, database: u16, change: &SubscriptionChange) {
+        messages::pack(&mut self.packing, database, change);
+        self.paused_for.push(PausedFor::Messages(place));
+    }
+
+    /// Whether a command on whole databases can be part of the commit, which then locks all groups.
+    fn can_lock_all(&self, cx: &Context, command: &Registered) -> bool {
+        let lists_a_part = matches!(command.command.spread, Spread::Cursor | Spread::Draw);
+        // A flush is the way out of a full log, whose reserve has no room for a transaction.
+        let frees_log = cx.log.write_error.is_some()
+            && command.command.name.starts_with("FLUSH")
+            && is_alone(self.queue, &self.contents);
+        (covers_databases(command.command) || lists_names(command.command))
+            && (!lists_a_part || cx.has(Capability::PARTIAL_LISTINGS))
+            && self.reach != Reach::OwnSlotsAside
+            && !frees_log
+    }
+
     /// `succeeds` is false for a login that will be refused.
     fn add_aside(
         &mut self,
@@ -332,11 +377,7 @@ impl<'a> Planner<'a> {
         succeeds: bool,
     ) {
         let (name, args) = (command.full_name.as_str(), aside.args.as_args());
-        let mut using = use_of(session, command, &args);
-        // It must not receive what the transaction has published before it.
-        if name.ends_with("subscribe") && self.asides.iter().any(|it| it.using == Use::Publishes) {
-            using = Use::NoData;
-        }
+        let using = use_of(session, command, &args);
         match protocol_in(&args).filter(|it| succeeds && *it != self.proto) {
             Some(asked) => {
                 self.proto = asked;
@@ -379,7 +420,7 @@ impl Contents {
         let is_first = |it: &PlacedAside| {
             it.aside.place <= end
                 && match it.using {
-                    Use::Publishes => false,
+                    Use::Messages => false,
                     Use::NoData => self.may_go_first(it) && it.aside.task == AsideTask::Run,
                     _ => true,
                 }
@@ -390,23 +431,18 @@ impl Contents {
         }
     }
 
-    /// Whether a subscription behind guards or commands on keys starts before the commit, on trial. Otherwise it would miss what others
-    /// publish right after the commit. But it must not receive the messages and events of those commands.
-    fn subscribes_early(&self, it: &PlacedAside) -> bool {
-        let (args, place) = (it.aside.args.as_args(), it.aside.place);
-        let may_name_events = |name: &[u8]| name.first().is_some_and(|it| b"_*?[\\".contains(it));
-        let may_hear_itself = self.scripts.any_before(place)
-            || self.writes.any_before(place) && args.from(1).any(may_name_events);
-        matches!(it.name, "subscribe" | "psubscribe")
-            && (self.has_guards || self.commands.any_before(place))
-            && !may_hear_itself
-    }
-
     fn may_go_first(&self, it: &PlacedAside) -> bool {
         match it.using {
             Use::Reads => !self.writes.any_before(it.aside.place),
-            _ => !self.has_guards && !self.commands.any_before(it.aside.place),
+            _ => self.is_open_at(it.aside.place),
         }
+    }
+
+    /// Whether nothing stands before this place that can abort, or that depends on running earlier.
+    fn is_open_at(&self, place: usize) -> bool {
+        !self.has_guards
+            && !self.commands.any_before(place)
+            && !self.subscriptions.any_before(place)
     }
 }
 
@@ -424,13 +460,10 @@ fn may_change_user(cx: &Context, aside: &PlacedAside, user: &[u8]) -> bool {
 
 fn use_of(session: &Session, command: &Registered, args: &Args) -> Use {
     match command.full_name.as_str() {
-        "publish" | "spublish" => Use::Publishes,
         "ft.dropindex" if may_pack(command, args) => Use::Writes,
         "config|set" | "client|no-touch" | "FT.CREATE" | "FT.ALTER" | "ft.dropindex" => {
             Use::Configures
         }
-        // They then get the transaction's events, and all messages that follow its reads.
-        "subscribe" | "psubscribe" => Use::Configures,
         _ if is_search(command, args) => Use::Reads,
         "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats"
             if session.is_cluster =>
@@ -458,13 +491,11 @@ impl Reach {
         if own_slots(cx, Caller::of(session)).is_none() {
             return Self::AllSlots;
         }
-        // A command that is alone is one step anyway, and costs less.
-        let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
-        let is_alone = !contents.has_guards && on_keys.nth(1).is_none();
         // Only an aside can cover the former slots, but none can stand between two writes.
         let mut writes = queue.commands().filter(|it| it.0.is_write);
         let scans_more = queue.scans_other_slots && writes.nth(1).is_none();
-        match is_alone || scans_more || !cx.has(Capability::SLOT_LISTS) {
+        // A command that is alone is one step anyway, and costs less.
+        match is_alone(queue, contents) || scans_more || !cx.has(Capability::SLOT_LISTS) {
             true => Self::OwnSlotsAside,
             false => Self::OwnSlots,
         }
@@ -480,14 +511,14 @@ fn uses_keys(command: &Registered) -> bool {
     command.runs_on_groups || command.full_name == "migrate"
 }
 
-/// Whether a command on whole databases can be part of the commit, which then locks all groups.
-fn can_lock_all(cx: &Context, command: &Registered, reach: Reach) -> bool {
-    let lists_a_part = matches!(command.command.spread, Spread::Cursor | Spread::Draw);
-    (covers_databases(command.command) || lists_names(command.command))
-        && (!lists_a_part || cx.has(Capability::PARTIAL_LISTINGS))
-        && reach != Reach::OwnSlotsAside
-        // A flush is the way out of a full log, whose reserve has no room for a transaction.
-        && (cx.log.write_error.is_none() || !command.command.name.starts_with("FLUSH"))
+/// Whether a transaction has no guards, and one command on keys at most.
+fn is_alone(queue: &Queue, contents: &Contents) -> bool {
+    let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
+    !contents.has_guards && on_keys.nth(1).is_none()
+}
+
+fn is_publish(command: &Registered) -> bool {
+    matches!(command.full_name.as_str(), "publish" | "spublish")
 }
 
 /// Whether searches are part of the commit, which then locks all groups. One that is alone needs no locks.

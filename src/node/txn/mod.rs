@@ -13,6 +13,7 @@ pub(crate) mod contention;
 mod coordinator;
 pub mod driver;
 mod exec_in_turn;
+pub mod exec_messages;
 mod exec_plan;
 pub(crate) mod large_exec;
 mod local_copy;

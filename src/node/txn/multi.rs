@@ -3,7 +3,6 @@
 //! steps in order (`server/connection/transaction.rs`).
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfort_commands::growth::grown_database;
@@ -15,7 +14,7 @@ use ringfort_commands::transactions::{Aside, Steps, WatchFailure};
 use ringfort_commands::{
     login_in, registry, Coverage, Flags, Pending, Registered, ReplyMode, Session, Topic,
 };
-use ringfort_protocol::replies::{strings, ReplyReader};
+use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::canonical_int;
 
@@ -57,9 +56,6 @@ pub trait ExecHost: TxnHost {
 
     /// The names to which a client is subscribed.
     fn subscriptions(&self, session: &Session, topic: Topic) -> Vec<Arc<[u8]>>;
-
-    /// Ends subscriptions without a reply.
-    fn unsubscribe(&mut self, session: &mut Session, names: &[(Topic, Vec<u8>)]);
 
     /// Whether a flush has to drop search indexes.
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool;
@@ -337,19 +333,6 @@ pub fn run_aside(
     host.dispatch_step(session, conn, &args, caller);
     session.database = database;
     (name == Some("client|reply")).then_some(session.replies)
-}
-
-/// Takes back the subscriptions of a transaction that has not committed, with the messages that they have received.
-pub fn end_trial(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, steps: &Steps) {
-    host.unsubscribe(session, &steps.on_trial);
-    let names = BTreeSet::from_iter(steps.on_trial.iter().map(|(topic, name)| match topic {
-        Topic::Pattern => (Some(&b"pmessage"[..]), Some(&name[..])),
-        _ => (Some(&b"message"[..]), Some(&name[..])),
-    }));
-    host.cx_mut().io.outbox(conn).retain_messages(|message| {
-        let mut reader = ReplyReader::new(message);
-        reader.frame().is_err() || !names.contains(&(reader.bulk(), reader.bulk()))
-    });
 }
 
 /// Settles the connection's tracking after the steps of a transaction that has committed.

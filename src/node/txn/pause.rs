@@ -1,4 +1,4 @@
-//! Holds a transaction with searches or migrations between its run and its commit. It keeps its locks, and its connection does that work.
+//! Holds a transaction with searches, migrations or subscriptions between its run and its commit. It keeps its locks, and its connection does that work.
 //!
 //! Each pause uses up the connection's reply, and each way to end it reserves the next one. A commit that finds a lock lost starts
 //! over, and pauses again.

@@ -23,7 +23,7 @@ use crate::scripting::{scripts, speculation, ScriptHost};
 use crate::txn::driver::Transactions;
 use crate::txn::multi::{is_script, ExecHost};
 use crate::txn::offload::{Work, Worked};
-use crate::txn::TxnHost;
+use crate::txn::{exec_messages, TxnHost};
 
 impl TxnHost for Worker {
     #[inline]
@@ -94,15 +94,6 @@ impl ExecHost for Worker {
         self.host.notifier.pubsub.subscriptions(session.id, topic)
     }
 
-    fn unsubscribe(&mut self, session: &mut Session, names: &[(Topic, Vec<u8>)]) {
-        for (topic, name) in names {
-            if (self.host.notifier.pubsub).unsubscribe(session.id, *topic, name) {
-                *session.subscribed.to(*topic) -= 1;
-            }
-        }
-        crate::notify::run_actions(self);
-    }
-
     fn drops_indexes(&self, session: &Session, conn: &OpenConn, flush: &Aside) -> bool {
         let mut call = ClientCall::of(session, conn, flush.args.as_args());
         call.invocation.database = flush.database;
@@ -138,7 +129,9 @@ impl ExecHost for Worker {
         args: &Args,
         caller: Caller,
     ) {
-        self.dispatch(session, conn, args.parts(), self.prepare(args), caller);
+        exec_messages::as_client(self, session.id, |it| {
+            it.dispatch(session, conn, args.parts(), it.prepare(args), caller);
+        });
     }
 }
 

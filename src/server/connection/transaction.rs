@@ -9,12 +9,13 @@ use std::task::Poll;
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::notify::monitor::report_transaction;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
+use ringfort_node::txn::exec_messages;
 use ringfort_node::txn::multi::{self, ExecHost};
 use ringfort_node::txn::pause::{self, Pause, Resume};
 use ringfort_node::{
     keep_script, planted, take_notes, take_states, Aside, AsideReplies, AsideTask, LoginRefusal,
-    MigrateOrder, OpenConn, PausedFor, Pending, QueuedLogin, ReplyMode, Session, Steps, View,
-    Worker,
+    MigrateOrder, OpenConn, OwnMessages, PausedFor, Pending, QueuedLogin, ReplyMode, Session,
+    Steps, View, Worker,
 };
 use ringfort_protocol::OwnedArgs;
 
@@ -22,6 +23,9 @@ use super::migrate::Migrations;
 use super::Connection;
 use crate::deferred::search::Searches;
 use crate::deferred::{info, search};
+
+/// What a commit has to publish before the commands at these places.
+type PlacedMessages = Vec<(usize, OwnMessages)>;
 
 impl Connection {
     /// Records the state of the watched keys.
@@ -95,12 +99,18 @@ impl Connection {
         };
         let was_blocked = self.handle.is_blocked.replace(true);
         let (mut asides, mut mode) = (AsideReplies::default(), steps.mode);
+        let is_mark = |it: &PausedFor| matches!(it, PausedFor::Messages(_));
+        if !steps.paused_for.iter().any(is_mark) {
+            self.reserve_subscriptions(&steps).await;
+        }
         self.run_asides(&steps.before, &mut asides, &mut mode).await;
-        let mut reply = Vec::new();
+        let (mut reply, mut messages) = (Vec::new(), Vec::new());
         if !self.has_unknown_outcome() {
             reply = match steps.paused_for.is_empty() {
                 true => self.commit(&steps).await,
-                false => Box::pin(self.commit_with_pauses(&steps, &mut asides)).await,
+                false => {
+                    Box::pin(self.commit_with_pauses(&steps, &mut asides, &mut messages)).await
+                }
             };
         }
         if let Some(report) = &steps.report {
@@ -111,17 +121,34 @@ impl Connection {
         if Steps::has_committed(&reply) || planted!(AsidesRunAfterAbort) {
             let mut after = [take_notes(&mut reply), steps.after.clone()].concat();
             after.sort_by_key(|it| it.place);
-            self.run_asides(&after, &mut asides, &mut mode).await;
+            let mut rest = &after[..];
+            for (place, messages) in messages {
+                let earlier;
+                (earlier, rest) = rest.split_at(rest.partition_point(|it| it.place < place));
+                self.run_asides(earlier, &mut asides, &mut mode).await;
+                exec_messages::publish(&mut *self.local.worker.lock(), self.session.id, messages);
+                self.local.want_turn();
+            }
+            self.run_asides(rest, &mut asides, &mut mode).await;
             self.session.database = steps.database;
             multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
-        } else if !steps.changes_before && !steps.on_trial.is_empty() {
-            let worker = &mut *self.local.worker.lock();
-            multi::end_trial(worker, &mut self.session, &self.conn, &steps);
+        }
+        if !steps.reservations.is_empty() {
+            exec_messages::release(&mut *self.local.worker.lock(), self.session.id, &self.conn);
             self.local.want_turn();
         }
         self.handle.is_blocked.set(was_blocked);
         (self.session.replies, self.session.is_changed) = (mode, true);
         steps.reply(reply, &asides)
+    }
+
+    async fn reserve_subscriptions(&mut self, steps: &Steps) {
+        if !steps.reservations.is_empty() {
+            let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                exec_messages::reserve(worker, session, conn, steps);
+            };
+            self.capture_reply(ask).await;
+        }
     }
 
     async fn commit(&mut self, steps: &Steps) -> Vec<u8> {
@@ -142,8 +169,14 @@ impl Connection {
         Box::pin(self.run_steps())
     }
 
-    /// Searches and migrates whenever the commit pauses for that. Only the replies of the attempt that commits count.
-    async fn commit_with_pauses(&mut self, steps: &Steps, replies: &mut AsideReplies) -> Vec<u8> {
+    /// Searches, migrates and subscribes whenever the commit pauses for that. Only the replies and the messages of the attempt
+    /// that commits count.
+    async fn commit_with_pauses(
+        &mut self,
+        steps: &Steps,
+        replies: &mut AsideReplies,
+        messages: &mut PlacedMessages,
+    ) -> Vec<u8> {
         let (local, mut searches) = (self.local.clone(), Searches::begin());
         let mut migrations = Migrations::new(&local.shared, &self.session, steps);
         let mut reply = self.commit(steps).await;
@@ -151,7 +184,12 @@ impl Connection {
             let paused = pause::take(&mut *local.worker.lock(), &self.conn);
             reply = if let Some(paused) = paused {
                 let number = paused.number;
-                let how = (self.use_pause(steps, paused, &mut searches, &mut migrations)).await;
+                messages.clear();
+                let work = (&mut searches, &mut migrations, &mut *messages);
+                let how = self.use_pause(steps, paused, work).await;
+                if matches!(how, Resume::Commit) {
+                    self.reserve_subscriptions(steps).await;
+                }
                 let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
                     pause::resume(worker, session, conn, number, how);
                 };
@@ -174,8 +212,7 @@ impl Connection {
         &self,
         steps: &'a Steps,
         pause: Pause,
-        searches: &mut Searches,
-        migrations: &mut Migrations<'a>,
+        (searches, migrations, messages): (&mut Searches, &mut Migrations<'a>, &mut PlacedMessages),
     ) -> Resume {
         searches.start_run(pause.id);
         for (at, seen) in steps.paused_for.iter().zip(pause.views).enumerate() {
@@ -187,6 +224,10 @@ impl Connection {
                 (PausedFor::Migration(place, order), View::Migration(keys)) => {
                     let deleted = migrations.run(pause.id, *place, order, keys).await;
                     deleted.map(|keys| Resume::Delete(at, keys))
+                }
+                (PausedFor::Messages(place), View::Messages(earlier)) => {
+                    messages.push((*place, earlier));
+                    None
                 }
                 _ => unreachable!("each command has a view of its own kind"),
             };

@@ -10,7 +10,7 @@ use super::effects::{Effect, Line, Verb, When};
 use super::link::{shape_of, text_of, words, Link, Stop};
 use super::transaction::{Ending, Expected, Transaction};
 use crate::clients::{Outcome, Reply};
-use crate::plan::{Fault, MILLISECOND};
+use crate::plan::MILLISECOND;
 use crate::simulation::Simulation;
 
 /// A message arrives within this time, and a command begins to block.
@@ -207,14 +207,7 @@ impl<'a> Round<'a> {
     fn replies_in(&self, reply: Reply) -> Result<Option<Vec<Reply>>, Stop> {
         let (transaction, text) = (self.transaction, text_of(&reply));
         let is_spoiled = text.ends_with("because of previous errors.");
-        // A full log has no room for a transaction with a flush.
-        let may_be_full = self
-            .simulation
-            .context
-            .plan
-            .faults
-            .contains(&Fault::FullDisk);
-        let is_by_fault = !text.starts_with("-EXECABORT") || may_be_full && text.contains(" FLUSH");
+        let is_by_fault = !text.starts_with("-EXECABORT");
         match (transaction.ending, reply.into()) {
             (Ending::Commit, Outcome::Answered(Reply::Array(all)))
                 if all.len() == transaction.queued.len() =>

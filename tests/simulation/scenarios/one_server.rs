@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 
 use ringfort_cluster::sim::Shape;
-use ringfort_commands::scripting::sha1_hex;
 
 use super::support::{
     ask, both_ways, connect_to, next_reply, simulated, sleep, until, whole, with,
@@ -297,57 +296,5 @@ fn a_node_that_was_cut_off_calls_no_replaced_function() {
         sleep(100 * MILLISECOND);
         with(|it| it.context.network.links.set(Shape::Whole, 0));
         assert_eq!(next_reply(&mut client), ":2");
-    });
-}
-
-/// The subscription started a round trip after the commit, so the answer to it reached nobody.
-#[test]
-fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
-    both_ways(|| {
-        let cluster = TestCluster::start();
-        for round in 0..27 {
-            let (mut asker, mut server) = (cluster.connect(round % 3), cluster.connect(round / 9));
-            if round % 2 == 0 {
-                assert_eq!(ask(&mut asker, &["WATCH", "guard"]), "+OK");
-            }
-            let (queue, channel) = (format!("asks:{round}"), format!("answers:{round}"));
-            send(
-                &mut server,
-                &format!("BLPOP {queue} 0\r\nPUBLISH {channel} done\r\n"),
-            );
-            sleep(100 * MILLISECOND);
-            send(
-                &mut asker,
-                &format!("MULTI\r\nRPUSH {queue} job\r\nSUBSCRIBE {channel}\r\nEXEC\r\n"),
-            );
-            let lines = |client: &mut TestConnection, count| {
-                Vec::from_iter((0..count).map(|_| next_reply(client))).join(" ")
-            };
-            assert_eq!(lines(&mut server, 4), format!("*2 {queue} job :1"));
-            let exec = format!("+OK +QUEUED +QUEUED *2 :1 *3 subscribe {channel} :1");
-            assert_eq!(
-                lines(&mut asker, 13),
-                format!("{exec} *3 message {channel} done")
-            );
-        }
-    });
-}
-
-#[test]
-fn an_aborted_transaction_leaves_no_subscription_message_or_script() {
-    both_ways(|| {
-        let (cluster, leader, follower) = with_leader();
-        let (mut client, mut other) = (cluster.connect(follower), cluster.connect(leader));
-        assert_eq!(ask(&mut client, &["WATCH", "k"]), "+OK");
-        assert_eq!(ask(&mut other, &["SET", "k", "1"]), "+OK");
-        let lines =
-            "MULTI\r\nSUBSCRIBE news\r\nPSUBSCRIBE n*\r\nEVAL return(7) 0\r\nEXEC\r\nGET k\r\n";
-        send(&mut client, lines);
-        (0..200).for_each(|_| _ = ask(&mut other, &["PUBLISH", "news", "x"]));
-        let replies = [(); 6].map(|()| next_reply(&mut client)).join(" ");
-        assert_eq!(replies, "+OK +QUEUED +QUEUED +QUEUED *-1 1");
-        assert_eq!(ask(&mut other, &["PUBLISH", "news", "x"]), ":0");
-        let sha = String::from_utf8(sha1_hex(b"return(7)").into()).unwrap();
-        assert_eq!(whole(&mut client, &["SCRIPT", "EXISTS", &sha]), "*1 :0");
     });
 }

@@ -50,6 +50,27 @@ pub struct Said {
 
 thread_local! {
     static SAID: RefCell<Vec<Said>> = const { RefCell::new(Vec::new()) };
+    static OWN_SUBSCRIPTIONS: RefCell<Vec<(Topic, Vec<u8>, i64)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The running transaction has added a subscription (1) or ended one (-1). The node learns that later, but its scripts must count it.
+pub(crate) fn note_own_subscription(topic: Topic, name: &[u8], step: i64) {
+    OWN_SUBSCRIPTIONS.with_borrow_mut(|all| all.push((topic, name.into(), step)));
+}
+
+pub(crate) fn forget_own_subscriptions() {
+    OWN_SUBSCRIPTIONS.take();
+}
+
+/// What those changes add to the receivers of a message.
+pub(super) fn own_receivers(topic: Topic, channel: &[u8]) -> i64 {
+    let hears = |it: &&(Topic, Vec<u8>, i64)| match it.0 {
+        Topic::Pattern => {
+            topic == Topic::Channel && ringfort_settings::glob::matches(&it.1, channel)
+        }
+        other => other == topic && it.1 == channel,
+    };
+    OWN_SUBSCRIPTIONS.with_borrow(|all| all.iter().filter(hears).map(|it| it.2).sum())
 }
 
 /// Takes the messages that this thread's scripts have published since the last call. Every replica has them, but only

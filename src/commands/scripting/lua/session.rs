@@ -11,7 +11,7 @@ use super::super::supervised::answers::{self, ANSWERS_SINCE};
 use super::admission::read_only;
 use super::key_checks::sees_one_group;
 use super::own_slots;
-use super::running::{RunningScript, Said};
+use super::running::{own_receivers, RunningScript, Said};
 use crate::scripting::lua::running::not_allowed;
 
 /// What a command about the node counts for. INFO takes about as long.
@@ -132,7 +132,8 @@ fn publish(
     // Most scripts drop the number of receivers, and so need no verdict.
     if running.uses_reply && call.semantics >= ANSWERS_SINCE {
         let is_answered = answers::ask(running.is_short(), reply, |node, reply| {
-            reply.int(node.receivers(running.port, topic, call.arg(1)) as i64);
+            let known = node.receivers(running.port, topic, call.arg(1));
+            reply.int(known as i64 + own_receivers(topic, call.arg(1)));
             Ok(())
         });
         if !is_answered {

@@ -25,6 +25,28 @@ struct Subscriber {
     reach: ClientReach,
     /// By [`Topic`].
     names: [HashSet<Name>; 4],
+    /// The part of `names` that its running transaction subscribes to.
+    reserved: Option<Box<[HashMap<Name, Reserved>; 4]>>,
+}
+
+/// A subscription that is registered until the end of a transaction, whatever its commands do meanwhile.
+#[derive(Clone, Copy)]
+pub struct Reserved {
+    /// Whether the commands so far have left the client subscribed. The transaction's own messages follow this.
+    pub is_made: bool,
+    /// The client was not subscribed before. Unless the subscription `stays` afterwards, it then gets no messages of others.
+    pub is_new: bool,
+    pub stays: bool,
+}
+
+impl Subscriber {
+    fn reserved(&self, topic: Topic, name: &[u8]) -> Option<Reserved> {
+        self.reserved.as_ref()?[topic as usize].get(name).copied()
+    }
+
+    fn is_only_reserved(&self, topic: Topic, name: &[u8]) -> bool {
+        self.reserved(topic, name).is_some_and(|it| !it.is_made)
+    }
 }
 
 #[derive(Default)]
@@ -37,6 +59,8 @@ pub struct Subscribers {
     by_name: [HashMap<Name, IndexSet<u32>>; 4],
     /// The names of [`Topic::Pattern`].
     patterns: Patterns,
+    /// The place of the subscriber whose transaction is running a step.
+    speaker: Option<u32>,
 }
 
 impl Subscribers {
@@ -49,8 +73,7 @@ impl Subscribers {
     }
 
     pub fn conn_of(&self, client: u64) -> Option<ConnKey> {
-        let subscriber = self.subscribers[*self.places.get(&client)? as usize].as_ref();
-        subscriber.map(|it| it.conn)
+        self.get(client).map(|it| it.conn)
     }
 
     /// Registers a connection before its first subscription.
@@ -65,12 +88,16 @@ impl Subscribers {
             proto,
             reach,
             names: Default::default(),
+            reserved: None,
         }));
     }
 
     pub fn reach_of(&self, client: u64) -> Option<ClientReach> {
-        let subscriber = self.subscribers[*self.places.get(&client)? as usize].as_ref();
-        subscriber.map(|it| it.reach)
+        self.get(client).map(|it| it.reach)
+    }
+
+    fn get(&self, client: u64) -> Option<&Subscriber> {
+        self.subscribers[*self.places.get(&client)? as usize].as_deref()
     }
 
     fn get_mut(&mut self, client: u64) -> Option<&mut Subscriber> {
@@ -117,12 +144,78 @@ impl Subscribers {
         Some((name, left))
     }
 
+    pub fn is_reserved(&self, client: u64, topic: Topic, name: &[u8]) -> bool {
+        (self.get(client)).is_some_and(|it| it.reserved(topic, name).is_some())
+    }
+
+    pub fn reserve(&mut self, client: u64, topic: Topic, name: &[u8], state: Reserved) {
+        if let Some(subscriber) = self.get_mut(client) {
+            subscriber.reserved.get_or_insert_default()[topic as usize].insert(name.into(), state);
+        }
+    }
+
+    /// Makes or ends a reserved subscription, and returns whether that is a change. `None` if it is not reserved.
+    pub fn set_made(
+        &mut self,
+        client: u64,
+        topic: Topic,
+        name: &[u8],
+        is_made: bool,
+    ) -> Option<bool> {
+        let state = self.get_mut(client)?.reserved.as_mut()?[topic as usize].get_mut(name)?;
+        Some(std::mem::replace(&mut state.is_made, is_made) != is_made)
+    }
+
+    pub fn take_reserved(&mut self, client: u64) -> Vec<(Topic, Name, Reserved)> {
+        let all = self.get_mut(client).and_then(|it| it.reserved.take());
+        let by_topic = Topic::ALL
+            .into_iter()
+            .zip(all.into_iter().flat_map(|it| *it));
+        let all =
+            by_topic.flat_map(|(topic, all)| all.into_iter().map(move |it| (topic, it.0, it.1)));
+        let mut all = Vec::from_iter(all);
+        all.sort_unstable_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
+        all
+    }
+
+    pub fn set_speaker(&mut self, client: Option<u64>) {
+        self.speaker = client.and_then(|it| self.places.get(&it).copied());
+    }
+
+    /// The speaker, if it has reserved subscriptions.
+    fn speaker(&self) -> Option<&Subscriber> {
+        let speaker = self.subscribers[self.speaker? as usize].as_deref();
+        speaker.filter(|it| it.reserved.is_some())
+    }
+
+    /// Whether some subscriptions that are registered may not exist for the speaker.
+    pub fn hides_any(&self) -> bool {
+        self.speaker().is_some()
+    }
+
+    /// Whether the speaker has reserved a subscription, but not made it.
+    pub fn hides(&self, topic: Topic, name: &[u8]) -> bool {
+        (self.speaker()).is_some_and(|it| it.is_only_reserved(topic, name))
+    }
+
+    /// The number of such subscriptions that match a channel.
+    pub fn hidden_receivers(&self, topic: Topic, channel: &[u8]) -> u64 {
+        if !self.hides_any() || topic != Topic::Channel {
+            return 0;
+        }
+        let patterns = self.patterns.matching(channel);
+        let by_pattern = patterns.filter(|it| self.hides(Topic::Pattern, it));
+        by_pattern.count() as u64 + u64::from(self.hides(topic, channel))
+    }
+
     /// A client's subscriptions.
     pub fn names(&self, client: u64, topic: Topic) -> Vec<Name> {
-        let place = self.places.get(&client);
-        let subscriber = place.and_then(|&place| self.subscribers[place as usize].as_ref());
-        let names = subscriber.iter().flat_map(|it| &it.names[topic as usize]);
-        names.cloned().collect()
+        let Some(subscriber) = self.get(client) else {
+            return Vec::new();
+        };
+        let names = subscriber.names[topic as usize].iter();
+        let made = names.filter(|it| !subscriber.is_only_reserved(topic, it));
+        made.cloned().collect()
     }
 
     pub fn set_protocol(&mut self, client: u64, proto: Proto) {
@@ -159,11 +252,7 @@ impl Subscribers {
     }
 
     pub fn count_of(&self, client: u64, topic: Topic) -> u32 {
-        let subscriber = self
-            .places
-            .get(&client)
-            .and_then(|it| self.subscribers[*it as usize].as_ref());
-        subscriber.map_or(0, |it| it.names[topic as usize].len() as u32)
+        (self.get(client)).map_or(0, |it| it.names[topic as usize].len() as u32)
     }
 
     fn cluster_clients(&self) -> impl Iterator<Item = (u64, &Subscriber)> {
@@ -216,7 +305,7 @@ impl Subscribers {
     ) {
         let is_elsewhere = |key| !view.owns(slot_of(key).0) && !view.mirrors_all();
         let (topic, channel, message) = (published.topic, published.channel(), published.message());
-        let mut send_to = |places: &IndexSet<u32>, mut bytes: Vec<u8>| {
+        let mut send_to = |(kind, name), places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
             for subscriber in subscribers {
                 if subscriber.reach != ClientReach::Cluster
@@ -224,6 +313,12 @@ impl Subscribers {
                         || published.event_key().is_some_and(is_elsewhere))
                 {
                     continue;
+                }
+                let is_own = self.speaker == Some(subscriber.conn.place);
+                match subscriber.reserved(kind, name) {
+                    Some(it) if is_own && !it.is_made => continue,
+                    Some(it) if !is_own && it.is_new && !it.stays => continue,
+                    _ => {}
                 }
                 // RESP2 and RESP3 differ only in the first byte. MONITOR lines are equal in both.
                 match subscriber.proto {
@@ -240,12 +335,13 @@ impl Subscribers {
                 Topic::ShardChannel => encode(&[b"smessage", channel, message]),
                 Topic::Channel | Topic::Pattern => encode(&[b"message", channel, message]),
             };
-            send_to(places, bytes);
+            send_to((topic, channel), places, bytes);
         }
         if topic == Topic::Channel {
             for pattern in self.patterns.matching(channel) {
                 let places = &self.by_name[Topic::Pattern as usize][pattern];
-                send_to(places, encode(&[b"pmessage", pattern, channel, message]));
+                let bytes = encode(&[b"pmessage", pattern, channel, message]);
+                send_to((Topic::Pattern, &pattern[..]), places, bytes);
             }
         }
     }

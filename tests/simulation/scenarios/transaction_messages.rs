@@ -1,0 +1,113 @@
+//! PUBLISH and SUBSCRIBE in a MULTI act as in one step, although they run after its commit.
+
+use std::io::Write;
+
+use ringfort_commands::scripting::sha1_hex;
+
+use super::support::{ask, both_ways, next_reply, sleep, whole, TestCluster, TestConnection};
+use crate::plan::MILLISECOND;
+
+/// Sends inline commands that are separated by semicolons.
+fn send(client: &mut TestConnection, lines: &str) {
+    let lines = lines.replace("; ", "\r\n") + "\r\n";
+    client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+}
+
+/// The lines and strings that a client receives before the reply to a PING, without those of MULTI and the queued commands.
+fn received(client: &mut TestConnection) -> String {
+    sleep(200 * MILLISECOND);
+    send(client, "PING end");
+    let lines = std::iter::repeat_with(|| next_reply(client)).take_while(|it| it != "end");
+    let all = Vec::from_iter(lines.filter(|it| it != "+QUEUED")).join(" ");
+    let all = all.strip_suffix(" *2 pong").unwrap_or(&all);
+    all.strip_prefix("+OK ").unwrap_or(all).into()
+}
+
+/// The subscription started a round trip after the commit, so the answer to it reached nobody.
+#[test]
+fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        for round in 0..54 {
+            let (mut asker, mut server) = (cluster.connect(round % 3), cluster.connect(round / 18));
+            if round % 2 == 0 {
+                assert_eq!(ask(&mut asker, &["WATCH", "guard"]), "+OK");
+            }
+            let (queue, channel) = (format!("asks:{round}"), format!("answers:{round}"));
+            send(&mut server, &format!("BLPOP {queue} 0; PUBLISH {channel} done"));
+            sleep(100 * MILLISECOND);
+            let (commands, replies) = match round / 6 % 3 {
+                0 => (format!("RPUSH {queue} job"), "*2 :1"),
+                1 => (format!("EVAL redis.call('RPUSH',KEYS[1],'job') 1 {queue}"), "*2 $-1"),
+                _ => (format!("RPUSH {queue} job; PUBLISH {channel} own; CLIENT SETNAME x"), "*4 :1 :0 +OK"),
+            };
+            send(&mut asker, &format!("MULTI; {commands}; SUBSCRIBE {channel}; EXEC"));
+            assert_eq!(received(&mut server), format!("*2 {queue} job :1"));
+            assert_eq!(
+                received(&mut asker),
+                format!("{replies} *3 subscribe {channel} :1 *3 message {channel} done")
+            );
+        }
+    });
+}
+
+/// The expected lines are those of Redis.
+#[test]
+fn a_transaction_hears_and_counts_itself_only_while_it_is_subscribed() {
+    const SAY: &str = "EVAL return(redis.call('PUBLISH','c',ARGV[1])) 0";
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        let events = ["CONFIG", "SET", "notify-keyspace-events", "KA"];
+        assert_eq!(cluster.ask(0, &events), "+OK");
+        let cases = [
+            (
+                "PUBLISH c 1; PUBSUB NUMSUB c; SUBSCRIBE c; PUBLISH c 2".into(),
+                "*4 :0 *2 c :0 *3 subscribe c :1 :1 *3 message c 2",
+            ),
+            (
+                format!("{SAY} 1; PSUBSCRIBE c*; {SAY} 2; PUBLISH c 3; {SAY} 4"),
+                "*5 :0 *3 psubscribe c* :1 :1 :1 :1 *4 pmessage c* c 2 *4 pmessage c* c 3 *4 pmessage c* c 4",
+            ),
+            (
+                format!("SUBSCRIBE c; {SAY} 1; UNSUBSCRIBE; {SAY} 2; SUBSCRIBE d"),
+                "*5 *3 subscribe c :1 :1 *3 unsubscribe c :0 :0 *3 subscribe d :1 *3 message c 1",
+            ),
+            (
+                "SET k 1; SUBSCRIBE __keyspace@0__:k; DEL k".into(),
+                "*3 +OK *3 subscribe __keyspace@0__:k :1 :1 *3 message __keyspace@0__:k del",
+            ),
+        ];
+        for (commands, expected) in cases {
+            for round in 0..6 {
+                let mut client = cluster.connect(round % 3);
+                if round >= 3 {
+                    assert_eq!(ask(&mut client, &["WATCH", "guard"]), "+OK");
+                }
+                send(&mut client, &format!("MULTI; {commands}; EXEC"));
+                assert_eq!(received(&mut client), expected, "{commands}, {round}");
+                drop(client);
+                sleep(200 * MILLISECOND);
+            }
+        }
+    });
+}
+
+/// PUBLISH counted the subscriber until the transaction had failed.
+#[test]
+fn an_aborted_transaction_has_no_subscription_message_or_script() {
+    both_ways(|| {
+        let cluster = TestCluster::start();
+        for round in 0..9 {
+            let (mut client, mut other) = (cluster.connect(round % 3), cluster.connect(round / 3));
+            assert_eq!(ask(&mut client, &["WATCH", "k"]), "+OK");
+            assert_eq!(ask(&mut other, &["SET", "k", "1"]), "+OK");
+            send(&mut client, "MULTI; SUBSCRIBE news; PSUBSCRIBE n*; EVAL return(7) 0; EXEC; GET k");
+            for _ in 0..200 {
+                assert_eq!(ask(&mut other, &["PUBLISH", "news", "x"]), ":0");
+            }
+            assert_eq!(received(&mut client), "*-1 1");
+            let sha = String::from_utf8(sha1_hex(b"return(7)").into()).unwrap();
+            assert_eq!(whole(&mut client, &["SCRIPT", "EXISTS", &sha]), "*1 :0");
+        }
+    });
+}
