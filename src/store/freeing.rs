@@ -18,11 +18,13 @@ const FREED_AT_ONCE: usize = 128;
 /// keeps creating and deleting them, and bounds the memory that waits to be freed. Whole keyspaces are exempt, because
 /// they cannot be filled as fast as they are freed.
 const WAITING_MAX: u64 = 16 << 20;
+/// The pages of a smaller buffer may stay resident for a few seconds.
+const PURGED_BYTES_MIN: usize = 16 << 20;
 
+static PURGE: OnceLock<fn()> = OnceLock::new();
 static THREAD: OnceLock<Sender<Gone>> = OnceLock::new();
 static ALLOCATIONS_WAITING: AtomicU64 = AtomicU64::new(0);
 static KEYS_WAITING: AtomicU64 = AtomicU64::new(0);
-static BYTES_WAITING: AtomicU64 = AtomicU64::new(0);
 static KEYS_FREED: AtomicU64 = AtomicU64::new(0);
 
 /// Statistics of the background thread.
@@ -30,8 +32,6 @@ static KEYS_FREED: AtomicU64 = AtomicU64::new(0);
 pub struct FreedElsewhere {
     /// The keys that are not freed yet.
     pub keys_waiting: u64,
-    /// An upper bound on their memory: an item that is being freed counts in full until it is done.
-    pub bytes_waiting: u64,
     /// The keys freed since the process started.
     pub keys_freed: u64,
 }
@@ -39,18 +39,24 @@ pub struct FreedElsewhere {
 pub fn freed_elsewhere() -> FreedElsewhere {
     FreedElsewhere {
         keys_waiting: KEYS_WAITING.load(Relaxed),
-        bytes_waiting: BYTES_WAITING.load(Relaxed),
         keys_freed: KEYS_FREED.load(Relaxed),
     }
 }
 
-/// An unreachable value or table that waits to be freed.
-struct Gone {
-    what: What,
-    bytes: u64,
+/// Sets how the allocator is made to return its unused pages to the system.
+pub fn set_purge(purge: fn()) {
+    let _ = PURGE.set(purge);
 }
 
-enum What {
+/// A buffer of this size has been freed, and as much is about to be allocated in small blocks, which cannot reuse its pages.
+pub(crate) fn release_pages(bytes: usize) {
+    if let Some(purge) = PURGE.get().filter(|_| bytes >= PURGED_BYTES_MIN) {
+        purge();
+    }
+}
+
+/// An unreachable value or table that waits to be freed.
+enum Gone {
     Value(Box<Value>),
     Table(KeyTable),
     Entries(Vec<KeyEntry>),
@@ -59,23 +65,22 @@ enum What {
 impl Gone {
     /// The number of keys, and the approximate number of allocations.
     fn size(&self) -> (u64, u64) {
-        match &self.what {
-            What::Value(value) => (1, value.allocations() as u64),
-            What::Table(table) => (table.len() as u64, table.len() as u64),
-            What::Entries(all) => (all.len() as u64, all.len() as u64),
+        match self {
+            Gone::Value(value) => (1, value.allocations() as u64),
+            Gone::Table(table) => (table.len() as u64, table.len() as u64),
+            Gone::Entries(all) => (all.len() as u64, all.len() as u64),
         }
     }
 
     /// Sends it to the background thread, or returns it if there is none.
-    fn hand_over(self) -> Result<(), What> {
+    fn hand_over(self) -> Result<(), Gone> {
         let Some(thread) = THREAD.get() else {
-            return Err(self.what);
+            return Err(self);
         };
         let (keys, allocations) = self.size();
         ALLOCATIONS_WAITING.fetch_add(allocations, Relaxed);
         KEYS_WAITING.fetch_add(keys, Relaxed);
-        BYTES_WAITING.fetch_add(self.bytes, Relaxed);
-        thread.send(self).map_err(|back| back.0.what)
+        thread.send(self).map_err(|back| back.0)
     }
 }
 
@@ -86,15 +91,14 @@ pub fn free_for_others() {
         return;
     }
     for one in gone {
-        let ((keys, allocations), bytes) = (one.size(), one.bytes);
-        match one.what {
-            What::Value(value) => drop(value),
-            What::Table(mut table) => table.free_entries(KeyEntry::free_here),
-            What::Entries(all) => all.into_iter().for_each(KeyEntry::free_here),
+        let (keys, allocations) = one.size();
+        match one {
+            Gone::Value(value) => drop(value),
+            Gone::Table(mut table) => table.free_entries(KeyEntry::free_here),
+            Gone::Entries(all) => all.into_iter().for_each(KeyEntry::free_here),
         }
         ALLOCATIONS_WAITING.fetch_sub(allocations, Relaxed);
         KEYS_WAITING.fetch_sub(keys, Relaxed);
-        BYTES_WAITING.fetch_sub(bytes, Relaxed);
         KEYS_FREED.fetch_add(keys, Relaxed);
     }
 }
@@ -104,35 +108,27 @@ pub(super) fn free_value(value: Box<Value>) {
     if is_small || ALLOCATIONS_WAITING.load(Relaxed) > WAITING_MAX {
         return drop(value);
     }
-    let bytes = value.total_bytes() as u64;
-    let what = What::Value(value);
     // If the value is returned, it is freed here.
-    drop(Gone { what, bytes }.hand_over());
+    drop(Gone::Value(value).hand_over());
 }
 
-/// Frees a table. `bytes` is the size of the table and its entries, as far as it is known.
-pub(super) fn free_table(table: KeyTable, bytes: usize) {
-    let is_small = table.len() <= FREED_AT_ONCE;
-    let (what, bytes) = (What::Table(table), bytes as u64);
-    let left = match is_small {
-        true => Err(what),
-        false => Gone { what, bytes }.hand_over(),
+pub(super) fn free_table(table: KeyTable) {
+    let left = match table.len() <= FREED_AT_ONCE {
+        true => Err(Gone::Table(table)),
+        false => Gone::Table(table).hand_over(),
     };
-    if let Err(What::Table(mut table)) = left {
+    if let Err(Gone::Table(mut table)) = left {
         table.free_entries(KeyEntry::free);
     }
 }
 
 /// Frees entries that were taken out of a table.
 pub(super) fn free_entries(entries: Vec<KeyEntry>) {
-    let is_small = entries.len() <= FREED_AT_ONCE;
-    let bytes = entries.iter().map(|it| it.total_bytes() as u64).sum();
-    let what = What::Entries(entries);
-    let left = match is_small {
-        true => Err(what),
-        false => Gone { what, bytes }.hand_over(),
+    let left = match entries.len() <= FREED_AT_ONCE {
+        true => Err(Gone::Entries(entries)),
+        false => Gone::Entries(entries).hand_over(),
     };
-    if let Err(What::Entries(entries)) = left {
+    if let Err(Gone::Entries(entries)) = left {
         entries.into_iter().for_each(KeyEntry::free);
     }
 }

@@ -444,7 +444,6 @@ impl Keyspace {
         self.note_all_changed();
         self.save_all();
         self.versions.note_removal();
-        let bytes = self.bytes();
         let emptied = self.table.emptied();
         let table = std::mem::replace(&mut self.table, emptied);
         self.entry_bytes = sorting::EntryBytes::default();
@@ -457,7 +456,7 @@ impl Keyspace {
                 self.table.born_in = table.born_in;
                 capture.set_aside(table);
             }
-            None => free_table(table, bytes),
+            None => free_table(table),
         }
     }
 
@@ -677,8 +676,7 @@ impl Keyspace {
 impl Drop for Keyspace {
     fn drop(&mut self) {
         if !self.is_empty() {
-            let bytes = self.bytes();
-            free_table(std::mem::take(&mut self.table), bytes);
+            free_table(std::mem::take(&mut self.table));
         }
     }
 }

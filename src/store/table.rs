@@ -644,8 +644,7 @@ impl KeyTable {
 impl Drop for KeyTable {
     fn drop(&mut self) {
         if !self.directory.is_empty() {
-            let bytes = self.heap_bytes();
-            free_table(std::mem::take(self), bytes);
+            free_table(std::mem::take(self));
         }
     }
 }
