@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ringfort_api::{BackupStart, FeedView, PositionsView};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, SLOTS};
+use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_rpc::numbered_group;
 use ringfort_node::changefeed::feed_wire::{BadFeed, FedHead, FedHeads, FeedSum};
 
@@ -70,12 +70,7 @@ pub fn positions<'a>(
 
 /// The shards that any of these nodes knows of. A node applies a split before its topology has it.
 pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
-    let listed = starts
-        .iter()
-        .flat_map(|start| match start.groups.is_empty() {
-            true => (0..start.shards.saturating_add(start.splits).min(SLOTS.into())).collect(),
-            false => start.groups.clone(),
-        });
+    let listed = starts.iter().flat_map(|start| start.groups.iter().copied());
     let held = feeds_of(starts).flat_map(|(start, feed)| positions(start, feed));
     let held = held.map(|(group, _)| group).filter(|it| *it != META_GROUP);
     let retired = retired_in(starts);

@@ -30,12 +30,8 @@ use ringfort_durability::snapshot::SnapshotMeta;
 use super::spans::Checkpoint;
 use super::{BackupError, BackupStore};
 
-/// Raised by a change that older versions would misread.
-const FORMAT: u32 = 1;
-/// That of a manifest of a cluster that has split.
-const FORMAT_WITH_SPLITS: u32 = 2;
-/// That of a manifest of a cluster whose shards share groups.
-const FORMAT_WITH_SHARING: u32 = 3;
+/// Raised by a change that older versions would misread. Format 2 added splits, and 3 shared groups.
+const FORMAT: u32 = 3;
 const HEAD: &str = "ringfort-backup.json";
 const NEWEST: &str = "newest-backup.json";
 const BACKUPS: &str = "backups";
@@ -157,15 +153,6 @@ impl Manifest {
             replayed: Vec::new(),
             retired: Vec::new(),
             stale: Vec::new(),
-        }
-    }
-
-    /// Older versions can read it unless the cluster has more than its `founding` groups, or its shards share groups.
-    pub(super) fn choose_format(&mut self, founding: u32, shares_groups: bool) {
-        if shares_groups {
-            self.format = FORMAT_WITH_SHARING;
-        } else if self.groups.len() + self.replayed.len() > founding as usize + 1 {
-            self.format = FORMAT_WITH_SPLITS;
         }
     }
 
@@ -371,9 +358,9 @@ fn read<T: Versioned + for<'a> Deserialize<'a>>(
     let damaged = |what: String| BackupError::damaged(store, name, what);
     let value: T = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
     match value.format() {
-        0..=FORMAT_WITH_SHARING => Ok(Some(value)),
+        0..=FORMAT => Ok(Some(value)),
         newer => Err(BackupError::Missing(format!(
-            "{}: has backup format {newer}, but this version supports only up to {FORMAT_WITH_SHARING}; use a newer ringfort",
+            "{}: has backup format {newer}, but this version supports only up to {FORMAT}; use a newer ringfort",
             store.place(name)
         ))),
     }

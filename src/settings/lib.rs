@@ -50,7 +50,7 @@ pub use redis_data::RedisDataSettings;
 pub use renames::RenamedCommand;
 pub use runtime::{find_live, revision_name, LiveView, Named, Settings, ValueSource};
 pub use sentinel::{SentinelPorts, SentinelSettings};
-pub use sources::{read_cluster_secret, Builder};
+pub use sources::{read_secret, Builder};
 pub use table::{find, Heading, Id, Row, SettingScope, TABLE};
 pub use text::{read_pem, read_text, secret_spellings, secret_warning, SecretLine};
 pub use tls::{TlsIdentity, TlsLoader, TlsSettings, TlsSwitch};

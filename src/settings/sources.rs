@@ -280,7 +280,7 @@ impl Builder {
             _ => None,
         };
         if let Some(secret) = secret.filter(|_| !text.is_empty()) {
-            let line = secret_in(Path::new(text), secret)
+            let line = read_secret(Path::new(text))
                 .map_err(|reason| SettingsError::refused(row, origin.clone(), text, reason))?;
             self.take(TABLE[secret as usize].name, &line, origin.clone())?;
         }
@@ -291,20 +291,11 @@ impl Builder {
     }
 }
 
-/// The secret in a `cluster-secret-file`, or why it cannot be read.
-pub fn read_cluster_secret(path: &Path) -> Result<String, String> {
-    secret_in(path, Id::ClusterSecret)
-}
-
-/// The value of the setting `id` from a file.
-fn secret_in(path: &Path, id: Id) -> Result<String, String> {
+/// The secret in a file, or why it cannot be read.
+pub fn read_secret(path: &Path) -> Result<String, String> {
     let line = SecretLine::read(path).map_err(|error| error.to_string())?;
-    match line.verbatim {
-        // Nodes of earlier versions accept only this spelling. Current nodes accept all of `secret_spellings`.
-        Some(verbatim) if id == Id::ClusterSecret => Ok(verbatim),
-        _ => String::from_utf8(line.secret)
-            .map_err(|_| "the first line is not valid UTF-8; save the file in UTF-8".into()),
-    }
+    String::from_utf8(line.secret)
+        .map_err(|_| "the first line is not valid UTF-8; save the file in UTF-8".into())
 }
 
 /// The text without the blanks around it, which are a slip of whoever wrote it. In a secret they may be meant, and in a path where there

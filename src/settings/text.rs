@@ -42,8 +42,6 @@ pub(super) fn read_text_from(source: impl Read, bytes_max: u64) -> io::Result<Ve
 pub struct SecretLine {
     /// Without byte order mark and line ending. Spaces are part of it.
     pub secret: Vec<u8>,
-    /// The line with its byte order mark and stray CRs, as earlier versions read it. `None` for UTF-16.
-    pub(super) verbatim: Option<String>,
 }
 
 impl SecretLine {
@@ -68,13 +66,7 @@ impl SecretLine {
                 "the first line is longer than {SECRET_BYTES_MAX} bytes"
             )));
         }
-        let verbatim = std::str::from_utf8(saved).ok();
-        let verbatim = verbatim.filter(|_| !saved.contains(&0));
-        let verbatim = verbatim.and_then(|text| text.lines().next());
-        Ok(Self {
-            secret,
-            verbatim: verbatim.map(str::to_string),
-        })
+        Ok(Self { secret })
     }
 }
 
@@ -90,7 +82,7 @@ pub fn secret_warning(secret: &[u8]) -> Option<&'static str> {
         .then_some("contains an invisible character, which is part of the secret")
 }
 
-/// A secret with and without the byte order mark and the trailing CR of its file. Earlier versions and OpenSSL treat both as part of the secret, so a
+/// A secret with and without the byte order mark and the trailing CR of its file. Release 0.6.0 and OpenSSL treat both as part of the secret, so a
 /// peer may use any of these, and a key may be encrypted with any.
 pub fn secret_spellings(secret: &str) -> [String; 4] {
     let bare = secret.trim_start_matches(BOM).trim_end_matches('\r');

@@ -173,7 +173,6 @@ impl Gathering<'_> {
         let retired = running.retired.iter().map(|it| it.0);
         manifest.retired = retired.filter(|it| *it < self.founding).collect();
         manifest.stale = self.freshness.stale.iter().map(|it| it.0).collect();
-        manifest.choose_format(self.founding, self.sources.shares_groups);
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;
         manifest.write(self.store)?;

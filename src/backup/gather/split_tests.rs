@@ -52,6 +52,7 @@ impl SplittingNodes {
             cluster: "c".into(),
             node: node.into(),
             shards: 1,
+            groups: vec![0],
             databases: 1,
             clock_ms: 1_000,
             feeds: vec![FeedView {

@@ -65,6 +65,7 @@ impl Nodes for FakeNode {
             cluster: "c".into(),
             node: "n".into(),
             shards: 1,
+            groups: vec![0],
             databases: 1,
             clock_ms,
             feeds: vec![feed],

@@ -19,6 +19,7 @@ fn starts_of(cluster: Cluster) -> Vec<BackupStart> {
     let start = |(run, (entries, index)): (u64, (&[u64], Option<u64>))| BackupStart {
         node: run.to_string(),
         shards: 1,
+        groups: vec![0],
         feeds: vec![FeedView {
             worker: 0,
             run,

@@ -199,14 +199,6 @@ fn leave(command: Command) -> Command {
                 .value_parser(parse_duration)
                 .help("Maximum time to wait (90s, 10m, 2h); the drain continues afterwards"),
         )
-        // There is no prompt; the flag is accepted for scripts that pass it anyway.
-        .arg(
-            Arg::new("yes")
-                .long("yes")
-                .short('y')
-                .action(ArgAction::SetTrue)
-                .hide(true),
-        )
 }
 
 fn plan() -> Command {

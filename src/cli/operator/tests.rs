@@ -97,7 +97,7 @@ fn every_command_line_means_what_it_says() {
             Order::NodeRemove(leave(false, true, None)),
         ),
         (
-            "node remove 3f2a --force --yes --no-wait",
+            "node remove 3f2a --force --no-wait",
             Order::NodeRemove(leave(true, false, None)),
         ),
         (

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use hmac::{Hmac, Mac};
-use ringfort_settings::{read_cluster_secret, secret_spellings};
+use ringfort_settings::{read_secret, secret_spellings};
 use sha2::Sha256;
 use tokio_rustls::TlsConnector;
 
@@ -116,8 +116,7 @@ impl Secret {
     /// Follows changes of this file, unless another setting has overridden its content.
     #[must_use]
     pub fn following(self, file: &Path) -> Self {
-        let is_source =
-            read_cluster_secret(file).is_ok_and(|it| *it == *self.texts.locked().current);
+        let is_source = read_secret(file).is_ok_and(|it| *it == *self.texts.locked().current);
         let file = is_source.then(|| file.to_owned());
         Self { file, ..self }
     }
@@ -127,7 +126,7 @@ impl Secret {
         let Some(file) = &self.file else {
             return Ok(());
         };
-        let text = read_cluster_secret(file).and_then(|text| {
+        let text = read_secret(file).and_then(|text| {
             let [bare, ..] = secret_spellings(&text);
             (!bare.is_empty())
                 .then_some(text)
