@@ -289,7 +289,7 @@ impl Holding {
         );
     }
 
-    /// Replaces the reply of a script with a reference, if it is large. Returns what that refers to.
+    /// Replaces the reply of a script or SORT with a reference, if it is large. Returns what that refers to.
     pub fn keep(self, reply: &mut Vec<u8>) -> Vec<HeldRead> {
         let is_large = reply.len() > self.built_bytes.max(SHORT_BYTES);
         // Nodes recognize errors and markers.

@@ -49,7 +49,7 @@ const BYTES_LIKE_AN_ELEMENT: usize = 64;
 const ELEMENTS_LIKE_A_LOOK_UP: usize = 8;
 /// A string up to this size counts as an ordinary element for [`Reply::up_to`].
 const SHORT_BYTES: usize = 512;
-/// A string up to this size does not count against a [`ReplyLimit`], like a number.
+/// A string up to this size may pass a [`ReplyLimit`] a little, so that short replies of a transaction are kept.
 const TINY_BYTES: usize = 32;
 /// See [`Reply::is_short`].
 const SHORT_ELEMENTS_MAX: usize = 1024;
@@ -392,6 +392,30 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(bytes);
     }
 
+    /// Like [`Reply::raw`], for elements that count against the limits.
+    #[inline]
+    pub fn elements(&mut self, bytes: &[u8]) {
+        if self.is_near_limit(bytes.len()) {
+            if self.omits(bytes.len()) {
+                return;
+            } else if let Some(part) = &mut self.part {
+                let write = |range, out: &mut Vec<u8>| out.extend_from_slice(&bytes[range]);
+                return part.pass(self.out, bytes.len(), &write);
+            }
+        }
+        self.raw(bytes);
+    }
+
+    /// Puts what `write` writes, such as a header, before everything since `mark`. Not for a [part](ReplyPart).
+    pub fn put_before(&mut self, mark: usize, write: impl FnOnce(&mut Self)) {
+        let end = self.out.len();
+        write(self);
+        if !self.is_too_large() {
+            let bytes = self.out.len() - end;
+            self.out[mark..].rotate_right(bytes);
+        }
+    }
+
     #[inline(always)]
     fn is_near_limit(&self, bytes: usize) -> bool {
         self.out.len().saturating_add(bytes) > self.end_max
@@ -423,7 +447,11 @@ impl<'a> Reply<'a> {
             return true;
         }
         self.grow(end);
-        bytes > TINY_BYTES && self.overflows(end, bytes)
+        if self.is_too_large() {
+            self.drop_invalid();
+            return true;
+        }
+        (bytes > TINY_BYTES || self.is_far_past_limit(end)) && self.overflows(end, bytes)
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {

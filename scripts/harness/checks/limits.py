@@ -63,6 +63,26 @@ def replies() -> Iterator[Trial]:
     write: Command = ["HGETEX", "hash", "PERSIST", "FIELDS", 1500, *["field"] * 1500]
     yield "reply of a write", [write], refusal
     yield "reply of a write in a transaction", [["MULTI"], *[["INCR", f"count{number}"] for number in range(20)], write, ["EXEC"]], refusal
+    yield "documentation", [["COMMAND", "DOCS", *["config"] * 200_000]], refusal
+    yield "commands without keys in a transaction", [["MULTI"], *[["COMMAND", "LIST"]] * 20_000, ["EXEC"]], refusal
+
+
+def repeated_values() -> Iterator[Trial]:
+    """Short requests whose handlers meet one value `REPEATS` times."""
+    refusal, value = "reply would be larger", "x" * (MB - 1000)
+    yield "list", [["RPUSH", "names", *["page"] * REPEATS]], str(REPEATS)
+    yield "SORT with GET", [["SORT", "names", "BY", "nosort", "GET", "*"]], refusal
+    yield "SORT with STORE", [["SORT", "names", "BY", "nosort", "GET", "*", "STORE", "sorted"]], "result would be larger"
+    yield "SORT with BY", [["SORT", "names", "BY", "*", "ALPHA"]], "page"
+    yield "patterns of SORT", [["SORT", "names", "GET", value + "*"]], "key patterns"
+    yield "stream", [["XADD", "stream", "1-1", "field", value], ["XGROUP", "CREATE", "stream", "group", 0]], "OK"
+    streams: Command = ["STREAMS", *["stream"] * REPEATS, *[0] * REPEATS]
+    read: Command = ["XREADGROUP", "GROUP", "group", "consumer"]
+    yield "XREAD", [["XREAD", *streams]], refusal
+    yield "XREADGROUP", [[*read, "STREAMS", "stream", ">"], [*read, *streams]], refusal
+    yield "document", [["JSON.SET", "json", "$", f'["{value}"]']], "OK"
+    yield "JSON.GET", [["JSON.GET", "json", f"$[{','.join('0' * REPEATS)}]"]], refusal
+    yield "LCS", [["MSET", "{lcs}1", "ab" * 5500, "{lcs}2", "ba" * 5500], ["LCS", "{lcs}1", "{lcs}2"]], "abab"
 
 
 def large_reads() -> Iterator[tuple[str, Sequence[Command]]]:
@@ -136,7 +156,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
-    kinds: list[Callable[[], Iterator[Trial]]] = [requests, patterns, scripts, replies, searches, users]
+    kinds: list[Callable[[], Iterator[Trial]]] = [requests, patterns, scripts, replies, repeated_values, searches, users]
     flags = ["--maxmemory", f"{MAXMEMORY_MB}mb", "--maxmemory-policy", "allkeys-lru"]
     with running(balanced(directory, options.nodes, flags)) as group:
         first, value = group.members[0], "x" * MB

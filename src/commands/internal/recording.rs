@@ -197,6 +197,11 @@ fn run_on_databases(write: DatabaseWrite, run: impl FnOnce() -> CommandResult) -
     Ok(())
 }
 
+/// Whether a command is running within [`record`].
+pub(crate) fn is_on_copies() -> bool {
+    VERSION.get().is_some()
+}
+
 /// Whether a write that is about to run has to go through [`run_recorded`].
 #[inline]
 pub(crate) fn applies_to(command: &Registered) -> bool {

@@ -26,27 +26,44 @@ struct Printer<'a> {
     style: Style<'a>,
     reply: &'a Reply<'a>,
     out: Vec<u8>,
+    /// Its length. Past `bytes_max`, the text is no longer kept.
+    bytes: usize,
+    bytes_max: usize,
 }
 
 impl<'a> Printer<'a> {
-    fn new(style: Style<'a>, reply: &'a Reply<'a>) -> Self {
+    fn new(style: Style<'a>, document: &Json, reply: &'a Reply<'a>) -> Self {
         Self {
             style,
             reply,
             out: Vec::new(),
+            bytes: 0,
+            bytes_max: reply.room().saturating_add(document.root().text_len()),
+        }
+    }
+
+    /// `None` if it is too large for the reply.
+    fn text(self) -> Option<Vec<u8>> {
+        (self.bytes <= self.bytes_max).then_some(self.out)
+    }
+
+    fn add(&mut self, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        self.bytes += bytes;
+        if self.bytes <= self.bytes_max {
+            write(&mut self.out);
         }
     }
 
     fn put(&mut self, bytes: &[u8]) -> CommandResult {
-        expect_text(self.reply, self.out.len() + bytes.len())?;
-        self.out.extend_from_slice(bytes);
+        expect_text(self.reply, self.bytes + bytes.len())?;
+        self.add(bytes.len(), |out| out.extend_from_slice(bytes));
         Ok(())
     }
 
     fn value(&mut self, value: JsonRef, level: usize) -> CommandResult {
         if self.style == Style::default() || !is_container(value) {
-            expect_text(self.reply, self.out.len() + value.text_len())?;
-            value.write(&mut self.out);
+            expect_text(self.reply, self.bytes + value.text_len())?;
+            self.add(value.text_len(), |out| value.write(out));
             return Ok(());
         }
         let brackets = if value.kind() == Kind::Object {
@@ -85,14 +102,16 @@ impl<'a> Printer<'a> {
         level: usize,
         mut put: impl FnMut(&mut Self, T) -> CommandResult,
     ) -> CommandResult {
-        self.out.push(open);
-        let start = self.out.len();
+        self.add(1, |out| out.push(open));
+        let start = self.bytes;
         for item in items {
-            self.out.extend((self.out.len() > start).then_some(b','));
+            if self.bytes > start {
+                self.add(1, |out| out.push(b','));
+            }
             self.line(level + 1)?;
             put(self, item)?;
         }
-        if self.out.len() > start {
+        if self.bytes > start {
             self.line(level)?;
         }
         self.put(&[close])
@@ -157,7 +176,7 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
     };
     let (mut selector, mut printer) = (
         Selector::new(document, call, reply),
-        Printer::new(style, reply),
+        Printer::new(style, document, reply),
     );
     let is_legacy = paths.iter().all(|path| path.is_legacy);
     if let [path] = &paths[..] {
@@ -170,9 +189,15 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
             printer.matches(&selector.select(&path.segments)?, path, is_legacy, 1)
         })?;
     }
-    let text = printer.out;
-    reply.bulk(&text);
+    write_text(printer.text(), reply);
     Ok(())
+}
+
+fn write_text(text: Option<Vec<u8>>, reply: &mut Reply) {
+    match text {
+        Some(text) => reply.bulk(&text),
+        None => reply.give_up(),
+    }
 }
 
 pub fn mget(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -188,11 +213,10 @@ pub fn mget(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
             reply.null();
             continue;
         }
-        let mut printer = Printer::new(Style::default(), reply);
+        let mut printer = Printer::new(Style::default(), document, reply);
         printer.matches(&found, &path, path.is_legacy, 0)?;
-        let text = printer.out;
-        expect_text(reply, reply.mark() - mark + text.len())?;
-        reply.bulk(&text);
+        expect_text(reply, reply.mark() - mark + printer.bytes)?;
+        write_text(printer.text(), reply);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::orders::MigrateOrder;
 use std::collections::BTreeMap;
 
 use ringfort_protocol::replies::elements;
-use ringfort_protocol::{OwnedArgs, Proto};
+use ringfort_protocol::{OwnedArgs, Proto, ReplyLimit};
 
 use crate::framework::session::ReplyMode;
 use crate::Topic;
@@ -78,23 +78,31 @@ pub enum AsideTask {
 }
 
 /// The replies of the asides that have run, by place.
-#[derive(Default)]
-pub struct AsideReplies(BTreeMap<usize, Vec<u8>>);
+pub struct AsideReplies {
+    by_place: BTreeMap<usize, Vec<u8>>,
+    /// What is left for further ones.
+    room: ReplyLimit,
+}
 
 impl AsideReplies {
+    pub fn within(room: ReplyLimit) -> Self {
+        let by_place = BTreeMap::new();
+        Self { by_place, room }
+    }
+
     pub fn add(&mut self, aside: &Aside, reply: Vec<u8>) {
         // CLIENT REPLY OFF has no reply, but the array needs an element.
-        let reply = Some(reply).filter(|it| !it.is_empty());
-        (self.0).insert(aside.place, reply.unwrap_or_else(|| b"+OK\r\n".to_vec()));
+        let reply = Some(self.room.charge(reply)).filter(|it| !it.is_empty());
+        (self.by_place).insert(aside.place, reply.unwrap_or_else(|| b"+OK\r\n".to_vec()));
     }
 
     /// Adds replies by their places.
     pub fn extend(&mut self, replies: BTreeMap<usize, Vec<u8>>) {
-        self.0.extend(replies);
+        self.by_place.extend(replies);
     }
 
     pub fn has(&self, aside: &Aside) -> bool {
-        self.0.contains_key(&aside.place)
+        self.by_place.contains_key(&aside.place)
     }
 }
 
@@ -117,7 +125,7 @@ impl Steps {
         };
         for place in 0..self.replies {
             let packed = committed.as_ref().and_then(|it| it.get(place).copied());
-            let own = asides.0.get(&place).map(Vec::as_slice);
+            let own = asides.by_place.get(&place).map(Vec::as_slice);
             out.extend_from_slice(own.or(packed).unwrap_or(&commit_reply));
         }
         out
@@ -154,7 +162,7 @@ mod tests {
             args: args.clone(),
             task: AsideTask::Run,
         };
-        let mut asides = AsideReplies::default();
+        let mut asides = AsideReplies::within(ReplyLimit::NONE);
         asides.add(&aside, b":7\r\n".to_vec());
         let steps = Steps {
             before: vec![aside],

@@ -301,8 +301,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     }
     reply.expect(entries)?;
     let now_ms = keyspace.wall_ms(call.now);
-    let mut out = Vec::with_capacity(256);
-    let mut told = 0;
+    let (start, mut told) = (reply.mark(), 0);
     for (key, asked) in wanted {
         let mut edit = edit_metadata(keyspace, key, call)?;
         let stream = edit.as_mut().ok_or_else(|| no_group(key, group))?;
@@ -310,7 +309,6 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
             .group_mut(group)
             .ok_or_else(|| no_group(key, group))?;
         let (is_new, last) = (see_consumer(found, consumer, now_ms), found.last_id);
-        let mut inner = Reply::new(&mut out, reply.proto());
         let reader = GroupReader {
             request: &request,
             group,
@@ -320,21 +318,20 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
         match asked {
             Wanted::New if request.claim_idle_ms.is_none() && !has_behind(stream, last) => {}
             Wanted::New => {
-                // Large enough for most single-entry reads.
-                let mut body = Vec::with_capacity(256);
-                let entries = &mut Reply::new(&mut body, reply.proto());
-                let claimed = reader.claim(stream, entries);
-                let count = claimed + reader.read_new(stream, request.count - claimed, entries);
+                let mark = reply.mark();
+                let claimed = reader.claim(stream, reply);
+                let count = claimed + reader.read_new(stream, request.count - claimed, reply);
                 if count > 0 {
-                    begin_stream(key, &mut inner);
-                    inner.array(count);
-                    inner.raw(&body);
+                    reply.put_before(mark, |reply| {
+                        begin_stream(key, reply);
+                        reply.array(count);
+                    });
                     told += 1;
                 }
             }
             Wanted::Pending(behind) => {
-                begin_stream(key, &mut inner);
-                reader.read_again(stream, behind, &mut inner);
+                begin_stream(key, reply);
+                reader.read_again(stream, behind, reply);
                 told += 1;
             }
         }
@@ -345,10 +342,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     }
     match told {
         0 => reply.null_array(),
-        _ => {
-            begin(told, reply);
-            reply.raw(&out);
-        }
+        _ => reply.put_before(start, |reply| begin(told, reply)),
     }
     Ok(())
 }

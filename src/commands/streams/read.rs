@@ -100,7 +100,7 @@ pub(super) fn write_entries<'a, I: Iterator<Item = StreamEntry<'a>>>(
     });
     if is_short {
         reply.array(count);
-        reply.raw(&out);
+        reply.elements(&out);
     } else {
         count = entries().count();
         reply.array(count);

@@ -7,7 +7,7 @@ use ringfort_store::Keyspace;
 
 use super::super::{Call, CommandError, CommandResult};
 
-/// The size of one table cell.
+/// The size of a cell in Redis' table, which determines the limit.
 const CELL_BYTES: u64 = 4;
 /// Filling this many cells takes about as long as writing one reply element.
 const CELLS_LIKE_AN_ELEMENT: usize = 8;
@@ -33,10 +33,10 @@ pub fn lcs(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
     }
     reply.expect(cells as usize / CELLS_LIKE_AN_ELEMENT)?;
     if options.length_only {
-        reply.int(i64::from(length(&a, &b)));
+        reply.int(i64::from(length(&a, &b, |_| {})));
         return Ok(());
     }
-    let table = Table::new(&a, &b)?;
+    let table = Table::new(&a, &b);
     if options.ranges {
         write_ranges(&table, &options, reply);
     } else {
@@ -85,12 +85,13 @@ fn options(call: &Call) -> Result<Options, CommandError> {
     Ok(options)
 }
 
-/// The length alone needs two rows of the table.
-fn length(a: &[u8], b: &[u8]) -> u32 {
+/// Fills the table, of which it keeps two rows. For each cell, `goes_up` learns whether the one above it is greater than the one to its left.
+fn length(a: &[u8], b: &[u8], mut goes_up: impl FnMut(bool)) -> u32 {
     let mut above = vec![0u32; b.len() + 1];
     let mut row = above.clone();
     for byte in a {
         for (j, other) in b.iter().enumerate() {
+            goes_up(above[j + 1] > row[j]);
             row[j + 1] = if byte == other {
                 above[j] + 1
             } else {
@@ -102,11 +103,13 @@ fn length(a: &[u8], b: &[u8]) -> u32 {
     above[b.len()]
 }
 
-/// `lengths[i * (b.len() + 1) + j]` is the answer for the first `i` bytes of `a` and the first `j` of `b`.
+/// What backtracking needs of the table.
 struct Table<'a> {
     a: &'a [u8],
     b: &'a [u8],
-    lengths: Vec<u32>,
+    /// One bit for each cell, row by row. See [`length`].
+    goes_up: Vec<u64>,
+    length: u32,
 }
 
 /// A run of bytes that the two strings share: where it starts in each, and how long it is.
@@ -117,40 +120,29 @@ struct Match {
 }
 
 impl<'a> Table<'a> {
-    fn new(a: &'a [u8], b: &'a [u8]) -> Result<Self, CommandError> {
-        let width = b.len() + 1;
-        let size = (a.len() + 1) * width;
-        let mut lengths = Vec::new();
-        lengths.try_reserve_exact(size).map_err(|_| {
-            CommandError::new("ERR Insufficient memory, failed allocating transient memory for LCS")
-        })?;
-        lengths.resize(size, 0);
-        for (i, byte) in a.iter().enumerate() {
-            let (done, rest) = lengths.split_at_mut((i + 1) * width);
-            let (above, row) = (&done[i * width..], &mut rest[..width]);
-            for (j, other) in b.iter().enumerate() {
-                row[j + 1] = if byte == other {
-                    above[j] + 1
-                } else {
-                    row[j].max(above[j + 1])
-                };
-            }
+    fn new(a: &'a [u8], b: &'a [u8]) -> Self {
+        let (mut goes_up, mut cell) = (vec![0; (a.len() * b.len()).div_ceil(64)], 0);
+        let length = length(a, b, |bit| {
+            goes_up[cell / 64] |= u64::from(bit) << (cell % 64);
+            cell += 1;
+        });
+        Self {
+            a,
+            b,
+            goes_up,
+            length,
         }
-        Ok(Self { a, b, lengths })
-    }
-
-    fn at(&self, i: usize, j: usize) -> u32 {
-        self.lengths[i * (self.b.len() + 1) + j]
     }
 
     /// Backtracks from the ends of both strings, and calls `shared` for each pair of positions in the subsequence.
     fn walk(&self, mut shared: impl FnMut(usize, usize)) {
         let (mut i, mut j) = (self.a.len(), self.b.len());
         while i > 0 && j > 0 {
+            let cell = (i - 1) * self.b.len() + j - 1;
             if self.a[i - 1] == self.b[j - 1] {
                 (i, j) = (i - 1, j - 1);
                 shared(i, j);
-            } else if self.at(i - 1, j) > self.at(i, j - 1) {
+            } else if self.goes_up[cell / 64] >> (cell % 64) & 1 == 1 {
                 i -= 1;
             } else {
                 j -= 1;
@@ -158,12 +150,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    fn length(&self) -> u32 {
-        self.at(self.a.len(), self.b.len())
-    }
-
     fn subsequence(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.length() as usize);
+        let mut bytes = Vec::with_capacity(self.length as usize);
         self.walk(|i, _| bytes.push(self.a[i]));
         bytes.reverse();
         bytes
@@ -201,5 +189,5 @@ fn write_ranges(table: &Table, options: &Options, reply: &mut Reply) {
         }
     }
     reply.bulk(b"len");
-    reply.int(i64::from(table.length()));
+    reply.int(i64::from(table.length));
 }

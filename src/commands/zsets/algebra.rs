@@ -3,10 +3,11 @@
 use indexmap::IndexMap;
 use ringfort_store::listpack::Element;
 use ringfort_store::{Set, ZSet};
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 /// Distinct members and their scores, in the order in which they were found.
-pub type Scored = Vec<(Box<[u8]>, f64)>;
+pub type Scored<'a> = Vec<(Cow<'a, [u8]>, f64)>;
 
 /// One input of an operation.
 #[derive(Clone, Copy)]
@@ -43,13 +44,13 @@ pub enum Aggregate {
 
 impl SetOperation {
     /// The result over these inputs; none of its scores is NaN.
-    pub fn run(self, inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
+    pub fn run(self, inputs: Vec<WeightedInput<'_>>, aggregate: Aggregate) -> Scored<'_> {
         match self {
             SetOperation::Union => union(inputs, aggregate),
             SetOperation::Intersection => {
                 let mut result = Scored::new();
                 intersect(inputs, aggregate, |member, score| {
-                    result.push((member.to_box(), score));
+                    result.push((member.to_bytes(), score));
                     true
                 });
                 result
@@ -80,13 +81,13 @@ pub fn in_order(mut result: Scored) -> Scored {
 /// Aggregates the inputs from smallest to largest. The order affects how sums are rounded.
 fn union(mut inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
     inputs.sort_by_key(WeightedInput::len);
-    let mut union: IndexMap<Box<[u8]>, f64> = IndexMap::new();
+    let mut union: IndexMap<Cow<[u8]>, f64> = IndexMap::new();
     for input in inputs {
         input.for_each(|member, score| {
             let score = or_zero(aggregate.weighted(score, input.weight));
             member.with_bytes(|bytes| match union.get_mut(bytes) {
                 Some(sum) => *sum = aggregate.both(*sum, score),
-                None => drop(union.insert(bytes.into(), score)),
+                None => drop(union.insert(member.to_bytes(), score)),
             });
             true
         });
@@ -95,10 +96,10 @@ fn union(mut inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
 }
 
 /// Calls `show` for each member of the intersection with its score, until it returns false.
-fn intersect(
-    mut inputs: Vec<WeightedInput>,
+fn intersect<'a>(
+    mut inputs: Vec<WeightedInput<'a>>,
     aggregate: Aggregate,
-    mut show: impl FnMut(Element<'_>, f64) -> bool,
+    mut show: impl FnMut(Element<'a>, f64) -> bool,
 ) {
     inputs.sort_by_key(WeightedInput::len);
     let Some((smallest, others)) = inputs.split_first() else {
@@ -117,14 +118,14 @@ fn intersect(
 }
 
 /// The members of the first input that are in no other.
-fn difference(inputs: &[WeightedInput]) -> Scored {
+fn difference<'a>(inputs: &[WeightedInput<'a>]) -> Scored<'a> {
     let mut result = Scored::new();
     let Some((first, others)) = inputs.split_first() else {
         return result;
     };
     first.for_each(|member, score| {
         if !others.iter().any(|other| other.score(member).is_some()) {
-            result.push((member.to_box(), score));
+            result.push((member.to_bytes(), score));
         }
         true
     });

@@ -4,13 +4,12 @@
 
 use std::sync::Arc;
 
-use ringfort_commands::gate;
 use ringfort_commands::transactions::WatchFailure;
 use ringfort_commands::{
-    registry, Call, CommandFamily, CommandNames, Flags, LoginRefusal, Pending, Registered, Run,
-    Session,
+    gate, registry, Call, CommandFamily, CommandNames, Flags, LoginRefusal, Pending, Registered,
+    Run, Session,
 };
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{Args, OwnedArgs, Reply, ReplyLimit};
 
 pub use ringfort_commands::scripting::busy::{set_hook as set_script_hook, SCRIPT_RUNS};
 
@@ -21,6 +20,9 @@ use crate::os::clock::wall_clock;
 use crate::os::process;
 use crate::shared::Shared;
 use ringfort_commands::Host;
+
+/// No command that is answered here has a longer reply, unless it repeats its arguments.
+const REPLY_BYTES_MAX: usize = 4 << 20;
 
 /// Redis' text. Clients retry on it.
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
@@ -198,6 +200,7 @@ impl EarlyCommands {
             proto: session.proto,
             semantics: Call::SEMANTICS_NEWEST,
         };
+        reply.limit_to(ReplyLimit::Node(REPLY_BYTES_MAX));
         let result = match command.command.run {
             Run::Session(run) => run(session, &self.host, &call, &mut reply),
             Run::Admin(run) => run(&self.host, &call, &mut reply),
@@ -216,6 +219,7 @@ impl EarlyCommands {
             reply.rewind(mark);
             error.write(&mut reply);
         }
+        reply.finish(mark);
         match session.pending.take() {
             Some(Pending::Shutdown(_)) => EarlyOutcome::Ends,
             Some(Pending::Login(args)) => EarlyOutcome::LogsIn(args),

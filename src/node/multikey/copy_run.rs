@@ -83,7 +83,7 @@ pub(crate) fn run(
         _ if reply == PUT_OFF => repeat(CopyRun::Slow),
         _ => {
             if let Some(held) = held {
-                if command.command.is_scripting() {
+                if command.command.is_scripting() || command.command.more_keys.is_some() {
                     reads = limits.holding(call.seed, false, limit).keep(&mut reply);
                 }
                 held.add(call.seed, reads, limits.buffer_bytes());

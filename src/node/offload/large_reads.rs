@@ -110,7 +110,12 @@ fn run(read: &LargeRead, token: u64, held: &HeldReads) -> Vec<u8> {
         return out;
     }
     let is_share = command.command.spread != Spread::Together;
-    let reads = (read.limits.holding(token, is_share, limit)).with_snapshot(keyspace, answer);
+    let holding = read.limits.holding(token, is_share, limit);
+    let mut reads = holding.with_snapshot(keyspace, answer);
+    // Sorting again for each part would take too long.
+    if command.command.more_keys.is_some() {
+        reads = holding.keep(&mut out);
+    }
     held.add(token, reads, read.limits.buffer_bytes());
     out
 }

@@ -122,6 +122,7 @@ impl Worker {
         };
         let mut out = self.cx.io.buffers.take();
         let mut reply = Reply::new(&mut out, session.proto);
+        reply.limit_to(self.cx.io.own_reply_limit());
         let result = match command.command.run {
             Run::Session(run) => run(session, &self.host, &call, &mut reply),
             Run::Admin(run) => run(&self.host, &call, &mut reply),
@@ -131,6 +132,7 @@ impl Worker {
             reply.rewind(0);
             error.write(&mut reply);
         }
+        reply.finish(0);
         out
     }
 

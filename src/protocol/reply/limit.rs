@@ -8,6 +8,9 @@ use super::{Proto, Reply};
 /// Replies up to this size are kept in a transaction that has reached its limit, because the error is no shorter.
 const KEPT_PART_BYTES: usize = 256;
 
+/// How far very short strings may pass a limit.
+const TINY_EXCESS_BYTES: usize = 4 << 20;
+
 /// From this size on, a limited reply grows by this factor. Pages cost nothing until they are written, whereas each doubling would
 /// copy the reply and leave the old pages resident. They do count in `used_memory`, so replies of a few megabytes grow as usual.
 const GROWN_FROM_BYTES: usize = 8 << 20;
@@ -47,6 +50,16 @@ impl ReplyLimit {
             _ => Self::NODE_ERROR,
         };
         (bytes > self.bytes()).then(|| format!("-{error}\r\n").into_bytes())
+    }
+
+    /// Takes the size of a finished reply from a limit that it shares with others. Returns the reply, or an error if there is no room.
+    pub fn charge(&mut self, reply: Vec<u8>) -> Vec<u8> {
+        let (Self::Node(left) | Self::Client(left) | Self::Unread(left)) = self;
+        if reply.len() > KEPT_PART_BYTES.max(*left) {
+            return format!("-{}\r\n", Self::NODE_ERROR).into_bytes();
+        }
+        *left = left.saturating_sub(reply.len());
+        reply
     }
 
     /// The same kind of limit, of at least this size.
@@ -153,11 +166,35 @@ impl<'a> Reply<'a> {
         self.bound.invalid_from != usize::MAX
     }
 
-    /// Applies the limit to numbers and short strings too. For a writer whose elements are not bounded by a stored value.
+    /// The bytes that are left until the limit. A writer that prepares a text elsewhere must not let it grow much larger.
+    pub fn room(&self) -> usize {
+        self.bound.end.saturating_sub(self.out.len())
+    }
+
+    /// Makes the reply too large, in place of such a text.
+    pub fn give_up(&mut self) {
+        if !self.is_too_large() {
+            self.bound.invalid_from = self.out.len();
+            // Later marks then differ from those before the omission, and a rewind to them does not make the reply valid.
+            self.out.push(b'?');
+        }
+    }
+
+    pub(super) fn is_far_past_limit(&self, end: usize) -> bool {
+        let excess = self.bound.free_bytes + TINY_EXCESS_BYTES;
+        end > self.bound.end.saturating_add(excess)
+    }
+
+    /// Drops the headers and numbers that were written since the reply became too large.
+    pub(super) fn drop_invalid(&mut self) {
+        self.out.truncate(self.bound.invalid_from + 1);
+    }
+
+    /// Applies the limit to numbers too. For a writer whose elements are not bounded by a stored value.
     #[inline]
     pub fn check_size(&mut self) {
         if self.out.len() > self.bound.end && self.overflows(self.out.len(), 0) {
-            self.out.truncate(self.bound.invalid_from + 1);
+            self.drop_invalid();
         }
     }
 
@@ -243,9 +280,7 @@ impl<'a> Reply<'a> {
             bound.free_bytes = free_bytes;
             return false;
         }
-        bound.invalid_from = self.out.len();
-        // Later marks then differ from those before the omission, and a rewind to them does not make the reply valid.
-        self.out.push(b'?');
+        self.give_up();
         true
     }
 }
@@ -279,6 +314,21 @@ mod tests {
             written(ReplyLimit::Unread(0), repeat(9)),
             (String::new(), true)
         );
+    }
+
+    #[test]
+    fn short_strings_and_encoded_elements_stop_too() {
+        let writers: [fn(&mut Reply); 2] = [|it| it.bulk(b"x"), |it| it.elements(&[b'x'; 100])];
+        for write in writers {
+            let mut out = Vec::new();
+            let mut reply = Reply::new(&mut out, Proto::Resp2);
+            reply.limit_to(ReplyLimit::Node(1000));
+            for _ in 0..2_000_000 {
+                reply.array(1);
+                write(&mut reply);
+            }
+            assert!(reply.mark() < TINY_EXCESS_BYTES + 2000 && reply.finish(0));
+        }
     }
 
     #[test]

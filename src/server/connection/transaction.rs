@@ -98,7 +98,8 @@ impl Connection {
             return Vec::new();
         };
         let was_blocked = self.handle.is_blocked.replace(true);
-        let (mut asides, mut mode) = (AsideReplies::default(), steps.mode);
+        let room = self.local.worker.lock().cx.io.own_reply_limit();
+        let (mut asides, mut mode) = (AsideReplies::within(room), steps.mode);
         let is_mark = |it: &PausedFor| matches!(it, PausedFor::Messages(_));
         if !steps.paused_for.iter().any(is_mark) {
             self.reserve_subscriptions(&steps).await;

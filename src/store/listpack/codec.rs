@@ -59,6 +59,14 @@ impl<'a> Element<'a> {
         self.with_bytes(|bytes| bytes.to_vec())
     }
 
+    /// The element's bytes, borrowed unless it is a number.
+    pub fn to_bytes(self) -> std::borrow::Cow<'a, [u8]> {
+        match self {
+            Element::Bytes(bytes) => bytes.into(),
+            Element::Int(_) => self.to_vec().into(),
+        }
+    }
+
     /// Copies the element's bytes into a box.
     pub fn to_box(&self) -> Box<[u8]> {
         self.with_bytes(|bytes| bytes.into())

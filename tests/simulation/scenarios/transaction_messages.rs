@@ -34,14 +34,26 @@ fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
                 assert_eq!(ask(&mut asker, &["WATCH", "guard"]), "+OK");
             }
             let (queue, channel) = (format!("asks:{round}"), format!("answers:{round}"));
-            send(&mut server, &format!("BLPOP {queue} 0; PUBLISH {channel} done"));
+            send(
+                &mut server,
+                &format!("BLPOP {queue} 0; PUBLISH {channel} done"),
+            );
             sleep(100 * MILLISECOND);
             let (commands, replies) = match round / 6 % 3 {
                 0 => (format!("RPUSH {queue} job"), "*2 :1"),
-                1 => (format!("EVAL redis.call('RPUSH',KEYS[1],'job') 1 {queue}"), "*2 $-1"),
-                _ => (format!("RPUSH {queue} job; PUBLISH {channel} own; CLIENT SETNAME x"), "*4 :1 :0 +OK"),
+                1 => (
+                    format!("EVAL redis.call([[RPUSH]],KEYS[1],[[job]]) 1 {queue}"),
+                    "*2 $-1",
+                ),
+                _ => (
+                    format!("RPUSH {queue} job; PUBLISH {channel} own; CLIENT SETNAME x"),
+                    "*4 :1 :0 +OK",
+                ),
             };
-            send(&mut asker, &format!("MULTI; {commands}; SUBSCRIBE {channel}; EXEC"));
+            send(
+                &mut asker,
+                &format!("MULTI; {commands}; SUBSCRIBE {channel}; EXEC"),
+            );
             assert_eq!(received(&mut server), format!("*2 {queue} job :1"));
             assert_eq!(
                 received(&mut asker),
@@ -54,7 +66,7 @@ fn a_transaction_that_subscribes_hears_the_answer_to_its_write() {
 /// The expected lines are those of Redis.
 #[test]
 fn a_transaction_hears_and_counts_itself_only_while_it_is_subscribed() {
-    const SAY: &str = "EVAL return(redis.call('PUBLISH','c',ARGV[1])) 0";
+    const SAY: &str = "EVAL return(redis.call([[PUBLISH]],[[c]],ARGV[1])) 0";
     both_ways(|| {
         let cluster = TestCluster::start();
         let events = ["CONFIG", "SET", "notify-keyspace-events", "KA"];
@@ -101,7 +113,10 @@ fn an_aborted_transaction_has_no_subscription_message_or_script() {
             let (mut client, mut other) = (cluster.connect(round % 3), cluster.connect(round / 3));
             assert_eq!(ask(&mut client, &["WATCH", "k"]), "+OK");
             assert_eq!(ask(&mut other, &["SET", "k", "1"]), "+OK");
-            send(&mut client, "MULTI; SUBSCRIBE news; PSUBSCRIBE n*; EVAL return(7) 0; EXEC; GET k");
+            send(
+                &mut client,
+                "MULTI; SUBSCRIBE news; PSUBSCRIBE n*; EVAL return(7) 0; EXEC; GET k",
+            );
             for _ in 0..200 {
                 assert_eq!(ask(&mut other, &["PUBLISH", "news", "x"]), ":0");
             }

@@ -1,8 +1,14 @@
 //! The options of SORT.
 
-use super::pattern::Pattern;
+use super::pattern::{are_too_many, Pattern, Text};
 use crate::{Call, CommandError};
 use ringfort_protocol::Args;
+
+/// The first semantics version with this refusal.
+const LIMITED_SINCE: u16 = 12;
+const TOO_MANY_PATTERNS: CommandError = CommandError::Fixed(
+    &"ERR SORT takes up to 32 different key patterns, with 1024 bytes in total",
+);
 
 #[derive(Default)]
 pub struct SortOptions<'a> {
@@ -57,7 +63,24 @@ impl<'a> SortOptions<'a> {
             }
             index += 1;
         }
+        if call.semantics >= LIMITED_SINCE && are_too_many(options.patterns()) {
+            return Err(TOO_MANY_PATTERNS);
+        }
         Ok(options)
+    }
+
+    /// Those of GET and BY.
+    pub fn patterns(&self) -> impl Iterator<Item = &Pattern<'a>> + Clone {
+        let by = match &self.by {
+            Some(SortBy::Key(pattern)) => Some(pattern),
+            _ => None,
+        };
+        self.gets.iter().chain(by)
+    }
+
+    /// The length of the result for these elements.
+    pub fn row_count(&self, elements: &[Text]) -> usize {
+        elements.len() * self.gets.len().max(1)
     }
 
     /// The range of `len` elements that LIMIT selects.

@@ -3,29 +3,34 @@
 use crate::framework::call::IS_IN_SCRIPT;
 use ringfort_cluster::Old;
 use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::rc::Rc;
 
 use super::options::{SortBy, SortOptions};
-use super::pattern::Pattern;
+use super::pattern::{Pattern, Text};
 use crate::{Call, CommandError};
 use ringfort_protocol::{parse_f64, parse_f64_loosely, Reply};
 use ringfort_store::{Keyspace, ValueRef};
+
+/// A list may repeat an element, so a text of this size that it is sorted by is kept only once.
+const SHARED_WEIGHT_BYTES_MIN: usize = 64;
 
 /// An element's sort key.
 enum Weight {
     Number(f64),
     /// `None` if the key that BY names does not exist.
-    Text(Option<Vec<u8>>),
+    Text(Option<Rc<[u8]>>),
     /// The element itself, as text.
     Element,
 }
 
-/// The rows of the reply: the elements, or the GET values for each. Writes nothing to `reply`.
-pub fn sorted(
-    keyspace: &Keyspace,
+/// The selected elements of the call's key. Writes nothing to `reply`.
+pub fn sorted<'a>(
+    keyspace: &'a Keyspace,
     call: &Call,
     options: &SortOptions<'_>,
     reply: &Reply,
-) -> Result<Vec<Option<Vec<u8>>>, CommandError> {
+) -> Result<Vec<Text<'a>>, CommandError> {
     let value = keyspace.get(call.arg(1), call.now);
     // Sorting an element costs about as much as looking it up.
     // Scripts count this work, so it must not change for earlier entries.
@@ -37,20 +42,16 @@ pub fn sorted(
     } else {
         all
     })?;
-    let chosen = chosen(value, keyspace, call, options)?;
-    Ok(match options.gets.is_empty() {
-        true => chosen.into_iter().map(Some).collect(),
-        false => rows(keyspace, call, &options.gets, &chosen),
-    })
+    chosen(value, keyspace, call, options)
 }
 
 /// The selected elements, in reply order.
-pub fn chosen(
-    value: Option<ValueRef<'_>>,
+pub fn chosen<'a>(
+    value: Option<ValueRef<'a>>,
     keyspace: &Keyspace,
     call: &Call,
     options: &SortOptions<'_>,
-) -> Result<Vec<Vec<u8>>, CommandError> {
+) -> Result<Vec<Text<'a>>, CommandError> {
     if let Some(value) = value.filter(|_| is_in_stored_order(value, options)) {
         return Ok(page(value, options));
     }
@@ -61,7 +62,8 @@ pub fn chosen(
         }
         Some(SortBy::Nothing) => {}
         _ => {
-            let weigh = |element: &[u8]| weight(keyspace, call, options, element);
+            let mut shared = HashMap::new();
+            let weigh = |element: &Text<'a>| weight(keyspace, call, options, element, &mut shared);
             elements = ordered(elements, options.descending, weigh)?;
         }
     }
@@ -77,17 +79,17 @@ fn is_in_stored_order(value: Option<ValueRef<'_>>, options: &SortOptions<'_>) ->
 }
 
 /// The elements of a list or sorted set within LIMIT, without visiting the others.
-fn page(value: ValueRef<'_>, options: &SortOptions<'_>) -> Vec<Vec<u8>> {
+fn page<'a>(value: ValueRef<'a>, options: &SortOptions<'_>) -> Vec<Text<'a>> {
     let (len, mut range) = (value.elements(), options.range(value.elements()));
     if options.descending {
         range = len - range.end..len - range.start;
     }
-    let mut page: Vec<Vec<u8>> = match value {
+    let mut page: Vec<Text> = match value {
         ValueRef::List(list) => {
             let elements = list.iter_from(range.start).take(range.len());
-            elements.map(|it| it.to_vec()).collect()
+            elements.map(|it| it.to_bytes()).collect()
         }
-        ValueRef::ZSet(zset) => zset.pairs(range).map(|it| it.0.to_vec()).collect(),
+        ValueRef::ZSet(zset) => zset.pairs(range).map(|it| it.0.to_bytes()).collect(),
         _ => Vec::new(),
     };
     if options.descending {
@@ -101,38 +103,37 @@ fn is_sorted_for_script(call: &Call) -> bool {
     call.semantics >= SORTED_IN_SCRIPTS_SINCE && IS_IN_SCRIPT.get()
 }
 
-fn rows(
-    keyspace: &Keyspace,
+/// The rows of the result: the elements, or the GET values for each. They are looked up one by one, because they may repeat a large value.
+pub fn rows<'a>(
+    keyspace: &'a Keyspace,
     call: &Call,
-    gets: &[Pattern<'_>],
-    elements: &[Vec<u8>],
-) -> Vec<Option<Vec<u8>>> {
-    let look_up = |element| {
-        gets.iter()
-            .map(move |get| get.look_up(keyspace, element, call.now))
+    options: &'a SortOptions<'a>,
+    elements: &'a [Text<'a>],
+) -> impl Iterator<Item = Option<Text<'a>>> {
+    let (gets, now) = match &options.gets[..] {
+        [] => (&[Pattern::Element][..], call.now),
+        gets => (gets, call.now),
     };
-    elements
-        .iter()
-        .flat_map(|element| look_up(element))
-        .collect()
+    (elements.iter()).flat_map(move |it| gets.iter().map(move |get| get.look_up(keyspace, it, now)))
 }
 
 /// The elements of a list, set or sorted set in their natural order; empty if the key does not exist.
-pub fn elements(value: Option<ValueRef<'_>>) -> Result<Vec<Vec<u8>>, CommandError> {
+pub fn elements(value: Option<ValueRef<'_>>) -> Result<Vec<Text<'_>>, CommandError> {
     Ok(match value {
         None => Vec::new(),
-        Some(ValueRef::List(list)) => list.iter().map(|element| element.to_vec()).collect(),
-        Some(ValueRef::Set(set)) => set.iter().map(|member| member.to_vec()).collect(),
-        Some(ValueRef::ZSet(zset)) => zset.iter().map(|(member, _)| member.to_vec()).collect(),
+        Some(ValueRef::List(list)) => list.iter().map(|element| element.to_bytes()).collect(),
+        Some(ValueRef::Set(set)) => set.iter().map(|member| member.to_bytes()).collect(),
+        Some(ValueRef::ZSet(zset)) => zset.iter().map(|(member, _)| member.to_bytes()).collect(),
         Some(_) => return Err(CommandError::WrongType),
     })
 }
 
-fn weight(
+fn weight<'a>(
     keyspace: &Keyspace,
     call: &Call,
     options: &SortOptions<'_>,
-    element: &[u8],
+    element: &Text<'a>,
+    shared: &mut HashMap<Text<'a>, Rc<[u8]>>,
 ) -> Result<Weight, CommandError> {
     let text = match &options.by {
         Some(SortBy::Key(pattern)) => pattern.look_up(keyspace, element, call.now),
@@ -140,7 +141,11 @@ fn weight(
         _ => return number(element, call).map(Weight::Number),
     };
     match (text, options.alpha) {
-        (text, true) => Ok(Weight::Text(text)),
+        (Some(text), true) if text.len() >= SHARED_WEIGHT_BYTES_MIN => {
+            let kept = shared.entry(element.clone()).or_insert_with(|| text.into());
+            Ok(Weight::Text(Some(kept.clone())))
+        }
+        (text, true) => Ok(Weight::Text(text.map(Rc::from))),
         (None, false) => Ok(Weight::Number(0.0)),
         (Some(text), false) => number(&text, call).map(Weight::Number),
     }
@@ -169,11 +174,11 @@ fn like_strtod(text: &[u8]) -> Option<f64> {
     }
 }
 
-fn ordered(
-    elements: Vec<Vec<u8>>,
+fn ordered<'a>(
+    elements: Vec<Text<'a>>,
     descending: bool,
-    weigh: impl Fn(&[u8]) -> Result<Weight, CommandError>,
-) -> Result<Vec<Vec<u8>>, CommandError> {
+    mut weigh: impl FnMut(&Text<'a>) -> Result<Weight, CommandError>,
+) -> Result<Vec<Text<'a>>, CommandError> {
     let mut weighed = elements
         .into_iter()
         .map(|element| Ok((weigh(&element)?, element)))
@@ -185,7 +190,7 @@ fn ordered(
     Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }
 
-fn compare(a: &(Weight, Vec<u8>), b: &(Weight, Vec<u8>)) -> Ordering {
+fn compare(a: &(Weight, Text), b: &(Weight, Text)) -> Ordering {
     match (&a.0, &b.0) {
         // Break ties by comparing the elements' bytes, so that the result is deterministic.
         (Weight::Number(x), Weight::Number(y)) => {

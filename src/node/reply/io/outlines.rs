@@ -1,5 +1,7 @@
 //! Hands [outlines](ringfort_commands::held_reads) to the server, which fetches what they refer to, and takes the results.
 
+use ringfort_protocol::ReplyLimit;
+
 use super::ReplyRouter;
 use crate::reply::backlog::ComingReply;
 use crate::reply::pieces::WaitingReply;
@@ -35,6 +37,11 @@ impl ReplyRouter {
         };
         (self.pending_io[usize::from(thread)].outlines).push((waiter, outline.to_vec()));
         true
+    }
+
+    /// The limit for the replies that use no keys, also for all those of one transaction.
+    pub fn own_reply_limit(&self) -> ReplyLimit {
+        self.reply_limits.of_transaction(0)
     }
 
     /// Whether the waiter of an outline needs its reply in one piece.

@@ -10,7 +10,7 @@ use ringfort_node::search::serve::Ready;
 use ringfort_node::search::{InTransaction, SharedDocument, Unindexed};
 use ringfort_node::txn::pause::Resume;
 use ringfort_node::{Aside, AsideTask, CommandError, Local, SearchView, Session, Shared, Steps};
-use ringfort_protocol::OwnedArgs;
+use ringfort_protocol::{OwnedArgs, ReplyLimit};
 use ringfort_search::{Catalog, Clock, Definition, Result, RESULTS_MAX};
 
 use super::cursors::CursorUses;
@@ -53,6 +53,8 @@ struct Run {
     asides_passed: usize,
     /// By place. An FT.DROPINDEX has one only if it has failed.
     replies: BTreeMap<usize, Vec<u8>>,
+    /// What is left for further ones. `None` before the first.
+    room: Option<ReplyLimit>,
 }
 
 /// The state of a transaction at the place of a search.
@@ -143,6 +145,8 @@ impl Searches {
             search.count(&reply, search.began.elapsed());
         }
         if has_failed || !drops {
+            let all = || local.worker.lock().cx.io.own_reply_limit();
+            let reply = run.room.get_or_insert_with(all).charge(reply);
             run.replies.insert(call.place, reply);
         }
         None
