@@ -26,11 +26,16 @@ const UNIT: Arg = Arg::one_of(
 const ENCODING: Arg = Arg::string("encoding");
 const OFFSET: Arg = Arg::int("offset");
 
+const BASE: Command = Command {
+    family: CommandFamily::Bitmap,
+    acl: Acl::BITMAP,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "BITCOUNT",
         since: "2.6.0",
-        family: CommandFamily::Bitmap,
         complexity: "O(N), N: bytes scanned",
         summary: "Counts the set bits in a string.",
         arity: Arity::AtLeast(2),
@@ -39,16 +44,14 @@ pub static COMMANDS: &[Command] = &[
             KEY,
             Arg::block("range", &[Arg::int("start"), Arg::int("end"), UNIT]).optional(),
         ],
-        acl: Acl::BITMAP,
         flags: Flags::READONLY,
         run: Run::Read(count::bitcount),
         history: &[("7.0.0", "Accepts `BYTE|BIT`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BITFIELD",
         since: "3.2.0",
-        family: CommandFamily::Bitmap,
         complexity: "O(N), N: operations",
         summary: "Reads and writes integers of chosen widths within a string.",
         arity: Arity::AtLeast(2),
@@ -94,16 +97,14 @@ pub static COMMANDS: &[Command] = &[
             .multiple()
             .optional(),
         ],
-        acl: Acl::BITMAP,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(field::bitfield),
         propagation: STRING_PART,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BITFIELD_RO",
         since: "6.0.0",
-        family: CommandFamily::Bitmap,
         complexity: "O(N), N: operations",
         summary: "Reads integers of chosen widths within a string.",
         arity: Arity::AtLeast(2),
@@ -115,15 +116,13 @@ pub static COMMANDS: &[Command] = &[
                 .multiple_token()
                 .optional(),
         ],
-        acl: Acl::BITMAP,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(field::bitfield_ro),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BITOP",
         since: "2.6.0",
-        family: CommandFamily::Bitmap,
         complexity: "O(N), N: bytes of all strings",
         summary: "Performs a bitwise operation on strings and stores the result.",
         arity: Arity::AtLeast(4),
@@ -148,15 +147,13 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("destkey"),
             Arg::key("key").spec(1).multiple(),
         ],
-        acl: Acl::BITMAP,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(combine::bitop),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BITPOS",
         since: "2.8.7",
-        family: CommandFamily::Bitmap,
         complexity: "O(N), N: bytes scanned",
         summary: "Finds the first bit that is 1, or 0.",
         arity: Arity::AtLeast(3),
@@ -173,40 +170,33 @@ pub static COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        acl: Acl::BITMAP,
         flags: Flags::READONLY,
         run: Run::Read(count::bitpos),
         history: &[("7.0.0", "Accepts `BYTE|BIT`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GETBIT",
         since: "2.2.0",
-        family: CommandFamily::Bitmap,
-        complexity: "O(1)",
         summary: "Reads one bit of a string.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[KEY, OFFSET],
-        acl: Acl::BITMAP,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(bits::getbit),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SETBIT",
         since: "2.2.0",
-        family: CommandFamily::Bitmap,
-        complexity: "O(1)",
         summary: "Writes one bit of a string, growing it if needed.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY, OFFSET, Arg::int("value")],
-        acl: Acl::BITMAP,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(bits::setbit),
         propagation: STRING_PART,
-        ..Command::BASE
+        ..BASE
     },
 ];
 

@@ -4,8 +4,7 @@ use ringfort_protocol::Args;
 use ringfort_store::canonical_int;
 
 use crate::framework::registry::Registered;
-use crate::transactions::items::EXEC_CONFINED;
-use crate::transactions::items::{Item, Items};
+use crate::transactions::items::{Item, Items, EXEC_CONFINED};
 
 /// The database that a call which is no script or transaction may add data to.
 pub fn grown_database(command: &Registered, args: &Args, selected: u16) -> Option<u16> {

@@ -13,111 +13,97 @@ use super::events::{always, if_any, HASH};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::propagation::parts::HASH_COUNTED;
-use crate::propagation::parts::HASH_FIELD;
-use crate::propagation::parts::HASH_FIELDS;
-use crate::propagation::parts::HASH_PAIRS;
+use crate::propagation::parts::{HASH_COUNTED, HASH_FIELD, HASH_FIELDS, HASH_PAIRS};
 
 pub use deadlines_table::COMMANDS as DEADLINES;
+
+const BASE: Command = Command {
+    family: CommandFamily::Hash,
+    acl: Acl::HASH,
+    ..Command::BASE
+};
 
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "HDEL",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Removes fields from a hash.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::string("field").multiple()],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(write::hdel),
         propagation: HASH_FIELDS,
         event: if_any(HASH, "hdel"),
         history: &[("2.4.0", "Accepts several fields.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HEXISTS",
         since: "2.0.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Returns whether a hash has a field.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key"), Arg::string("field")],
-        acl: Acl::HASH,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::hexists),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HGET",
         since: "2.0.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Reads a field of a hash.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("field")],
-        acl: Acl::HASH,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::hget),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HGETALL",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Reads a whole hash.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::HASH,
         flags: Flags::READONLY,
         run: Run::Read(read::hgetall),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HGETDEL",
         since: "8.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields requested",
         summary: "Reads fields of a hash and removes them.",
         arity: Arity::AtLeast(5),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), deadlines_table::FIELDS],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::FAST),
         semantics: 3,
         run: Run::Write(write::hgetdel),
         propagation: HASH_COUNTED,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HINCRBY",
         since: "2.0.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Adds to the number in a field; a missing field counts as 0.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::int("increment")],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hincrby),
         propagation: HASH_FIELD,
         event: always(HASH, "hincrby"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HINCRBYFLOAT",
         since: "2.6.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Adds to the floating-point number in a field; a missing field counts as 0.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
@@ -126,60 +112,51 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("field"),
             Arg::double("increment"),
         ],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hincrbyfloat),
         propagation: HASH_FIELD,
         event: always(HASH, "hincrbyfloat"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HKEYS",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Lists the fields of a hash without their values.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::HASH,
         flags: Flags::READONLY,
         run: Run::Read(read::hkeys),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HLEN",
         since: "2.0.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Counts the fields of a hash.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key")],
-        acl: Acl::HASH,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::hlen),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HMGET",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields requested",
         summary: "Reads several fields of a hash.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("field").multiple()],
-        acl: Acl::HASH,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::hmget),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HMSET",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Sets fields of a hash, as HSET does.",
         arity: Arity::AtLeast(4),
@@ -188,18 +165,16 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key"),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hmset),
         propagation: HASH_PAIRS,
         event: always(HASH, "hset"),
         deprecated: Some(("4.0.0", "`HSET`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HRANDFIELD",
         since: "6.2.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields returned",
         summary: "Returns random fields of a hash.",
         arity: Arity::AtLeast(2),
@@ -215,16 +190,14 @@ pub static COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        acl: Acl::HASH,
         flags: Flags::READONLY,
         run: Run::Read(random::hrandfield),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HSCAN",
         since: "2.8.0",
-        family: CommandFamily::Hash,
         complexity: "O(1) for a call, O(N) for all, N: fields",
         summary: "Iterates over a hash with a cursor.",
         arity: Arity::AtLeast(3),
@@ -236,16 +209,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("count").after("COUNT").optional(),
             Arg::word("novalues", "NOVALUES").optional(),
         ],
-        acl: Acl::HASH,
         flags: Flags::READONLY,
         run: Run::Read(read::hscan),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HSET",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Sets fields of a hash.",
         arity: Arity::AtLeast(4),
@@ -254,24 +225,20 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key"),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hset),
         propagation: HASH_PAIRS,
         event: always(HASH, "hset"),
         history: &[("4.0.0", "Accepts several fields with their values.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HSETNX",
         since: "2.0.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Sets a field of a hash if it does not exist.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
-        acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hsetnx),
         leaves: Some(Leaves {
@@ -280,35 +247,30 @@ pub static COMMANDS: &[Command] = &[
         }),
         propagation: HASH_FIELD,
         event: if_any(HASH, "hset"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HSTRLEN",
         since: "3.2.0",
-        family: CommandFamily::Hash,
-        complexity: "O(1)",
         summary: "Counts the bytes in a field of a hash.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key"), Arg::string("field")],
-        acl: Acl::HASH,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::hstrlen),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "HVALS",
         since: "2.0.0",
-        family: CommandFamily::Hash,
         complexity: "O(N), N: fields",
         summary: "Lists the values of a hash without their fields.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::HASH,
         flags: Flags::READONLY,
         run: Run::Read(read::hvals),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
 ];

@@ -28,11 +28,16 @@ const SINCE_SEMANTICS: u16 = 3;
 
 const DEBUG_FLAGS: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN);
 
+const BASE: Command = Command {
+    family: CommandFamily::HyperLogLog,
+    acl: Acl::HYPERLOGLOG,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "PFADD",
         since: "2.8.9",
-        family: CommandFamily::HyperLogLog,
         complexity: "O(N), N: elements",
         summary: "Adds elements to a HyperLogLog, creating it if needed.",
         arity: Arity::AtLeast(2),
@@ -41,32 +46,28 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key"),
             Arg::string("element").optional().multiple(),
         ],
-        acl: Acl::HYPERLOGLOG,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         semantics: SINCE_SEMANTICS,
         run: Run::Write(values::pfadd),
         event: if_any(STRING, "pfadd"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PFCOUNT",
         since: "2.8.9",
-        family: CommandFamily::HyperLogLog,
         complexity: "O(N), N: keys",
         summary: "Estimates the cardinality of the union of HyperLogLogs.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::HYPERLOGLOG,
         flags: Flags::READONLY,
         semantics: SINCE_SEMANTICS,
         run: Run::Read(values::pfcount),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PFMERGE",
         since: "2.8.9",
-        family: CommandFamily::HyperLogLog,
         complexity: "O(N), N: keys",
         summary: "Merges HyperLogLogs into one.",
         arity: Arity::AtLeast(2),
@@ -78,38 +79,33 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("destkey"),
             Arg::key("sourcekey").spec(1).optional().multiple(),
         ],
-        acl: Acl::HYPERLOGLOG,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         semantics: SINCE_SEMANTICS,
         run: Run::Write(values::pfmerge),
         event: super::events::always(STRING, "pfadd"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PFDEBUG",
         since: "2.8.9",
-        family: CommandFamily::HyperLogLog,
         complexity: "O(1), with 16,384 registers",
         summary: "Shows the encoding or the registers of a HyperLogLog.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(2, KeyFlags::RW.and(KeyFlags::ACCESS))],
         args: &[Arg::string("subcommand"), Arg::key("key")],
-        acl: Acl::HYPERLOGLOG,
         flags: DEBUG_FLAGS,
         semantics: 3,
         run: Run::Write(debug::pfdebug),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PFSELFTEST",
         since: "2.8.9",
-        family: CommandFamily::HyperLogLog,
         complexity: "O(1), some milliseconds",
         summary: "Tests the registers and estimates of HyperLogLogs.",
         arity: Arity::Exact(1),
-        acl: Acl::HYPERLOGLOG,
         flags: Flags::ADMIN,
         run: Run::Admin(debug::pfselftest),
-        ..Command::BASE
+        ..BASE
     },
 ];

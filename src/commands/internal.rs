@@ -54,7 +54,6 @@ pub static COMMANDS: &[Command] = &[
         name: "RF.COPIES",
         since: "7.2.0",
         family: CommandFamily::Server,
-        complexity: "O(1)",
         summary:
             "Returns the number of replicas that have everything the group leader has applied.",
         arity: Arity::AtLeast(4),
@@ -93,7 +92,6 @@ pub static COMMANDS: &[Command] = &[
         name: "RF.LIMITS",
         since: "7.2.0",
         family: CommandFamily::Server,
-        complexity: "O(1)",
         summary: "Sets the thresholds of compact encodings and the longest string of a group.",
         arity: Arity::AtLeast(1 + LIMITS_ALWAYS_HELD),
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -105,7 +103,6 @@ pub static COMMANDS: &[Command] = &[
         name: "RF.WALL",
         since: "7.2.0",
         family: CommandFamily::Server,
-        complexity: "O(1)",
         summary: "Sets the offset of the wall clock from a group's time, in milliseconds.",
         arity: Arity::Exact(2),
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -128,7 +125,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: PUT,
         since: "7.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: size of the value",
         summary: "Sets a key to a value computed by a cross-group command.",
         arity: Arity::AtLeast(3),
@@ -140,7 +136,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.AT",
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "Depends on the command",
         summary: "Repeats a write of a cross-group command, with the time and seed that it had.",
         arity: Arity::AtLeast(6),
@@ -178,8 +173,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.REMOVE",
         since: "7.2.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary:
             "Removes a key for a cross-group command; before semantics version 6 also for eviction.",
         arity: Arity::Exact(2),
@@ -191,7 +184,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: EVICT,
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Evicts keys: any, or only those that have a TTL.",
         arity: Arity::AtLeast(3),
@@ -204,7 +196,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: PURGE,
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Removes keys for a flush of some slots, without keyspace events.",
         arity: Arity::AtLeast(2),
@@ -218,7 +209,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: slot_flush::PURGE_SLOTS,
         since: "8.8.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the database",
         summary: "Removes all keys of some slots in one step.",
         arity: Arity::Exact(4),
@@ -231,7 +221,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: SLOT_KEYS,
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the page",
         summary: "Counts or lists the keys of some slots, one page at a time.",
         arity: Arity::AtLeast(3),
@@ -244,7 +233,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.SWEEP",
         since: "7.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the range",
         summary: "Removes expired keys in a range of hashes.",
         arity: Arity::Exact(3),
@@ -255,7 +243,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.SWEEPFIELDS",
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: fields removed",
         summary: "Removes expired hash fields.",
         arity: Arity::Exact(1),
@@ -267,7 +254,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "RF.NAMES",
         since: "8.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the range",
         summary: "Lists the matching keys between two cursors of a script's SCAN.",
         arity: Arity::Exact(4),

@@ -15,10 +15,7 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::per_group::PerGroupPlan;
-use crate::propagation::lists::FROM_HEAD;
-use crate::propagation::lists::FROM_TAIL;
-use crate::propagation::lists::SEVERAL;
-use crate::propagation::lists::WAITED_MOVE;
+use crate::propagation::lists::{FROM_HEAD, FROM_TAIL, SEVERAL, WAITED_MOVE};
 use crate::propagation::SAME;
 use ringfort_store::list::Side;
 
@@ -41,12 +38,16 @@ const SIDES: &[Arg] = &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")];
 
 const SECONDS_HISTORY: &[(&str, &str)] = &[("6.0.0", "Accepts fractional timeouts.")];
 
+const BASE: Command = Command {
+    family: CommandFamily::List,
+    acl: Acl::LIST,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "BLMOVE",
         since: "6.2.0",
-        family: CommandFamily::List,
-        complexity: "O(1)",
         summary: "Blocking variant of LMOVE.",
         arity: Arity::Exact(6),
         keys: &[
@@ -60,18 +61,16 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("whereto", SIDES),
             Arg::double("timeout"),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
         run: Run::Write(blocking::blmove),
         propagation: WAITED_MOVE,
         waits: Some(BlockingWait::LIST),
         per_group: Some(PerGroupPlan::MovesElement),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BLMPOP",
         since: "7.0.0",
-        family: CommandFamily::List,
         complexity: "O(N + M), N: keys, M: elements returned",
         summary: "Blocking variant of LMPOP.",
         arity: Arity::AtLeast(5),
@@ -83,55 +82,48 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("where", SIDES),
             Arg::int("count").after("COUNT").optional(),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
         run: Run::Write(blocking::blmpop),
         propagation: SEVERAL,
         waits: Some(BlockingWait::LIST.timeout_first()),
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BLPOP",
         since: "2.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: keys",
         summary: "Pops one element from the head of the first non-empty list, blocking until one is available.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -2, 1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING),
         run: Run::Write(blocking::blpop),
         propagation: FROM_HEAD,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BRPOP",
         since: "2.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: keys",
         summary: "Pops one element from the tail of the first non-empty list, blocking until one is available.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -2, 1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING),
         run: Run::Write(blocking::brpop),
         propagation: FROM_TAIL,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BRPOPLPUSH",
         since: "2.2.0",
-        family: CommandFamily::List,
-        complexity: "O(1)",
         summary: "Blocking variant of RPOPLPUSH.",
         arity: Arity::Exact(4),
         keys: &[
@@ -143,7 +135,6 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("destination").spec(1),
             Arg::double("timeout"),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
         run: Run::Write(blocking::brpoplpush),
         propagation: WAITED_MOVE,
@@ -151,26 +142,22 @@ pub static COMMANDS: &[Command] = &[
         history: SECONDS_HISTORY,
         deprecated: Some(("6.2.0", "`BLMOVE ... RIGHT LEFT`")),
         per_group: Some(PerGroupPlan::MovesElement),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LINDEX",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements up to the nearer end",
         summary: "Reads the element at an index of a list.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::int("index")],
-        acl: Acl::LIST,
         flags: Flags::READONLY,
         run: Run::Read(read::lindex),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LINSERT",
         since: "2.2.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements before the pivot",
         summary: "Inserts an element before or after another.",
         arity: Arity::Exact(5),
@@ -184,32 +171,25 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("pivot"),
             Arg::string("element"),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::linsert),
         propagation: SAME,
         event: if_any(LIST, "linsert"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LLEN",
-        since: "1.0.0",
-        family: CommandFamily::List,
-        complexity: "O(1)",
         summary: "Returns the length of a list.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key")],
-        acl: Acl::LIST,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::llen),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LMOVE",
         since: "6.2.0",
-        family: CommandFamily::List,
-        complexity: "O(1)",
         summary: "Moves an element from one end of a list to an end of another.",
         arity: Arity::Exact(5),
         keys: &[
@@ -222,17 +202,15 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("wherefrom", SIDES),
             Arg::one_of("whereto", SIDES),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::lmove),
         propagation: SAME,
         per_group: Some(PerGroupPlan::MovesElement),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LMOVEM",
         since: "8.10.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements moved",
         summary: "Moves several elements from one end of a list to an end of another.",
         arity: Arity::AtLeast(5),
@@ -257,18 +235,16 @@ pub static COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         semantics: 11,
         run: Run::Write(move_many::lmovem),
         propagation: move_many::POP_AND_PUSH,
         per_group: Some(PerGroupPlan::MovesElements),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LMPOP",
         since: "7.0.0",
-        family: CommandFamily::List,
         complexity: "O(N + M), N: keys, M: elements returned",
         summary: "Pops elements from the first non-empty list.",
         arity: Arity::AtLeast(4),
@@ -279,34 +255,29 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("where", SIDES),
             Arg::int("count").after("COUNT").optional(),
         ],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(pop::lmpop),
         propagation: SEVERAL,
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LPOP",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements returned",
         summary: "Pops elements from the head of a list.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), Arg::int("count").optional().since("6.2.0")],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pop::lpop),
         propagation: SAME,
         event: if_any(LIST, "lpop"),
         history: &[("6.2.0", "Accepts `count`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LPOS",
         since: "6.0.6",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements scanned",
         summary: "Returns the index of an element in a list.",
         arity: Arity::AtLeast(3),
@@ -318,128 +289,105 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("num-matches").after("COUNT").optional(),
             Arg::int("len").after("MAXLEN").optional(),
         ],
-        acl: Acl::LIST,
         flags: Flags::READONLY,
         run: Run::Read(read::lpos),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LPUSH",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements",
         summary: "Prepends elements to a list.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("element").multiple()],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::lpush),
         propagation: SAME,
         event: always(LIST, "lpush"),
         history: &[("2.4.0", "Accepts several elements.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LPUSHX",
         since: "2.2.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements",
         summary: "Prepends elements to a list if it exists.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("element").multiple()],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::lpushx),
         propagation: SAME,
         event: if_any(LIST, "lpush"),
         history: &[("4.0.0", "Accepts several elements.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LRANGE",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(S + N), S: elements up to the nearer end, N: elements returned",
         summary: "Reads the elements between two indexes.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::int("start"), Arg::int("stop")],
-        acl: Acl::LIST,
         flags: Flags::READONLY,
         run: Run::Read(read::lrange),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LREM",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements of the list",
         summary: "Removes elements with a given value from a list.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::int("count"), Arg::string("element")],
-        acl: Acl::LIST,
         flags: Flags::WRITE,
         run: Run::Write(write::lrem),
         propagation: SAME,
         event: if_any(LIST, "lrem"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LSET",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements up to the nearer end",
         summary: "Replaces the element at an index.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         args: &[Arg::key("key"), Arg::int("index"), Arg::string("element")],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::lset),
         propagation: SAME,
         event: always(LIST, "lset"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LTRIM",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements removed",
         summary: "Trims a list to a range of indexes.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::int("start"), Arg::int("stop")],
-        acl: Acl::LIST,
         flags: Flags::WRITE,
         run: Run::Write(write::ltrim),
         propagation: SAME,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RPOP",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements returned",
         summary: "Pops elements from the tail of a list.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), Arg::int("count").optional().since("6.2.0")],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pop::rpop),
         propagation: SAME,
         event: if_any(LIST, "rpop"),
         history: &[("6.2.0", "Accepts `count`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RPOPLPUSH",
         since: "1.2.0",
-        family: CommandFamily::List,
-        complexity: "O(1)",
         summary: "Moves an element from the tail of a list to the head of another.",
         arity: Arity::Exact(3),
         keys: &[
@@ -447,47 +395,41 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::one(2, KeyFlags::RW_INSERT),
         ],
         args: &[Arg::key("source"), Arg::key("destination").spec(1)],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::rpoplpush),
         propagation: SAME,
         deprecated: Some(("6.2.0", "`LMOVE ... RIGHT LEFT`")),
         per_group: Some(PerGroupPlan::MovesElement),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RPUSH",
-        since: "1.0.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements",
         summary: "Appends elements to a list.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("element").multiple()],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::rpush),
         propagation: SAME,
         event: always(LIST, "rpush"),
         history: &[("2.4.0", "Accepts several elements.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RPUSHX",
         since: "2.2.0",
-        family: CommandFamily::List,
         complexity: "O(N), N: elements",
         summary: "Appends elements to a list if it exists.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("element").multiple()],
-        acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::rpushx),
         propagation: SAME,
         event: if_any(LIST, "rpush"),
         history: &[("4.0.0", "Accepts several elements.")],
-        ..Command::BASE
+        ..BASE
     },
 ];
 

@@ -27,11 +27,15 @@ const PUBLISHES: Flags = Flags::PUBSUB
 /// Shard channels have slots like keys, but are not keys.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)];
 
+const BASE: Command = Command {
+    family: CommandFamily::PubSub,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "PSUBSCRIBE",
         since: "2.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: patterns",
         summary: "Subscribes to the channels whose names match patterns.",
         arity: Arity::AtLeast(2),
@@ -39,12 +43,11 @@ pub static COMMANDS: &[Command] = &[
         flags: OF_CONNECTION,
         channels: ChannelUse::EachPattern,
         run: Run::Session(subscribe::psubscribe),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PUBLISH",
         since: "2.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N + M), N: subscribers of the channel, M: patterns of all clients",
         summary: "Publishes a message to a channel.",
         arity: Arity::Exact(3),
@@ -52,25 +55,23 @@ pub static COMMANDS: &[Command] = &[
         flags: PUBLISHES,
         channels: ChannelUse::First,
         run: Run::Session(publish::publish),
-        ..Command::BASE
+        ..BASE
     },
     PUBSUB,
     Command {
         name: "PUNSUBSCRIBE",
         since: "2.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: patterns",
         summary: "Unsubscribes from patterns.",
         arity: Arity::AtLeast(1),
         args: &[Arg::pattern("pattern").optional().multiple()],
         flags: OF_CONNECTION,
         run: Run::Session(subscribe::punsubscribe),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SPUBLISH",
         since: "7.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: subscribers of the channel",
         summary: "Publishes a message to a shard channel.",
         arity: Arity::Exact(3),
@@ -79,12 +80,11 @@ pub static COMMANDS: &[Command] = &[
         flags: PUBLISHES,
         channels: ChannelUse::First,
         run: Run::Session(publish::spublish),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SSUBSCRIBE",
         since: "7.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: channels",
         summary: "Subscribes to shard channels.",
         arity: Arity::AtLeast(2),
@@ -93,12 +93,11 @@ pub static COMMANDS: &[Command] = &[
         flags: OF_CONNECTION,
         channels: ChannelUse::Each,
         run: Run::Session(subscribe::ssubscribe),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUBSCRIBE",
         since: "2.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: channels",
         summary: "Subscribes to channels.",
         arity: Arity::AtLeast(2),
@@ -106,12 +105,11 @@ pub static COMMANDS: &[Command] = &[
         flags: OF_CONNECTION,
         channels: ChannelUse::Each,
         run: Run::Session(subscribe::subscribe),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUNSUBSCRIBE",
         since: "7.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: channels",
         summary: "Unsubscribes from shard channels.",
         arity: Arity::AtLeast(1),
@@ -119,19 +117,18 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::string("shardchannel").optional().multiple()],
         flags: OF_CONNECTION,
         run: Run::Session(subscribe::sunsubscribe),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "UNSUBSCRIBE",
         since: "2.0.0",
-        family: CommandFamily::PubSub,
         complexity: "O(N), N: channels",
         summary: "Unsubscribes from channels.",
         arity: Arity::AtLeast(1),
         args: &[Arg::string("channel").optional().multiple()],
         flags: OF_CONNECTION,
         run: Run::Session(subscribe::unsubscribe),
-        ..Command::BASE
+        ..BASE
     },
 ];
 

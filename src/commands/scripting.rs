@@ -28,11 +28,9 @@ pub(crate) mod wanted_keys;
 
 pub use crate::scripting::callee::as_asked;
 pub use crate::scripting::wanted_keys::WANTS;
-pub use crate::state::functions::Functions;
-pub use crate::state::functions::Mentions;
+pub use crate::state::functions::{Functions, Mentions};
 pub use crate::state::orders::ScriptTask;
-pub use crate::state::script_callers::ScriptCaller;
-pub use crate::state::script_callers::ScriptClient;
+pub use crate::state::script_callers::{ScriptCaller, ScriptClient};
 pub use crate::state::scripts::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{keep_script, PreparedEval, WhenFull};
 pub(crate) use finding::misses;

@@ -12,59 +12,53 @@ use crate::framework::spec::{
 };
 use crate::per_group::PerGroupPlan;
 use crate::propagation::parts::DRAWN;
-use crate::propagation::SAME;
-use crate::propagation::UNLESS_ZERO;
+use crate::propagation::{SAME, UNLESS_ZERO};
+const BASE: Command = Command {
+    family: CommandFamily::Set,
+    acl: Acl::SET,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "SADD",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members",
         summary: "Adds members to a set.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(members::sadd),
         propagation: SAME,
         event: if_any(SET, "sadd"),
         history: &[("2.4.0", "Accepts several members.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SCARD",
-        since: "1.0.0",
-        family: CommandFamily::Set,
-        complexity: "O(1)",
         summary: "Counts the members of a set.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key")],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(members::scard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SDIFF",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N*M), N: members of the first set, M: sets",
         summary: "Returns the difference of sets.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(combine::sdiff),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SDIFFCARD",
         since: "8.10.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members of all sets",
         summary: "Counts the members of the first set that are in none of the others.",
         arity: Arity::AtLeast(3),
@@ -74,16 +68,13 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key").multiple(),
             Arg::int("limit").after("LIMIT").optional(),
         ],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         semantics: 11,
         run: Run::Read(combine::sdiffcard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SDIFFSTORE",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N*M), N: members of the first set, M: sets",
         summary: "Stores the result of SDIFF.",
         arity: Arity::AtLeast(3),
@@ -92,31 +83,26 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO_ACCESS),
         ],
         args: &[Arg::key("destination"), Arg::key("key").spec(1).multiple()],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(combine::sdiffstore),
         event: if_any(SET, "sdiffstore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SINTER",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N*M), N: members of the smallest set, M: sets",
         summary: "Returns the intersection of sets.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(combine::sinter),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SINTERCARD",
         since: "7.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N*M), N: members of the smallest set, M: sets",
         summary: "Counts the members in the intersection of sets.",
         arity: Arity::AtLeast(3),
@@ -126,15 +112,12 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key").multiple(),
             Arg::int("limit").after("LIMIT").optional(),
         ],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         run: Run::Read(combine::sintercard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SINTERSTORE",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N*M), N: members of the smallest set, M: sets",
         summary: "Stores the result of SINTER.",
         arity: Arity::AtLeast(3),
@@ -143,60 +126,47 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO_ACCESS),
         ],
         args: &[Arg::key("destination"), Arg::key("key").spec(1).multiple()],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(combine::sinterstore),
         event: if_any(SET, "sinterstore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SISMEMBER",
-        since: "1.0.0",
-        family: CommandFamily::Set,
-        complexity: "O(1)",
         summary: "Returns whether a set has a member.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key"), Arg::string("member")],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(members::sismember),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SMEMBERS",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members",
         summary: "Reads a whole set.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(members::smembers),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SMISMEMBER",
         since: "6.2.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members requested",
         summary: "Returns whether each of the given members is in a set.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(members::smismember),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SMOVE",
-        since: "1.0.0",
-        family: CommandFamily::Set,
-        complexity: "O(1)",
         summary: "Moves a member from one set to another.",
         arity: Arity::Exact(4),
         keys: &[
@@ -208,68 +178,57 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("destination").spec(1),
             Arg::string("member"),
         ],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(members::smove),
         propagation: UNLESS_ZERO,
         per_group: Some(PerGroupPlan::MovesMember),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SPOP",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members returned",
         summary: "Pops random members from a set.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), Arg::int("count").optional().since("3.2.0")],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(random::spop),
         propagation: DRAWN,
         event: if_any(SET, "spop"),
         history: &[("3.2.0", "Accepts `count`.")],
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SRANDMEMBER",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members returned",
         summary: "Returns random members of a set.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::int("count").optional().since("2.6.0")],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(random::srandmember),
         history: &[("2.6.0", "Accepts `count`.")],
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SREM",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members",
         summary: "Removes members from a set.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(members::srem),
         propagation: SAME,
         event: if_any(SET, "srem"),
         history: &[("2.4.0", "Accepts several members.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SSCAN",
         since: "2.8.0",
-        family: CommandFamily::Set,
         complexity: "O(1) for a call, O(N) for all, N: members",
         summary: "Iterates over a set with a cursor.",
         arity: Arity::AtLeast(3),
@@ -280,31 +239,26 @@ pub static COMMANDS: &[Command] = &[
             Arg::pattern("pattern").after("MATCH").optional(),
             Arg::int("count").after("COUNT").optional(),
         ],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(members::sscan),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUNION",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members of all sets",
         summary: "Returns the union of sets.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::SET,
         flags: Flags::READONLY,
         run: Run::Read(combine::sunion),
         tips: &["nondeterministic_output_order"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUNIONCARD",
         since: "8.10.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members of all sets",
         summary: "Counts the members in the union of sets.",
         arity: Arity::AtLeast(3),
@@ -315,16 +269,13 @@ pub static COMMANDS: &[Command] = &[
             Arg::word("approx", "APPROX").optional(),
             Arg::int("limit").after("LIMIT").optional(),
         ],
-        acl: Acl::SET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         semantics: 11,
         run: Run::Read(combine::sunioncard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUNIONSTORE",
-        since: "1.0.0",
-        family: CommandFamily::Set,
         complexity: "O(N), N: members of all sets",
         summary: "Stores the result of SUNION.",
         arity: Arity::AtLeast(3),
@@ -333,10 +284,9 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::range(2, -1, 1, KeyFlags::RO_ACCESS),
         ],
         args: &[Arg::key("destination"), Arg::key("key").spec(1).multiple()],
-        acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(combine::sunionstore),
         event: if_any(SET, "sunionstore"),
-        ..Command::BASE
+        ..BASE
     },
 ];

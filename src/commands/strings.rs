@@ -21,8 +21,7 @@ use super::CommandError;
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Merge, Run, Spread,
 };
-use crate::propagation::DEADLINE;
-use crate::propagation::STRING_PART;
+use crate::propagation::{DEADLINE, STRING_PART};
 
 /// The first semantics version with the comparison options.
 const SINCE_SEMANTICS: u16 = 3;
@@ -38,175 +37,143 @@ const READ_FAST: Flags = Flags::READONLY.and(Flags::FAST);
 const KEYS_AND_VALUES: &[Arg] = &[Arg::block("data", &[KEY, VALUE]).multiple()];
 const RANGE_COMPLEXITY: &str = "O(N), N: bytes returned";
 
+const BASE: Command = Command {
+    family: CommandFamily::String,
+    acl: Acl::STRING,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "APPEND",
         since: "2.0.0",
-        family: CommandFamily::String,
         complexity: "O(N), N: bytes added",
         summary: "Appends to a string; a missing key counts as empty.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_INSERT)],
         args: &[KEY, VALUE],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(ranges::append),
         propagation: STRING_PART,
         event: always(STRING, "append"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "DECR",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Decrements a number by 1; a missing key counts as 0.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(counters::decr),
         event: always(STRING, "incrby"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "DECRBY",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Subtracts from a number; a missing key counts as 0.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY, Arg::int("decrement")],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(counters::decrby),
         event: always(STRING, "incrby"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GET",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Reads a string.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[KEY],
-        acl: Acl::STRING,
         flags: READ_FAST,
         run: Run::Read(values::get),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GETDEL",
         since: "6.2.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Reads a string and removes its key.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[KEY],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(values::getdel),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GETEX",
         since: "6.2.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Returns a string and optionally changes its TTL.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE).noted("the deadline may change")],
         args: &[KEY, EXPIRY_OR_PERSIST],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(values::getex),
         propagation: DEADLINE,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GETRANGE",
         since: "2.4.0",
-        family: CommandFamily::String,
         complexity: RANGE_COMPLEXITY,
         summary: "Reads a part of a string.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[KEY, Arg::int("start"), Arg::int("end")],
-        acl: Acl::STRING,
         flags: Flags::READONLY,
         run: Run::Read(ranges::getrange),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "GETSET",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Replaces a string and returns the old value.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY, VALUE],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(values::getset),
         event: always(STRING, "set"),
         deprecated: Some(("6.2.0", "`SET ... GET`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "INCR",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Increments a number by 1; a missing key counts as 0.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(counters::incr),
         event: always(STRING, "incrby"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "INCRBY",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Adds to a number; a missing key counts as 0.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY, Arg::int("increment")],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(counters::incrby),
         event: always(STRING, "incrby"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "INCRBYFLOAT",
         since: "2.6.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Adds to a floating-point number; a missing key counts as 0.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[KEY, Arg::double("increment")],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(counters::incrbyfloat),
         event: always(STRING, "incrbyfloat"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "LCS",
         since: "7.0.0",
-        family: CommandFamily::String,
         complexity: "O(N*M), N and M: bytes of the two strings",
         summary: "Finds the longest subsequence that two strings share.",
         arity: Arity::AtLeast(3),
@@ -219,37 +186,31 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("min-match-len").after("MINMATCHLEN").optional(),
             Arg::word("withmatchlen", "WITHMATCHLEN").optional(),
         ],
-        acl: Acl::STRING,
         flags: Flags::READONLY,
         run: Run::Read(lcs::lcs),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "MGET",
-        since: "1.0.0",
-        family: CommandFamily::String,
         complexity: "O(N), N: keys",
         summary: "Reads several strings at once.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO_ACCESS)],
         args: &[KEY.multiple()],
-        acl: Acl::STRING,
         flags: READ_FAST,
         run: Run::Read(many::mget),
         spread: Spread::ByKey(Merge::InKeyOrder),
         tips: &["request_policy:multi_shard"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "MSET",
         since: "1.0.1",
-        family: CommandFamily::String,
         complexity: "O(N), N: keys",
         summary: "Sets several strings at once.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW_UPDATE)],
         args: KEYS_AND_VALUES,
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(many::mset),
         spread: Spread::ByKey(Merge::Ok),
@@ -257,42 +218,34 @@ pub static COMMANDS: &[Command] = &[
             "request_policy:multi_shard",
             "response_policy:all_succeeded",
         ],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "MSETNX",
         since: "1.0.1",
-        family: CommandFamily::String,
         complexity: "O(N), N: keys",
         summary: "Sets several strings if none of the keys exists.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW_INSERT)],
         args: KEYS_AND_VALUES,
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(many::msetnx),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PSETEX",
         since: "2.6.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Sets a string with a TTL in milliseconds.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::OW_UPDATE)],
         args: &[KEY, Arg::int("milliseconds"), VALUE],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(values::psetex),
         deprecated: Some(("2.6.12", "`SET ... PX`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SET",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Sets a string, whatever the key held.",
         arity: Arity::AtLeast(3),
         keys: &[
@@ -320,7 +273,6 @@ pub static COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(values::set),
         leaves: Some(Leaves {
@@ -334,33 +286,26 @@ pub static COMMANDS: &[Command] = &[
             ("7.0.0", "Accepts `GET` with `NX`."),
             ("8.4.0", "Accepts `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`."),
         ],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SETEX",
         since: "2.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Sets a string with a TTL in seconds.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::OW_UPDATE)],
         args: &[KEY, Arg::int("seconds"), VALUE],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(values::setex),
         deprecated: Some(("2.6.12", "`SET ... EX`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SETNX",
-        since: "1.0.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Sets a string if the key does not exist.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::OW_INSERT)],
         args: &[KEY, VALUE],
-        acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(values::setnx),
         leaves: Some(Leaves {
@@ -369,50 +314,42 @@ pub static COMMANDS: &[Command] = &[
         }),
         event: if_any(STRING, "set"),
         deprecated: Some(("2.6.12", "`SET ... NX`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SETRANGE",
         since: "2.2.0",
-        family: CommandFamily::String,
         complexity: "O(N), N: bytes written",
         summary: "Overwrites a part of a string, growing it if needed.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         args: &[KEY, Arg::int("offset"), VALUE],
-        acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(ranges::setrange),
         propagation: STRING_PART,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "STRLEN",
         since: "2.2.0",
-        family: CommandFamily::String,
-        complexity: "O(1)",
         summary: "Returns the length of a string.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[KEY],
-        acl: Acl::STRING,
         flags: READ_FAST,
         run: Run::Read(ranges::strlen),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "SUBSTR",
-        since: "1.0.0",
-        family: CommandFamily::String,
         complexity: RANGE_COMPLEXITY,
         summary: "Reads a part of a string, as GETRANGE does.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[KEY, Arg::int("start"), Arg::int("end")],
-        acl: Acl::STRING,
         flags: Flags::READONLY,
         run: Run::Read(ranges::getrange),
         deprecated: Some(("2.0.0", "`GETRANGE`")),
-        ..Command::BASE
+        ..BASE
     },
 ];

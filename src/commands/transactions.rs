@@ -26,68 +26,62 @@ use crate::framework::spec::{
 
 const FLAGS: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 
+const BASE: Command = Command {
+    family: CommandFamily::Transactions,
+    acl: Acl::TRANSACTION,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "DISCARD",
         since: "2.0.0",
-        family: CommandFamily::Transactions,
         complexity: "O(N), N: queued commands",
         summary: "Drops the commands queued since MULTI.",
         arity: Arity::Exact(1),
-        acl: Acl::TRANSACTION,
         flags: FLAGS.and(Flags::FAST).and(Flags::ALLOW_BUSY),
         run: Run::Session(discard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "EXEC",
         since: "1.2.0",
-        family: CommandFamily::Transactions,
         complexity: "Depends on the queued commands",
         summary: "Runs the commands queued since MULTI.",
         arity: Arity::Exact(1),
-        acl: Acl::TRANSACTION,
         flags: FLAGS.and(Flags::SKIP_SLOWLOG),
         run: Run::Session(exec_alone),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "MULTI",
         since: "1.2.0",
-        family: CommandFamily::Transactions,
-        complexity: "O(1)",
         summary: "Begins a transaction: the commands that follow are queued.",
         arity: Arity::Exact(1),
-        acl: Acl::TRANSACTION,
         flags: FLAGS.and(Flags::FAST).and(Flags::ALLOW_BUSY),
         run: Run::Session(multi),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "UNWATCH",
         since: "2.2.0",
-        family: CommandFamily::Transactions,
-        complexity: "O(1)",
         summary: "Unwatches all keys.",
         arity: Arity::Exact(1),
-        acl: Acl::TRANSACTION,
         flags: FLAGS.and(Flags::FAST).and(Flags::ALLOW_BUSY),
         run: Run::Session(unwatch),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "WATCH",
         since: "2.2.0",
-        family: CommandFamily::Transactions,
         complexity: "O(1) for every key",
         summary: "Watches keys: the next EXEC aborts if any of them changes.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::TRANSACTION,
         flags: FLAGS.and(Flags::FAST).and(Flags::ALLOW_BUSY),
         run: Run::Session(watch),
-        ..Command::BASE
+        ..BASE
     },
 ];
 

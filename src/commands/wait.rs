@@ -17,7 +17,6 @@ pub static COMMANDS: &[Command] = &[
         name: "WAIT",
         since: "3.0.0",
         family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Blocks until the given number of replicas have this connection's writes.",
         arity: Arity::Exact(3),
         args: &[Arg::int("numreplicas"), Arg::int("timeout")],
@@ -31,7 +30,6 @@ pub static COMMANDS: &[Command] = &[
         name: "WAITAOF",
         since: "7.2.0",
         family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary:
             "Blocks until this connection's writes are on disk locally and on the given number of replicas.",
         arity: Arity::Exact(4),

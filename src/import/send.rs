@@ -20,14 +20,13 @@ use crate::indexes::{is_search_command, IndexChange, MissingIndexes};
 use crate::link::{key_of, put_command, put_number, put_word, Answer, Duplex, SentAs, ServerLink};
 use crate::newer_redis::{in_our_words, Wording};
 use crate::one_database::{self, Filtered};
-use crate::overwritten;
 use crate::parts::StagedKey;
 use crate::pipelined_sender::{put_item, put_set, PipelinedSender};
 use crate::rdb::{RdbIndex, RdbItem, RdbKey, RdbValue};
-use crate::scan;
 use crate::stored_ttls::TtlShift;
 use crate::tally::{shown, ImportTally};
 use crate::walk::{selected, sweeping, FileItem, FilesReader, FilesView};
+use crate::{overwritten, scan};
 
 /// Progress is reported each time this many items have been sent.
 const PROGRESS_INTERVAL: u64 = 4096;

@@ -70,29 +70,27 @@ pub use request::target::{ConnKey, Waiter};
 pub use request::{ParsedRequest, PartStop, PipelinePart, PIPELINE_PART_MAX};
 pub use shared::Shared;
 pub use txn::multi::take_states;
-pub use worker::forward as forward_link;
 pub use worker::local::{on_all_workers, Local};
 pub use worker::node_commands::GroupSizes;
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};
 pub use worker::staged_writes::ThreadTurn;
 pub use worker::usage::{node_usage, reserve_room, WorkerUsage};
-pub use worker::Worker;
+pub use worker::{forward as forward_link, Worker};
 
 pub use ringfort_api as api;
 
 // What the server needs from the commands crate, so that it depends on this crate only.
-pub use ringfort_commands::scripting::{flushes::take_notes, keep_script};
+pub use ringfort_commands::scripting::flushes::take_notes;
+pub use ringfort_commands::scripting::keep_script;
 pub use ringfort_commands::transactions::migration::DumpedKey;
 pub use ringfort_commands::transactions::pauses::{OwnMessages, View};
 pub use ringfort_commands::transactions::searches::SearchView;
 pub use ringfort_commands::transactions::{
     Aside, AsideReplies, AsideTask, PausedFor, QueuedLogin, Steps,
 };
-pub use ringfort_commands::Tracking;
-pub use ringfort_commands::{held_reads, items};
 pub use ringfort_commands::{
-    login_in, registry, Acknowledged, ClusterClientCall, CommandError, LoginRefusal, MigrateOrder,
-    Pending, PsyncRequest, ReplyMode, Session, Shutdown,
+    held_reads, items, login_in, registry, Acknowledged, ClusterClientCall, CommandError,
+    LoginRefusal, MigrateOrder, Pending, PsyncRequest, ReplyMode, Session, Shutdown, Tracking,
 };
 pub use ringfort_store::rdb::{for_older_redis, without_flags};
 

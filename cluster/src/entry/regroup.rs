@@ -2,10 +2,9 @@
 //! in the command table, so no client can send it.
 
 use super::{Batch, BatchBuilder, Stamp, HEADER_BYTES};
-use crate::codec;
 use crate::slot_set::{SlotBounds, SlotSet};
 use crate::types::{GroupId, MapVersion, ReplicaId};
-use crate::Old;
+use crate::{codec, Old};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 

@@ -9,10 +9,9 @@ use super::lease::lease_over_us;
 use super::CheckIn;
 use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX};
 use crate::suspects::is_majority;
-use crate::timers;
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
-use crate::{NodeId, ObservedClock};
+use crate::{timers, NodeId, ObservedClock};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The same commands are not proposed again within this long.

@@ -8,8 +8,7 @@ use crate::topology::{
     NAME_BYTES_MAX, NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
 };
 use crate::types::Epoch;
-use crate::NodeId;
-use crate::Old;
+use crate::{NodeId, Old};
 
 /// Whether anything changed.
 pub(super) type ApplyResult = Result<bool, MetaError>;

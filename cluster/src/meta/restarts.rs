@@ -5,8 +5,7 @@
 use super::MetaError;
 use crate::topology::{metadata_fits, Topology};
 use crate::types::{Epoch, GroupId};
-use crate::Old;
-use crate::{ByGroup, SLOTS};
+use crate::{ByGroup, Old, SLOTS};
 
 /// The value is one number per group, up to the last one that has restarted. Once groups are forgotten, it is
 /// `group:epoch` for each one that has.

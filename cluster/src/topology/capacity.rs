@@ -3,8 +3,7 @@
 
 use super::{Node, Topology};
 use crate::meta::{MetaCommand, MetadataKey};
-use crate::Old;
-use crate::{NodeId, SLOTS};
+use crate::{NodeId, Old, SLOTS};
 
 /// Present if default weights follow memory limits. Once the limits differ, its value is the limit that corresponds to
 /// the default weight.

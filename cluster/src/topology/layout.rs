@@ -3,8 +3,7 @@
 
 use super::{DesiredPlacement, Topology, REPLICAS_MAX};
 use crate::slot_set::SlotSet;
-use crate::Old;
-use crate::{NodeId, Slot, SLOTS};
+use crate::{NodeId, Old, Slot, SLOTS};
 use bincode::{Decode, Encode};
 use std::fmt;
 

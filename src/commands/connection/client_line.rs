@@ -2,8 +2,7 @@
 
 use super::super::Session;
 use crate::framework::host::ClientReport;
-use crate::state::tracking::redirection;
-use crate::state::tracking::Mode;
+use crate::state::tracking::{redirection, Mode};
 use crate::Host;
 use ringfort_protocol::Proto;
 

@@ -1,8 +1,7 @@
 //! CLIENT TRACKING and related subcommands: a connection's client-side caching options. The node sends the invalidation
 //! messages (`node/tracking`).
 
-use crate::state::tracking::redirection;
-use crate::state::tracking::{Mode, Tracking};
+use crate::state::tracking::{redirection, Mode, Tracking};
 use ringfort_protocol::Reply;
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};

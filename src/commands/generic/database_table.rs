@@ -16,9 +16,7 @@ const FLUSH_MODE: Arg = Arg::one_of(
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "DBSIZE",
-        since: "1.0.0",
         family: CommandFamily::Server,
-        complexity: "O(1)",
         summary: "Counts the keys of the database.",
         arity: Arity::Exact(1),
         acl: Acl::KEYSPACE,
@@ -30,7 +28,6 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "FLUSHALL",
-        since: "1.0.0",
         family: CommandFamily::Server,
         complexity: "O(1) for each Raft group; memory is freed in the background",
         summary: "Empties all databases.",
@@ -46,7 +43,6 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "FLUSHDB",
-        since: "1.0.0",
         family: CommandFamily::Server,
         complexity: "O(1) for each Raft group; memory is freed in the background",
         summary: "Empties the chosen database.",

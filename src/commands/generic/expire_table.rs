@@ -55,28 +55,28 @@ pub const EXPIRY_OR_KEEPTTL: Arg = Arg::one_of(
 
 const EXPIRE_HISTORY: &[(&str, &str)] = &[("7.0.0", "Accepts `NX`, `XX`, `GT`, `LT`.")];
 
+const BASE: Command = Command {
+    family: CommandFamily::Generic,
+    acl: Acl::KEYSPACE,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "EXPIRE",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Sets the TTL of a key in seconds.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         args: &[Arg::key("key"), Arg::int("seconds"), CONDITION_SINCE_7],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::expire),
         propagation: DEADLINE,
         history: EXPIRE_HISTORY,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "EXPIREAT",
         since: "1.2.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Sets the expiration of a key to a Unix time in seconds.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
@@ -85,64 +85,52 @@ pub static COMMANDS: &[Command] = &[
             Arg::unix_time("unix-time-seconds"),
             CONDITION_SINCE_7,
         ],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::expireat),
         propagation: DEADLINE,
         history: EXPIRE_HISTORY,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "EXPIRETIME",
         since: "7.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the Unix time in seconds at which a key expires.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(expire::expiretime),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PERSIST",
         since: "2.2.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Removes the TTL of a key.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::persist),
         propagation: DEADLINE,
         event: if_any(GENERIC, "persist"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PEXPIRE",
         since: "2.6.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Sets the TTL of a key in milliseconds.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
         args: &[Arg::key("key"), Arg::int("milliseconds"), CONDITION_SINCE_7],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::pexpire),
         propagation: DEADLINE,
         history: EXPIRE_HISTORY,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PEXPIREAT",
         since: "2.6.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Sets the expiration of a key to a Unix time in milliseconds.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
@@ -151,71 +139,57 @@ pub static COMMANDS: &[Command] = &[
             Arg::unix_time("unix-time-milliseconds"),
             CONDITION_SINCE_7,
         ],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::pexpireat),
         propagation: DEADLINE,
         history: EXPIRE_HISTORY,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PEXPIRETIME",
         since: "7.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the Unix time in milliseconds at which a key expires.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(expire::pexpiretime),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RF.PEXPIRETIME",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the expiry time of a key as a live import has deferred it.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::RESTORES),
         semantics: 12,
         stands_for: Some("PEXPIRETIME"),
         run: Run::Read(expire::stored_pexpiretime),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "PTTL",
         since: "2.6.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the TTL of a key in milliseconds.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(expire::pttl),
         history: &[("2.8.0", "Returns -2 for a missing key.")],
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "TTL",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the TTL of a key in seconds.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(expire::ttl),
         history: &[("2.8.0", "Returns -2 for a missing key.")],
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
 ];

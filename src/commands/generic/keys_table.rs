@@ -3,8 +3,7 @@
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
-use crate::propagation::SAME;
-use crate::propagation::UNLESS_ZERO;
+use crate::propagation::{SAME, UNLESS_ZERO};
 
 use super::{keys, rename, serialize, walk};
 
@@ -42,11 +41,16 @@ const RESTORE: Command = Command {
     ..Command::BASE
 };
 
+const BASE: Command = Command {
+    family: CommandFamily::Generic,
+    acl: Acl::KEYSPACE,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "COPY",
         since: "6.2.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: elements of the value",
         summary: "Duplicates a value under another key.",
         arity: Arity::AtLeast(3),
@@ -60,64 +64,54 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("destination-db").after("DB").optional(),
             Arg::word("replace", "REPLACE").optional(),
         ],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::CLUSTER_LIMITED),
         run: Run::Databases(rename::copy),
         // `DB n` would add two arguments.
         stays_in_database: Some(|args| args.len() <= 4),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "DEL",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Removes keys.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM_DELETE)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE,
         run: Run::Write(keys::del),
         spread: Spread::ByKey(Merge::Sum),
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "DUMP",
         since: "2.6.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: bytes of the value",
         summary: "Serializes a value for RESTORE.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY,
         run: Run::Read(serialize::dump),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "EXISTS",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Counts how many of the keys exist.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(keys::exists),
         spread: Spread::ByKey(Merge::Sum),
         history: &[("3.0.3", "Accepts several keys.")],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "KEYS",
-        since: "1.0.0",
         family: CommandFamily::Generic,
         complexity: "O(N), N: keys in the database",
         summary: "Lists the keys whose names match a pattern.",
@@ -132,26 +126,18 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "MOVE",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Moves a key to another database.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         args: &[Arg::key("key"), Arg::int("db")],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST).and(Flags::CLUSTER_LIMITED),
         run: Run::Databases(rename::move_key),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RANDOMKEY",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns a random key.",
         arity: Arity::Exact(1),
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY,
         run: Run::Read(walk::randomkey),
         spread: Spread::Draw,
@@ -160,13 +146,10 @@ pub static COMMANDS: &[Command] = &[
             "response_policy:special",
             "nondeterministic_output",
         ],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RENAME",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Renames a key, overwriting the destination.",
         arity: Arity::Exact(3),
         keys: &[
@@ -174,17 +157,13 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::one(2, KeyFlags::OW_UPDATE),
         ],
         args: &[Arg::key("key"), Arg::key("newkey").spec(1)],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE,
         run: Run::Write(rename::rename),
         propagation: SAME,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "RENAMENX",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Renames a key if the destination does not exist.",
         arity: Arity::Exact(3),
         keys: &[
@@ -192,12 +171,11 @@ pub static COMMANDS: &[Command] = &[
             KeySpec::one(2, KeyFlags::OW_INSERT),
         ],
         args: &[Arg::key("key"), Arg::key("newkey").spec(1)],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(rename::renamenx),
         propagation: UNLESS_ZERO,
         history: &[("3.2.0", "Returns 0 if both names are the same.")],
-        ..Command::BASE
+        ..BASE
     },
     RESTORE,
     Command {
@@ -211,7 +189,6 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: "SCAN",
         since: "2.8.0",
-        family: CommandFamily::Generic,
         complexity: "O(1) for a call, O(N) for all, N: keys",
         summary: "Iterates over the keys with a cursor.",
         arity: Arity::AtLeast(2),
@@ -221,7 +198,6 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("count").after("COUNT").optional(),
             Arg::string("type").after("TYPE").optional().since("6.0.0"),
         ],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY,
         run: Run::Read(walk::scan),
         spread: Spread::Cursor,
@@ -231,52 +207,44 @@ pub static COMMANDS: &[Command] = &[
             "request_policy:special",
             "response_policy:special",
         ],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "TOUCH",
         since: "3.2.1",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Updates the access time of keys and counts them.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(keys::touch),
         spread: Spread::ByKey(Merge::Sum),
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "TYPE",
-        since: "1.0.0",
-        family: CommandFamily::Generic,
-        complexity: "O(1)",
         summary: "Returns the type of a value.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key")],
-        acl: Acl::KEYSPACE,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(keys::type_of),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "UNLINK",
         since: "4.0.0",
-        family: CommandFamily::Generic,
         complexity: "O(N), N: keys",
         summary: "Removes keys, as DEL does.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM_DELETE)],
         args: &[Arg::key("key").multiple()],
-        acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(keys::del),
         spread: Spread::ByKey(Merge::Sum),
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        ..Command::BASE
+        ..BASE
     },
 ];

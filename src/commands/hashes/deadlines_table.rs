@@ -5,8 +5,7 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::generic::expire_table::{CONDITION, EXPIRY_OR_KEEPTTL, EXPIRY_OR_PERSIST};
-use crate::propagation::parts::HASH_COUNTED;
-use crate::propagation::parts::HASH_COUNTED_PAIRS;
+use crate::propagation::parts::{HASH_COUNTED, HASH_COUNTED_PAIRS};
 
 /// The first semantics version with hash field expiry.
 const SINCE_SEMANTICS: u16 = 3;

@@ -48,7 +48,6 @@ const BASE: Command = Command {
 pub static COMMANDS: &[Command] = &[
     Command {
         name: ONCE,
-        complexity: "O(1)",
         summary: "Gives the next commands of a log entry the identities of forwarded writes.",
         arity: Arity::Exact(2),
         run: Run::Databases(once),
@@ -72,7 +71,6 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: ANCHOR,
-        complexity: "O(1)",
         summary: "Marks the position in the log at which its sender runs reads on its own replica.",
         arity: Arity::Exact(2),
         run: Run::Databases(anchor),

@@ -56,7 +56,6 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: DISCARD,
-        complexity: "O(1)",
         summary: "Removes the parts of a write that will not run.",
         arity: Arity::Exact(3),
         flags: Flags::WRITE.and(Flags::INTERNAL),

@@ -4,8 +4,7 @@ mod library;
 mod manage;
 mod table;
 
-use crate::state::functions::Function;
-use crate::state::functions::Functions;
+use crate::state::functions::{Function, Functions};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

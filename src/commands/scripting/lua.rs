@@ -37,19 +37,18 @@ use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{c_int, CStr};
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use crate::{tally, Call};
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::{Databases, Limits, Timestamp};
 
-use super::finding;
-use super::key_predictor;
 use super::own_keys::names_its_keys;
 use super::supervised::{self, Runner};
 use super::terms::Terms;
-use super::texts;
+use super::{finding, key_predictor, texts};
 use crate::scripting::lua::running::Loading;
 use crate::state::functions::Mentions;
 use crate::state::shebang;

@@ -112,7 +112,6 @@ pub static COMMANDS: &[Command] = &[
         name: supervised::VERDICT,
         since: "7.2.0",
         family: CommandFamily::Server,
-        complexity: "O(1)",
         summary: "Says whether a long script of an earlier entry has finished.",
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::INTERNAL),

@@ -194,21 +194,8 @@ impl<'a> Terms<'a> {
         let mut words = terms.split(|byte| *byte == b' ');
         let mut terms = Self {
             instructions_max: ringfort_store::canonical_int(words.next()?)?,
-            caller: None,
-            reader: None,
-            slots: None,
-            port: None,
-            is_on_replica: false,
-            is_full: false,
-            full_databases: None,
-            may_be_put_off: false,
-            on_copies: false,
-            collects: true,
-            found_keys: None,
-            without_values: 0,
-            runs: 0,
             rights,
-            names: None,
+            ..Self::of(crate::Call::SEMANTICS_NEWEST)
         };
         for word in words {
             match word {

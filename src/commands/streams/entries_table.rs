@@ -1,9 +1,6 @@
 //! The commands that work on entries by their ids.
 
-use super::propagation::ADDED;
-use super::propagation::CONFIGURED;
-use super::propagation::DELETED;
-use super::propagation::TRIMMED;
+use super::propagation::{ADDED, CONFIGURED, DELETED, TRIMMED};
 use super::waiting::WAITS;
 use super::{add, fetch, idempotence, read, remove, BASE};
 use crate::events::{always, if_any, STREAM};

@@ -4,8 +4,7 @@ use ringfort_cluster::Old;
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamId};
 
-use super::edit_metadata;
-use super::ids;
+use super::{edit_metadata, ids};
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 

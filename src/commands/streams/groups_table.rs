@@ -1,11 +1,7 @@
 //! The commands of consumer groups.
 
 use super::entries_table::{streams, IDS, STREAMS};
-use super::propagation::CLAIMED;
-use super::propagation::CLAIMED_BY_ITSELF;
-use super::propagation::DELETED;
-use super::propagation::READ_FOR_GROUP;
-use super::propagation::RELEASED;
+use super::propagation::{CLAIMED, CLAIMED_BY_ITSELF, DELETED, READ_FOR_GROUP, RELEASED};
 use super::waiting::WAITS;
 use super::{fetch, groups, info, pending, release, remove, BASE};
 use crate::framework::spec::{Arg, Arity, Command, Flags, KeyFlags, KeySpec, Run, Spread};

@@ -7,8 +7,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{IdempotencyWindow, Keyspace, Stream};
 use twox_hash::XxHash3_128;
 
-use super::edit_metadata;
-use super::ids;
+use super::{edit_metadata, ids};
 use crate::{Call, CommandError, CommandResult};
 
 /// `IDMP producer id` or `IDMPAUTO producer`.

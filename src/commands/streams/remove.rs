@@ -7,10 +7,9 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, Stream, StreamId, StreamLog};
 use smallvec::SmallVec;
 
-use super::edit_metadata;
 use super::groups::no_group;
-use super::ids;
 use super::references::References;
+use super::{edit_metadata, ids};
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 

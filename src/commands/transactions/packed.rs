@@ -26,12 +26,10 @@ use ringfort_store::{Databases, Keyspace};
 
 use super::super::element::expect_values;
 use super::super::scripting::{self};
-use super::super::tally;
-use super::super::{Call, CommandError, CommandResult};
-use super::confined;
+use super::super::{tally, Call, CommandError, CommandResult};
 use super::guards::{self};
 use super::on_copies::{self};
-use super::WatchedKeys;
+use super::{confined, WatchedKeys};
 use crate::framework::registry::Registered;
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,

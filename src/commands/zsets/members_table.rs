@@ -7,18 +7,20 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::per_group::PerGroupPlan;
-use crate::propagation::lists::HIGHEST;
-use crate::propagation::lists::LOWEST;
-use crate::propagation::lists::SEVERAL;
-use crate::propagation::parts::INCREMENTED;
-use crate::propagation::parts::SCORED;
+use crate::propagation::lists::{HIGHEST, LOWEST, SEVERAL};
+use crate::propagation::parts::{INCREMENTED, SCORED};
 use crate::propagation::SAME;
+
+const BASE: Command = Command {
+    family: CommandFamily::SortedSet,
+    acl: Acl::SORTEDSET,
+    ..Command::BASE
+};
 
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "BZMPOP",
         since: "7.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(K + M log N), K: keys, M: members returned, N: members of the set",
         summary: "Blocking variant of ZMPOP.",
         arity: Arity::AtLeast(5),
@@ -30,54 +32,48 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
             Arg::int("count").after("COUNT").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
         run: Run::Write(blocking::bzmpop),
         propagation: SEVERAL,
         waits: Some(BlockingWait::ZSET.timeout_first()),
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BZPOPMAX",
         since: "5.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Pops one member with the highest score, blocking until one is available.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -2, 1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         run: Run::Write(blocking::bzpopmax),
         propagation: HIGHEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "BZPOPMIN",
         since: "5.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Pops one member with the lowest score, blocking until one is available.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(1, -2, 1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         run: Run::Write(blocking::bzpopmin),
         propagation: LOWEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZADD",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(M log N), M: members given, N: members of the set",
         summary: "Adds members with their scores to a sorted set.",
         arity: Arity::AtLeast(4),
@@ -101,7 +97,6 @@ pub static COMMANDS: &[Command] = &[
             )
             .multiple(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(add::zadd),
         propagation: SCORED,
@@ -110,40 +105,34 @@ pub static COMMANDS: &[Command] = &[
             ("3.0.2", "Accepts `XX`, `NX`, `CH`, `INCR`."),
             ("6.2.0", "Accepts `GT`, `LT`."),
         ],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZCARD",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
-        complexity: "O(1)",
         summary: "Counts the members of a sorted set.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         args: &[Arg::key("key")],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zcard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZCOUNT",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Counts the members within a score range.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::double("min"), Arg::double("max")],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zcount),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZINCRBY",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Adds to the score of a member; a missing member counts as 0.",
         arity: Arity::Exact(4),
@@ -153,30 +142,26 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("increment"),
             Arg::string("member"),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(add::zincrby),
         propagation: INCREMENTED,
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZLEXCOUNT",
         since: "2.8.9",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Counts the members within a lexicographical range.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zlexcount),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZMPOP",
         since: "7.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(K + M log N), K: keys, M: members returned, N: members of the set",
         summary: "Pops the lowest- or highest-scoring members from the first non-empty sorted set.",
         arity: Arity::AtLeast(4),
@@ -187,63 +172,55 @@ pub static COMMANDS: &[Command] = &[
             Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
             Arg::int("count").after("COUNT").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(remove::zmpop),
         propagation: SEVERAL,
         per_group: Some(PerGroupPlan::TakesFromFirst),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZMSCORE",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N), N: members requested",
         summary: "Returns the scores of members.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zmscore),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZPOPMAX",
         since: "5.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(M log N), M: members returned, N: members of the set",
         summary: "Pops the highest-scoring members from a sorted set.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), Arg::int("count").optional()],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zpopmax),
         propagation: SAME,
         event: if_any(SORTED_SET, "zpopmax"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZPOPMIN",
         since: "5.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(M log N), M: members returned, N: members of the set",
         summary: "Pops the lowest-scoring members from a sorted set.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_DELETE)],
         args: &[Arg::key("key"), Arg::int("count").optional()],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zpopmin),
         propagation: SAME,
         event: if_any(SORTED_SET, "zpopmin"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANDMEMBER",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N), N: members returned",
         summary: "Returns random members of a sorted set.",
         arity: Arity::AtLeast(2),
@@ -259,16 +236,14 @@ pub static COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(random::zrandmember),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANK",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Returns the rank of a member, counted from the lowest score.",
         arity: Arity::AtLeast(3),
@@ -278,81 +253,71 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("member"),
             Arg::word("withscore", "WITHSCORE").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zrank),
         history: &[("7.2.0", "Accepts `WITHSCORE`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREM",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(M log N), M: members given, N: members of the set",
         summary: "Removes members from a sorted set.",
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::string("member").multiple()],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zrem),
         propagation: SAME,
         event: if_any(SORTED_SET, "zrem"),
         history: &[("2.4.0", "Accepts several members.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREMRANGEBYLEX",
         since: "2.8.9",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members removed",
         summary: "Removes the members within a lexicographical range.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebylex),
         propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebylex"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREMRANGEBYRANK",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members removed",
         summary: "Removes the members within a range of ranks.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::int("start"), Arg::int("stop")],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebyrank),
         propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebyrank"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREMRANGEBYSCORE",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members removed",
         summary: "Removes the members within a score range.",
         arity: Arity::Exact(4),
         keys: &[KeySpec::one(1, KeyFlags::RW_DELETE)],
         args: &[Arg::key("key"), Arg::double("min"), Arg::double("max")],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebyscore),
         propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebyscore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREVRANK",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N), N: members",
         summary: "Returns the rank of a member, counted from the highest score.",
         arity: Arity::AtLeast(3),
@@ -362,16 +327,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("member"),
             Arg::word("withscore", "WITHSCORE").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zrevrank),
         history: &[("7.2.0", "Accepts `WITHSCORE`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZSCAN",
         since: "2.8.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(1) for a call, O(N) for all, N: members",
         summary: "Iterates over a sorted set with a cursor.",
         arity: Arity::AtLeast(3),
@@ -383,24 +346,20 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("count").after("COUNT").optional(),
             Arg::word("noscores", "NOSCORES").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(read::zscan),
         tips: &["nondeterministic_output"],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZSCORE",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
-        complexity: "O(1)",
         summary: "Returns the score of a member.",
         arity: Arity::Exact(3),
         keys: &[KeySpec::one(1, KeyFlags::RO_ACCESS)],
         args: &[Arg::key("key"), Arg::string("member")],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::FAST),
         run: Run::Read(read::zscore),
-        ..Command::BASE
+        ..BASE
     },
 ];

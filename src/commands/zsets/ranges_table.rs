@@ -30,11 +30,16 @@ const AGGREGATE: Arg = Arg::one_of(
 .after("AGGREGATE")
 .optional();
 
+const BASE: Command = Command {
+    family: CommandFamily::SortedSet,
+    acl: Acl::SORTEDSET,
+    ..Command::BASE
+};
+
 pub static COMMANDS: &[Command] = &[
     Command {
         name: "ZDIFF",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N*M + K log K), N: members of the first set, M: sets, K: members found",
         summary: "Returns the difference of sorted sets.",
         arity: Arity::AtLeast(3),
@@ -44,15 +49,13 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key").multiple(),
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         run: Run::Read(combine::zdiff),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZDIFFSTORE",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N*M + K log K), N: members of the first set, M: sets, K: members found",
         summary: "Stores the result of ZDIFF.",
         arity: Arity::AtLeast(4),
@@ -65,16 +68,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("numkeys"),
             Arg::key("key").spec(1).multiple(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
         run: Run::Write(combine::zdiffstore),
         event: if_any(SORTED_SET, "zdiffstore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZINTER",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N*M + K log K), N: members of the smallest set, M: sets, K: members found",
         summary: "Returns the intersection of sorted sets.",
         arity: Arity::AtLeast(3),
@@ -86,15 +87,13 @@ pub static COMMANDS: &[Command] = &[
             AGGREGATE,
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         run: Run::Read(combine::zinter),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZINTERCARD",
         since: "7.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N*M), N: members of the smallest set, M: sets",
         summary: "Counts the members in the intersection of sorted sets.",
         arity: Arity::AtLeast(3),
@@ -104,15 +103,13 @@ pub static COMMANDS: &[Command] = &[
             Arg::key("key").multiple(),
             Arg::int("limit").after("LIMIT").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         run: Run::Read(combine::zintercard),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZINTERSTORE",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N*M + K log K), N: members of the smallest set, M: sets, K: members found",
         summary: "Stores the result of ZINTER.",
         arity: Arity::AtLeast(4),
@@ -127,16 +124,14 @@ pub static COMMANDS: &[Command] = &[
             WEIGHTS,
             AGGREGATE,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
         run: Run::Write(combine::zinterstore),
         event: if_any(SORTED_SET, "zinterstore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANGE",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads a range of a sorted set: by index, by score or lexicographically.",
         arity: Arity::AtLeast(4),
@@ -150,16 +145,14 @@ pub static COMMANDS: &[Command] = &[
             LIMIT.since("6.2.0"),
             WITHSCORES,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrange),
         history: &[("6.2.0", "Accepts `REV`, `BYSCORE`, `BYLEX`, `LIMIT`.")],
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANGEBYLEX",
         since: "2.8.9",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads the members within a lexicographical range.",
         arity: Arity::AtLeast(4),
@@ -170,16 +163,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("max"),
             LIMIT,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrangebylex),
         deprecated: Some(("6.2.0", "`ZRANGE ... BYLEX`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANGEBYSCORE",
         since: "1.0.5",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads the members within a score range.",
         arity: Arity::AtLeast(4),
@@ -191,17 +182,15 @@ pub static COMMANDS: &[Command] = &[
             WITHSCORES.since("2.0.0"),
             LIMIT,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrangebyscore),
         history: &[("2.0.0", "Accepts `WITHSCORES`.")],
         deprecated: Some(("6.2.0", "`ZRANGE ... BYSCORE`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZRANGESTORE",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members stored",
         summary: "Stores the result of ZRANGE.",
         arity: Arity::AtLeast(5),
@@ -218,16 +207,14 @@ pub static COMMANDS: &[Command] = &[
             REV,
             LIMIT,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(range::zrangestore),
         event: if_any(SORTED_SET, "zrangestore"),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREVRANGE",
         since: "1.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads a range of a sorted set by index, highest scores first.",
         arity: Arity::AtLeast(4),
@@ -238,16 +225,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::int("stop"),
             WITHSCORES,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrevrange),
         deprecated: Some(("6.2.0", "`ZRANGE ... REV`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREVRANGEBYLEX",
         since: "2.8.9",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads the members within a lexicographical range, in reverse order.",
         arity: Arity::AtLeast(4),
@@ -258,16 +243,14 @@ pub static COMMANDS: &[Command] = &[
             Arg::string("min"),
             LIMIT,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrevrangebylex),
         deprecated: Some(("6.2.0", "`ZRANGE ... BYLEX REV`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZREVRANGEBYSCORE",
         since: "2.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(log N + M), N: members, M: members returned",
         summary: "Reads the members within a score range, highest first.",
         arity: Arity::AtLeast(4),
@@ -279,17 +262,15 @@ pub static COMMANDS: &[Command] = &[
             WITHSCORES,
             LIMIT,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY,
         run: Run::Read(range::zrevrangebyscore),
         history: &[("2.1.6", "Accepts exclusive bounds.")],
         deprecated: Some(("6.2.0", "`ZRANGE ... BYSCORE REV`")),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZUNION",
         since: "6.2.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N + K log K), N: members of all sets, K: members found",
         summary: "Returns the union of sorted sets.",
         arity: Arity::AtLeast(3),
@@ -301,15 +282,13 @@ pub static COMMANDS: &[Command] = &[
             AGGREGATE,
             Arg::word("withscores", "WITHSCORES").optional(),
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
         run: Run::Read(combine::zunion),
-        ..Command::BASE
+        ..BASE
     },
     Command {
         name: "ZUNIONSTORE",
         since: "2.0.0",
-        family: CommandFamily::SortedSet,
         complexity: "O(N + K log K), N: members of all sets, K: members found",
         summary: "Stores the result of ZUNION.",
         arity: Arity::AtLeast(4),
@@ -324,10 +303,9 @@ pub static COMMANDS: &[Command] = &[
             WEIGHTS,
             AGGREGATE,
         ],
-        acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
         run: Run::Write(combine::zunionstore),
         event: if_any(SORTED_SET, "zunionstore"),
-        ..Command::BASE
+        ..BASE
     },
 ];

@@ -11,8 +11,7 @@ use ringfort_node::auth::cluster_password::{
 };
 use ringfort_node::auth::http_login::Users;
 use ringfort_node::membership::attributes::NodeAttribute;
-use ringfort_node::NodeHandle;
-use ringfort_node::{settings, wall_clock, Shared};
+use ringfort_node::{settings, wall_clock, NodeHandle, Shared};
 use ringfort_settings::{Named, PasswordHash};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,11 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use ringfort_node::api::{FlushStep, OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::capability::Capability;
-use ringfort_node::membership::delayed_flush;
-use ringfort_node::membership::live_import;
 use ringfort_node::membership::shared_settings::new_password;
-use ringfort_node::ClusterClientCall;
-use ringfort_node::{on_all_workers, Local, NodeHandle, Shared, Worker};
+use ringfort_node::membership::{delayed_flush, live_import};
+use ringfort_node::{on_all_workers, ClusterClientCall, Local, NodeHandle, Shared, Worker};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Named;
 

@@ -11,9 +11,8 @@ use ringfort_cluster::{NodeId, Topology};
 use ringfort_node::api::OperatorRequest;
 use ringfort_node::capability::Capability;
 use ringfort_node::membership::{standbys, view};
-use ringfort_node::monotonic_clock;
 use ringfort_node::notify::on_slot_map_change;
-use ringfort_node::NodeHandle;
+use ringfort_node::{monotonic_clock, NodeHandle};
 
 use super::ControlPlane;
 

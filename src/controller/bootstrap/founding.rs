@@ -4,8 +4,7 @@
 //! The initiator computes it once, and stores it before any other node sees it. Every founder starts its replicas from
 //! the same bytes with an empty log, so the groups are ordinary Raft groups from their first entry on.
 
-use crate::placement::consolidate;
-use crate::placement::{plan_desired, rebalance, Observed, PlacementLimits};
+use crate::placement::{consolidate, plan_desired, rebalance, Observed, PlacementLimits};
 use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot_set::SlotBounds;
 use ringfort_cluster::topology::{

@@ -3,8 +3,7 @@
 use super::Measure;
 use crate::{Controller, LedGroup};
 use ringfort_cluster::slot::ShardMap;
-use ringfort_cluster::topology::ShardPart;
-use ringfort_cluster::topology::{GroupPlacement, Topology};
+use ringfort_cluster::topology::{GroupPlacement, ShardPart, Topology};
 use ringfort_cluster::types::{Monotonic, ShardId, Term};
 use ringfort_cluster::{ByGroup, NodeId};
 use std::collections::BTreeSet;

@@ -1,11 +1,9 @@
 //! Rebuilds a group offline from a backup: a snapshot and the entries after it.
 
-use ringfort_cluster::entry::Batch;
-use ringfort_cluster::entry::Ownership;
+use ringfort_cluster::entry::{Batch, Ownership};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
-use ringfort_cluster::{MapVersion, SlotSet};
+use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, MapVersion, SlotSet, Stamp, Term};
 use ringfort_commands::internal::effects::changes_databases;
 use ringfort_commands::steps::{id_of, Ending, StepKind};
 

@@ -1,8 +1,7 @@
 //! How a group's leader admits transaction steps, and commands on locked keys. Decides what may
 //! join the turn and what waits; routing is the worker's job.
 
-use ringfort_cluster::timers;
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{timers, Monotonic};
 use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::SLOT_KEYS;

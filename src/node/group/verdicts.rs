@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::Old;
-use ringfort_cluster::{Batch, BatchBuilder, Index, LogEntry, Stamp};
+use ringfort_cluster::{Batch, BatchBuilder, Index, LogEntry, Old, Stamp};
 use ringfort_commands::scripting::supervised::answers::{
     answered_args, has_asked_early, with_answers,
 };

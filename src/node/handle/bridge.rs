@@ -7,8 +7,7 @@ use std::sync::PoisonError;
 use crate::context::Dispatcher;
 use crate::group::KeyToRead;
 use ringfort_commands::framework::patterns;
-use ringfort_commands::gate;
-use ringfort_commands::{registry, Flags};
+use ringfort_commands::{gate, registry, Flags};
 use ringfort_protocol::{Args, ParserLimits, Proto};
 
 pub use ringfort_protocol::OwnedArgs;

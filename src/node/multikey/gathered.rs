@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::internal::effects::DatabaseWrite;
-use ringfort_commands::internal::effects::Effect;
+use ringfort_commands::internal::effects::{DatabaseWrite, Effect};
 use ringfort_commands::internal::recording::{rename_effect, RecordedCommand};
 use ringfort_commands::scripting::Said;
 use ringfort_commands::tally::{CommandTally, SlowCall};
@@ -20,8 +19,7 @@ use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, Value
 use super::copy_run::EndedRun;
 use crate::group::image::{put_held, WORDS_BYTES};
 use crate::memory::eviction::driver::ReadOfCopy;
-use crate::reply::io::Gathered;
-use crate::reply::io::KeyedEvent;
+use crate::reply::io::{Gathered, KeyedEvent};
 use crate::request::invocation::Invocation;
 
 /// The overhead of logging and applying one command, expressed in value bytes.

@@ -6,8 +6,7 @@ use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::{Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent};
 
-use super::tracking::KeyChanges;
-use super::tracking::Trackers;
+use super::tracking::{KeyChanges, Trackers};
 use super::{broadcast, run_actions, NotifyHost};
 use crate::context::Context;
 use crate::reply::io::KeyedEvent;

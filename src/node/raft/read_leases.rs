@@ -1,9 +1,8 @@
 //! Decides whether a worker's followers want read leases at all. Each group then weighs its own
 //! reads against its writes (`group/leased_reads.rs`).
 
-use ringfort_cluster::timers;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{timers, Monotonic};
 
 use super::RaftParts;
 use crate::group::GroupReplica;

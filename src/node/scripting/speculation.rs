@@ -19,8 +19,7 @@ use ringfort_commands::{for_each_key, tally, Call, CommandError, Pending};
 use ringfort_store::Timestamp;
 
 use super::ScriptHost;
-use crate::context::Context;
-use crate::context::LocalRead;
+use crate::context::{Context, LocalRead};
 use crate::forward::misrouted::is_misrouted;
 use crate::multikey::scratch::empty_databases;
 use crate::os::background::STACK_BYTES;

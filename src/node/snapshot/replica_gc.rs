@@ -4,8 +4,7 @@
 use std::sync::mpsc::{sync_channel, Receiver, TryRecvError};
 use std::time::Duration;
 
-use ringfort_cluster::GroupId;
-use ringfort_cluster::GroupNumber;
+use ringfort_cluster::{GroupId, GroupNumber};
 use ringfort_durability::snapshot::remove_snapshots;
 use ringfort_durability::wal::{RecordNumber, WalError};
 use ringfort_durability::ReplicaError;

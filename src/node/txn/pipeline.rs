@@ -18,9 +18,8 @@ use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN
 use crate::multikey::gathered::named_keys;
 use crate::multikey::many_keys::{prefetch, KeyLookup, LocalKeys};
 use crate::multikey::merged_reads::{merge_class, MergedReads};
-use crate::multikey::planner;
 use crate::multikey::spread::needs_all_locks;
-use crate::multikey::{gather, snapshot_reads};
+use crate::multikey::{gather, planner, snapshot_reads};
 use crate::reply::io::Forwarded;
 use crate::reply::outbox::DeferredCommand;
 use crate::reply::sequencer::{Admission, Deferred, Footprint, Release, MERGED_KEYS_MAX};

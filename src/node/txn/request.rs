@@ -18,8 +18,7 @@ use ringfort_commands::transactions::items::{
     has_guards, holds_scripts, may_find_keys, needs_one_database, scripts_within, with_found_keys,
     Item, Items,
 };
-use ringfort_commands::transactions::on_copies::may_read_more;
-use ringfort_commands::transactions::on_copies::needs_own_copies;
+use ringfort_commands::transactions::on_copies::{may_read_more, needs_own_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;

@@ -4,9 +4,8 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use ringfort_commands::by_http::http_refusal;
 use ringfort_commands::framework::patterns;
-use ringfort_commands::gate;
 use ringfort_commands::{
-    registry, Pending, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
+    gate, registry, Pending, Registered, ReplyMode, Session, SessionCheck, SessionChecks, Topic,
 };
 use ringfort_protocol::{Args, OwnedArgs};
 

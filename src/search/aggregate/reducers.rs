@@ -4,8 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::distinct::Distinct;
 use super::sum::ExactSum;
-use crate::arguments::without_at;
-use crate::arguments::{invalid, non_negative, upper, Arguments};
+use crate::arguments::{invalid, non_negative, upper, without_at, Arguments};
 use crate::cell::Cell;
 use crate::definition::named;
 use crate::Result;

@@ -2,8 +2,7 @@
 
 use super::reducers::{Reducer, ReducerText};
 use super::{Arrangement, Grouping, Pipeline, RowStep, Step};
-use crate::arguments::without_at;
-use crate::arguments::{invalid, quoted, unsupported, upper, Arguments};
+use crate::arguments::{invalid, quoted, unsupported, upper, without_at, Arguments};
 use crate::expression::Expression;
 use crate::limits::{COLUMNS_MAX, RESULTS_MAX};
 use crate::query::{parse_limit, Columns, Source, Usage};

@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 use ringfort_control_plane::metadata::functions::{submit, sync_with_leader};
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::search::{Outcome, Request, Work};
-use ringfort_node::Local;
-use ringfort_node::{registry, Aside, CommandError, Session, Shared};
+use ringfort_node::{registry, Aside, CommandError, Local, Session, Shared};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_search::{
     unknown_index, Account, Catalog, Definition, Info, Pass, Query, Result, Summary,

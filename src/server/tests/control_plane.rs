@@ -1,8 +1,7 @@
 //! The control plane on real sockets. The first node leads the meta group; the others have no
 //! replicas, and learn everything from reports and pushed topologies.
 
-use std::sync::mpsc as std_mpsc;
-use std::sync::Arc;
+use std::sync::{mpsc as std_mpsc, Arc};
 use std::time::Duration;
 
 use ringfort_cluster::replica::Membership;

@@ -1,7 +1,6 @@
 //! One function library: its shebang line and its stored encoding.
 
-use crate::state::functions::Function;
-use crate::state::functions::Library;
+use crate::state::functions::{Function, Library};
 use crate::CommandError;
 use ringfort_protocol::split_words;
 

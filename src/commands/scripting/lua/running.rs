@@ -7,16 +7,14 @@ use std::ptr::null_mut;
 use std::rc::Rc;
 
 use crate::acl::{acting, User};
-use crate::names;
-use crate::{Call, CommandError, CommandNames, Registered, Topic};
+use crate::{names, Call, CommandError, CommandNames, Registered, Topic};
 use ringfort_protocol::{Proto, ReplyLimit, Span};
 use ringfort_store::{Databases, Rng};
 
-use super::super::busy;
-use super::super::finding;
 use super::super::flushes::Flushed;
 use super::super::terms::{ClusterPort, Terms, FOUND_KEYS_MAX};
 use super::super::wanted_keys::WantedKeys;
+use super::super::{busy, finding};
 use super::limits::{Budget, Excess, ScriptMemory, BYTES_MAX, REPLIES_LIMITED_SINCE};
 use super::loan::Borrower;
 use super::reads::ReadKeys;

@@ -13,10 +13,9 @@ use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{timers, Epoch, GroupId, NodeId, ObservedClock};
 use ringfort_node::os::tasks::{join_all, sleep_period, spawn_local};
-use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
-use ringfort_node::{monotonic_clock, wall_clock, Dispatcher, Worker};
+use ringfort_node::{monotonic_clock, raft, wall_clock, Dispatcher, Worker};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::meta::Reset;
-use ringfort_cluster::topology::ShardPart;
 use ringfort_cluster::topology::{
-    DesiredPlacement, GroupPlacement, Members, Node, PlacedReplica, Topology,
+    DesiredPlacement, GroupPlacement, Members, Node, PlacedReplica, ShardPart, Topology,
 };
 use ringfort_cluster::{GroupId, NodeId, ReplicaId, ShardId};
 use ringfort_controller::placement::Shortage;

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::timers;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{timers, GroupId};
 use ringfort_commands::internal::sessions::acknowledge_args;
 use ringfort_protocol::replies::is_null;
 use ringfort_protocol::Proto;

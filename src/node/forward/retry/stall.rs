@@ -2,8 +2,7 @@
 //! left meanwhile, and an element that is popped for a closed connection is lost. Between two ticks
 //! the node reads its sockets, and so cancels these commands.
 
-use ringfort_cluster::timers;
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{timers, Monotonic};
 
 use super::{ForwardView, Forwarding, Held};
 

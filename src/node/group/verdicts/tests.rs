@@ -7,8 +7,7 @@ use ringfort_cluster::Term;
 use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::scripting::supervised::answers::{set_answering_node, AnsweringNode};
 use ringfort_commands::scripting::ClusterPort;
-use ringfort_commands::CommandResult;
-use ringfort_commands::Topic;
+use ringfort_commands::{CommandResult, Topic};
 use ringfort_store::rdb::put_record;
 use ringfort_store::{Copied, Digest, Limits, Rng, Timestamp, WriteId};
 

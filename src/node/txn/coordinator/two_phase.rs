@@ -13,8 +13,7 @@
 //! retried. If the reply to 2 is lost, the decider is queried (RF.OUTCOME). If it has not
 //! committed, it never will, and the transaction is retried without the client noticing.
 
-use super::Participant;
-use super::Replied;
+use super::{Participant, Replied};
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::{commit_args, prepare_args, take_args};

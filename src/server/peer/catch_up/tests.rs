@@ -7,8 +7,7 @@ use ringfort_cluster::{Config, GroupId, Index, NodeId, Replica, ReplicaId, Resto
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::peer::{accept_loop, AcceptedPeer, ControlHandler, PeerServer, StreamSender};
 use ringfort_node::request::target::ReplyTo;
-use ringfort_node::Dispatcher;
-use ringfort_node::{registry, LoadedNode, Shared, SharedWorker, Worker};
+use ringfort_node::{registry, Dispatcher, LoadedNode, Shared, SharedWorker, Worker};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Builder;
 use tokio::sync::mpsc;

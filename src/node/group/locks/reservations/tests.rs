@@ -1,7 +1,6 @@
 //! Transactions that reserve and wait at several lock tables, with their steps in any order.
 
-use ringfort_cluster::timers;
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{timers, GroupId};
 use ringfort_commands::steps::{LockMode, Ticket, LOST};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
