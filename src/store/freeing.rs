@@ -18,10 +18,7 @@ const FREED_AT_ONCE: usize = 128;
 /// keeps creating and deleting them, and bounds the memory that waits to be freed. Whole keyspaces are exempt, because
 /// they cannot be filled as fast as they are freed.
 const WAITING_MAX: u64 = 16 << 20;
-/// The pages of a smaller buffer may stay resident for a few seconds.
-const PURGED_BYTES_MIN: usize = 16 << 20;
 
-static PURGE: OnceLock<fn()> = OnceLock::new();
 static THREAD: OnceLock<Sender<Gone>> = OnceLock::new();
 static ALLOCATIONS_WAITING: AtomicU64 = AtomicU64::new(0);
 static KEYS_WAITING: AtomicU64 = AtomicU64::new(0);
@@ -40,18 +37,6 @@ pub fn freed_elsewhere() -> FreedElsewhere {
     FreedElsewhere {
         keys_waiting: KEYS_WAITING.load(Relaxed),
         keys_freed: KEYS_FREED.load(Relaxed),
-    }
-}
-
-/// Sets how the allocator is made to return its unused pages to the system.
-pub fn set_purge(purge: fn()) {
-    let _ = PURGE.set(purge);
-}
-
-/// A buffer of this size has been freed, and as much is about to be allocated in small blocks, which cannot reuse its pages.
-pub(crate) fn release_pages(bytes: usize) {
-    if let Some(purge) = PURGE.get().filter(|_| bytes >= PURGED_BYTES_MIN) {
-        purge();
     }
 }
 

@@ -69,7 +69,7 @@ pub use digest::Digest;
 pub use edited_str::EditedStr;
 pub use entry::split::SplitRef;
 pub use entry::{KeyMarks, ITEM_STALE, ITEM_WON};
-pub use freeing::{free_for_others, freed_elsewhere, set_purge, FreedElsewhere};
+pub use freeing::{free_for_others, freed_elsewhere, FreedElsewhere};
 pub use ghost::GhostCounts;
 pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};

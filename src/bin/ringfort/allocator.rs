@@ -1,6 +1,8 @@
 //! jemalloc as the global allocator: its configuration, statistics and per-worker arenas.
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Range;
 use std::ptr::null_mut;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
@@ -10,7 +12,12 @@ use tikv_jemalloc_ctl::{background_thread, epoch, raw, stats, stats_print};
 use tikv_jemalloc_sys::{mallctl, mallctlbymib};
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: Jemalloc = Jemalloc;
+
+/// If this much of a block is freed, its pages go back to the system. The next block rarely fits into them, so a few large
+/// replies in a row would otherwise add up.
+const RELEASED_BYTES_MIN: usize = 16 << 20;
+const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Transparent huge pages, if the system allows them: lookups are random, and the process never
 /// forks, so there is no copy-on-write cost. One arena besides the workers', because each arena
@@ -28,6 +35,37 @@ pub fn introduce() {
 }
 
 struct Jemalloc;
+
+// SAFETY: jemalloc does the allocating, with the caller's arguments.
+unsafe impl GlobalAlloc for Jemalloc {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        tikv_jemallocator::Jemalloc.alloc(layout)
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        tikv_jemallocator::Jemalloc.alloc_zeroed(layout)
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        release_pages(block, bytes.next_multiple_of(PAGE_BYTES_MAX)..layout.size());
+        tikv_jemallocator::Jemalloc.realloc(block, layout, bytes)
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        release_pages(block, 0..layout.size());
+        tikv_jemallocator::Jemalloc.dealloc(block, layout);
+    }
+}
+
+/// # Safety
+/// `end` must be the end of a live block, and nothing may read it again.
+#[inline(always)]
+unsafe fn release_pages(block: *mut u8, end: Range<usize>) {
+    if end.len() >= RELEASED_BYTES_MIN {
+        // SAFETY: a block of this size consists of whole pages. A failure only keeps them resident.
+        unsafe { libc::madvise(block.add(end.start).cast(), end.len(), libc::MADV_DONTNEED) };
+    }
+}
 
 /// The arena of each worker.
 static ARENAS: Mutex<BTreeMap<u16, u32>> = Mutex::new(BTreeMap::new());

@@ -47,7 +47,6 @@ static CHOSEN: OnceLock<&dyn Allocator> = OnceLock::new();
 pub fn introduce_allocator(allocator: &'static dyn Allocator) {
     let introduced = CHOSEN.set(allocator);
     assert!(introduced.is_ok(), "a program has one allocator");
-    ringfort_store::set_purge(purge_allocator);
 }
 
 /// Reads the statistics. Takes a few microseconds, so it must not run for each command.

@@ -32,7 +32,6 @@ pub(super) fn parse(
     let (text, depth) = canonical(&input, floats)?;
     // Otherwise a document would be in memory three times.
     drop(input);
-    crate::freeing::release_pages(text.len());
     let value = Json::from_text(&text);
     Ok(Parsed { value, depth })
 }
