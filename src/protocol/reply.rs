@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use super::format_double;
-pub use limit::ReplyLimit;
+pub use limit::{ReplyLimit, GROWN_FROM_BYTES};
 pub use part::ReplyPart;
 
 /// The protocol version a connection speaks; HELLO changes it.

@@ -64,7 +64,8 @@ def replies() -> Iterator[Trial]:
     yield "reply of a write", [write], refusal
     yield "reply of a write in a transaction", [["MULTI"], *[["INCR", f"count{number}"] for number in range(20)], write, ["EXEC"]], refusal
     yield "documentation", [["COMMAND", "DOCS", *["config"] * 200_000]], refusal
-    yield "commands without keys in a transaction", [["MULTI"], *[["COMMAND", "LIST"]] * 20_000, ["EXEC"]], refusal
+    name: Command = ["CLIENT", "SETNAME", "n" * MB]
+    yield "commands without keys in a transaction", [name, ["MULTI"], *[["CLIENT", "GETNAME"]] * REPEATS, ["EXEC"]], refusal
 
 
 def repeated_values() -> Iterator[Trial]:

@@ -2,9 +2,10 @@
 
 use super::orders::MigrateOrder;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use ringfort_protocol::replies::elements;
-use ringfort_protocol::{OwnedArgs, Proto, ReplyLimit};
+use ringfort_protocol::{OwnedArgs, Proto, ReplyLimit, GROWN_FROM_BYTES};
 
 use crate::framework::session::ReplyMode;
 use crate::Topic;
@@ -77,28 +78,48 @@ pub enum AsideTask {
     KeepScript,
 }
 
-/// The replies of the asides that have run, by place.
+/// The replies of the asides that have run.
 pub struct AsideReplies {
-    by_place: BTreeMap<usize, Vec<u8>>,
+    /// One block, whose pages are released as soon as it is freed.
+    bytes: Vec<u8>,
+    by_place: BTreeMap<usize, Range<usize>>,
     /// What is left for further ones.
     room: ReplyLimit,
 }
 
 impl AsideReplies {
     pub fn within(room: ReplyLimit) -> Self {
-        let by_place = BTreeMap::new();
-        Self { by_place, room }
+        Self {
+            bytes: Vec::new(),
+            by_place: BTreeMap::new(),
+            room,
+        }
     }
 
     pub fn add(&mut self, aside: &Aside, reply: Vec<u8>) {
+        let reply = self.room.charge(reply);
         // CLIENT REPLY OFF has no reply, but the array needs an element.
-        let reply = Some(self.room.charge(reply)).filter(|it| !it.is_empty());
-        (self.by_place).insert(aside.place, reply.unwrap_or_else(|| b"+OK\r\n".to_vec()));
+        self.put(
+            aside.place,
+            if reply.is_empty() { b"+OK\r\n" } else { &reply },
+        );
     }
 
     /// Adds replies by their places.
     pub fn extend(&mut self, replies: BTreeMap<usize, Vec<u8>>) {
-        self.by_place.extend(replies);
+        for (place, reply) in replies {
+            self.put(place, &reply);
+        }
+    }
+
+    fn put(&mut self, place: usize, reply: &[u8]) {
+        let range = self.bytes.len()..self.bytes.len() + reply.len();
+        if range.end > self.bytes.capacity().max(GROWN_FROM_BYTES) {
+            // Each doubling would leave the old pages resident. Without the room, it grows as usual.
+            let _ = (self.bytes).try_reserve(self.room.bytes().saturating_add(GROWN_FROM_BYTES));
+        }
+        self.bytes.extend_from_slice(reply);
+        self.by_place.insert(place, range);
     }
 
     pub fn has(&self, aside: &Aside) -> bool {
@@ -123,9 +144,13 @@ impl Steps {
             true => Vec::new(),
             false => format!("*{}\r\n", self.replies).into_bytes(),
         };
+        out.reserve(commit_reply.len() + asides.bytes.len());
         for place in 0..self.replies {
             let packed = committed.as_ref().and_then(|it| it.get(place).copied());
-            let own = asides.by_place.get(&place).map(Vec::as_slice);
+            let own = asides
+                .by_place
+                .get(&place)
+                .map(|it| &asides.bytes[it.clone()]);
             out.extend_from_slice(own.or(packed).unwrap_or(&commit_reply));
         }
         out

@@ -13,7 +13,7 @@ const TINY_EXCESS_BYTES: usize = 4 << 20;
 
 /// From this size on, a limited reply grows by this factor. Pages cost nothing until they are written, whereas each doubling would
 /// copy the reply and leave the old pages resident. They do count in `used_memory`, so replies of a few megabytes grow as usual.
-const GROWN_FROM_BYTES: usize = 8 << 20;
+pub const GROWN_FROM_BYTES: usize = 8 << 20;
 const GROWTH_FACTOR: usize = 32;
 
 /// How large a reply may become.
