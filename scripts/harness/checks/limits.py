@@ -27,6 +27,8 @@ Command = Sequence[str | bytes | int]
 # A name, the commands or raw bytes to send, and a part of the last reply.
 Trial = tuple[str, bytes | Sequence[Command], str]
 
+REPEATING_WRITE: Command = ["HGETEX", "hash", "PERSIST", "FIELDS", 1500, *["field"] * 1500]
+
 
 def requests() -> Iterator[Trial]:
     yield "one argument", b"*2\r\n$3\r\nGET\r\n$2000000000\r\n", "invalid bulk length"
@@ -60,17 +62,16 @@ def scripts() -> Iterator[Trial]:
 
 def replies() -> Iterator[Trial]:
     refusal = "reply would be larger"
-    write: Command = ["HGETEX", "hash", "PERSIST", "FIELDS", 1500, *["field"] * 1500]
-    yield "reply of a write", [write], refusal
-    yield "reply of a write in a transaction", [["MULTI"], *[["INCR", f"count{number}"] for number in range(20)], write, ["EXEC"]], refusal
-    yield "documentation", [["COMMAND", "DOCS", *["config"] * 200_000]], refusal
-    name: Command = ["CLIENT", "SETNAME", "n" * MB]
-    yield "commands without keys in a transaction", [name, ["MULTI"], *[["CLIENT", "GETNAME"]] * REPEATS, ["EXEC"]], refusal
+    yield "reply of a write", [REPEATING_WRITE], refusal
+    yield "reply of a write in a transaction", [["MULTI"], *[["INCR", f"count{number}"] for number in range(20)], REPEATING_WRITE, ["EXEC"]], refusal
 
 
 def repeated_values() -> Iterator[Trial]:
-    """Short requests whose handlers meet one value `REPEATS` times."""
+    """Short requests whose handlers meet one value hundreds of times."""
     refusal, value = "reply would be larger", "x" * (MB - 1000)
+    yield "documentation", [["COMMAND", "DOCS", *["config"] * 200_000]], refusal
+    name: Command = ["CLIENT", "SETNAME", "n" * MB]
+    yield "commands without keys in a transaction", [name, ["MULTI"], *[["CLIENT", "GETNAME"]] * REPEATS, ["EXEC"]], refusal
     yield "list", [["RPUSH", "names", *["page"] * REPEATS]], str(REPEATS)
     yield "SORT with GET", [["SORT", "names", "BY", "nosort", "GET", "*"]], refusal
     yield "SORT with STORE", [["SORT", "names", "BY", "nosort", "GET", "*", "STORE", "sorted"]], "result would be larger"
@@ -143,6 +144,19 @@ def try_limit(group: Cluster, number: int, trial: Trial) -> None:
     check_memory(group, name)
 
 
+def check_followers(group: Cluster) -> None:
+    """Only the leader builds a large reply, also if the write is forwarded. The peaks must still be low."""
+    def peaks() -> list[int]:
+        return [peak_resident_bytes(process_of(node).pid) for node in group.members]
+
+    before = peaks()
+    for number in range(len(group.members)):
+        try_limit(group, number, ("forwarded write", [REPEATING_WRITE], "reply would be larger"))
+    growths = sorted((now - then) // MB for now, then in zip(peaks(), before, strict=True))
+    if growths[-2] > 24:
+        raise Failed(f"more than one node has built the reply of a write: they have grown by {growths} MB")
+
+
 def read_in_parts(group: Cluster, number: int, name: str, commands: Sequence[Command]) -> None:
     with group.members[number % len(group.members)].client() as client:
         client.send_raw(b"".join(map(encode, commands)))
@@ -157,13 +171,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
-    kinds: list[Callable[[], Iterator[Trial]]] = [requests, patterns, scripts, replies, repeated_values, searches, users]
+    kinds: list[Callable[[], Iterator[Trial]]] = [requests, patterns, scripts, replies, searches, users]
     flags = ["--maxmemory", f"{MAXMEMORY_MB}mb", "--maxmemory-policy", "allkeys-lru"]
     with running(balanced(directory, options.nodes, flags)) as group:
         first, value = group.members[0], "x" * MB
-        for key in ["page", *(f"page{number}" for number in range(20))]:
-            group.call(first, "SET", key, value)
+        group.call(first, "SET", "page", value)
         group.call(first, "HSET", "hash", "field", value)
+        check_followers(group)
+        repeating = list(repeated_values())
+        for number, trial in enumerate(repeating):
+            try_limit(group, number, trial)
+            # The bound is for one request, and free pages may be kept for ten seconds.
+            for node in group.members:
+                group.call(node, "MEMORY", "PURGE")
+        for number in range(20):
+            group.call(first, "SET", f"page{number}", value)
         trials = [trial for kind in kinds for trial in kind()]
         for number, trial in enumerate(trials):
             try_limit(group, number, trial)
@@ -176,4 +198,4 @@ def run(options: argparse.Namespace, directory: str) -> None:
         for node in group.members:
             wait_until("the node serves", partial(group.call, node, "STRLEN", "page"), 60, retry_on=UNAVAILABLE)
         check_memory(group, "a restart")
-    print(f"limits: {len(trials)} requests ended within {SECONDS_MAX:.0f} s each, and no node took more than {PEAK_BYTES_MAX // MB} MB")
+    print(f"limits: {len(repeating) + len(trials)} requests ended within {SECONDS_MAX:.0f} s each, and no node took more than {PEAK_BYTES_MAX // MB} MB")

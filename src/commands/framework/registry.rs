@@ -38,6 +38,8 @@ pub struct Registered {
     pub is_writing_script: bool,
     /// That, or a transaction that writes and so may contain scripts.
     pub may_log_scripts: bool,
+    /// Whether it is a write that returns what it leaves in place, as often as the call names it.
+    pub repeats_values: bool,
     /// Set if it is a step of a transaction between groups.
     pub step: Option<StepKind>,
     /// Whether it stands for a write that was uploaded in parts.
@@ -287,6 +289,7 @@ impl Registry {
             is_writing_script,
             may_log_scripts: is_writing_script
                 || command.keys_within.is_some() && command.is_write(),
+            repeats_values: matches!(command.name, "HGETEX" | "XCLAIM" | "XREADGROUP"),
             is_simple: is_simple && !is_internal,
             reads_named_keys: matches!(command.run, Run::Read(_)) && command.more_keys.is_none(),
             rights: known.map_or(id, |known| known.id),

@@ -331,11 +331,10 @@ impl GroupReplica {
     ) {
         applying.progress.writes += 1;
         if let Some(run) = run {
-            let (sessions, may_block) = (&mut self.databases.sessions, pending.command.may_wait);
             once::record(
-                sessions,
+                &mut self.databases.sessions,
                 run.first,
-                may_block,
+                (pending.command, applying.semantics),
                 self.scratch.recorded(),
                 self.applied_clock,
             );

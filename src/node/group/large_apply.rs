@@ -79,7 +79,7 @@ enum Done {
 struct Written {
     database: u16,
     now: Timestamp,
-    may_block: bool,
+    command: &'static Registered,
     reply: Vec<u8>,
     /// An error stands for the reply, which was too large.
     is_incomplete: bool,
@@ -306,7 +306,7 @@ impl LargeWrite {
             is_incomplete,
             database: call.database,
             now: call.now,
-            may_block: self.command.may_wait,
+            command: self.command,
             reply: out,
             changed: changed.collect(),
             events,
@@ -458,7 +458,7 @@ impl GroupReplica {
                     once::record(
                         sessions,
                         run.first,
-                        written.may_block,
+                        (written.command, self.semantics),
                         reply.unwrap_or_default(),
                         written.now,
                     );

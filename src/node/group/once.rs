@@ -8,6 +8,7 @@ use ringfort_protocol::replies::is_null;
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Sessions, Timestamp, WriteId, WriteRun};
 
+use super::scratch::recorded_bytes_max;
 use super::turn::OpenTurn;
 use crate::request::target::ReplyTo;
 
@@ -72,10 +73,13 @@ impl OpenTurn {
 pub(super) fn record(
     sessions: &mut Sessions,
     id: WriteId,
-    may_block: bool,
+    (command, semantics): (&Registered, u16),
     reply: &[u8],
     now: Timestamp,
 ) {
+    // The other replicas have not built a longer one.
+    let reply = Some(reply).filter(|it| it.len() <= recorded_bytes_max(command, semantics));
+    let (reply, may_block) = (reply.unwrap_or_default(), command.may_wait);
     // Such a command has changed nothing, and may run again under the same identity.
     let runs_again = reply == PUT_OFF
         || may_block && (is_null(reply) || reply.starts_with(b"-") || planted!(PopNotRecorded));

@@ -13,6 +13,15 @@ use crate::reply::limits::ReplyLimits;
 /// A session records the reply of a transaction or script up to this size, so all replicas have to build that much.
 pub(super) const RECORDED_EXEC_BYTES_MAX: usize = 4 << 20;
 
+/// The longest reply of a command that a session records. Others than these return no more than they remove or are given.
+pub(super) fn recorded_bytes_max(command: &Registered, semantics: u16) -> usize {
+    let may_repeat = command.may_log_scripts || command.repeats_values;
+    match may_repeat && Capability::HELD_READS.is_in(semantics) {
+        true => RECORDED_EXEC_BYTES_MAX,
+        false => SESSION_REPLY_BYTES_MAX,
+    }
+}
+
 /// Every group has a buffer, so only a small one is kept.
 const KEPT_BYTES_MAX: usize = 32 << 10;
 
@@ -39,10 +48,7 @@ impl Scratch {
     ) -> ReplyLimit {
         let limit = self.limit_for_client(data, command, call);
         match data.sessions.run() {
-            Some(_) if command.may_log_scripts && Capability::HELD_READS.is_in(call.semantics) => {
-                limit.at_least(RECORDED_EXEC_BYTES_MAX)
-            }
-            Some(_) => limit.at_least(SESSION_REPLY_BYTES_MAX),
+            Some(_) => limit.at_least(recorded_bytes_max(command, call.semantics)),
             None => limit,
         }
     }
