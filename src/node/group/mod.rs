@@ -51,8 +51,8 @@ use ringfort_store::{prefetch, Databases, Timestamp, WriteId};
 pub(crate) use deposed::NOT_PROPOSED;
 pub use large_apply::{Applied, AppliedPart, LargeApply};
 pub use leased_reads::KeyToRead;
+use pending::hash_of;
 pub use pending::PendingCommand;
-use pending::{hash_of, Commands};
 pub(crate) use proposals::LEADER_LOST;
 use proposals::{InFlight, Proposals};
 pub(crate) use reads::answer_up_to;
@@ -446,7 +446,10 @@ impl GroupReplica {
 /// A deliberate bug for the simulator.
 #[cfg(feature = "testing")]
 #[inline]
-fn acknowledge_early(mut commands: Commands, replies: &mut impl ReplySink) -> Commands {
+fn acknowledge_early(
+    mut commands: pending::Commands,
+    replies: &mut impl ReplySink,
+) -> pending::Commands {
     if planted!(ReplyBeforeCommit) {
         let is_set = |it: &&mut PendingCommand| it.command.full_name == "set";
         for asked in commands.list.iter_mut().filter(is_set) {
