@@ -134,10 +134,7 @@ impl Connection {
             self.session.database = steps.database;
             multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
         }
-        if !steps.reservations.is_empty() {
-            exec_messages::release(&mut *self.local.worker.lock(), self.session.id, &self.conn);
-            self.local.want_turn();
-        }
+        self.release_subscriptions(&steps);
         self.handle.is_blocked.set(was_blocked);
         (self.session.replies, self.session.is_changed) = (mode, true);
         steps.reply(reply, &asides)
@@ -149,6 +146,13 @@ impl Connection {
                 exec_messages::reserve(worker, session, conn, steps);
             };
             self.capture_reply(ask).await;
+        }
+    }
+
+    fn release_subscriptions(&self, steps: &Steps) {
+        if !steps.reservations.is_empty() {
+            exec_messages::release(&mut *self.local.worker.lock(), self.session.id, &self.conn);
+            self.local.want_turn();
         }
     }
 
@@ -181,21 +185,32 @@ impl Connection {
         let (local, mut searches) = (self.local.clone(), Searches::begin());
         let mut migrations = Migrations::new(&local.shared, &self.session, steps);
         let mut reply = self.commit(steps).await;
+        let (mut has_reserved, mut starts_over) = (false, false);
         loop {
             let paused = pause::take(&mut *local.worker.lock(), &self.conn);
             reply = if let Some(paused) = paused {
                 let number = paused.number;
                 messages.clear();
                 let work = (&mut searches, &mut migrations, &mut *messages);
-                let how = self.use_pause(steps, paused, work).await;
+                // After a lost lock it has run again, and its scripts have counted the reservations as subscribers.
+                starts_over = std::mem::take(&mut has_reserved);
+                let how = if starts_over {
+                    self.release_subscriptions(steps);
+                    Resume::Abandon
+                } else {
+                    self.use_pause(steps, paused, work).await
+                };
                 if matches!(how, Resume::Commit) {
                     self.reserve_subscriptions(steps).await;
+                    has_reserved = !steps.reservations.is_empty();
                 }
                 let ask = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
                     pause::resume(worker, session, conn, number, how);
                 };
                 self.capture_reply(ask).await
-            } else if searches.await_index(&local, &self.session).await {
+            } else if std::mem::take(&mut starts_over)
+                || searches.await_index(&local, &self.session).await
+            {
                 self.commit(steps).await
             } else {
                 break;
