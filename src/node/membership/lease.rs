@@ -85,6 +85,17 @@ struct State {
     confirmed_at: Option<Monotonic>,
     /// When the lease was first found missing.
     missed_at: Option<Monotonic>,
+    /// When the node last ran, and when it last did so after a stall or a long command.
+    ran_at: Option<Monotonic>,
+    resumed_at: Option<Monotonic>,
+}
+
+impl State {
+    fn note_running(&mut self, now: Monotonic) {
+        if (self.ran_at.replace(now)).is_some_and(|it| now.since(it) > timers::STALL) {
+            self.resumed_at = Some(now);
+        }
+    }
 }
 
 impl Default for MetadataLease {
@@ -146,6 +157,11 @@ impl MetadataLease {
         self.until_us.store(until_us, Ordering::Release);
     }
 
+    /// Every worker calls this on each tick.
+    pub fn tick(&self, now: Monotonic) {
+        self.state.locked().note_running(now);
+    }
+
     /// What becomes of a request that has found the lease missing. `wait_ms` is how long commands wait for a leader.
     pub fn passage(&self, need: Need, wait_ms: u64) -> Passage {
         let (mut state, now) = (self.state.locked(), monotonic_clock());
@@ -154,10 +170,14 @@ impl MetadataLease {
             return Passage::Wait;
         }
         let waited = now.since(*state.missed_at.get_or_insert(now));
+        state.note_running(now);
+        // A node that was stalled has not had its attempt yet.
+        let may_renew =
+            (state.resumed_at).is_some_and(|it| now.since(it) < timers::METADATA_LEASE_REQUEST);
         match need {
             _ if waited < timers::METADATA_LEASE_REQUEST => Passage::Wait,
             Need::Attempt => Passage::Open,
-            Need::Lease if waited < Duration::from_millis(wait_ms) => Passage::Wait,
+            Need::Lease if may_renew || waited < Duration::from_millis(wait_ms) => Passage::Wait,
             Need::Lease => Passage::Refused,
         }
     }

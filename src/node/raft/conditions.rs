@@ -118,6 +118,7 @@ impl Conditions {
 pub(crate) fn tick(mut parts: RaftParts) {
     let (now, state) = (parts.cx.refresh_monotonic(), &mut parts.raft.conditions);
     let shared = &parts.cx.shared;
+    shared.topology.lease.tick(now);
     let gap_us = state
         .ticked_at
         .replace(now)

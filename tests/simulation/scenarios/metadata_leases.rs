@@ -155,3 +155,25 @@ fn a_majority_of_the_nodes_serves_without_a_meta_leader() {
         assert_eq!(reply, format!("-{NO_LEASE}"));
     });
 }
+
+/// The time of the stall counted as waiting, so the command was refused before the node had asked for a lease.
+#[test]
+fn a_node_that_stalls_without_a_lease_asks_for_one_before_it_refuses() {
+    simulated(|| {
+        let cluster = whole_cluster();
+        for at in 0..3 {
+            let mut client = cluster.connect(at);
+            with(|it| it.context.network.links.set(Shape::Isolated(at), 0));
+            sleep(4 * SECOND);
+            let reply = ask(&mut client, &["PUBLISH", "news", "text"]);
+            assert_eq!(reply, format!("-{NO_LEASE}"));
+            cluster.pause(at);
+            with(|it| it.context.network.links.set(Shape::Whole, 0));
+            sleep(3 * SECOND);
+            send(&mut client, "PUBLISH news text");
+            cluster.resume(at);
+            assert_eq!(next_reply(&mut client), ":0");
+            sleep(15 * SECOND);
+        }
+    });
+}
