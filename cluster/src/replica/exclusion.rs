@@ -112,7 +112,10 @@ impl Replica {
         };
         let may_be_granted =
             |id| binding.is_none_or(|it| it.replica == id && it.first <= self.epoch());
-        missing.filter(|id| is_due(*id) && may_be_granted(*id) && self.excluded().is_none())
+        // A learner does not know whether the other voter is alive, and the exclusion would bind the group to that one.
+        let may_ask =
+            self.raw.raft.store().membership().votes(self.id()) && self.excluded().is_none();
+        missing.filter(|id| may_ask && is_due(*id) && may_be_granted(*id))
     }
 
     /// The other voter of a pair that quorums of the current membership can do without.

@@ -136,3 +136,26 @@ fn a_follower_that_knows_no_leader_has_nobody_to_ask() {
     let (mut leader, _) = alone();
     assert!(!leader.ask_how_fresh(ticks(1)));
 }
+
+/// A learner had the restarting leader excluded in favor of a voter that was lost, so the group never had a quorum again.
+#[test]
+fn only_a_voter_asks_for_an_exclusion() {
+    for (pair, learners, expected) in [
+        ([1, LEADER], vec![], Some(ReplicaId(LEADER))),
+        ([LEADER, 3], vec![ReplicaId(1)], None),
+    ] {
+        let mut state = voters(&pair);
+        state.membership.learners = learners;
+        let mut replica = Replica::new(&config(1), state).unwrap();
+        let mut outputs = Outputs::default();
+        append(&mut replica, 1, 1);
+        turn(&mut replica, &mut outputs);
+        replica.note_gone(ReplicaId(LEADER));
+        let asked = (1..100).find_map(|tick| {
+            replica.tick(ticks(tick));
+            turn(&mut replica, &mut outputs);
+            replica.review_pair(None, true, |_| PeerCondition::Normal)
+        });
+        assert_eq!(asked, expected);
+    }
+}
