@@ -13,7 +13,7 @@ mod transaction;
 use ringfort_cluster::sim::{Micros, SimRng};
 
 use crate::cluster::{CACHE_DATABASE, PLAIN_PORT};
-use crate::plan::{Plan, IDLE_PERIOD_US};
+use crate::plan::{Plan, IDLE_PERIOD_US, SECOND};
 use crate::simulation::Simulation;
 use data::Data;
 use link::Stop;
@@ -24,6 +24,8 @@ use transaction::{Choice, Ending, Transaction};
 const PAIRS: u16 = 6;
 /// The rounds after the end of a run.
 const SETTLED_ROUNDS: usize = 6;
+/// A node keeps using a relay for this long after the direct link has recovered.
+const RELAY_US_MAX: Micros = 12 * SECOND;
 /// The calls without an effect in each transaction of [`EveryCommand::run_each_once`].
 const CALLS_PER_ROUND: usize = 3;
 
@@ -78,6 +80,10 @@ impl EveryCommand {
 
     /// For a cluster without faults and other clients, where every round must complete.
     pub fn run_settled(&mut self, simulation: &mut Simulation) -> Result<(), String> {
+        // The return from a relay breaks the links once more, which disconnects subscribers.
+        if simulation.processes().any(|it| it.has_used_relay()) {
+            simulation.run_for(RELAY_US_MAX);
+        }
         // Every database has an unknown content by now, but no transaction is left that could change it.
         let machine = simulation.processes().next().map_or(0, |it| it.machine);
         let flushed = simulation.call(machine, PLAIN_PORT, &["FLUSHALL"]);

@@ -98,6 +98,10 @@ impl Process {
         self.is_ready() && !self.is_shutting_down
     }
 
+    pub fn has_used_relay(&self) -> bool {
+        self.system.reached.borrow().contains_key("relays used")
+    }
+
     /// Also while it delays its stop.
     pub fn is_ready(&self) -> bool {
         self.shared.as_ref().map(|it| it.lifecycle.phase()) == Some(ServingState::Ready)
