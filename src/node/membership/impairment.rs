@@ -71,6 +71,7 @@ struct Known {
     own: BTreeMap<Impairment, Monotonic>,
     peers: BTreeMap<NodeId, (Impairment, Monotonic)>,
     links: BTreeMap<NodeId, LinkTrouble>,
+    suspects: BTreeSet<NodeId>,
 }
 
 impl Impairments {
@@ -107,6 +108,15 @@ impl Impairments {
     pub fn set_links(&self, links: BTreeMap<NodeId, LinkTrouble>) -> bool {
         let known = &mut self.0.locked().links;
         std::mem::replace(known, links) != *known
+    }
+
+    /// Asks for a check of the link to a peer.
+    pub fn suspect(&self, node: NodeId) {
+        self.0.locked().suspects.insert(node);
+    }
+
+    pub fn take_suspects(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.0.locked().suspects)
     }
 
     /// The peers that answer late or not at all.

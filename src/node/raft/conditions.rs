@@ -155,7 +155,8 @@ pub(crate) fn tick(mut parts: RaftParts) {
 }
 
 fn check_links(parts: &mut RaftParts, now: Monotonic) {
-    for node in parts.raft.silent_nodes(now) {
+    let awaited = parts.cx.shared.impairments.take_suspects();
+    for node in parts.raft.silent_nodes(now).into_iter().chain(awaited) {
         parts.raft.conditions.links.suspect(node);
     }
     suspect_unlinked(parts, now);

@@ -48,9 +48,14 @@ impl NodeState {
 
     /// Whether a client's command that can do without a node should go on waiting for it.
     pub fn may_yet_answer(&self, node: NodeId, waited: Duration) -> bool {
-        waited < UNREACHED_WAIT
-            || self.reaches(node)
-                && (waited < UNSTEADY_WAIT || !self.impairments.troubled_links().contains(&node))
+        if waited < UNREACHED_WAIT {
+            return true;
+        } else if !self.reaches(node) {
+            return false;
+        }
+        // If it shares no data group with this node, nothing else would notice its silence.
+        self.impairments.suspect(node);
+        waited < UNSTEADY_WAIT || !self.impairments.troubled_links().contains(&node)
     }
 
     /// Whether most groups have no leader that this node reaches, and an election will not help.
